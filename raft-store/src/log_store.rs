@@ -60,6 +60,7 @@ struct Incoming {
     body: Bytes,
     crc: u32,
     ticket: u64,
+    is_own: bool,
 }
 
 impl Incoming {
@@ -139,6 +140,7 @@ impl<C> GroupLog<C> {
                 body: entry.body,
                 crc: entry.crc,
                 relocated: false,
+                is_own: entry.is_own,
             },
             done: if at == last { done.take().unwrap_or(Done::Nobody) } else { Done::Nobody },
         });
@@ -157,9 +159,9 @@ impl<C> GroupLog<C> {
         for entry in entries {
             let position = LogPosition::of(&entry.log_id);
             let mut payload = entry.payload;
-            let mut known = None;
+            let (mut known, mut is_own) = (None, false);
             if let Payload::Normal(data) = &mut payload {
-                known = data.crc;
+                (known, is_own) = (data.crc, data.durable.is_some());
                 // The token is not part of the entry: readers of the log must not see it.
                 tokens.extend(data.durable.take().map(|token| (position, token)));
             }
@@ -168,7 +170,15 @@ impl<C> GroupLog<C> {
                 return Err(WalError::EntryTooLarge { bytes: body.len() as u64, max });
             }
             let crc = known.unwrap_or_else(|| crc32c::crc32c(&body));
-            incoming.push(Incoming { position, payload, kind, body, crc, ticket: self.shared.ticket() });
+            incoming.push(Incoming {
+                position,
+                payload,
+                kind,
+                body,
+                crc,
+                ticket: self.shared.ticket(),
+                is_own,
+            });
         }
         Ok(incoming)
     }

@@ -89,7 +89,8 @@ pub struct EntryData {
     /// CRC-32C of the body, if the proposer knows it; otherwise the log computes it.
     pub crc: Option<u32>,
     /// Fired when the proposer's own log has the entry on disk. It is not part of the entry: it is never
-    /// encoded, and an entry that was read back or replicated has none.
+    /// encoded, and an entry that was read back or replicated has none. So the log knows a leader's entries by it, which it
+    /// keeps in the page cache.
     pub durable: Option<Arc<DurableToken>>,
 }
 

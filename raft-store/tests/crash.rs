@@ -10,7 +10,15 @@ mod common;
 #[path = "common/sim.rs"]
 mod sim;
 
+use std::path::Path;
+use std::sync::Arc;
+
+use common::{Log, Types, entry, open, own_entry, small_config, spec};
 use disk::faulty::FaultyDisk;
+use futures::FutureExt as _;
+use openraft::storage::{IOFlushed, RaftLogReader as _, RaftLogStorage as _};
+use openraft::type_config::TypeConfigExt as _;
+use raft_store::{Payload, Wait, WalConfig};
 use sim::Sim;
 
 /// Operations of one trace.
@@ -132,4 +140,58 @@ fn what_a_restart_finds_survives_the_next_loss_of_power() {
             sim = sim.crash(seed * 100 + round + 50);
         }
     }
+}
+
+/// A leader's large entry is submitted first, and shares its write with a follower's, which goes past the page cache.
+#[tokio::test]
+async fn a_write_in_two_parts_is_acknowledged_only_with_both_and_torn_without_damage() {
+    let reopen = |disk: &FaultyDisk| {
+        let config = WalConfig { file_bytes: 512 << 10, ..small_config() };
+        open(Arc::new(disk.clone()), Path::new("/data"), config, 1).unwrap()
+    };
+    let body = |group: u64, index: u64| vec![(group * 16 + index) as u8; 20_000 + 50_000 * group as usize];
+    let mut was_cut = false;
+    for nth in 1..=40 {
+        let disk = FaultyDisk::new(nth);
+        let (wal, mut writer, _) = reopen(&disk);
+        for group in [1, 2] {
+            let mut create = Box::pin(wal.create_group(spec(group)));
+            assert!((&mut create).now_or_never().is_none());
+            writer.step(Wait::No);
+            create.await.unwrap();
+        }
+        disk.power_off_at(nth);
+        let mut acknowledged = [0, 0];
+        for index in 0..4 {
+            let mut answers = Vec::new();
+            for (group, entry) in
+                [(1, own_entry(1, index, &body(1, index))), (2, entry(1, index, &body(2, index)))]
+            {
+                let (mut log, (sender, answer)): (Log, _) =
+                    (wal.log(group, group + 100).unwrap(), Types::oneshot());
+                drop(log.append(vec![entry], IOFlushed::signal(sender)).await);
+                answers.push(answer);
+            }
+            writer.step(Wait::No);
+            for (count, answer) in acknowledged.iter_mut().zip(answers) {
+                *count += usize::from(matches!(answer.now_or_never(), Some(Ok(Ok(())))));
+            }
+        }
+        assert_eq!(acknowledged[0], acknowledged[1], "they share each write");
+        was_cut |= (1..4).contains(&acknowledged[0]);
+        assert!(nth < 40 || acknowledged[0] == 4, "each operation was tried");
+        drop((wal, writer));
+        disk.crash();
+        let (wal, _writer, recovery) = reopen(&disk);
+        assert!(recovery.report.damaged_groups.is_empty());
+        for group in [1, 2] {
+            let mut log: Log = wal.log(group, group + 100).unwrap();
+            let entries = log.try_get_log_entries(0..).await.unwrap();
+            assert!(entries.len() >= acknowledged[0], "cut at {nth}");
+            for (index, entry) in (0..).zip(entries) {
+                assert!(matches!(entry.payload, Payload::Normal(data) if data.body == body(group, index)));
+            }
+        }
+    }
+    assert!(was_cut, "the power was cut between the first write and the last");
 }

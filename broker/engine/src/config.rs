@@ -103,7 +103,7 @@ section! {
         pub wal_pool_files: u32 as Number [Range::Between(1, 256)] = 8;
         /// Time between two flushes of segments, after which write-ahead files can go. A partition that took little waits for up to 60 of them.
         pub flush_interval_ms: u64 as Millis [Range::Between(50, 60 * SECOND)] = SECOND;
-        /// Records written last that stay in the operating system's page cache. Consumers that lag further behind read from the disk; raise it where they do and memory is plenty.
+        /// Records written last that stay in the operating system's page cache. Consumers that lag further behind read from the disk; raise it where they do and memory is plenty. A follower keeps no large batches there.
         pub page_cache_bytes: u64 as Size [Range::AtLeast(16 * MIB)] = 512 * MIB;
         /// Batches of at least this size are written to the disk once: a busy partition's segment takes over the part of the write-ahead log that holds them. Smaller ones are written twice; above 8MiB all are.
         pub write_once_bytes: u64 as Size [Range::Any] = 4 * KIB;

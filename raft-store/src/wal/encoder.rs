@@ -1,4 +1,4 @@
-//! Encodes the frames of the next write, in the order of the requests.
+//! Encodes the frames of the next write, those of each group in the order of its requests.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use super::frame::{self, BLOCK, FRAME_HEADER, FrameHeader, FrameKind, GroupStart
 use super::group::Group;
 use super::queue::{Op, Request};
 use super::shared::Shared;
-use super::write_buffer::WriteBuffer;
+use super::write_buffer::{LARGE, WriteBuffer};
 use crate::entry;
 use crate::observe::WalEvent;
 use crate::types::LogPosition;
@@ -48,11 +48,13 @@ struct Frame {
     body: Bytes,
     /// Checksum of the body, if it is known.
     crc: Option<u32>,
+    /// True if a large body goes through the page cache.
+    is_cached: bool,
 }
 
 impl Frame {
     fn new(kind: FrameKind, about: [u64; 3], body: impl Into<Bytes>) -> Self {
-        Self { kind, flags: 0, about, body: body.into(), crc: None }
+        Self { kind, flags: 0, about, body: body.into(), crc: None, is_cached: true }
     }
 }
 
@@ -62,6 +64,8 @@ pub(super) struct Encoder {
     pub(super) buf: WriteBuffer,
     /// Salt of the file that the write is meant for.
     salt: u64,
+    /// True if that file can be written past the page cache.
+    pub(super) is_direct: bool,
     next_lsn: u64,
     /// First LSN of the previous write. The next write records it, so that recovery knows whose frames were
     /// lost with that one.
@@ -80,6 +84,7 @@ impl Encoder {
             shared: Arc::clone(shared),
             buf: WriteBuffer::with_capacity(256 << 10),
             salt: 0,
+            is_direct: false,
             next_lsn,
             previous_first_lsn: 0,
             previous_groups: Some(BTreeSet::new()),
@@ -94,6 +99,8 @@ impl Encoder {
     }
 
     /// Encodes the frames of a write for a file with this salt. Every frame up to `durable_lsn` is on disk.
+    ///
+    /// Groups with a large entry of this broker's own come last, so that all before them can go past the page cache in one piece.
     pub(super) fn encode(&mut self, requests: Vec<Request>, salt: u64, durable_lsn: u64) -> Unwritten {
         assert_eq!(self.buf.len(), 0, "one write at a time");
         self.salt = salt;
@@ -101,8 +108,13 @@ impl Encoder {
         self.put_group_start(durable_lsn);
         let mut placed = Vec::with_capacity(requests.len());
         let mut groups = BTreeSet::new();
-        for request in &requests {
-            self.put_op(&request.op, &mut placed, &mut groups);
+        let ops = || requests.iter().map(|request| &request.op);
+        let is_large_own =
+            |op: &&Op| matches!(op, Op::Entry { is_own: true, body, .. } if body.len() >= LARGE);
+        let last: BTreeSet<_> = ops().filter(is_large_own).map(Op::group).collect();
+        let is_last = |op: &&Op| last.contains(&op.group());
+        for op in ops().filter(|op| !is_last(op)).chain(ops().filter(is_last)) {
+            self.put_op(op, &mut placed, &mut groups);
         }
         if requests.is_empty() {
             self.put_owed_hints(&mut groups);
@@ -133,7 +145,7 @@ impl Encoder {
 
     fn put_op(&mut self, op: &Op, placed: &mut Vec<Placed>, groups: &mut BTreeSet<u64>) {
         match op {
-            Op::Entry { group, index, term, kind, ticket, body, crc, relocated } => {
+            Op::Entry { group, index, term, kind, ticket, body, crc, relocated, is_own } => {
                 if *relocated && group.lock().slot(*index).is_none_or(|slot| slot.ticket != *ticket) {
                     // Truncated or purged since. Writing it now would bring it back at the next start.
                     return;
@@ -142,7 +154,8 @@ impl Encoder {
                 let offset = self.buf.len() as u64;
                 let flags = frame::entry_flags(*kind, *relocated);
                 let about = [group.group, *index, *term];
-                self.put(Frame { kind: FrameKind::Entry, flags, about, body: body.clone(), crc: Some(*crc) });
+                let (body, is_cached) = (body.clone(), *is_own || !self.is_direct);
+                self.put(Frame { kind: FrameKind::Entry, flags, about, body, crc: Some(*crc), is_cached });
                 self.owe(|| WalEvent::EntryDurable {
                     of: group.of(),
                     position: LogPosition { term: *term, index: *index },
@@ -256,13 +269,13 @@ impl Encoder {
 
     /// Appends one frame.
     fn put(&mut self, frame: Frame) {
-        let Frame { kind, flags, about: [group, index, term], body, crc } = frame;
+        let Frame { kind, flags, about: [group, index, term], body, crc, is_cached } = frame;
         let body_len = u32::try_from(body.len()).unwrap_or(u32::MAX);
         assert!(body_len < u32::MAX, "bodies are bounded by half a file where they enter");
         let body_crc = crc.unwrap_or_else(|| crc32c::crc32c(&body));
         let header = FrameHeader { body_len, kind, flags, lsn: self.next_lsn, group, index, term, body_crc };
         self.next_lsn += 1;
-        self.buf.put(&header.encode(self.salt), body);
+        self.buf.put(&header.encode(self.salt), body, is_cached);
     }
 
     fn put_pad(&mut self) {

@@ -1,14 +1,15 @@
 //! The write-ahead log that all Raft groups of a broker share.
 //!
 //! ```text
-//! group logs ──requests──▶ Queue ──▶ WalWriter::step: encode → one write → one fdatasync ──▶ callbacks, in order
+//! group logs ──requests──▶ Queue ──▶ WalWriter::step: encode → write → one fdatasync ──▶ callbacks, in order
 //!     ▲                                   │
 //!     └── Group: slots (term, place, payload) ◀── places
 //! ```
 //!
 //! **Invariants**
 //! - A request is completed only after the `fdatasync` of the write that holds it returned.
-//! - Requests are written in the order in which they were submitted; votes and entries share that order.
+//! - Requests are written in the order in which they were submitted; votes and entries share that order. Only within one write may
+//!   those of one group pass those of another.
 //! - One error of a write or an fsync ends the WAL: nothing is retried, every waiter and every later request
 //!   fails. Only a write that found no room or no descriptor waits, and everything with it: it had no effect
 //!   that anyone could know of.

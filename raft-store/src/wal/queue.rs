@@ -30,6 +30,8 @@ pub(crate) enum Op {
         body: Bytes,
         crc: u32,
         relocated: bool,
+        /// Proposed by this broker, whose consumers will read it.
+        is_own: bool,
     },
     Vote {
         group: Arc<Group>,
@@ -59,6 +61,19 @@ pub(crate) enum Op {
 }
 
 impl Op {
+    /// The group that it is about.
+    pub(crate) fn group(&self) -> Option<u64> {
+        match self {
+            Self::Entry { group, .. }
+            | Self::Vote { group, .. }
+            | Self::Truncate { group, .. }
+            | Self::Purge { group, .. }
+            | Self::Create { group }
+            | Self::Delete { group } => Some(group.group),
+            Self::Barrier | Self::Snapshot { .. } => None,
+        }
+    }
+
     /// False for requests that only wait for earlier writes.
     pub(crate) fn is_written(&self) -> bool {
         !matches!(self, Self::Barrier | Self::Snapshot { .. })

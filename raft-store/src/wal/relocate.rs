@@ -78,6 +78,7 @@ impl Shared {
                     body,
                     crc: slot.body_crc,
                     relocated: true,
+                    is_own: false,
                 },
                 done: Done::Nobody,
             });

@@ -3,13 +3,15 @@
 use bytes::Bytes;
 use disk::AlignedBuf;
 
-use super::frame::{FRAME_HEADER, FrameHeader};
+use super::frame::{BLOCK, FRAME_HEADER, FrameHeader};
 
-/// Bodies of at least this size are not copied. They are mostly batches that consumers read from the WAL's
-/// file, so their write goes through the page cache, which accepts unaligned memory.
-const LARGE: usize = 16 << 10;
+/// Bodies of at least this size are mostly batches. Consumers mostly read the leader's, from the WAL's file: those go through the page
+/// cache, which accepts unaligned memory, and are not copied. For a follower a copy costs less than the pages of the cache would.
+pub(super) const LARGE: usize = 16 << 10;
+/// Fewer bytes before a body for the page cache are not worth a request to the disk of their own.
+const DIRECT_MIN: usize = 64 << 10;
 
-/// Frames in file order; large bodies are shared with the entries, everything else is copied.
+/// Frames in file order; large bodies for the page cache are shared with the entries, everything else is copied.
 #[derive(Debug)]
 pub(super) struct WriteBuffer {
     copied: AlignedBuf,
@@ -38,13 +40,13 @@ impl WriteBuffer {
         self.len = 0;
     }
 
-    /// Appends a frame, padded to a multiple of 8.
-    pub(super) fn put(&mut self, header: &[u8; FRAME_HEADER], body: Bytes) {
+    /// Appends a frame, padded to a multiple of 8. With `is_cached` a large body goes through the page cache.
+    pub(super) fn put(&mut self, header: &[u8; FRAME_HEADER], body: Bytes, is_cached: bool) {
         assert!(self.len.is_multiple_of(8), "recovery looks for frames at every eighth byte");
         self.frames.push(self.copied.len());
         self.copied.extend_from_slice(header);
         let len = self.len + FRAME_HEADER + body.len();
-        if body.len() < LARGE {
+        if body.len() < LARGE || !is_cached {
             self.copied.extend_from_slice(&body);
         } else {
             self.large.push((self.copied.len(), body));
@@ -66,24 +68,21 @@ impl WriteBuffer {
         }
     }
 
-    /// All bytes in one aligned piece; `None` if large bodies were not copied.
-    pub(super) fn aligned(&self) -> Option<&[u8]> {
-        self.large.is_empty().then(|| self.copied.as_slice())
-    }
-
-    /// All bytes in pieces.
-    pub(super) fn pieces(&self) -> Vec<&[u8]> {
+    /// The bytes at the front that go past the page cache, whole blocks in aligned memory; and the rest in pieces.
+    pub(super) fn parts(&self) -> (&[u8], Vec<&[u8]>) {
         let copied = self.copied.as_slice();
+        let Some((first, _)) = self.large.first() else { return (copied, Vec::new()) };
+        let direct = if *first < DIRECT_MIN { 0 } else { first - first % BLOCK };
         let mut pieces = Vec::with_capacity(2 * self.large.len() + 1);
-        let mut from = 0;
+        let mut from = direct;
         for (upto, body) in &self.large {
             pieces.extend([&copied[from..*upto], body]);
             from = *upto;
         }
         pieces.push(&copied[from..]);
         let length: usize = pieces.iter().map(|piece| piece.len()).sum();
-        assert_eq!(length, self.len, "entries stand where their places say");
-        pieces
+        assert_eq!(direct + length, self.len, "entries stand where their places say");
+        (&copied[..direct], pieces)
     }
 }
 
@@ -114,16 +113,31 @@ mod tests {
         let mut buffer = WriteBuffer::with_capacity(10);
         let mut expected = Vec::new();
         for body in &bodies {
-            buffer.put(&header(body, 5), Bytes::from(body.clone()));
+            buffer.put(&header(body, 5), Bytes::from(body.clone()), true);
             expected.extend_from_slice(&header(body, 6));
             expected.extend_from_slice(body);
             expected.resize(expected.len().next_multiple_of(8), 0);
         }
         buffer.seal_again(5, 6);
-        assert_eq!((buffer.pieces().concat(), buffer.len()), (expected.clone(), expected.len()));
-        assert_eq!(buffer.aligned(), None);
+        assert_eq!((buffer.parts().1.concat(), buffer.len()), (expected.clone(), expected.len()));
+        assert_eq!(buffer.parts().0, [0_u8; 0]);
         assert!(buffer.copied.len() < expected.len() - 2 * LARGE);
         buffer.clear();
-        assert_eq!((buffer.aligned(), buffer.len()), (Some(&[][..]), 0));
+        assert_eq!((buffer.parts(), buffer.len()), ((&[][..], Vec::new()), 0));
+    }
+
+    #[test]
+    fn whole_blocks_before_the_first_body_for_the_page_cache_go_past_it() {
+        let (mut buffer, mut expected) = (WriteBuffer::with_capacity(10), Vec::new());
+        for (body, is_cached) in
+            [(vec![1; DIRECT_MIN + 8], false), (vec![2; LARGE], true), (vec![3; LARGE], false)]
+        {
+            assert_eq!(buffer.parts().1.is_empty(), body[0] < 3);
+            expected.extend([&header(&body, 5)[..], &body].concat());
+            buffer.put(&header(&body, 5), Bytes::from(body), is_cached);
+        }
+        let (direct, cached) = buffer.parts();
+        assert_eq!((direct.len(), direct.as_ptr().align_offset(BLOCK)), (DIRECT_MIN, 0));
+        assert_eq!([direct, &cached.concat()].concat(), expected);
     }
 }

@@ -1,6 +1,6 @@
 //! The one writer of the WAL.
 //!
-//! [`WalWriter::step`] gathers the waiting requests, encodes them, writes them with one write, makes them
+//! [`WalWriter::step`] gathers the waiting requests, encodes them, writes them in one run of blocks, makes them
 //! durable with one `fdatasync` and completes them. While the device works, the next requests gather. A
 //! thread or a task drives it, see [`super::drive`].
 
@@ -141,7 +141,10 @@ impl WalWriter {
                     self.complete(requests);
                     return Step::Idle;
                 }
-                Ok(requests) => self.encoder.encode(requests, self.active.salt, self.durable_lsn),
+                Ok(requests) => {
+                    self.encoder.is_direct = self.direct;
+                    self.encoder.encode(requests, self.active.salt, self.durable_lsn)
+                }
                 Err(step) => return step,
             },
         };
@@ -240,14 +243,22 @@ impl WalWriter {
         assert!(position.is_multiple_of(BLOCK as u64), "a write begins on a block border");
         assert!(bytes.is_multiple_of(BLOCK as u64), "a write fills whole blocks");
         assert!(position + bytes <= self.active.length, "no write goes past the end of its file");
-        let aligned = buf.aligned();
-        let file = if aligned.is_some() { &self.active.file } else { &self.active.cached };
+        let (direct, cached) = buf.parts();
+        // A sync of either descriptor is one of the whole file.
+        let file = if cached.is_empty() { &self.active.file } else { &self.active.cached };
         if mutant::on(Mutant::AckBeforeFsync) {
             file.sync_data()?;
         }
-        match aligned {
-            Some(all) => file.write_at(all, position)?,
-            None => file.write_vectored_at(&buf.pieces(), position)?,
+        let border = position + direct.len() as u64;
+        if !cached.is_empty() {
+            file.write_vectored_at(&cached, border)?;
+        }
+        if !direct.is_empty() {
+            if !cached.is_empty() {
+                // In this order the disk works on both parts at the same time.
+                file.start_writeback(border, position + bytes - border)?;
+            }
+            self.active.file.write_at(direct, position)?;
         }
         if self.shared.config.fsync {
             let begun = Instant::now();

@@ -166,6 +166,12 @@ pub fn entry(term: u64, index: u64, body: &[u8]) -> Entry {
     }
 }
 
+/// An entry as its leader has it.
+pub fn own_entry(term: u64, index: u64, body: &[u8]) -> Entry {
+    let data = EntryData::with_token(bytes::Bytes::copy_from_slice(body), raft_store::DurableToken::new().0);
+    Entry { payload: Payload::Normal(data), ..entry(term, index, &[]) }
+}
+
 /// Appends and waits until the entries are durable.
 pub async fn append(log: &mut Log, entries: Vec<Entry>) -> io::Result<()> {
     let (sender, receiver) = Types::oneshot();

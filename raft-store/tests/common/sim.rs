@@ -25,7 +25,7 @@ use raft_store::{
     WalWriter,
 };
 
-use crate::common::{Log, Types, entry, open, salts};
+use crate::common::{Log, Types, entry, open, own_entry, salts};
 
 pub const ROOT: &str = "/data";
 const GROUPS: u64 = 4;
@@ -212,7 +212,11 @@ impl Sim {
             let fill = (self.random)().to_le_bytes();
             let body: Vec<u8> = fill.iter().copied().cycle().take(usize::try_from(len).unwrap()).collect();
             let index = state.next_index();
-            entries.push(entry(term, index, &body));
+            entries.push(if fill[0] < 128 {
+                entry(term, index, &body)
+            } else {
+                own_entry(term, index, &body)
+            });
             state.entries.push((index, term, body));
             // A long append may take several writes, and a crash may keep only the first ones.
             self.models.get_mut(&group).unwrap().push(state.clone());
