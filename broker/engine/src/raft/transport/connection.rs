@@ -109,8 +109,12 @@ impl Incoming {
             }
             let missing = begun.saturating_sub(self.buf.len());
             let spare = self.buf.capacity() - self.buf.len();
-            if spare < missing.max(READ_AT_LEAST) {
-                self.buf.reserve(missing.max(READ_AHEAD));
+            let wanted = missing.max(READ_AHEAD);
+            if spare < missing.max(READ_AT_LEAST) && !self.buf.try_reclaim(wanted) {
+                // `reserve` would move the frames before these bytes as well, if nobody holds them any more.
+                let mut larger = BytesMut::with_capacity(self.buf.len() + wanted);
+                larger.extend_from_slice(&self.buf);
+                self.buf = larger;
             }
             let read = tokio::select! {
                 biased;
