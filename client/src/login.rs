@@ -30,14 +30,24 @@ pub struct Login(Proof);
 
 #[derive(Clone)]
 enum Proof {
-    Password { user: String, password: String },
+    Password(Arc<Password>),
     Token(String),
 }
 
+struct Password {
+    user: String,
+    password: String,
+    salted: Mutex<scram::SaltedPassword>,
+}
+
 impl Login {
-    /// A user with a password. The password itself is not sent.
+    /// A user with a password. The password itself is not sent. Hashing it takes some milliseconds, once for this value and all its clones.
     pub fn password(user: impl Into<String>, password: impl Into<String>) -> Self {
-        Self(Proof::Password { user: user.into(), password: password.into() })
+        Self(Proof::Password(Arc::new(Password {
+            user: user.into(),
+            password: password.into(),
+            salted: Mutex::default(),
+        })))
     }
 
     /// A key of `altair-cli token create`, or another token that brokers take. It is sent as it is: use TLS.
@@ -49,7 +59,7 @@ impl Login {
 impl fmt::Debug for Login {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.0 {
-            Proof::Password { user, .. } => write!(f, "Login({user:?})"),
+            Proof::Password(password) => write!(f, "Login({:?})", password.user),
             Proof::Token(_) => f.write_str("Login(token)"),
         }
     }
@@ -109,17 +119,17 @@ impl Sessions {
 
     /// The session for a new connection, after a login over it if there is none yet.
     pub(crate) async fn get(&self, channel: &Channel, login: Option<&Login>) -> Result<Session, ApiError> {
-        let (user, password) = match login.map(|login| &login.0) {
+        let password = match login.map(|login| &login.0) {
             None => return Ok(Session::default()),
             Some(Proof::Token(token)) => {
                 return Ok(Session { identity: Identity::bearer(token)?, until: None });
             }
-            Some(Proof::Password { user, password }) => (user, password),
+            Some(Proof::Password(password)) => password,
         };
         if let Some(known) = self.known() {
             return Ok(known);
         }
-        let session = log_in(channel, user, password).await?;
+        let session = log_in(channel, password).await?;
         if session.until.is_none() {
             // This broker asks nobody, but others may.
             return Ok(session);
@@ -133,7 +143,10 @@ fn failed(message: &str) -> ApiError {
     ApiError::new(ErrorCode::LoginFailed, message)
 }
 
-async fn log_in(channel: &Channel, user: &str, password: &str) -> Result<Session, ApiError> {
+async fn log_in(
+    channel: &Channel,
+    Password { user, password, salted }: &Password,
+) -> Result<Session, ApiError> {
     let mut security = SecurityClient::new(channel.clone());
     let random = || SysRng.try_next_u64().map_err(|_| failed("this machine has no random numbers"));
     let nonce = format!("{:016x}{:016x}", random()?, random()?);
@@ -149,7 +162,11 @@ async fn log_in(channel: &Channel, user: &str, password: &str) -> Result<Session
         // This broker does not ask who one is.
         return Ok(Session::default());
     }
-    let (last, expected) = login.last(&answer.message).map_err(|error| failed(&error.to_string()))?;
+    // Nobody waits for the lock while a password is hashed.
+    let mut known = salted.lock().clone();
+    let (last, expected) =
+        login.last_with(&answer.message, &mut known).map_err(|error| failed(&error.to_string()))?;
+    *salted.lock() = known;
     let last = pb::LoginRequest { last, ..first };
     let answer = security.login(last).await.map_err(|status| ApiError::from_status(&status))?.into_inner();
     if answer.message != expected {

@@ -255,6 +255,15 @@ impl<'m> ClientLast<'m> {
     }
 }
 
+/// A password as it was hashed last. The server names the same salt until the password changes, so a client that keeps this hashes
+/// it once (RFC 5802, section 5.1).
+#[derive(Clone, Default)]
+pub struct SaltedPassword {
+    /// What it was made of: hash, password, salt and iterations.
+    of: Option<(Hash, String, Vec<u8>, u32)>,
+    salted: Vec<u8>,
+}
+
 /// The client's side of a login.
 pub struct Login {
     hash: Hash,
@@ -287,6 +296,18 @@ impl Login {
     /// # Errors
     /// [`ScramError::Malformed`].
     pub fn last(&self, server_first: &str) -> Result<(String, String), ScramError> {
+        self.last_with(server_first, &mut SaltedPassword::default())
+    }
+
+    /// As [`Login::last`], in microseconds if an earlier login with this password and salt has left `known`.
+    ///
+    /// # Errors
+    /// [`ScramError::Malformed`].
+    pub fn last_with(
+        &self,
+        server_first: &str,
+        known: &mut SaltedPassword,
+    ) -> Result<(String, String), ScramError> {
         let (nonce, rest) = field(server_first, "r=").ok_or(ScramError::Malformed("it has no nonce"))?;
         if nonce.len() <= self.nonce.len() || !nonce.starts_with(&self.nonce) {
             return Err(ScramError::Malformed("its nonce is not ours"));
@@ -297,13 +318,17 @@ impl Login {
         let iterations = iterations.parse().ok().filter(|count| (1..=ITERATIONS_MAX).contains(count));
         let iterations = iterations.ok_or(ScramError::Malformed("its iterations are out of range"))?;
 
-        let salted = self.hash.salted(self.password.as_bytes(), &salt, iterations);
-        let client_key = self.hash.hmac(&salted, b"Client Key");
+        let of = Some((self.hash, self.password.clone(), salt.clone(), iterations));
+        if known.of != of {
+            *known =
+                SaltedPassword { of, salted: self.hash.salted(self.password.as_bytes(), &salt, iterations) };
+        }
+        let client_key = self.hash.hmac(&known.salted, b"Client Key");
         let without_proof = format!("c={HEADER_AGAIN},r={nonce}");
         let agreed = format!("{},{server_first},{without_proof}", self.bare);
         let signature = self.hash.hmac(&self.hash.digest(&client_key), agreed.as_bytes());
         let proof: Vec<u8> = client_key.iter().zip(&signature).map(|(a, b)| a ^ b).collect();
-        let server_key = self.hash.hmac(&salted, b"Server Key");
+        let server_key = self.hash.hmac(&known.salted, b"Server Key");
         let expected = format!("v={}", BASE64.encode(self.hash.hmac(&server_key, agreed.as_bytes())));
         Ok((format!("{without_proof},p={}", BASE64.encode(proof)), expected))
     }
@@ -389,6 +414,27 @@ mod tests {
             assert_eq!(serde_json::from_str::<Verifier>(&stored).unwrap(), verifier);
             assert!(!stored.contains("wörd") && !format!("{verifier:?}").contains("salt"));
         }
+    }
+
+    #[test]
+    fn a_password_is_hashed_again_only_if_something_has_changed() {
+        let login = |password| Login::new(Hash::Sha256, "user", password, "abc");
+        let told = |salt: &[u8], times| {
+            Verifier::of_nobody(Hash::Sha256, salt.to_vec(), times).server_first("abcdef")
+        };
+        let mut known = SaltedPassword::default();
+        for (password, told) in [
+            ("one", told(b"salt", 10)),
+            ("one", told(b"salt", 10)),
+            ("one", told(b"pepper", 10)),
+            ("one", told(b"pepper", 11)),
+            ("two", told(b"pepper", 11)),
+        ] {
+            assert_eq!(login(password).last_with(&told, &mut known), login(password).last(&told));
+        }
+        known.salted[0] ^= 1;
+        let (login, told) = (login("two"), told(b"pepper", 11));
+        assert_ne!(login.last_with(&told, &mut known), login.last(&told), "what was kept is used");
     }
 
     #[test]
