@@ -14,6 +14,8 @@ use rcgen::{
 };
 use time::OffsetDateTime;
 
+/// As strong as the key exchange. P-384, the library's choice, makes each new connection several times dearer.
+const KEYS: &rcgen::SignatureAlgorithm = &rcgen::PKCS_ECDSA_P256_SHA256;
 /// Common name of the authority.
 const AUTHORITY: &str = "Altair cluster";
 /// How long the authority and its certificates are good.
@@ -70,7 +72,7 @@ pub(crate) fn create(out: &Path, hosts: &[String]) -> Result<String> {
     std::fs::create_dir_all(out).with_context(|| format!("making {}", out.display()))?;
     let key_file = out.join("ca.key");
     if !key_file.exists() {
-        let key = KeyPair::generate()?;
+        let key = KeyPair::generate_for(KEYS)?;
         let certificate = authority()?.self_signed(&key)?;
         write_key(&key_file, &key)?;
         write(&out.join("ca.crt"), &certificate.pem())?;
@@ -131,7 +133,7 @@ fn sign(out: &Path, name: &str, params: &CertificateParams) -> Result<()> {
         format!("{} has the authority's key: make it with altair certs create", key_file.display())
     })?;
     let issuer = Issuer::new(authority()?, KeyPair::from_pem(&key).context("ca.key is no key")?);
-    let own = KeyPair::generate()?;
+    let own = KeyPair::generate_for(KEYS)?;
     let certificate = params.signed_by(&own, &issuer)?;
     write_key(&out.join(format!("{name}.key")), &own)?;
     write(&out.join(format!("{name}.crt")), &certificate.pem())
