@@ -57,7 +57,7 @@ const IDLE: Duration = Duration::from_secs(300);
 /// wrong ones.
 const IDLE_MISSING: Duration = Duration::from_secs(10);
 
-/// Pause between two lookups of a missing topic, or of a new leader.
+/// Pause between two lookups of a missing topic.
 const LOOK_PAUSE: Duration = Duration::from_millis(50);
 /// So long after a leader was lost, its successor is looked for. An election takes less.
 const SUCCESSOR_WITHIN: Duration = Duration::from_secs(1);
@@ -86,8 +86,8 @@ pub(crate) struct Metadata {
     is_fetching: AtomicBool,
     /// Notified when somebody needs a topic that was not requested before.
     novelty: Notify,
-    /// Until then new leaders are looked for.
-    leaderless_until: Mutex<Option<Instant>>,
+    /// When a broker that led partitions was found gone.
+    leader_lost_at: Mutex<Option<Instant>>,
     /// Topics to request, and when each was last seen to be used.
     interest: Mutex<BTreeMap<String, Instant>>,
 }
@@ -102,7 +102,7 @@ impl Metadata {
             wake: Notify::new(),
             is_fetching: AtomicBool::new(false),
             novelty: Notify::new(),
-            leaderless_until: Mutex::default(),
+            leader_lost_at: Mutex::default(),
             interest: Mutex::default(),
         }
     }
@@ -134,14 +134,16 @@ impl Metadata {
 
     /// A broker that led partitions is gone: looks for the next leaders until there may be some.
     pub(crate) fn leader_lost(&self) {
-        *self.leaderless_until.lock() = Some(Instant::now() + SUCCESSOR_WITHIN);
+        *self.leader_lost_at.lock() = Some(Instant::now());
         self.request_refresh();
     }
 
     /// Time until the next fetch that nobody asks for.
     fn pause(&self) -> Duration {
-        let is_leaderless = self.leaderless_until.lock().is_some_and(|until| Instant::now() < until);
-        if is_leaderless { LOOK_PAUSE } else { self.max_age() }
+        let since =
+            self.leader_lost_at.lock().map(|at| at.elapsed()).filter(|since| *since < SUCCESSOR_WITHIN);
+        // Most elections end early, so the first looks follow each other closely.
+        since.map_or_else(|| self.max_age(), |since| since / 8)
     }
 
     /// Fetches and waits for the result, at most until `deadline`.
