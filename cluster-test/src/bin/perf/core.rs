@@ -7,7 +7,8 @@ use super::brokers::failover;
 use super::contest::{ALTAIR, Contest, FSYNC_ALL, Plan, Row, Side};
 use super::nats::Sync;
 use super::nats_load::{Load, consume, publish};
-use super::{http_load, kafka, keep_alive, program, queues, raw, scale, secured, slow_links};
+use super::single::{self, Door};
+use super::{kafka, keep_alive, program, queues, raw, scale, secured, slow_links};
 
 const ALTAIR_ALL: &str = "Altair, acks=all";
 const ALTAIR_UNPROBED: &str = "Altair, never probed";
@@ -23,8 +24,10 @@ pub(super) fn contests(plan: Plan) -> Vec<Contest> {
     let span = plan.span;
     let mut all = vec![machine(span), one_broker(span)];
     all.extend(produce(span));
+    all.push(one_partition(span));
     all.extend(kafka::is_there().then(kafka_1k));
-    all.extend([consume_1k(), tail_1k(span), e2e_1k(span), acks_leader(span), http_single(span)]);
+    all.extend([consume_1k(), tail_1k(span), e2e_1k(span), acks_leader(span)]);
+    all.extend(singles(span));
     all.extend([
         secured_1k(span),
         logins(span),
@@ -127,6 +130,46 @@ fn produce(span: Duration) -> [Contest; 3] {
     ]
 }
 
+/// As Apache Iggy is measured, whose server is in no registry of packages.
+fn one_partition(span: Duration) -> Contest {
+    const HUNDRED: &str = "Altair, batches of 100";
+    const READ: &str = "Altair, read";
+    let side = |name, durability, args, span| Side { name, ..ours(durability, 3, args, span) };
+    let rows = |of, what| {
+        [Row::new("mib", "MiB/s", what).of(of), Row::new("cpu", "CPU-s/GB", "… client and cluster").of(of)]
+    };
+    Contest::new(
+        "one-partition",
+        "one producer, one partition, RF 3, records of 1 KiB in batches of 1,000 and of 100",
+        vec![
+            side(
+                ALTAIR,
+                FSYNC_ALL,
+                "produce --partitions 1 --rf 3 --batch-size 1012KiB --warmup 8s",
+                Some(span),
+            ),
+            side(
+                HUNDRED,
+                FSYNC_ALL,
+                "produce --partitions 1 --rf 3 --batch-size 101KiB --warmup 8s",
+                Some(span),
+            ),
+            side(
+                READ,
+                "page cache",
+                "consume --partitions 1 --rf 3 --batch-size 1012KiB --preload 1GiB",
+                None,
+            ),
+        ],
+        [
+            rows(ALTAIR, "produce to one partition, batches of 1,000"),
+            rows(HUNDRED, "produce to one partition, batches of 100"),
+            rows(READ, "consume from one partition, batches of 1,000"),
+        ]
+        .concat(),
+    )
+}
+
 fn secured_1k(span: Duration) -> Contest {
     const ARGS: &str = "produce --partitions 12 --rf 3 --record-size 1KiB --warmup 8s";
     let row = |figure, unit, what| Row::new(figure, unit, what).of(ALTAIR_SECURED).against(ALTAIR);
@@ -147,10 +190,11 @@ fn secured_1k(span: Duration) -> Contest {
 fn logins(span: Duration) -> Contest {
     Contest::new(
         "logins",
-        "clients that log in with a password, connect by TLS and leave, beside 20,000 records a second",
+        "clients with a password that they hashed before connect by TLS, log in and leave, beside 20,000 records a second",
         vec![Side::new(ALTAIR, FSYNC_ALL, move || secured::logins(span))],
         vec![
-            Row::new("logins", "/s", "logins by password over new TLS connections").at_least(1_000.0),
+            Row::new("logins", "/s", "logins over new TLS connections, the password hashed once")
+                .at_least(1_000.0),
             Row::new("p99_alone", "ms", "… p99 of acks without them"),
             Row::new("p99_beside", "ms", "… and with them"),
         ],
@@ -158,7 +202,7 @@ fn logins(span: Duration) -> Contest {
 }
 
 fn kafka_1k() -> Contest {
-    let rate = |figure, what| Row::new(figure, "MB/s", what).against(KAFKA);
+    let rate = |figure, what| Row::new(figure, "MiB/s", what).against(KAFKA);
     Contest::new(
         "kafka-1k",
         "Kafka's own load generator on Altair and on Kafka: 500,000 records of 1 KiB, 6 partitions, acks=all",
@@ -234,18 +278,43 @@ fn acks_leader(span: Duration) -> Contest {
     )
 }
 
-fn http_single(span: Duration) -> Contest {
-    let what = "single messages of 100 B, 64 connections to one broker's HTTP port";
-    Contest::new(
-        "http-single",
-        "messages that come one by one over HTTP, on many connections",
-        vec![Side::new(ALTAIR, FSYNC_ALL, move || http_load::single(span))],
-        vec![
-            Row::new("records", "/s", what).at_least(15_000.0),
+fn singles(span: Duration) -> [Contest; 3] {
+    let contest = |name, door, what, rate: Row| {
+        let rows = vec![
+            rate,
             Row::new("p99", "ms", "… p99 of an answer"),
-            Row::new("cpu", "µs", "… processor time of a message, client and cluster"),
-        ],
-    )
+            Row::new("cpu", "µs", "… processor time of each, client and cluster"),
+            Row::new("in_entry", "records", "… that share an entry"),
+            Row::new("in_sync", "records", "… that share a sync"),
+        ];
+        Contest::new(
+            name,
+            what,
+            vec![Side::new(ALTAIR, FSYNC_ALL, move || single::measure(door, span))],
+            rows,
+        )
+    };
+    let rate = |what| Row::new("records", "/s", what);
+    [
+        contest(
+            "http-single",
+            Door::Http,
+            "messages that come one by one over HTTP, on many connections",
+            rate("single messages of 100 B, 64 connections to one broker's HTTP port").at_least(15_000.0),
+        ),
+        contest(
+            "grpc-single",
+            Door::Grpc,
+            "records that come one by one over gRPC, to the leader of one partition",
+            rate("single records of 100 B, 64 connections by gRPC to one partition"),
+        ),
+        contest(
+            "kafka-single",
+            Door::Kafka,
+            "the same at Kafka's port",
+            rate("single records of 100 B, 64 connections by Kafka's port to one partition"),
+        ),
+    ]
 }
 
 fn keep_alive(span: Duration) -> Contest {

@@ -10,11 +10,14 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use cluster_test::harness::{TestCluster, run};
-use rustix::process::{Pid, Signal, kill_process};
+use tokio::io::AsyncReadExt as _;
+use tokio::net::unix::pipe;
 
 use super::altair::bench_at;
 use super::contest::{Contest, Figures, Row};
-use super::{http_load, kafka, queues};
+use super::secured::Secured;
+use super::single::{Door, Target};
+use super::{kafka, queues};
 
 /// Looks a second at each processor.
 const RATE: u32 = 199;
@@ -43,9 +46,9 @@ const PARTS: [(&str, &[&str]); 9] = [
     ("raft", &["openraft", "raft_store::", "engine::raft::", "engine::partition::", "engine::metadata::"]),
 ];
 const WHAT: [(&str, &str); 12] = [
-    (CLIENT, "clients"),
+    (CLIENT, "clients, and all other programs"),
     ("doors", "gRPC, HTTP and Kafka's protocol"),
-    ("api", "checks, routing, metrics"),
+    ("api", "checks, routing, metrics, TLS handshakes"),
     ("queues", "who works on what"),
     ("push", "requests to endpoints"),
     ("raft", "agreement on entries"),
@@ -59,13 +62,18 @@ const WHAT: [(&str, &str); 12] = [
 
 pub(super) fn contests() -> Vec<Contest> {
     let mut all = vec![
-        contest("sdk", "1 KiB records written and read by the SDK", "CPU-s/GB", sdk),
+        contest("sdk-write", "1 KiB records written by the SDK", "CPU-s/GB", sdk_write),
+        contest("sdk-read", "1 KiB records read by the SDK", "CPU-s/GB", sdk_read),
         contest("http", "single messages over HTTP", "µs a message", http),
+        contest("logins", "logins by password over new TLS connections", "µs a login", logins),
         contest("queue", "records that 50 workers end one by one", "µs a record", queue),
         contest("push", "records sent to an HTTP endpoint", "µs a record", push),
     ];
     if kafka::is_there() {
-        all.push(contest("kafka", "1 KiB records written by Kafka's own producer", "CPU-s/GB", by_kafka));
+        all.extend([
+            contest("kafka-write", "1 KiB records written by Kafka's own producer", "CPU-s/GB", kafka_write),
+            contest("kafka-read", "1 KiB records read by Kafka's own consumer", "CPU-s/GB", kafka_read),
+        ]);
     }
     all
 }
@@ -80,28 +88,60 @@ fn contest<F: Future<Output = Result<Figures>> + 'static>(
     Contest::alone(name, what, (1, work), rows.into())
 }
 
-async fn sdk() -> Result<Figures> {
+async fn sdk_write() -> Result<Figures> {
     let cluster = TestCluster::start(3).await?;
     let bootstrap = cluster.brokers.bootstrap();
-    let args = ["e2e", "--partitions", "12", "--rf", "3", "--rate", "0", "--warmup", "0s"];
+    cluster.topic(&cluster.client().await?, "speed", 12, 3).await?;
+    let args = ["produce", "--topic", "speed", "--warmup", "0s"];
     bench_at(&bootstrap, &args, Some(WARMUP)).await?;
     let (told, spent) = watched(bench_at(&bootstrap, &args, Some(SPAN))).await?;
     Ok(each(&spent, told.get("records").context("records")? * SPAN as f64 * KIB / GB))
 }
 
-async fn by_kafka() -> Result<Figures> {
-    let cluster = TestCluster::start_with_kafka(3).await?;
-    cluster.topic(&cluster.client().await?, "speed", 6, 3).await?;
-    kafka::write(&cluster, RECORDS).await?;
+async fn sdk_read() -> Result<Figures> {
+    let cluster = TestCluster::start(3).await?;
+    let (bootstrap, client) = (cluster.brokers.bootstrap(), cluster.client().await?);
+    cluster.topic(&client, "orders", 12, 3).await?;
+    let record = |_| client::ProducerRecord::new("orders", vec![b'x'; 1 << 10]);
+    queues::write(&client, 4 * RECORDS, record).await?;
+    let (_, spent) = watched(bench_at(&bootstrap, &["consume", "--topic", "orders"], None)).await?;
+    Ok(each(&spent, 4.0 * RECORDS as f64 * KIB / GB))
+}
+
+async fn kafka_write() -> Result<Figures> {
+    let cluster = written_by_kafka(RECORDS).await?;
     let ((), spent) = watched(kafka::write(&cluster, 3 * RECORDS)).await?;
     Ok(each(&spent, 3.0 * RECORDS as f64 * KIB / GB))
 }
 
+async fn kafka_read() -> Result<Figures> {
+    let cluster = written_by_kafka(3 * RECORDS).await?;
+    let ((), spent) = watched(kafka::read(&cluster, 3 * RECORDS)).await?;
+    Ok(each(&spent, 3.0 * RECORDS as f64 * KIB / GB))
+}
+
+async fn written_by_kafka(records: u64) -> Result<TestCluster> {
+    let cluster = TestCluster::start_with_kafka(3).await?;
+    cluster.topic(&cluster.client().await?, "speed", 6, 3).await?;
+    kafka::write(&cluster, records).await?;
+    Ok(cluster)
+}
+
 async fn http() -> Result<Figures> {
-    let cluster = http_load::prepared().await?;
-    http_load::write(&cluster, Duration::from_secs(SPAN)).await?;
-    let (times, spent) = watched(http_load::write(&cluster, Duration::from_secs(SPAN))).await?;
+    let target = Target::start(Door::Http).await?;
+    target.write(Duration::from_secs(SPAN)).await?;
+    let (times, spent) = watched(target.write(Duration::from_secs(SPAN))).await?;
     Ok(each(&spent, times.len() as f64 / 1e6))
+}
+
+async fn logins() -> Result<Figures> {
+    let secured = Secured::start().await?;
+    let span = async {
+        tokio::time::sleep(Duration::from_secs(SPAN)).await;
+        Ok(())
+    };
+    let ((count, ()), spent) = watched(secured.logins_during(span)).await?;
+    Ok(each(&spent, count / 1e6))
 }
 
 async fn queue() -> Result<Figures> {
@@ -132,26 +172,33 @@ async fn watched<T>(work: impl Future<Output = Result<T>>) -> Result<(T, Figures
     let mut recorder = Command::new("perf")
         .args(["record", "--all-cpus", "--freq", &RATE.to_string(), "--call-graph", &stack, "--output"])
         .arg(&data)
-        .stdout(Stdio::null())
-        .stderr(Stdio::null())
+        // It starts the command once it records, and ends when that has read its input.
+        .args(["--mmap-pages", "8M", "--", "sh", "-c", "echo; read line"])
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
         .spawn()
         .context("starting perf: apt-get install linux-perf")?;
-    let done = work.await;
-    let own = i32::try_from(recorder.id()).ok().and_then(Pid::from_raw).context("a process")?;
-    kill_process(own, Signal::INT)?;
-    tokio::task::spawn_blocking(move || recorder.wait()).await??;
+    let mut output = pipe::Receiver::from_owned_fd(recorder.stdout.take().context("its output")?.into())?;
+    let done = if output.read_u8().await.is_ok() { Some(work.await) } else { None };
+    let own = i32::try_from(recorder.id())?;
+    let said = tokio::task::spawn_blocking(move || recorder.wait_with_output()).await??.stderr;
+    let said = String::from_utf8_lossy(&said);
+    let done = done
+        .filter(|_| !said.contains(" lost "))
+        .with_context(|| format!("perf did not see everything: {said}"))?;
     let looks = looks(&data, own).await?;
     Ok((done?, looks))
 }
 
-async fn looks(data: &Path, recorder: Pid) -> Result<Figures> {
+async fn looks(data: &Path, recorder: i32) -> Result<Figures> {
     let args = ["script", "--no-inline", "--fields", "comm,pid,ip,sym", "--input"];
     let args = args.map(|arg| arg.as_ref()).into_iter().chain([data.as_os_str()]);
     let output = run("perf".into(), args, None).await?;
     ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let mut counts: BTreeMap<&'static str, u32> = BTreeMap::new();
     for look in String::from_utf8_lossy(&output.stdout).split("\n\n") {
-        if let Some(part) = part(look, recorder.as_raw_nonzero().get()) {
+        if let Some(part) = part(look, recorder) {
             *counts.entry(part).or_default() += 1;
         }
     }
@@ -165,8 +212,15 @@ fn part(look: &str, recorder: i32) -> Option<&'static str> {
     let mut lines = look.trim_start_matches('\n').lines();
     let (thread, process) = lines.next()?.trim().rsplit_once(char::is_whitespace)?;
     let (thread, process) = (thread.trim(), process.parse::<i32>().ok()?);
-    if process <= 0 && thread.starts_with("swapper") || process == recorder {
+    if process == recorder {
         return None;
+    }
+    if process <= 0 && thread.starts_with("swapper") {
+        // A processor that has nothing else to do still serves interrupts.
+        let mut names = lines.filter_map(|line| line.trim().split_once(' '));
+        return names
+            .any(|(_, name)| ["handle_softirqs", "handle_irq_event"].contains(&name))
+            .then_some(KERNEL);
     }
     if !["altair", "wal"].contains(&thread) {
         let is_kernel = lines.all(|line| line.trim().starts_with("ffffffff"));
@@ -195,6 +249,7 @@ mod tests {
         assert_eq!(of("altair-cli 13 \n\t 1 engine::raft"), Some(CLIENT));
         assert_eq!(of("kworker/1:1 14 \n\t ffffffff81 writeback"), Some(KERNEL));
         assert_eq!(of("swapper 0 \n\t ffffffff81 idle"), None);
+        assert_eq!(of("swapper 0 \n\t ffffffff81 handle_softirqs\n\t ffffffff82 idle"), Some(KERNEL));
         assert_eq!(of("perf 9 \n\t 1 record"), None);
     }
 }

@@ -1,6 +1,6 @@
 //! Kafka's own load generator on Altair and on a real Kafka, by the script `cluster-test/kafka/speed`.
 
-use std::ffi::{OsStr, OsString};
+use std::ffi::OsString;
 use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
@@ -11,13 +11,15 @@ use super::program;
 
 /// Where Kafka and its tools are kept, beside the folder of the programs.
 const FOLDER: &str = "../kafka";
+/// With its best compiler, as in the script.
+const JAVA_OPTIONS: &str = "JAVA_OPTIONS=-Xms1G -Xmx1G -XX:+UseG1GC";
 
 /// True if this machine can run Kafka.
 pub(super) fn is_there() -> bool {
     program("java").is_some() && program("mvn").is_some()
 }
 
-/// What Kafka's producer writes and its consumer reads, in MB/s.
+/// What Kafka's producer writes and its consumer reads, in MiB/s.
 ///
 /// # Errors
 /// If one of them fails.
@@ -39,21 +41,31 @@ pub(super) async fn measure(side: &'static str) -> Result<Figures> {
 /// # Errors
 /// If it fails.
 pub(super) async fn write(cluster: &TestCluster, records: u64) -> Result<()> {
+    tool(
+        cluster,
+        records,
+        &["org.apache.kafka.tools.ProducerPerformance", "--record-size", "1024", "--throughput", "-1"],
+    )
+    .await
+}
+
+/// Reads so many records from it with Kafka's own consumer.
+///
+/// # Errors
+/// If it fails.
+pub(super) async fn read(cluster: &TestCluster, records: u64) -> Result<()> {
+    tool(cluster, records, &["org.apache.kafka.tools.ConsumerPerformance"]).await
+}
+
+async fn tool(cluster: &TestCluster, records: u64, tool: &[&str]) -> Result<()> {
     let folder = altair().parent().context("its folder")?.join(FOLDER).join("oracle-speed");
     let oracle = Path::new(env!("CARGO_MANIFEST_DIR")).join("kafka/oracle");
     let first = cluster.brokers.ids().next().context("a broker")?;
     let (address, count) = (cluster.brokers.addresses(first)?.kafka.to_string(), records.to_string());
-    let install = [folder.as_os_str(), "install".as_ref()];
-    let mut args = [folder.as_os_str(), "run".as_ref()].map(OsStr::to_owned).to_vec();
-    args.extend(
-        ["org.apache.kafka.tools.ProducerPerformance", "--topic", "speed", "--record-size", "1024"]
-            .map(OsString::from),
-    );
-    args.extend(
-        ["--throughput", "-1", "--bootstrap-server", &address, "--num-records", &count].map(OsString::from),
-    );
-    for output in [run(oracle.clone(), install, None).await?, run(oracle, args, None).await?] {
-        ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    }
+    let common = ["--topic", "speed", "--bootstrap-server", &address, "--num-records", &count];
+    let mut args = vec![JAVA_OPTIONS.into(), oracle.into_os_string(), folder.into_os_string(), "run".into()];
+    args.extend(tool.iter().chain(&common).map(OsString::from));
+    let output = run("env".into(), args, None).await?;
+    ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     Ok(())
 }

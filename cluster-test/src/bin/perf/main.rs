@@ -10,7 +10,6 @@ mod contest;
 mod core;
 mod costs;
 mod groups;
-mod http_load;
 mod kafka;
 mod keep_alive;
 mod nats;
@@ -21,6 +20,7 @@ mod quiet;
 mod raw;
 mod scale;
 mod secured;
+mod single;
 mod slow_links;
 mod table;
 

@@ -157,7 +157,7 @@ async fn busy(cluster: &TestCluster, span: Duration, figures: &mut Figures) -> R
 }
 
 /// Entries written to the write-ahead logs of all brokers, and the number of syncs.
-async fn counted(cluster: &TestCluster) -> Result<(f64, f64)> {
+pub(super) async fn counted(cluster: &TestCluster) -> Result<(f64, f64)> {
     let (mut appends, mut syncs) = (0.0, 0.0);
     for id in cluster.brokers.ids() {
         let answer = http_get(cluster.brokers.addresses(id)?.http, "/metrics", HTTP).await?;

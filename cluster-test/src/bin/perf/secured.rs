@@ -20,13 +20,15 @@ const LOGINS_AT_ONCE: usize = 16;
 const READY: Duration = Duration::from_secs(30);
 
 /// A cluster that asks for a login, with the files of its certificates.
-struct Secured {
+pub(super) struct Secured {
     cluster: TestCluster,
     certificates: tempfile::TempDir,
+    /// Hashes its password once: that is the work of clients, which have machines of their own.
+    user: Login,
 }
 
 impl Secured {
-    async fn start() -> Result<Self> {
+    pub(super) async fn start() -> Result<Self> {
         let certificates = tempfile::tempdir()?;
         let folder = certificates.path().display().to_string();
         let made = run(altair(), ["certs", "create", "--out", &folder], None).await?;
@@ -41,7 +43,7 @@ impl Secured {
             ("security.admin.password", PASSWORD),
         ];
         let cluster = TestCluster::start_with(3, &settings).await?;
-        let secured = Self { cluster, certificates };
+        let secured = Self { cluster, certificates, user: Login::password(USER, PASSWORD) };
         eventually("the first login", READY, || async { secured.log_in().await.ok() }).await?;
         Ok(secured)
     }
@@ -59,7 +61,26 @@ impl Secured {
     async fn log_in(&self) -> Result<Client> {
         let tls = Tls::trusting(std::fs::read(self.authority())?);
         let config = ClientConfig::new(self.cluster.brokers.bootstrap()).tls(tls);
-        Ok(Client::connect(config.login(Login::password(USER, PASSWORD))).await?)
+        Ok(Client::connect(config.login(self.user.clone())).await?)
+    }
+
+    /// Logs in as often as it goes while `beside` runs. Returns how often.
+    pub(super) async fn logins_during<T>(&self, beside: impl Future<Output = Result<T>>) -> Result<(f64, T)> {
+        let (ends, count) = (AtomicBool::new(false), AtomicU64::new(0));
+        let one_after_the_other = (0..LOGINS_AT_ONCE).map(|_| async {
+            while !ends.load(Ordering::Relaxed) {
+                self.log_in().await?;
+                count.fetch_add(1, Ordering::Relaxed);
+            }
+            anyhow::Ok(())
+        });
+        let beside = async {
+            let beside = beside.await;
+            ends.store(true, Ordering::Relaxed);
+            beside
+        };
+        let (beside, _) = tokio::try_join!(beside, try_join_all(one_after_the_other))?;
+        Ok((count.load(Ordering::Relaxed) as f64, beside))
     }
 
     async fn produce(&self, what: &[&str], span: Duration) -> Result<Figures> {
@@ -92,24 +113,11 @@ pub(super) async fn logins(span: Duration) -> Result<Figures> {
     let secured = Secured::start().await?;
     let load = ["produce", "--rate", RATE];
     let alone = secured.produce(&load, span).await?;
-    let (ends, count) = (AtomicBool::new(false), AtomicU64::new(0));
     let begun = tokio::time::Instant::now();
-    let one_after_the_other = (0..LOGINS_AT_ONCE).map(|_| async {
-        while !ends.load(Ordering::Relaxed) {
-            secured.log_in().await?;
-            count.fetch_add(1, Ordering::Relaxed);
-        }
-        anyhow::Ok(())
-    });
-    let beside = async {
-        let beside = secured.produce(&load, span).await;
-        ends.store(true, Ordering::Relaxed);
-        beside
-    };
-    let (beside, _) = tokio::try_join!(beside, try_join_all(one_after_the_other))?;
+    let (count, beside) = secured.logins_during(secured.produce(&load, span)).await?;
     let p99 = |figures: &Figures| figures.get("p99").copied().unwrap_or(f64::NAN);
     Ok(Figures::from([
-        ("logins", count.load(Ordering::Relaxed) as f64 / begun.elapsed().as_secs_f64()),
+        ("logins", count / begun.elapsed().as_secs_f64()),
         ("p99_alone", p99(&alone)),
         ("p99_beside", p99(&beside)),
     ]))

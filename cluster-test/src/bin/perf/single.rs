@@ -1,0 +1,222 @@
+//! Programs that do not batch: many connections to one door, each with one record at a time.
+
+#![expect(clippy::disallowed_methods, reason = "the connections of a load live as long as it")]
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
+use cluster_test::harness::{TestCluster, cpu_seconds};
+use futures::future::try_join_all;
+use hdrhistogram::Histogram;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
+use tokio::time::Instant;
+use tonic::transport::Channel;
+use wire::pb;
+use wire::pb::broker_client::BrokerClient;
+use wire::record::{Compression, RecordBatchBuilder};
+
+use super::contest::Figures;
+use super::scale::counted;
+
+const CONNECTIONS: usize = 64;
+const REPLICAS: u32 = 3;
+const WARMUP: Duration = Duration::from_secs(3);
+const TOPIC: &str = "single";
+const VALUE: [u8; 100] = [b'x'; 100];
+
+/// The way in.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Door {
+    /// One broker takes records for 12 partitions, and passes them on.
+    Http,
+    /// The leader takes records for its one partition, as with `Kafka`.
+    Grpc,
+    Kafka,
+}
+
+/// Three brokers with the topic that is written, and where to.
+pub(super) struct Target {
+    cluster: TestCluster,
+    door: Door,
+    address: SocketAddr,
+}
+
+/// Writes single records; the processor time is that of all brokers and of this program.
+///
+/// # Errors
+/// If a record is refused.
+pub(super) async fn measure(door: Door, span: Duration) -> Result<Figures> {
+    let target = Target::start(door).await?;
+    target.write(WARMUP).await?;
+    let spent = || anyhow::Ok(target.cluster.usage()?.cpu_seconds + cpu_seconds("self")?);
+    let ((entries, syncs), before) = (counted(&target.cluster).await?, spent()?);
+    let times = target.write(span).await?;
+    let (count, cost) = (times.len() as f64, spent()? - before);
+    let (copies, after) = (count * f64::from(REPLICAS), counted(&target.cluster).await?);
+    Ok(Figures::from([
+        ("records", count / span.as_secs_f64()),
+        ("p99", times.value_at_quantile(0.99) as f64 / 1e3),
+        ("cpu", cost / count * 1e6),
+        ("in_entry", copies / (after.0 - entries)),
+        ("in_sync", copies / (after.1 - syncs)),
+    ]))
+}
+
+impl Target {
+    pub(super) async fn start(door: Door) -> Result<Self> {
+        let cluster = TestCluster::start_with_kafka(REPLICAS).await?;
+        let client = cluster.client().await?;
+        cluster.topic(&client, TOPIC, if door == Door::Http { 12 } else { 1 }, REPLICAS).await?;
+        let addresses = cluster.brokers.addresses(cluster.leader(&client, TOPIC, 0, None).await?)?;
+        let address = match door {
+            Door::Http => addresses.http,
+            Door::Grpc => addresses.grpc,
+            Door::Kafka => addresses.kafka,
+        };
+        Ok(Self { cluster, door, address })
+    }
+
+    /// Writes on all connections for so long. Returns how long each record took. Unit: µs.
+    pub(super) async fn write(&self, span: Duration) -> Result<Histogram<u64>> {
+        let until = Instant::now() + span;
+        let writers =
+            (0..CONNECTIONS).map(|_| tokio::spawn(write_one_by_one(self.door, self.address, until)));
+        let mut times = Histogram::new(3)?;
+        for one in try_join_all(writers).await? {
+            times.add(one?)?;
+        }
+        ensure!(!times.is_empty(), "nothing was written");
+        Ok(times)
+    }
+}
+
+async fn write_one_by_one(door: Door, address: SocketAddr, until: Instant) -> Result<Histogram<u64>> {
+    let (mut connection, mut times) = (Connection::open(door, address).await?, Histogram::new(3)?);
+    loop {
+        let sent = Instant::now();
+        if sent >= until {
+            return Ok(times);
+        }
+        connection.write().await?;
+        times.record(u64::try_from(sent.elapsed().as_micros())?)?;
+    }
+}
+
+/// Length of the first answer in a buffer, once it is whole; an error if it refuses.
+type AnswerLength = fn(&[u8]) -> Result<Option<usize>>;
+
+enum Connection {
+    /// Sends the same bytes each time.
+    Plain {
+        stream: TcpStream,
+        request: Bytes,
+        answer: BytesMut,
+        length: AnswerLength,
+    },
+    Grpc(BrokerClient<Channel>),
+}
+
+impl Connection {
+    async fn open(door: Door, address: SocketAddr) -> Result<Self> {
+        let (request, length): (_, AnswerLength) = match door {
+            Door::Http => (http_request(address), http_answer_length),
+            Door::Kafka => (kafka_request()?, kafka_answer_length),
+            Door::Grpc => return Ok(Self::Grpc(BrokerClient::connect(format!("http://{address}")).await?)),
+        };
+        let stream = TcpStream::connect(address).await?;
+        stream.set_nodelay(true)?;
+        Ok(Self::Plain { stream, request, answer: BytesMut::with_capacity(4 << 10), length })
+    }
+
+    /// Writes a record and waits until it is acknowledged.
+    async fn write(&mut self) -> Result<()> {
+        match self {
+            Self::Plain { stream, request, answer, length } => {
+                stream.write_all(request).await?;
+                loop {
+                    if let Some(length) = length(answer)? {
+                        answer.advance(length);
+                        return Ok(());
+                    }
+                    ensure!(stream.read_buf(answer).await? > 0, "the broker closed the connection");
+                }
+            }
+            Self::Grpc(client) => {
+                let records =
+                    vec![pb::Record { value: Some(Bytes::from_static(&VALUE)), ..Default::default() }];
+                let one = pb::PartitionProduce { topic: TOPIC.to_owned(), records, ..Default::default() };
+                let answer = client
+                    .produce(pb::ProduceRequest { partitions: vec![one], ..Default::default() })
+                    .await?;
+                let result = answer.into_inner().results.pop().context("a receipt")?;
+                ensure!(result.error.is_none(), "{:?}", result.error);
+                Ok(())
+            }
+        }
+    }
+}
+
+fn http_request(address: SocketAddr) -> Bytes {
+    let message = format!(r#"{{"topic":"{TOPIC}","value":"{}"}}"#, String::from_utf8_lossy(&VALUE));
+    Bytes::from(format!(
+        "POST /api/v1/messages HTTP/1.1\r\nhost: {address}\r\ncontent-type: application/json\r\ncontent-length: {}\r\n\r\n{message}",
+        message.len()
+    ))
+}
+
+/// Produce in version 3, with `acks=all`.
+fn kafka_request() -> Result<Bytes> {
+    let mut batch = RecordBatchBuilder::new(Compression::None);
+    batch.push(1, None, Some(&VALUE), &[]);
+    let (batch, mut request) = (batch.build()?, Vec::new());
+    // Key, version, a number in two halves, no name of the client, no transaction, acks.
+    [0, 3, 0, 0, -1, -1, -1].into_iter().for_each(|field| request.put_i16(field));
+    // Time to wait, one topic.
+    [30_000, 1].into_iter().for_each(|field| request.put_i32(field));
+    request.put_i16(TOPIC.len().try_into()?);
+    request.put_slice(TOPIC.as_bytes());
+    // One partition, its number, its batch.
+    [1, 0, batch.len().try_into()?].into_iter().for_each(|field| request.put_i32(field));
+    request.put_slice(&batch);
+    Ok([&u32::try_from(request.len())?.to_be_bytes()[..], &request].concat().into())
+}
+
+fn kafka_answer_length(buffer: &[u8]) -> Result<Option<usize>> {
+    /// Behind length, number, one topic with its name, and one partition with its number.
+    const ERROR_AT: usize = 4 + 4 + 4 + 2 + TOPIC.len() + 4 + 4;
+    let Some(length) = buffer.first_chunk() else { return Ok(None) };
+    let Some(answer) = buffer.get(..4 + usize::try_from(u32::from_be_bytes(*length))?) else {
+        return Ok(None);
+    };
+    let error = answer.get(ERROR_AT..ERROR_AT + 2);
+    ensure!(error == Some(&[0, 0]), "Kafka's port answered with the error {error:?}");
+    Ok(Some(answer.len()))
+}
+
+fn http_answer_length(buffer: &[u8]) -> Result<Option<usize>> {
+    let Some(end) = buffer.windows(4).position(|part| part == b"\r\n\r\n") else { return Ok(None) };
+    let head = std::str::from_utf8(&buffer[..end])?;
+    ensure!(head.starts_with("HTTP/1.1 200 "), "{}", String::from_utf8_lossy(buffer));
+    let length = head.lines().filter_map(|line| line.split_once(':'));
+    let mut length = length.filter(|(name, _)| name.eq_ignore_ascii_case("content-length"));
+    let (_, length) = length.next().context("an answer without content-length")?;
+    let whole = end + 4 + length.trim().parse::<usize>()?;
+    Ok((buffer.len() >= whole).then_some(whole))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::http_answer_length;
+
+    #[test]
+    fn an_answer_ends_where_it_says() {
+        let answer = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n{}HTTP/1.1";
+        assert_eq!(http_answer_length(answer).unwrap(), Some(answer.len() - 8));
+        assert_eq!(http_answer_length(&answer[..30]).unwrap(), None);
+        assert_eq!(http_answer_length(&answer[..answer.len() - 9]).unwrap(), None);
+        assert!(http_answer_length(b"HTTP/1.1 503 Service Unavailable\r\n\r\n").is_err());
+    }
+}
