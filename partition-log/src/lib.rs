@@ -35,6 +35,7 @@
 //!   the tail cache holds what was written by this process and is not checked.
 
 mod arrivals;
+mod batches;
 mod compaction;
 mod config;
 mod error;
@@ -62,6 +63,7 @@ mod taken;
 mod wal_usage;
 mod written_back;
 
+pub use batches::ReadBatches;
 pub use compaction::{Bounds, Compaction, Step};
 pub use config::LogConfig;
 pub use error::LogError;

@@ -72,7 +72,8 @@ impl PartitionLog {
     /// [`LogError::BadBatch`], [`LogError::StaleEpoch`] and a shortage ([`LogError::is_shortage`]) leave the
     /// log unchanged. After any other error the log takes no more writes.
     pub fn append(&mut self, batch: Bytes, epoch: LeaderEpoch, time_ms: i64) -> Result<Appended, LogError> {
-        self.append_from(batch, epoch, time_ms, None)
+        let header = BatchHeader::parse(&batch).map_err(LogError::BadBatch)?;
+        self.append_from((header, batch), epoch, time_ms, None)
     }
 
     /// True if [`PartitionLog::append_from`] would use a durable copy of a batch of this length.
@@ -81,20 +82,20 @@ impl PartitionLog {
         self.busy && len >= self.config.write_once_bytes
     }
 
-    /// As [`PartitionLog::append`]. The segment may refer to the durable copy in a file of the write-ahead
+    /// As [`PartitionLog::append`], for a batch whose header was read. The segment may refer to the durable copy in a file of the write-ahead
     /// log instead of writing the batch again; it then keeps that file by a hard link.
     ///
     /// # Errors
     /// As [`PartitionLog::append`].
     pub fn append_from(
         &mut self,
-        batch: Bytes,
+        (header, batch): (BatchHeader, Bytes),
         epoch: LeaderEpoch,
         time_ms: i64,
         copy: Option<&DurableCopy>,
     ) -> Result<Appended, LogError> {
         self.shared.check()?;
-        let header = BatchHeader::parse(&batch).map_err(LogError::BadBatch)?;
+        debug_assert_eq!(BatchHeader::parse(&batch).ok(), Some(header), "the header is the batch's own");
         if header.total_len() != batch.len() {
             let (needed, have) = (header.total_len(), batch.len());
             return Err(LogError::BadBatch(RecordError::Truncated { needed, have }));

@@ -9,11 +9,12 @@ use wire::limits::INFLATED_BYTES_MAX;
 use wire::record::{BatchHeader, decode_records};
 
 use crate::LogError;
+use crate::batches::ReadBatches;
 use crate::leader_epochs::LeaderEpochs;
 use crate::scan::{BatchScan, Scanned, Wait};
 use crate::segment::Segment;
 use crate::shared::{Shared, View};
-use crate::stamped::StampedBatch;
+use crate::stamped::joined;
 use crate::state::{SegmentInfo, StateSnapshot};
 use crate::written_back::WrittenBack;
 
@@ -27,7 +28,7 @@ const CHECKED_AT_ONCE: usize = 1 << 20;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ReadOutcome {
     /// Whole batches in order; the first holds the wanted offset and may begin before it. Empty at the end.
-    Data(Vec<Bytes>),
+    Data(ReadBatches),
     /// The data is not in memory, so the read would have to wait for the disk.
     WouldBlock,
 }
@@ -42,6 +43,8 @@ pub struct LogReader {
 /// A read in progress.
 struct Read {
     out: Vec<Bytes>,
+    /// What the last of them was cut from.
+    buffer: Bytes,
     at: u64,
     upto: u64,
     room: usize,
@@ -116,14 +119,17 @@ impl LogReader {
         nowait: bool,
     ) -> Result<ReadOutcome, LogError> {
         let wait = if nowait { Wait::Never } else { Wait::Allowed };
-        let mut read = Read { out: Vec::new(), at: from.0, upto: upto.0, room: max_bytes, wait };
+        let (out, buffer) = (Vec::new(), Bytes::new());
+        let mut read = Read { out, buffer, at: from.0, upto: upto.0, room: max_bytes, wait };
         loop {
             match self.step(&mut read) {
                 Ok(Step::More) => {}
                 Ok(Step::WouldBlock) if read.out.is_empty() => return Ok(ReadOutcome::WouldBlock),
                 Err(error) if read.out.is_empty() => return Err(error),
                 // Batches read before an error are valid; the next read meets the error again.
-                Ok(Step::Done | Step::WouldBlock) | Err(_) => return Ok(ReadOutcome::Data(read.out)),
+                Ok(Step::Done | Step::WouldBlock) | Err(_) => {
+                    return Ok(ReadOutcome::Data(ReadBatches::cut_from(read.buffer, read.out)));
+                }
             }
         }
     }
@@ -147,7 +153,9 @@ impl LogReader {
         if let Some(found) = view.tail.collect(read.at, read.upto, read.room, read.out.is_empty()) {
             // Batches are copied without the lock.
             drop(view);
-            read.out.extend(found.iter().map(StampedBatch::joined));
+            read.buffer = joined(&found);
+            let mut rest = read.buffer.clone();
+            read.out.extend(found.iter().map(|batch| rest.split_to(batch.len())));
             return Ok(Step::Done);
         }
         let Some(segment) = segment_of(&view, read.at) else {
@@ -156,8 +164,12 @@ impl LogReader {
         };
         let epochs = view.epochs.clone();
         drop(view);
-        let Some(scan) = segment.scan_for_offset(read.at, read.wait)? else { return Ok(Step::WouldBlock) };
-        read_segment(scan, &epochs, read)
+        let Some(mut scan) = segment.scan_for_offset(read.at, read.wait)? else {
+            return Ok(Step::WouldBlock);
+        };
+        let step = read_segment(&mut scan, &epochs, read);
+        read.buffer = scan.into_buffer();
+        step
     }
 
     /// The first record below `upto` with a timestamp of at least `timestamp_ms`, and its timestamp. Waits
@@ -380,32 +392,28 @@ fn segment_of(view: &View, offset: u64) -> Option<Arc<Segment>> {
 }
 
 /// Takes batches of one segment as long as they fit.
-fn read_segment(scan: BatchScan, epochs: &LeaderEpochs, read: &mut Read) -> Result<Step, LogError> {
-    let mut scan = scan.chunk_len(read.room);
+fn read_segment(scan: &mut BatchScan, epochs: &LeaderEpochs, read: &mut Read) -> Result<Step, LogError> {
+    scan.want(read.room);
     match scan.skip_below(read.at)? {
         Scanned::Batch(()) => {}
         Scanned::WouldBlock => return Ok(Step::WouldBlock),
         Scanned::End => return Err(scan.corrupt("the segment ends before the offset")),
     }
     loop {
-        match scan.peek()? {
-            Scanned::Batch(header) if !read.fits(&header) => {
-                // A damaged header may claim any offsets: before it ends a read that has nothing, it is checked.
-                if read.out.is_empty() {
-                    scan.next()?;
-                }
-                return Ok(Step::Done);
-            }
-            Scanned::Batch(_) => {}
+        let header = match scan.peek()? {
+            Scanned::Batch(header) => header,
             Scanned::WouldBlock => return Ok(Step::WouldBlock),
             // The next segment begins here, or this is the log end.
             Scanned::End => return Ok(Step::More),
-        }
-        let (header, batch) = match scan.next()? {
-            Scanned::Batch(found) => found,
-            Scanned::WouldBlock => return Ok(Step::WouldBlock),
-            Scanned::End => return Ok(Step::More),
         };
+        if !read.fits(&header) {
+            // A damaged header may claim any offsets: before it ends a read that has nothing, it is checked.
+            if read.out.is_empty() {
+                scan.checked(&header)?;
+            }
+            return Ok(Step::Done);
+        }
+        let Some(batch) = scan.checked(&header)? else { return Ok(Step::WouldBlock) };
         // The checksum does not cover the epoch, so it is compared with the known one. Use the last record:
         // it is above the log start, so its epoch is still known.
         let known = epochs.epoch_at(header.last_offset());
@@ -414,7 +422,12 @@ fn read_segment(scan: BatchScan, epochs: &LeaderEpochs, read: &mut Read) -> Resu
             return Err(LogError::Corrupt { segment, at, what: "the batch has another leader epoch" });
         }
         let next = header.next_offset().0;
-        if header.record_count == 0 { read.pass(next) } else { read.take(batch, next) }
+        if header.record_count == 0 {
+            read.pass(next)
+        } else {
+            read.take(batch, next)
+        }
+        scan.want(read.room);
     }
 }
 

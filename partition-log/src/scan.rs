@@ -14,8 +14,10 @@ const CRC_START: usize = 21;
 
 /// Minimum size of a read: few system calls, and the data is still in the L2 cache when it is checked.
 const CHUNK_MIN: usize = 64 << 10;
-/// Maximum size of a read, unless one batch is larger.
+/// Maximum size of a read, unless one batch is larger. It is what clients ask of a partition by default.
 const CHUNK_MAX: usize = 1 << 20;
+/// What a reader needs beside its batches: those between the entry of the index and the first, and the header behind the last.
+const AROUND: usize = 8 << 10;
 
 /// Whether a read may wait for the disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -45,7 +47,9 @@ pub(crate) struct BatchScan {
     position: u64,
     /// End of the bytes that belong to the log.
     limit: u64,
-    /// Bytes from `position` on.
+    /// What was read last.
+    buffer: Bytes,
+    /// Its bytes from `position` on.
     chunk: Bytes,
     chunk_len: usize,
     wait: Wait,
@@ -61,13 +65,17 @@ impl BatchScan {
         limit: u64,
     ) -> Self {
         let (chunk, chunk_len, wait) = (Bytes::new(), CHUNK_MAX, Wait::Allowed);
-        Self { file, segment, expected, position, limit, chunk, chunk_len, wait }
+        Self { file, segment, expected, position, limit, buffer: Bytes::new(), chunk, chunk_len, wait }
     }
 
-    /// Sets the size of reads, within the bounds.
-    pub(crate) fn chunk_len(mut self, len: usize) -> Self {
-        self.chunk_len = len.clamp(CHUNK_MIN, CHUNK_MAX);
-        self
+    /// Says how many bytes of batches are still wanted, so that one read brings them all, within its bounds, and little else.
+    pub(crate) fn want(&mut self, bytes: usize) {
+        self.chunk_len = (bytes.min(CHUNK_MAX) + AROUND).max(CHUNK_MIN);
+    }
+
+    /// What the last batches were cut from.
+    pub(crate) fn into_buffer(self) -> Bytes {
+        self.buffer
     }
 
     pub(crate) fn wait(mut self, wait: Wait) -> Self {
@@ -131,15 +139,19 @@ impl BatchScan {
             Scanned::End => return Ok(Scanned::End),
             Scanned::WouldBlock => return Ok(Scanned::WouldBlock),
         };
+        Ok(self.checked(&header)?.map_or(Scanned::WouldBlock, |batch| Scanned::Batch((header, batch))))
+    }
+
+    /// The batch whose header [`BatchScan::peek`] has just returned, its checksum verified; `None` if that would mean waiting.
+    pub(crate) fn checked(&mut self, header: &BatchHeader) -> Result<Option<Bytes>, LogError> {
         if !self.fill(header.total_len())? {
-            return Ok(Scanned::WouldBlock);
+            return Ok(None);
         }
         let checked = self.chunk.get(CRC_START..header.total_len()).unwrap_or_default();
         if crc32c::crc32c(checked) != header.crc {
             return Err(self.corrupt("the checksum of the batch does not match"));
         }
-        let batch = self.take(&header);
-        Ok(Scanned::Batch((header, batch)))
+        Ok(Some(self.take(header)))
     }
 
     /// First offset of the segment.
@@ -176,7 +188,8 @@ impl BatchScan {
             Wait::Never if !self.file.read_nowait(&mut buf, self.position)? => return Ok(false),
             Wait::Allowed | Wait::Never => {}
         }
-        self.chunk = Bytes::from(buf);
+        self.buffer = Bytes::from(buf);
+        self.chunk = self.buffer.clone();
         Ok(true)
     }
 }

@@ -31,15 +31,16 @@ impl StampedBatch {
         stamp(&mut header, Offset(self.base), self.epoch);
         (header, rest)
     }
+}
 
-    /// The bytes as stored in the log, copied into one piece.
-    pub(crate) fn joined(&self) -> Bytes {
-        let (header, rest) = self.parts();
-        let mut bytes = BytesMut::with_capacity(self.len());
+/// The bytes of batches as stored in the log, copied into one piece.
+pub(crate) fn joined(batches: &[StampedBatch]) -> Bytes {
+    let mut bytes = BytesMut::with_capacity(batches.iter().map(StampedBatch::len).sum());
+    for (header, rest) in batches.iter().map(StampedBatch::parts) {
         bytes.extend_from_slice(&header);
         bytes.extend_from_slice(rest);
-        bytes.freeze()
     }
+    bytes.freeze()
 }
 
 #[cfg(test)]
@@ -54,7 +55,7 @@ mod tests {
         builder.push(5, Some(b"key"), Some(&[7; 500]), &[]);
         let batch = builder.build().expect("a batch");
         let stamped = StampedBatch { base: 70, next: 71, epoch: LeaderEpoch(3), batch: batch.clone() };
-        let joined = stamped.joined();
+        let joined = joined(std::slice::from_ref(&stamped));
         let header = validate_batch(&joined).expect("the checksum leaves the place out");
         assert_eq!((header.base_offset, header.leader_epoch), (70, 3));
         let (head, rest) = stamped.parts();

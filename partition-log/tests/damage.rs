@@ -48,7 +48,7 @@ fn any_flipped_bit_of_a_log_file_is_corrupt_and_never_read() {
             for from in (0..model.next()).step_by(5) {
                 match log.reader().read(Offset(from), log.next_offset(), 1, false) {
                     Ok(ReadOutcome::Data(found)) => {
-                        assert_eq!(found, model.read(from, model.next(), 1).unwrap())
+                        assert_eq!(found.to_vec(), model.read(from, model.next(), 1).unwrap())
                     }
                     Err(LogError::Corrupt { .. }) => {}
                     other => panic!("{other:?}"),
@@ -69,7 +69,7 @@ fn what_stands_before_the_damage_is_still_read() {
     let upto = log.next_offset();
     let before_last = model.next() - 2;
     let read = |from: u64| log.reader().read(Offset(from), upto, usize::MAX, false);
-    assert_eq!(read(0).unwrap(), ReadOutcome::Data(model.read(0, before_last, usize::MAX).unwrap()));
+    assert_eq!(read(0).unwrap(), ReadOutcome::Data(model.read(0, before_last, usize::MAX).unwrap().into()));
     assert!(matches!(read(before_last), Err(LogError::Corrupt { .. })));
 }
 
@@ -78,7 +78,7 @@ fn reopened_is_right(host: &Host, model: &Model) {
     let (log, _) = host.open().unwrap();
     for from in 0..model.next() {
         let found = log.reader().read(Offset(from), log.next_offset(), 400, false).unwrap();
-        assert_eq!(found, ReadOutcome::Data(model.read(from, model.next(), 400).unwrap()));
+        assert_eq!(found, ReadOutcome::Data(model.read(from, model.next(), 400).unwrap().into()));
         let time = i64::try_from(from / 2).unwrap();
         let since = log.reader().offset_for_time(time, log.next_offset()).unwrap();
         assert_eq!(since.map(|(at, time)| (at.0, time)), model.since(time, model.next()));

@@ -7,9 +7,9 @@ mod common;
 
 use common::{Host, Input, Model, append, read_all, replay, small};
 use disk::faulty::FaultyDisk;
-use partition_log::{LogError, PartitionLog, ReadOutcome};
+use partition_log::{LogConfig, LogError, PartitionLog, ReadOutcome};
 use proptest::prelude::*;
-use wire::ids::Offset;
+use wire::ids::{LeaderEpoch, Offset};
 
 #[derive(Debug, Clone)]
 enum Op {
@@ -136,7 +136,10 @@ impl Run {
                 assert!(wanted.starts_with(&found));
                 assert!(wanted.is_empty() || !found.is_empty());
             }
-            (Ok(ReadOutcome::Data(found)), Some(wanted)) => assert_eq!(found, wanted),
+            (Ok(ReadOutcome::Data(found)), Some(wanted)) => {
+                assert_eq!(found.joined(), wanted.concat());
+                assert_eq!(found.to_vec(), wanted);
+            }
             (Ok(ReadOutcome::WouldBlock), Some(_)) => assert!(nowait),
             (Err(LogError::OffsetOutOfRange { .. }), None) => {}
             other => panic!("{other:?}"),
@@ -166,5 +169,24 @@ proptest! {
             run.step(op);
             run.check();
         }
+    }
+}
+
+#[test]
+fn what_is_read_from_memory_or_from_a_segment_is_joined_without_a_copy() {
+    for tail_cache_bytes in [0, 1 << 20] {
+        let config = LogConfig { tail_cache_bytes, ..LogConfig::default() };
+        let disk = std::sync::Arc::new(FaultyDisk::new(1));
+        let (mut log, _) = PartitionLog::open(disk, "/log".as_ref(), config, None, None).unwrap();
+        for _ in 0..2_000 {
+            let mut batch = wire::record::RecordBatchBuilder::new(wire::record::Compression::None);
+            batch.push(1, None, Some(&[7; 100]), &[]);
+            log.append(batch.build().unwrap(), LeaderEpoch(1), 1).unwrap();
+        }
+        // From between two entries of the index, and not to the end.
+        let read = log.reader().read(Offset(10), log.next_offset(), 100 << 10, false);
+        let Ok(ReadOutcome::Data(batches)) = read else { panic!("{read:?}") };
+        assert_eq!(batches.len(), (100 << 10) / batches[0].len());
+        assert_eq!(batches.joined().as_ptr(), batches[0].as_ptr());
     }
 }

@@ -53,16 +53,16 @@ mod validate;
 mod varint;
 mod walk;
 
-pub use admit::{admit_batch, admit_batch_within};
+pub use admit::{admit_batch, admit_batch_within, admit_split};
 pub use builder::RecordBatchBuilder;
 pub use checksum::append_checksum;
 pub use codec::inflate_limit;
 pub use compression::Compression;
-pub use decode::{OwnedRecord, decode_records};
+pub use decode::{OwnedRecord, decode_batch, decode_records};
 pub use error::RecordError;
 pub use header::{
-    BatchHeader, BatchIter, ProducerStamp, seal, set_append_time, set_producer, set_transaction, settled,
-    split_batches, stamp,
+    BatchHeader, BatchIter, ProducerStamp, is_outside_transactions, records_in, seal, set_append_time,
+    set_producer, set_transaction, settled, split_batches, stamp,
 };
 pub use leftovers::without_leftovers;
 pub use marker::marker;

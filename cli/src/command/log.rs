@@ -351,7 +351,8 @@ mod tests {
         log.flush_plan().unwrap().run().unwrap();
         let durable = DurableCopy { file: 7, path: dir.path().join("7.wal"), offset: 0 };
         write(&durable.path, &batch(0, 2));
-        log.append_from(batch(0, 2).into(), LeaderEpoch(3), 1_000, Some(&durable)).unwrap();
+        let header = wire::record::BatchHeader::parse(&batch(0, 2)).unwrap();
+        log.append_from((header, batch(0, 2).into()), LeaderEpoch(3), 1_000, Some(&durable)).unwrap();
         log.flush_plan().unwrap().run().unwrap();
         drop(log);
         std::fs::remove_file(&durable.path).unwrap();

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use wire::api_error::ApiError;
 use wire::ids::Offset;
-use wire::record::{BatchHeader, OwnedRecord, RecordError, decode_records, split_batches, validate_batch};
+use wire::record::{OwnedRecord, decode_batch, split_batches};
 
 use super::record::ConsumedRecord;
 use super::shared::{Chunk, Shared};
@@ -74,7 +74,8 @@ impl OpenChunk {
             self.batch = None;
             let Some(batch) = self.rest.front() else { return Ok(false) };
             // A batch that begins later than the one before ends stands behind records that compaction removed.
-            let (header, records) = decode(batch, config)?;
+            let (header, records) = decode_batch(batch, config.inflated_bytes_max as usize, config.check_crc)
+                .map_err(|error| ClientError::Failed(error.into()))?;
             self.batch_end = header.next_offset().0;
             self.records = records.into_iter();
             self.batch = self.rest.pop_front();
@@ -92,14 +93,6 @@ impl OpenChunk {
             headers: record.headers,
         }
     }
-}
-
-fn decode(batch: &[u8], config: &ConsumerConfig) -> Result<(BatchHeader, Vec<OwnedRecord>), ClientError> {
-    let failed = |error: RecordError| ClientError::Failed(error.into());
-    let header = if config.check_crc { validate_batch(batch) } else { BatchHeader::parse(batch) };
-    let header = header.map_err(failed)?;
-    let records = decode_records(batch, config.inflated_bytes_max as usize).map_err(failed)?;
-    Ok((header, records))
 }
 
 /// Cuts an answer into batches, and returns the offset after the last one. A damaged batch ends the list,

@@ -162,7 +162,8 @@ impl Host {
     pub(crate) fn append(&self, log: &mut PartitionLog, input: &Input) -> Result<(), LogError> {
         let Some(wal) = &self.wal else { return append(log, input) };
         let copy = wal.borrow_mut().write(&self.disk, &input.batch())?;
-        log.append_from(input.batch(), LeaderEpoch(input.epoch), input.timestamps[0], Some(&copy))?;
+        let header = BatchHeader::parse(&input.batch()).unwrap();
+        log.append_from((header, input.batch()), LeaderEpoch(input.epoch), input.timestamps[0], Some(&copy))?;
         Ok(())
     }
 

@@ -31,7 +31,19 @@ pub fn admit_batch(batch: Bytes) -> Result<(BatchHeader, Bytes), RecordError> {
 /// # Errors
 /// The first thing found wrong; [`RecordError::InflatedTooLarge`] also if not enough is left.
 pub fn admit_batch_within(batch: Bytes, left: &mut usize) -> Result<(BatchHeader, Bytes), RecordError> {
-    let header = check_envelope(&batch)?;
+    admit_split((BatchHeader::parse(&batch)?, batch), left)
+}
+
+/// [`admit_batch_within`] for a batch with its own header, as [`split_batches`](super::split_batches) returns them.
+///
+/// # Errors
+/// As [`admit_batch_within`].
+pub fn admit_split(
+    (header, batch): (BatchHeader, Bytes),
+    left: &mut usize,
+) -> Result<(BatchHeader, Bytes), RecordError> {
+    debug_assert_eq!(BatchHeader::parse(&batch).ok(), Some(header), "the header is the batch's own");
+    check_envelope(&header, &batch, true)?;
     if header.is_control() || header.is_transactional() && header.producer().is_none() {
         return Err(RecordError::UnsupportedAttributes(header.attributes));
     }

@@ -7,7 +7,7 @@ use super::compression::Compression;
 use super::error::RecordError;
 use super::header::BatchHeader;
 use super::null::{is_null, null};
-use super::validate::validate_batch;
+use super::validate::{check_envelope, check_possible_count};
 use super::walk::{RecordView, next_header, walk};
 use super::{BATCH_HEADER_LEN, RECORD_LEN_MIN};
 use crate::ids::Offset;
@@ -30,14 +30,30 @@ pub struct OwnedRecord {
 /// Checks and decodes exactly one batch.
 ///
 /// # Errors
-/// As [`validate_batch`], and if the records do not inflate within `max_inflated` bytes (the ratio is bounded too, see
+/// As [`validate_batch`](super::validate_batch), and if the records do not inflate within `max_inflated` bytes (the ratio is bounded too, see
 /// [`super::inflate_limit`]) or do not agree with the header.
 pub fn decode_records(batch: &[u8], max_inflated: usize) -> Result<Vec<OwnedRecord>, RecordError> {
-    let header = validate_batch(batch)?;
+    decode_batch(batch, max_inflated, true).map(|(_, records)| records)
+}
+
+/// [`decode_records`] with the header. Without `check_crc` the checksum is not looked at.
+///
+/// # Errors
+/// As [`decode_records`].
+pub fn decode_batch(
+    batch: &[u8],
+    max_inflated: usize,
+    check_crc: bool,
+) -> Result<(BatchHeader, Vec<OwnedRecord>), RecordError> {
+    let header = BatchHeader::parse(batch)?;
+    check_envelope(&header, batch, check_crc)?;
     let block = &batch[BATCH_HEADER_LEN..];
     let records = match header.compression()? {
         Compression::None => Bytes::copy_from_slice(block),
-        compressed => Bytes::from(inflate(compressed, block, max_inflated)?),
+        compressed => {
+            check_possible_count(&header, block.len())?;
+            Bytes::from(inflate(compressed, block, max_inflated)?)
+        }
     };
     let count = usize::try_from(header.record_count).unwrap_or(0);
     // The count is the sender's word: reserve no more than the bytes that are there can hold.
@@ -46,7 +62,7 @@ pub fn decode_records(batch: &[u8], max_inflated: usize) -> Result<Vec<OwnedReco
         out.push(owned(&header, &records, &view)?);
         Ok(())
     })?;
-    Ok(out)
+    Ok((header, out))
 }
 
 fn owned(header: &BatchHeader, all: &Bytes, view: &RecordView<'_>) -> Result<OwnedRecord, RecordError> {

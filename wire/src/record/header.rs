@@ -17,6 +17,8 @@ pub(super) const CRC_START: usize = 21;
 pub(super) const MAX_TIMESTAMP_AT: usize = 35;
 /// Where the producer's id stands; its epoch and the first sequence follow.
 pub(super) const PRODUCER_AT: usize = 43;
+/// Where the record count stands.
+pub(super) const COUNT_AT: usize = 57;
 const _: () = assert!(CRC_START == CRC_AT + 4, "the checksum covers what follows it");
 pub(super) const ATTRIBUTE_COMPRESSION: i16 = 0b111;
 const ATTRIBUTE_APPEND_TIME: i16 = 1 << 3;
@@ -94,7 +96,7 @@ impl BatchHeader {
             producer_id: i64::from_be_bytes(field(fixed, PRODUCER_AT)),
             producer_epoch: i16::from_be_bytes(field(fixed, 51)),
             base_sequence: i32::from_be_bytes(field(fixed, 53)),
-            record_count: i32::from_be_bytes(field(fixed, 57)),
+            record_count: i32::from_be_bytes(field(fixed, COUNT_AT)),
         };
         header.check()?;
         Ok(header)
@@ -199,6 +201,19 @@ fn field<const N: usize>(fixed: &[u8; BATCH_HEADER_LEN], at: usize) -> [u8; N] {
     let mut out = [0; N];
     out.copy_from_slice(&fixed[at..at + N]);
     out
+}
+
+/// How many records a batch says that it has, for one whose header was checked before; 0 if it is no batch.
+#[must_use]
+pub fn records_in(batch: &[u8]) -> u32 {
+    batch.first_chunk().map_or(0, |fixed| u32::from_be_bytes(field(fixed, COUNT_AT)))
+}
+
+/// True if a batch whose header was checked before is neither part of a transaction nor a marker.
+#[must_use]
+pub fn is_outside_transactions(batch: &[u8]) -> bool {
+    let attributes = batch.first_chunk().map(|fixed| i16::from_be_bytes(field(fixed, CRC_START)));
+    attributes.is_some_and(|attributes| attributes & (ATTRIBUTE_TRANSACTIONAL | ATTRIBUTE_CONTROL) == 0)
 }
 
 /// Writes where a batch stands in its partition. Both fields lie outside the checksum, which stays valid.

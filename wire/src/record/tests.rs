@@ -64,3 +64,22 @@ fn a_stamp_leaves_the_checksum_valid() {
     assert_eq!((header.last_offset(), header.next_offset()), (Offset(1_019), Offset(1_020)));
     assert_eq!(decode_records(&bytes, 1 << 20).unwrap()[19].offset, Offset(1_019));
 }
+
+#[test]
+fn a_checksum_is_left_unchecked_only_for_whoever_says_so() {
+    let mut batch = sample(Compression::None).to_vec();
+    batch[header::CRC_AT] ^= 1;
+    assert!(matches!(decode_records(&batch, 1 << 20), Err(RecordError::Crc { .. })));
+    let (header, records) = decode_batch(&batch, 1 << 20, false).unwrap();
+    assert_eq!((header.record_count, records.len()), (20, 20));
+    assert!(decode_batch(&batch[..batch.len() - 1], 1 << 20, false).is_err(), "all else is checked");
+}
+
+#[test]
+fn single_fields_say_what_the_header_says() {
+    let mut batch = sample(Compression::Lz4).to_vec();
+    assert_eq!((records_in(&batch), is_outside_transactions(&batch)), (20, true));
+    set_transaction(&mut batch, ProducerId(7), 2, 40);
+    assert!(!is_outside_transactions(&batch));
+    assert_eq!((records_in(&batch[..10]), is_outside_transactions(&batch[..10])), (0, false));
+}

@@ -10,7 +10,7 @@ use super::codec::{deflate, inflate, inflate_limit};
 use super::compression::Compression;
 use super::decode::decode_records;
 use super::error::RecordError;
-use super::header::{ATTRIBUTE_COMPRESSION, BatchHeader, CRC_START, MAX_TIMESTAMP_AT, seal, stamp};
+use super::header::{ATTRIBUTE_COMPRESSION, BatchHeader, COUNT_AT, CRC_START, MAX_TIMESTAMP_AT, seal, stamp};
 use super::varint::Cursor;
 use super::walk::{next_header, walk};
 use super::{BATCH_HEADER_LEN, MAGIC};
@@ -19,8 +19,6 @@ use crate::limits::INFLATED_BYTES_MAX;
 
 /// Where the number of the last record stands.
 const LAST_DELTA_AT: usize = CRC_START + 2;
-/// Where the record count stands.
-const COUNT_AT: usize = BATCH_HEADER_LEN - 4;
 
 /// What decides whether a record stays.
 #[derive(Debug, Clone, Copy)]

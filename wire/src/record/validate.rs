@@ -16,7 +16,8 @@ use crate::limits::INFLATED_BYTES_MAX;
 /// # Errors
 /// The first thing found wrong.
 pub fn validate_batch(bytes: &[u8]) -> Result<BatchHeader, RecordError> {
-    let header = check_envelope(bytes)?;
+    let header = BatchHeader::parse(bytes)?;
+    check_envelope(&header, bytes, true)?;
     let records = &bytes[BATCH_HEADER_LEN..];
     if header.compression()? == Compression::None {
         walk(&header, records, |_| Ok(()))?;
@@ -26,9 +27,8 @@ pub fn validate_batch(bytes: &[u8]) -> Result<BatchHeader, RecordError> {
     Ok(header)
 }
 
-/// Checks everything of a batch but its records.
-pub(super) fn check_envelope(bytes: &[u8]) -> Result<BatchHeader, RecordError> {
-    let header = BatchHeader::parse(bytes)?;
+/// Checks everything of a batch with this header but its records.
+pub(super) fn check_envelope(header: &BatchHeader, bytes: &[u8], check_crc: bool) -> Result<(), RecordError> {
     let total = header.total_len();
     if bytes.len() < total {
         return Err(RecordError::Truncated { needed: total, have: bytes.len() });
@@ -36,14 +36,14 @@ pub(super) fn check_envelope(bytes: &[u8]) -> Result<BatchHeader, RecordError> {
     if bytes.len() > total {
         return Err(RecordError::Trailing { extra: bytes.len() - total });
     }
-    let computed = crc32c::crc32c(&bytes[CRC_START..]);
+    let computed = if check_crc { crc32c::crc32c(&bytes[CRC_START..]) } else { header.crc };
     if computed != header.crc {
         return Err(RecordError::Crc { stored: header.crc, computed });
     }
     if header.attributes & !ATTRIBUTES_KNOWN != 0 {
         return Err(RecordError::UnsupportedAttributes(header.attributes));
     }
-    Ok(header)
+    Ok(())
 }
 
 /// Checks that so many compressed bytes may inflate to the declared number of records.

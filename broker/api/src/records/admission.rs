@@ -8,7 +8,7 @@ use wire::error_code::ErrorCode;
 use wire::limits::{
     BATCH_BYTES_MAX, INFLATE_FLOOR_BYTES, INFLATE_RATIO_MAX, INFLATED_BYTES_MAX, INFLATED_REQUEST_BYTES_MAX,
 };
-use wire::record::{BatchHeader, Compression, RecordError, admit_batch_within, keys, split_batches};
+use wire::record::{BatchHeader, Compression, RecordError, admit_split, keys, split_batches};
 
 use crate::invalid;
 
@@ -39,22 +39,28 @@ pub(crate) fn admitted(
         if header.compression()? != Compression::None {
             compressed += batch.len();
         }
-        cut.push(batch);
+        cut.push((header, batch));
     }
     if cut.is_empty() {
         return Err(invalid("there are no records", "send at least one batch"));
     }
-    let wants_keys = topic.is_compacted() && !topic.is_restoring();
-    let mut admit = |batch| {
-        let admitted = admit_batch_within(batch, left).map_err(|error| refusal(error, *left))?;
-        if wants_keys { with_keys(topic, admitted) } else { Ok(admitted) }
-    };
+    let mut admit =
+        |batch| with_keys(topic, admit_split(batch, left).map_err(|error| refusal(error, *left))?);
     let check = || cut.into_iter().map(&mut admit).collect();
     if compressed > INFLATED_IN_PLACE { beside_the_workers(check) } else { check() }
 }
 
-/// Refuses records that would stay for ever: no later one takes the place of a record without a key.
+/// Checks what its topic asks of a batch that this broker has just encoded: its checksum and its records are right.
+pub(crate) fn admitted_own(topic: &Topic, batch: Bytes) -> Result<(BatchHeader, Bytes), ApiError> {
+    check_size(topic, batch.len())?;
+    with_keys(topic, (BatchHeader::parse(&batch)?, batch))
+}
+
+/// Refuses records that would stay for ever in a compacted topic: no later one takes the place of a record without a key.
 fn with_keys(topic: &Topic, admitted: (BatchHeader, Bytes)) -> Result<(BatchHeader, Bytes), ApiError> {
+    if !topic.is_compacted() || topic.is_restoring() {
+        return Ok(admitted);
+    }
     let mut lacks = false;
     keys(&admitted.1, |record| lacks |= record.key.is_none())?;
     if !lacks {

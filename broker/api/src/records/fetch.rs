@@ -7,7 +7,7 @@ use bytes::Bytes;
 use engine::group::{TopicCatalog as _, TopicShape};
 use engine::metadata::image::MetadataImage;
 use engine::metadata::level;
-use engine::partition::{Answered, Fetched, Isolation, Replica};
+use engine::partition::{Answered, Fetched, Isolation, ReadBatches, Replica};
 use engine::queue::Filter;
 use engine::security::Meter;
 use futures::StreamExt as _;
@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::{LeaderEpoch, Offset, PartitionIndex};
-use wire::record::{BatchHeader, passed_over};
+use wire::record::{BatchHeader, passed_over, records_in};
 
 use crate::records::Records;
 use crate::records::filtered::thin_out;
@@ -85,8 +85,7 @@ impl Part {
 
     fn records(&self) -> u64 {
         let batches = self.result.iter().flat_map(|fetched| &fetched.batches);
-        let headers = batches.filter_map(|batch| BatchHeader::parse(batch).ok());
-        headers.map(|header| u64::try_from(header.record_count).unwrap_or(0)).sum()
+        batches.map(|batch| u64::from(records_in(batch))).sum()
     }
 
     /// The offset behind its last record, if it has any; `None` = it was not read.
@@ -106,7 +105,7 @@ impl Part {
         if let Ok(fetched) = &mut self.result
             && has_passed_over
         {
-            fetched.batches = vec![passed_over(item.offset.0..self.looked.0, fetched.leader_epoch)];
+            fetched.batches = vec![passed_over(item.offset.0..self.looked.0, fetched.leader_epoch)].into();
         }
     }
 
@@ -340,14 +339,16 @@ async fn read(
     let mut looked = from;
     if let Ok(fetched) = &mut result {
         if let Some(filter) = &request.filter {
-            match thin_out(&mut fetched.batches, (filter, from), fetched.leader_epoch) {
+            let mut batches = std::mem::take(&mut fetched.batches).into();
+            match thin_out(&mut batches, (filter, from), fetched.leader_epoch) {
                 Ok(further) => looked = further.unwrap_or(from),
                 Err(error) => return Part { replica: Some(replica), result: Err(error.into()), looked },
             }
+            fetched.batches = batches.into();
         }
         if taken > 0 && bytes_of(fetched) > left {
             // Its first batch alone is larger than what is left; it comes first in a later answer.
-            fetched.batches.clear();
+            fetched.batches = ReadBatches::default();
         }
         let name = || format!("{}/{}", item.topic, item.partition);
         if let Err(fenced) = fence(name, item.leader_epoch, fetched.leader_epoch) {

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
-use engine::partition::ProduceBatches;
+use bytes::Bytes;
+use engine::partition::{ProduceBatches, ReadBatches};
 use prost::Message as _;
 use tokio::time::Instant;
 use wire::api_error::ApiError;
@@ -122,26 +122,17 @@ fn size(bytes: u32) -> usize {
     usize::try_from(bytes).unwrap_or(usize::MAX)
 }
 
-/// Batches one after the other; a single one is not copied.
-fn joined<'a>(batches: impl ExactSizeIterator<Item = &'a Bytes> + Clone) -> Bytes {
-    if let (1, Some(only)) = (batches.len(), batches.clone().next()) {
-        return only.clone();
-    }
-    let mut joined = BytesMut::with_capacity(batches.clone().map(Bytes::len).sum());
-    batches.for_each(|batch| joined.extend_from_slice(batch));
-    joined.freeze()
-}
-
 pub(crate) fn produce_out(
     topic: &str,
     partition: PartitionIndex,
     produce: &ProduceBatches,
     within: Duration,
 ) -> pb::ProduceRequest {
+    let batches: Vec<_> = produce.batches.iter().map(|(_, batch)| batch.clone()).collect();
     let one = pb::PartitionProduce {
         topic: topic.to_owned(),
         partition: Some(partition.0),
-        batches: joined(produce.batches.iter().map(|(_, batch)| batch)),
+        batches: ReadBatches::from(batches).joined(),
         records: Vec::new(),
     };
     pb::ProduceRequest {
@@ -259,7 +250,7 @@ pub(crate) fn fetched_out(fetched: Vec<FetchedItem>) -> pb::FetchResponse {
                 high_watermark: fetched.high_watermark.0,
                 log_start_offset: fetched.log_start.0,
                 leader_epoch: fetched.leader_epoch.0,
-                batches: joined(fetched.batches.iter()),
+                batches: fetched.batches.joined(),
                 ..blank
             },
             Err(error) => pb::PartitionFetched { error: Some(error.into()), ..blank },
@@ -272,9 +263,9 @@ pub(crate) fn fetched_in(answer: pb::PartitionFetched) -> Result<Fetched, ApiErr
     if let Some(error) = answer.error {
         return Err(error.into());
     }
-    let batches = split_batches(answer.batches).map(|cut| cut.map(|(_, batch)| batch));
+    let batches = split_batches(answer.batches.clone()).map(|cut| cut.map(|(_, batch)| batch));
     Ok(Fetched {
-        batches: batches.collect::<Result<_, _>>()?,
+        batches: ReadBatches::cut_from(answer.batches, batches.collect::<Result<_, _>>()?),
         aborted: Vec::new(),
         high_watermark: Offset(answer.high_watermark),
         end: Offset(answer.high_watermark),
@@ -384,7 +375,7 @@ mod tests {
         assert_eq!(receipt_in(&produce_result(&receipt)), receipt);
 
         let fetched = Fetched {
-            batches: vec![batch("a"), batch("bc")],
+            batches: vec![batch("a"), batch("bc")].into(),
             aborted: Vec::new(),
             high_watermark: Offset(9),
             end: Offset(9),

@@ -25,7 +25,7 @@ use crate::ProducePayload;
 use crate::Reach;
 use crate::invalid;
 use crate::records::Records;
-use crate::records::admission::admitted;
+use crate::records::admission::{admitted, admitted_own};
 use crate::records::item::WriteOptions;
 use crate::records::keyed::{Again, IdempotencyKey};
 use crate::records::restoring::not_while_restoring;
@@ -422,8 +422,7 @@ impl Records {
         }
         let mut ready = Vec::with_capacity(builders.len());
         for (partition, (builder, places)) in builders {
-            let batch = builder.build()?;
-            let (batches, append_ms) = timed(topic, admitted(topic, batch, &mut 0)?, now);
+            let (batches, append_ms) = timed(topic, vec![admitted_own(topic, builder.build()?)?], now);
             ready.push(CheckedBatches {
                 topic: topic.name.clone(),
                 partition,

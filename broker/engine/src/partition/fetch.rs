@@ -1,6 +1,6 @@
 //! Requests of consumers to a replica, and the replies.
 
-use bytes::Bytes;
+use partition_log::ReadBatches;
 use wire::ids::{LeaderEpoch, Offset};
 
 use super::transactions::Aborted;
@@ -21,7 +21,7 @@ pub enum Isolation {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Fetched {
     /// Complete batches in offset order, all below the high watermark; empty if there are none yet.
-    pub batches: Vec<Bytes>,
+    pub batches: ReadBatches,
     /// First offset that is not yet readable.
     pub high_watermark: Offset,
     /// Offset behind the last record, also of transactions that are open.

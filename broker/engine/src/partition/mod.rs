@@ -75,7 +75,7 @@ pub use epoch::leader_epoch;
 pub use fetch::{Fetched, Isolation, ListedOffset, OffsetSpec};
 pub use high_watermark::HighWatermark;
 pub use manifest::{Manifest, ManifestError};
-pub use partition_log::Bounds;
+pub use partition_log::{Bounds, ReadBatches};
 pub use past::ProducerDescription;
 pub use readers::{Answered, Reader, Readers};
 pub use receipt::{Acks, ProduceBatches, Receipt};

@@ -3,16 +3,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use disk::mutant::{self, Mutant};
 use openraft::LinearizerOption;
 use openraft::errors::{LinearizableReadError, RaftError};
-use partition_log::{LogError, LogReader, ReadOutcome};
+use partition_log::{LogError, LogReader, ReadBatches, ReadOutcome};
 use tokio::time::{Instant, timeout_at};
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::{LeaderEpoch, Offset};
-use wire::record::{BatchHeader, passed_over, settled};
+use wire::record::{BatchHeader, is_outside_transactions, passed_over, settled};
 
 use super::fetch::{Fetched, Isolation, ListedOffset, OffsetSpec};
 use super::high_watermark::HighWatermark;
@@ -61,7 +60,7 @@ impl Replica {
             if offset > high_watermark {
                 // Whoever read more than is decided waits here until it is.
                 let (log_start, leader_epoch) = (log.log_start(), self.core().epoch());
-                let (batches, aborted) = (Vec::new(), Vec::new());
+                let (batches, aborted) = (ReadBatches::default(), Vec::new());
                 return Ok(Fetched {
                     batches,
                     aborted,
@@ -85,7 +84,7 @@ impl Replica {
             .retry_after_ms(RETRY_AFTER_MS));
         }
         let batches = match max_bytes {
-            0 => Vec::new(),
+            0 => ReadBatches::default(),
             _ if isolation == Isolation::Committed => {
                 self.read_committed(&aborted, (offset, high_watermark), max_bytes).await?
             }
@@ -120,15 +119,11 @@ impl Replica {
         all_aborted: &[Aborted],
         (from, upto): (Offset, Offset),
         max_bytes: usize,
-    ) -> Result<Vec<Bytes>, ApiError> {
+    ) -> Result<ReadBatches, ApiError> {
         let mut at = from;
         loop {
             let batches = self.read(at, upto, max_bytes).await?;
-            let is_plain = |batch: &Bytes| {
-                BatchHeader::parse(batch)
-                    .is_ok_and(|header| !header.is_transactional() && !header.is_control())
-            };
-            if batches.iter().all(is_plain) {
+            if batches.iter().all(|batch| is_outside_transactions(batch)) {
                 return Ok(batches);
             }
             let headers =
@@ -163,7 +158,7 @@ impl Replica {
                 let epoch = LeaderEpoch(last.leader_epoch.max(0).cast_unsigned());
                 committed.push(passed_over(behind.0..next.0, epoch));
             }
-            return Ok(committed);
+            return Ok(committed.into());
         }
     }
 
@@ -310,9 +305,9 @@ impl Replica {
             .reason(format!("{} holds offsets {log_start} to {high_watermark}", self.name()))
     }
 
-    async fn read(&self, from: Offset, upto: Offset, max_bytes: usize) -> Result<Vec<Bytes>, ApiError> {
+    async fn read(&self, from: Offset, upto: Offset, max_bytes: usize) -> Result<ReadBatches, ApiError> {
         if from >= upto {
-            return Ok(Vec::new());
+            return Ok(ReadBatches::default());
         }
         let reader = self.core().log.reader();
         match reader.read(from, upto, max_bytes, true) {
@@ -360,11 +355,11 @@ fn read_blocking(
     from: Offset,
     upto: Offset,
     max_bytes: usize,
-) -> Result<Vec<Bytes>, LogError> {
+) -> Result<ReadBatches, LogError> {
     match reader.read(from, upto, max_bytes, false)? {
         ReadOutcome::Data(batches) => Ok(batches),
         // Blocking reads never return this; if one did, an empty result would be correct.
-        ReadOutcome::WouldBlock => Ok(Vec::new()),
+        ReadOutcome::WouldBlock => Ok(ReadBatches::default()),
     }
 }
 

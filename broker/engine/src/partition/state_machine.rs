@@ -358,7 +358,7 @@ fn apply_batch(
         return Ok(refused);
     }
     let end = inner.log.next_offset();
-    let appended = inner.log.append_from(batch, epoch, time_ms, copy)?;
+    let appended = inner.log.append_from((header, batch), epoch, time_ms, copy)?;
     assert_eq!(appended.base_offset, end, "offsets are given without gaps");
     let offsets = header.next_offset().0 - header.base_offset;
     assert_eq!(appended.next_offset, Offset(end.0 + offsets), "each record has one offset");

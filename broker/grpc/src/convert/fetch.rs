@@ -1,7 +1,7 @@
 //! Fetch: what is read, as batches or as plain records.
 
 use api::{FetchItem, Fetched, FetchedItem};
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use prost::Message as _;
 use wire::api_error::ApiError;
 use wire::ids::{LeaderEpoch, Offset, PartitionIndex};
@@ -84,7 +84,9 @@ pub(crate) fn fetched(
     let told = match (plain, gaps) {
         (true, _) => plain_records(&fetched, offset, room)
             .map(|(records, left)| (pb::PartitionFetched { records, ..known.clone() }, left)),
-        (false, true) => Ok((pb::PartitionFetched { batches: join(fetched.batches), ..known.clone() }, None)),
+        (false, true) => {
+            Ok((pb::PartitionFetched { batches: fetched.batches.joined(), ..known.clone() }, None))
+        }
         (false, false) => fetched
             .batches
             .iter()
@@ -101,7 +103,13 @@ pub(crate) fn fetched(
                     }
                     batches.push(batch);
                 }
-                (pb::PartitionFetched { batches: join(batches), ..known.clone() }, left)
+                (
+                    pb::PartitionFetched {
+                        batches: fetched.batches.instead(batches).joined(),
+                        ..known.clone()
+                    },
+                    left,
+                )
             })
             .map_err(ApiError::from),
     };
@@ -113,18 +121,6 @@ pub(crate) fn fetched(
 
 fn next_offset(batch: &Bytes) -> Offset {
     BatchHeader::parse(batch).map_or(Offset(0), |header| header.next_offset())
-}
-
-/// Batches one after the other; a single one is not copied.
-fn join(batches: Vec<Bytes>) -> Bytes {
-    match <[Bytes; 1]>::try_from(batches) {
-        Ok([only]) => only,
-        Err(batches) => {
-            let mut joined = BytesMut::with_capacity(batches.iter().map(Bytes::len).sum());
-            batches.iter().for_each(|batch| joined.extend_from_slice(batch));
-            joined.freeze()
-        }
-    }
 }
 
 /// Records for as long as there is room, and the first one that is left.

@@ -135,7 +135,7 @@ mod tests {
         let mut take = |batches: Vec<Bytes>, mut left: usize| {
             let (high_watermark, log_start, leader_epoch) = (Offset(9), Offset(0), LeaderEpoch(1));
             let fetched = Fetched {
-                batches,
+                batches: batches.into(),
                 aborted: Vec::new(),
                 high_watermark,
                 end: high_watermark,

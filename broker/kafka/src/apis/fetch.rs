@@ -181,7 +181,7 @@ fn fill(call: &Call, data: &mut PartitionData, topic: &str, result: Result<Fetch
             });
             data.aborted_transactions = Some(aborted.collect());
             data.log_start_offset = offset(fetched.log_start);
-            data.records = Records(fetched.batches);
+            data.records = Records(fetched.batches.into());
         }
         Err(error) => {
             data.error_code = match error.code {

@@ -1,0 +1,141 @@
+//! Batches that were read, and the buffer that they were read into.
+
+use std::ops::Deref;
+
+use bytes::{Bytes, BytesMut};
+
+/// Whole batches in order. A read cuts them out of one buffer, so an answer that wants them in one piece needs no copy.
+///
+/// Whoever leaves some out takes them as a `Vec`, which lets go of the buffer. Two are equal if their batches are.
+#[derive(Debug, Clone, Default)]
+pub struct ReadBatches {
+    batches: Vec<Bytes>,
+    /// What they may be parts of. [`ReadBatches::joined`] relies on nothing but their addresses.
+    buffer: Bytes,
+}
+
+impl ReadBatches {
+    /// Batches that may stand one behind the other in `buffer`.
+    #[must_use]
+    pub fn cut_from(buffer: Bytes, batches: Vec<Bytes>) -> Self {
+        // What counts as no bytes holds no memory.
+        let buffer = if batches.is_empty() { Bytes::new() } else { buffer };
+        Self { batches, buffer }
+    }
+
+    /// Other batches, which may be some of these.
+    #[must_use]
+    pub fn instead(&self, batches: Vec<Bytes>) -> Self {
+        Self::cut_from(self.buffer.clone(), batches)
+    }
+
+    /// All in one piece; they are copied only if they do not stand so already.
+    #[must_use]
+    pub fn joined(&self) -> Bytes {
+        let len = self.batches.iter().map(Bytes::len).sum();
+        match (&self.batches[..], self.place()) {
+            ([only], _) => only.clone(),
+            (_, Some(from)) => self.buffer.slice(from..from + len),
+            (batches, None) => {
+                let mut joined = BytesMut::with_capacity(len);
+                batches.iter().for_each(|batch| joined.extend_from_slice(batch));
+                joined.freeze()
+            }
+        }
+    }
+
+    /// Where they begin in the buffer, if all are in it and nothing stands between them.
+    fn place(&self) -> Option<usize> {
+        let (first, last) = (self.batches.first()?.as_ptr_range(), self.batches.last()?.as_ptr_range());
+        let buffer = self.buffer.as_ptr_range();
+        let touch = self.batches.windows(2).all(|two| two[0].as_ptr_range().end == two[1].as_ptr());
+        (touch && buffer.start <= first.start && last.end <= buffer.end)
+            .then(|| first.start.addr() - buffer.start.addr())
+    }
+}
+
+impl Deref for ReadBatches {
+    type Target = [Bytes];
+
+    fn deref(&self) -> &[Bytes] {
+        &self.batches
+    }
+}
+
+impl From<Vec<Bytes>> for ReadBatches {
+    fn from(batches: Vec<Bytes>) -> Self {
+        Self { batches, buffer: Bytes::new() }
+    }
+}
+
+impl From<ReadBatches> for Vec<Bytes> {
+    fn from(batches: ReadBatches) -> Self {
+        batches.batches
+    }
+}
+
+impl IntoIterator for ReadBatches {
+    type Item = Bytes;
+    type IntoIter = std::vec::IntoIter<Bytes>;
+
+    fn into_iter(self) -> Self::IntoIter {
+        self.batches.into_iter()
+    }
+}
+
+impl<'a> IntoIterator for &'a ReadBatches {
+    type Item = &'a Bytes;
+    type IntoIter = std::slice::Iter<'a, Bytes>;
+
+    fn into_iter(self) -> Self::IntoIter {
+        self.batches.iter()
+    }
+}
+
+impl PartialEq for ReadBatches {
+    fn eq(&self, other: &Self) -> bool {
+        self.batches == other.batches
+    }
+}
+
+impl Eq for ReadBatches {}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    #[test]
+    fn neighbours_are_joined_where_they_stand() {
+        let buffer = Bytes::from(b"..abcdef..".to_vec());
+        let joined =
+            ReadBatches::cut_from(buffer.clone(), vec![buffer.slice(2..4), buffer.slice(4..8)]).joined();
+        assert_eq!((&joined[..], joined.as_ptr()), (&b"abcdef"[..], buffer[2..].as_ptr()));
+    }
+
+    #[test]
+    fn without_batches_no_buffer_is_held() {
+        let buffer = Bytes::from(vec![0; 100]);
+        let none = ReadBatches::cut_from(buffer.clone(), vec![buffer.slice(..10)]).instead(Vec::new());
+        assert!(none.is_empty() && buffer.is_unique());
+    }
+
+    proptest! {
+        #[test]
+        fn wherever_they_stand_they_are_joined_as_they_are(
+            known in (0..=16usize, 0..=16usize),
+            cuts in proptest::collection::vec((0..=16usize, 0..4usize, any::<bool>()), 0..5),
+        ) {
+            let all = Bytes::from((0..32).collect::<Vec<u8>>());
+            let mut end = known.0;
+            let batches: Vec<Bytes> = cuts.into_iter().map(|(from, len, follows)| {
+                let from = if follows { end } else { from };
+                end = from + len;
+                all.slice(from..end)
+            }).collect();
+            let buffer = all.slice(known.0..known.0 + known.1);
+            prop_assert_eq!(ReadBatches::cut_from(buffer, batches.clone()).joined(), batches.concat());
+        }
+    }
+}
