@@ -26,7 +26,9 @@ pub(super) fn see(logs: &Logs, seen: &Sighting<'_>) -> Result<(), String> {
 /// The memberships that the leader may have used: the last one up to the index, and those after it.
 fn in_force<'a>(group: &'a GroupLog, log: &'a Log, index: u64) -> impl Iterator<Item = &'a Voters> {
     let there = |((index, term), voters): (&(u64, u64), &'a Voters)| {
-        log.reads(LogPosition { term: *term, index: *index }).then_some(voters)
+        // What was purged counts as read, whichever term it had.
+        let was_replaced = group.committed.get(index).is_some_and(|entry| entry.term != *term);
+        (!was_replaced && log.reads(LogPosition { term: *term, index: *index })).then_some(voters)
     };
     let before = group.members.range(..=(index, u64::MAX)).rev().find_map(there);
     let after = group.members.range((index, u64::MAX)..).filter_map(there);
@@ -60,6 +62,24 @@ mod tests {
         story.holds(1, Story::committed(1, (1, 1)));
         story.holds(1, Story::durable(1, (1, 2), 7));
         story.breaks(1, Story::committed(1, (1, 2)), "which only [1] have on disk");
+    }
+
+    #[test]
+    fn voters_that_a_deposed_leader_proposed_do_not_count() {
+        let mut story = Story::of(see);
+        story.holds(3, Story::members(3, (1, 2), &[3, 4, 5]));
+        for replica in 1..=2 {
+            let broker = u32::try_from(replica).unwrap();
+            story.holds(broker, Story::members(replica, (1, 1), &[1, 2, 3]));
+            for index in 2..=3 {
+                story.holds(broker, Story::appended(replica, (2, index), 7));
+                story.holds(broker, Story::durable(replica, (2, index), 7));
+            }
+        }
+        story.holds(1, Story::committed(1, (2, 2)));
+        let upto = LogPosition { term: 2, index: 2 };
+        story.holds(1, ProbeEvent::Wal(WalEvent::Purged { of: Story::replica(1), upto }));
+        story.holds(1, Story::committed(1, (2, 3)));
     }
 
     #[test]
