@@ -150,8 +150,7 @@ async fn single_messages_are_written_together_and_answered_apart() {
     let (_, _, metrics) = call(one, "GET /metrics", "", "").await;
     let batches = metrics.lines().find_map(|line| line.strip_prefix("altair_batch_size_count "));
     let batches: usize = batches.expect("a metric").parse().unwrap();
-    // On a busy machine many wait so long that they go alone.
-    assert!(batches < COUNT, "{batches} batches");
+    assert!(batches < COUNT / 2, "{batches} batches");
     join_all(brokers.into_iter().map(TestBroker::stop)).await;
 }
 
