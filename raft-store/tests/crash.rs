@@ -172,7 +172,13 @@ async fn a_write_in_two_parts_is_acknowledged_only_with_both_and_torn_without_da
                 drop(log.append(vec![entry], IOFlushed::signal(sender)).await);
                 answers.push(answer);
             }
+            // Later steps may begin a file as well.
+            let before = disk.stats().writes;
             writer.step(Wait::No);
+            assert!(
+                nth < 40 || index > 0 || disk.stats().writes == before + 2,
+                "one part past the page cache, one through it"
+            );
             for (count, answer) in acknowledged.iter_mut().zip(answers) {
                 *count += usize::from(matches!(answer.now_or_never(), Some(Ok(Ok(())))));
             }
