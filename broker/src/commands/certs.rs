@@ -14,7 +14,7 @@ use rcgen::{
 };
 use time::OffsetDateTime;
 
-/// As strong as the key exchange. P-384, the library's choice, makes each new connection several times dearer.
+/// As strong as the key exchange. P-384, the library's choice, makes each new connection dearer.
 const KEYS: &rcgen::SignatureAlgorithm = &rcgen::PKCS_ECDSA_P256_SHA256;
 /// Common name of the authority.
 const AUTHORITY: &str = "Altair cluster";
@@ -130,7 +130,7 @@ fn now() -> OffsetDateTime {
 fn sign(out: &Path, name: &str, params: &CertificateParams) -> Result<()> {
     let key_file = out.join("ca.key");
     let key = std::fs::read_to_string(&key_file).with_context(|| {
-        format!("{} has the authority's key: make it with altair certs create", key_file.display())
+        format!("there is no authority in {}: name the folder with its ca.key by --out, or make one with altair certs create", out.display())
     })?;
     let issuer = Issuer::new(authority()?, KeyPair::from_pem(&key).context("ca.key is no key")?);
     let own = KeyPair::generate_for(KEYS)?;
