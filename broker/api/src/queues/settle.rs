@@ -41,9 +41,6 @@ pub(super) fn take(
     // What was not read since a change of the leader comes again by itself.
     let seen = desk.next();
     let shortened = |text: String| text.chars().take(REASON_MAX).collect::<String>().into();
-    if !matches!(outcome, Outcome::Done | Outcome::Extend(_)) {
-        desk.comes_again(lease.first);
-    }
     match outcome {
         Outcome::Done => {
             for offset in offsets {
@@ -116,7 +113,7 @@ fn refused(lease: &Lease, fault: LeaseFault) -> ApiError {
         LeaseFault::Done => ApiError::new(ErrorCode::LeaseLost, format!("{lease} is done already")),
         LeaseFault::RanOut => {
             ApiError::new(ErrorCode::LeaseLost, format!("the lease {lease} holds no longer")).reason(
-                "it ran out, or the partition got another leader, and the record was given to another worker",
+                "it ran out, the partition got another leader or the queue was moved: the record is handed out again",
             )
         }
         LeaseFault::Behind => {

@@ -99,8 +99,8 @@ pub struct Desk {
     terms: Terms,
     /// Leases up to this one are those of earlier desks.
     first_lease: u64,
-    /// The first record that came again in the time of this desk.
-    unfinished: u64,
+    /// True if the queue was ever moved: a lease of an earlier desk may be from before that.
+    was_moved: bool,
     last_lease: u64,
     /// The first offset that was not looked at.
     next: u64,
@@ -140,7 +140,7 @@ impl Desk {
         Self {
             terms,
             first_lease: last_lease,
-            unfinished: u64::MAX,
+            was_moved: ledger.seeks > 0,
             last_lease,
             next: ledger.floor,
             done: ledger.done.clone(),
@@ -325,11 +325,8 @@ impl Desk {
     /// Leases the next records to a worker.
     pub fn hand_out(&mut self, wanted: Wanted, now_ms: i64) -> Vec<HandedOut> {
         let Wanted { most, bytes, lease_ms, in_order } = wanted;
-        let (mut out, mut taken, mut follower) = (Vec::new(), 0, None);
-        self.last_lease += 1;
-        let lease = self.last_lease;
-        let until_ms = now_ms.saturating_add(i64::from(lease_ms));
-        while out.len() < most && taken < bytes {
+        let (mut chosen, mut taken, mut follower, mut has_followers) = (Vec::new(), 0, None, false);
+        while chosen.len() < most && taken < bytes {
             let Some(offset) = follower.take().or_else(|| self.ready.pop_first()) else { break };
             let open = self.open.entry(offset).or_default();
             assert!(matches!(open.place, Place::Ready | Place::InLine(_)), "what goes out waits for nobody");
@@ -337,19 +334,31 @@ impl Desk {
                 self.give_up(offset, Cause::Expired, None);
                 continue;
             }
-            open.attempts = open.attempts.saturating_add(1);
-            open.place = Place::Leased { lease, until_ms };
-            let (attempt, failures) = (open.attempts, open.failures);
-            let (size, record) = (open.bytes, open.record.take());
-            taken += size;
-            self.held_bytes -= record.as_ref().map_or(0, |_| size);
-            self.leased.insert((until_ms, offset));
-            out.push(HandedOut { offset, attempt, failures, lease, until_ms, bytes: size, record });
-            if in_order && out.len() < most && taken < bytes {
+            taken += open.bytes;
+            chosen.push(offset);
+            if in_order && chosen.len() < most && taken < bytes {
                 follower = self.follower(offset, now_ms);
+                has_followers |= follower.is_some();
             }
         }
-        out
+        self.last_lease += 1;
+        if is_with_followers(self.last_lease) != has_followers {
+            self.last_lease += 1;
+        }
+        let until_ms = now_ms.saturating_add(i64::from(lease_ms));
+        chosen.into_iter().map(|offset| self.lease(offset, until_ms)).collect()
+    }
+
+    /// The record goes out with the last lease.
+    fn lease(&mut self, offset: u64, until_ms: i64) -> HandedOut {
+        let (lease, open) = (self.last_lease, self.open.entry(offset).or_default());
+        open.attempts = open.attempts.saturating_add(1);
+        open.place = Place::Leased { lease, until_ms };
+        let (attempt, failures, bytes) = (open.attempts, open.failures, open.bytes);
+        let record = open.record.take();
+        self.held_bytes -= record.as_ref().map_or(0, |_| bytes);
+        self.leased.insert((until_ms, offset));
+        HandedOut { offset, attempt, failures, lease, until_ms, bytes, record }
     }
 
     /// The next record of the key of one that is handed out, if it can go along. One that failed before is worked on alone: whatever it does
@@ -369,23 +378,20 @@ impl Desk {
     }
 
     /// Whether the holder of this lease still has the record. Leases of an earlier desk are good as long as nobody else has the
-    /// record.
+    /// record, but not those with several records of a key: no desk knows whether another gave the first of them out again, and
+    /// then the others have to take effect again behind them.
     ///
     /// # Errors
     /// [`LeaseFault`].
     pub fn check(&self, offset: u64, lease: u64) -> Result<(), LeaseFault> {
         let is_of_before = lease <= self.first_lease;
+        let outlasts = is_of_before && !self.was_moved && !(self.terms.keyed && is_with_followers(lease));
         if offset >= self.next {
-            return match (self.done.contains(offset) || self.ended.contains(&offset), is_of_before) {
-                (true, _) => Err(LeaseFault::Done),
-                // Somebody may have one before it of its key.
-                (false, true)
-                    if self.terms.keyed && (!self.leased.is_empty() || self.unfinished < offset) =>
-                {
-                    Err(LeaseFault::RanOut)
-                }
-                (false, true) => Ok(()),
-                (false, false) => Err(LeaseFault::Unknown),
+            return match self.done.contains(offset) || self.ended.contains(&offset) {
+                true => Err(LeaseFault::Done),
+                false if outlasts => Ok(()),
+                false if is_of_before => Err(LeaseFault::RanOut),
+                false => Err(LeaseFault::Unknown),
             };
         }
         let open =
@@ -398,27 +404,11 @@ impl Desk {
         };
         match open.place {
             Place::Leased { lease: held, .. } if held == lease => Ok(()),
-            Place::Ready | Place::Later(_) if is_of_before => Ok(()),
-            // Its worker got it together with those before it, and has ended them.
-            Place::InLine(_)
-                if is_of_before && !self.lines.before(open.key, offset).any(|at| self.is_open(at)) =>
-            {
-                Ok(())
-            }
+            Place::Ready | Place::Later(_) if outlasts => Ok(()),
             Place::InLine(_) if open.lost_lease == lease => Err(LeaseFault::Behind),
             _ if lease > self.last_lease => Err(LeaseFault::Unknown),
             _ => Err(LeaseFault::RanOut),
         }
-    }
-
-    fn is_open(&self, offset: u64) -> bool {
-        self.open.get(&offset).is_some_and(|open| open.place != Place::Leaving && open.end == End::Open)
-    }
-
-    /// The record comes again. What a worker of an earlier desk did behind it has to come again as well, as far as it is not known whether
-    /// it has another key.
-    pub fn comes_again(&mut self, offset: u64) {
-        self.unfinished = self.unfinished.min(offset);
     }
 
     /// The record is done once the ledger says so: until then it is with nobody. Its lease was checked.
@@ -716,4 +706,9 @@ impl Desk {
             Some(Place::InLine(_) | Place::Leaving) | None => {}
         }
     }
+}
+
+/// True if several records of one key went out with the lease. The number is all that a later desk knows of a lease.
+fn is_with_followers(lease: u64) -> bool {
+    lease % 2 == 1
 }

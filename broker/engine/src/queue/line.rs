@@ -34,12 +34,6 @@ impl Lines {
         key.and_then(|key| self.0.get(&key)).into_iter().flat_map(|line| line.turn.iter().copied())
     }
 
-    /// All of a key that stand before an offset.
-    pub(super) fn before(&self, key: Option<u64>, offset: u64) -> impl Iterator<Item = u64> + '_ {
-        let line = key.and_then(|key| self.0.get(&key)).into_iter();
-        line.flat_map(|line| line.turn.iter().chain(&line.behind).copied()).filter(move |at| *at < offset)
-    }
-
     /// The first one behind those.
     pub(super) fn next(&self, key: u64) -> Option<u64> {
         self.0.get(&key)?.behind.first().copied()

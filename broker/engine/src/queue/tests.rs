@@ -345,18 +345,51 @@ fn records_of_a_key_that_came_together_come_again_together() {
     let (mut partition, _) = begin(&[7, 7]);
     let ran_out = partition.desk.look_at_clock(2_000);
     assert_eq!(ran_out.iter().map(|(offset, tried)| (*offset, tried.failures)).collect::<Vec<_>>(), [(0, 1)]);
+}
 
-    let (mut partition, lease) = begin(&[7, 7, 7]);
-    partition.happens(&Event::Failover);
-    partition.receive(0, true);
-    assert_eq!(partition.desk.check(1, lease), Err(LeaseFault::RanOut), "the one before it may come again");
-    partition.desk.leave(0, lease);
-    assert_eq!(partition.desk.check(1, lease), Ok(()), "nobody has one of them since");
+/// Goal: a late word cannot end the last record of a key while one before it took effect after it.
+#[test]
+fn records_of_a_key_that_came_together_end_with_their_leader() {
+    for failovers in 0..2 {
+        let mut partition = Partition::new(Terms { keyed: true, max_attempts: 0 });
+        [7, 7].iter().for_each(|key| partition.happens(&Event::Write(*key)));
+        partition.receive(2, true);
+        let (_, lease) = std::mem::take(&mut partition.held)[1];
+        for event in [Event::Failover, Event::Receive(1, true), Event::Done(0), Event::Commit] {
+            partition.happens(&event);
+        }
+        // A third leader knows nothing of what the second gave out.
+        (0..failovers).for_each(|_| partition.happens(&Event::Failover));
+        assert_eq!(partition.desk.check(1, lease), Err(LeaseFault::RanOut), "{failovers} more leaders");
+        partition.receive(2, true);
+        assert_eq!(partition.held[0].0, 1, "it comes again behind the other");
+    }
+}
 
-    let (mut partition, lease) = begin(&[7, 7, 7]);
+#[test]
+fn records_that_came_alone_of_their_key_outlast_their_leader() {
+    let mut partition = Partition::new(Terms { keyed: true, max_attempts: 0 });
+    [7, 8].iter().for_each(|key| partition.happens(&Event::Write(*key)));
+    partition.receive(2, true);
+    let (_, lease) = partition.held[1];
     partition.happens(&Event::Failover);
-    partition.desk.comes_again(0);
-    assert_eq!(partition.desk.check(1, lease), Err(LeaseFault::RanOut), "what nobody has looked at yet");
+    assert_eq!(partition.desk.check(1, lease), Ok(()), "nobody has looked at it");
+    partition.receive(1, true);
+    assert_eq!(partition.desk.check(0, lease), Err(LeaseFault::RanOut), "somebody else has it");
+    assert_eq!(partition.desk.check(1, lease), Ok(()));
+}
+
+#[test]
+fn leases_end_when_their_queue_is_moved() {
+    let mut partition = Partition::new(Terms { keyed: false, max_attempts: 0 });
+    partition.happens(&Event::Write(1));
+    partition.receive(1, false);
+    let (offset, lease) = partition.held[0];
+    partition.ledgers.apply(QUEUE, &Change::Seek(0));
+    partition.happens(&Event::Failover);
+    assert_eq!(partition.desk.check(offset, lease), Err(LeaseFault::RanOut), "nobody has looked at it");
+    partition.receive(0, false);
+    assert_eq!(partition.desk.check(offset, lease), Err(LeaseFault::RanOut), "it is ready");
 }
 
 #[test]
