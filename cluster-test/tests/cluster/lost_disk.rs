@@ -2,8 +2,12 @@
 
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use cluster_test::harness::{TestCluster, Writer, eventually};
+use wire::api_error::ApiError;
+use wire::error_code::ErrorCode;
+use wire::pb;
+use wire::pb::partition_offset_query::At;
 
 const RUN: Duration = Duration::from_secs(2);
 const PARTITIONS: u32 = 3;
@@ -45,4 +49,40 @@ async fn a_broker_whose_data_directory_was_removed_is_rebuilt_and_then_carries_t
     assert!(ledger.acked() > 100, "only {} records were acked", ledger.acked());
     ledger.check(&client).await?;
     cluster.healthy(&client).await
+}
+
+/// Goal: a client that still takes the broker for the leader does not hear from it that the partition is empty.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_replica_that_is_not_rebuilt_yet_answers_no_readers() -> Result<()> {
+    // With five the metadata keeps its majority, so the replica is made anew and has nobody to copy from.
+    let mut cluster = TestCluster::start(5).await?;
+    let client = cluster.client().await?;
+    cluster.topic(&client, "orders", 1, 2).await?;
+    let carriers = cluster.describe(&client, "orders", 0).await.context("the partition")?.replicas;
+    for id in &carriers {
+        cluster.brokers.kill(*id).await?;
+    }
+    let empty = carriers[0];
+    std::fs::remove_dir_all(cluster.brokers.dir(empty)?.join("data"))?;
+    cluster.restart(empty).await?;
+    let brokers = client.admin().brokers().await?;
+    let broker = client.pinned(&brokers.iter().find(|one| one.id == empty).context("the broker")?.address);
+
+    let code = |error: Option<pb::ErrorDetail>| error.map(|detail| ApiError::from(detail).code);
+    let leads_not = |code| matches!(code, Some(ErrorCode::NoLeader | ErrorCode::NotLeader));
+    for at in [At::Earliest(true), At::Latest(true), At::TimestampMs(0)] {
+        let query = pb::PartitionOffsetQuery { topic: "orders".into(), partition: 0, at: Some(at) };
+        let request = pb::ListOffsetsRequest { partitions: vec![query], linearizable: false };
+        let answer = eventually("an answer of the new replica", REBUILT, || async {
+            let answer = code(broker.list_offsets(request.clone()).await.ok()?.partitions.pop()?.error);
+            (answer != Some(ErrorCode::NotReady)).then_some(answer)
+        })
+        .await?;
+        assert!(leads_not(answer), "{at:?}: {answer:?}");
+    }
+    let partitions = vec![pb::PartitionFetch { topic: "orders".into(), ..Default::default() }];
+    let mut fetched = broker.fetch(pb::FetchRequest { partitions, ..Default::default() }).await?;
+    let answer = code(fetched.partitions.pop().context("an answer")?.error);
+    assert!(leads_not(answer), "a fetch: {answer:?}");
+    Ok(())
 }

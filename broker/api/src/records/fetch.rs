@@ -303,7 +303,7 @@ impl Records {
     fn replica_of(&self, image: &MetadataImage, item: &FetchItem) -> Result<Arc<Replica>, ApiError> {
         let topic = self.topic(image, &item.topic)?;
         not_while_restoring(topic)?;
-        self.replica(image, topic, item.partition)
+        self.readable_replica(image, topic, item.partition)
     }
 
     /// Waits until one of the partitions has more than was just seen, or until the time is over.

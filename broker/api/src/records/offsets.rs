@@ -113,7 +113,7 @@ impl Records {
         linearizable: bool,
         deadline: Instant,
     ) -> Result<FoundOffset, ApiError> {
-        let replica = self.replica(image, self.topic(image, &query.topic)?, query.partition)?;
+        let replica = self.readable_replica(image, self.topic(image, &query.topic)?, query.partition)?;
         match (query.at, linearizable) {
             // What this broker knows, without a question to the others.
             (OffsetSpec::Latest, false) => {

@@ -63,6 +63,20 @@ impl Routes {
         topic(image, name).map_err(|error| self.in_doubt(error))
     }
 
+    /// The replica of a partition on this broker, for readers. One that is still being copied sends them to the leader: it would
+    /// tell of a partition that is empty, or has records that were deleted.
+    pub(crate) fn readable_replica(
+        &self,
+        image: &MetadataImage,
+        topic: &Topic,
+        index: PartitionIndex,
+    ) -> Result<Arc<Replica>, ApiError> {
+        let replica = self.replica(image, topic, index)?;
+        let is_copied = partition(topic, index)?.adding.is_some_and(|adding| adding.id == replica.id());
+        // The image hears last that a copy has become a voter.
+        if is_copied && !replica.is_leader() { Err(replica.not_leader()) } else { Ok(replica) }
+    }
+
     /// The replica of a partition on this broker.
     pub(crate) fn replica(
         &self,
