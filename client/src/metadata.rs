@@ -86,7 +86,7 @@ pub(crate) struct Metadata {
     is_fetching: AtomicBool,
     /// Notified when somebody needs a topic that was not requested before.
     novelty: Notify,
-    /// When a broker that led partitions was found gone.
+    /// When a leader was last found gone, or stepping down.
     leader_lost_at: Mutex<Option<Instant>>,
     /// Topics to request, and when each was last seen to be used.
     interest: Mutex<BTreeMap<String, Instant>>,
@@ -132,7 +132,7 @@ impl Metadata {
         self.wake.notify_one();
     }
 
-    /// A broker that led partitions is gone: looks for the next leaders until there may be some.
+    /// A leader is gone or steps down: looks for the next leaders until there may be some.
     pub(crate) fn leader_lost(&self) {
         *self.leader_lost_at.lock() = Some(Instant::now());
         self.request_refresh();

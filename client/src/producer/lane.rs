@@ -160,6 +160,11 @@ impl Lane {
         self.not_before.is_some_and(|at| at > now)
     }
 
+    /// True if an attempt failed since the last one that succeeded.
+    pub(crate) fn is_failing(&self) -> bool {
+        self.backoff.attempts() > 0
+    }
+
     /// Delays sending as after a failed attempt, because there is no destination.
     pub(crate) fn hold(&mut self, cx: &LaneContext, now: Instant, retry_after_ms: u32) {
         self.not_before = Some(now + self.backoff.next(&cx.retry, &cx.random, retry_after_ms));

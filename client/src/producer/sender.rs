@@ -392,7 +392,7 @@ impl Sender {
             };
             let definite = detail.definite;
             let error = ApiError::from(detail);
-            let (code, hint) = (error.code, error.leader.clone());
+            let (code, hint, is_first) = (error.code, error.leader.clone(), !lane.is_failing());
             lane.failed(&self.cx, item.attempt, CallFailure { error, definite }, now);
             if code == ErrorCode::RecordTooLarge {
                 // The topic now accepts only smaller batches.
@@ -403,6 +403,10 @@ impl Sender {
                 self.core.metadata.not_leader(topic, partition, hint.as_ref());
                 if let Route::Leader { epoch, .. } = self.core.metadata.view().route(topic, partition) {
                     lane.release(epoch);
+                }
+                // A leader that hands over refuses before anybody knows its successor.
+                if is_first && lane.is_held(now) {
+                    self.core.metadata.leader_lost();
                 }
             }
         }

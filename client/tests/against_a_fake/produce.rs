@@ -153,6 +153,25 @@ async fn a_leader_that_goes_silent_is_left_for_its_successor() {
     assert_eq!(cluster.with("t", 0, |partition| partition.values()), ["0", "0", "1", "2", "3", "4"]);
 }
 
+/// Method: the pause before a repetition is longer than the test waits, and the successor comes after the first look for it.
+#[tokio::test(start_paused = true)]
+async fn the_successor_of_a_leader_that_dies_or_steps_down_is_looked_for() {
+    for fault in [Fault::DropBeforeAppend, Fault::Refuse(ErrorCode::NoLeader)] {
+        let cluster = Cluster::start(3, "t", 1);
+        let mut config = cluster.config();
+        (config.retry.backoff_ms, config.retry.backoff_max_ms) = (60_000, 60_000);
+        let producer = Client::connect(config).await.unwrap().producer(single()).unwrap();
+        send(&producer, 1).await.remove(0).unwrap();
+        cluster.fault("t", 0, fault.clone());
+        let elected = async {
+            tokio::time::sleep(Duration::from_millis(200)).await;
+            cluster.move_leaders_off(1);
+        };
+        let (mut outcomes, ()) = tokio::join!(send(&producer, 1), elected);
+        assert_eq!(outcomes.remove(0).unwrap().offset, Some(1), "{fault:?}");
+    }
+}
+
 #[tokio::test]
 async fn a_killed_broker_costs_no_record() {
     let cluster = Cluster::start(3, "t", 3);
