@@ -56,6 +56,17 @@ fn what_altair_dev_runs_is_found_from_any_folder_while_one_broker_lives() {
     let found = run(&["cli", "topic", "list"]);
     assert!(found.status.success(), "{greeting}{}", said(&found));
 
+    let broker = |action, id| {
+        let done = run(&["dev", "broker", action, id, "--dir", dir]);
+        assert!(done.status.success(), "{action} {id}: {}", said(&done));
+        String::from_utf8_lossy(&done.stdout).into_owned()
+    };
+    broker("kill", "2");
+    broker("kill", "3");
+    let alone = broker("start", "1");
+    assert!(alone.contains("waits for a majority") && alone.contains("broker start 2"), "{alone}");
+    assert!(broker("start", "2").contains("broker 2 ready"));
+
     let pid = Pid::from_raw(i32::try_from(console.id()).expect("a number")).expect("a process");
     kill_process(pid, Signal::TERM).expect("signalled");
     assert!(console.wait().expect("a status").success());

@@ -104,6 +104,12 @@ impl Session {
     async fn start_broker(&mut self, id: u32) -> Result<String> {
         let started = Instant::now();
         self.cluster.start(id)?;
+        let is_down = |id: &u32| !matches!(self.cluster.state(*id), Ok(ProcessState::Running { .. }));
+        let down: Vec<u32> = self.cluster.ids().filter(is_down).collect();
+        // To wait would keep the console from starting the others.
+        if let Some(next) = down.first().filter(|_| 2 * down.len() >= self.cluster.ids().count()) {
+            return Ok(format!("broker {id} started, and waits for a majority\nnext: broker start {next}"));
+        }
         self.cluster.wait_ready(id, READY_DEADLINE).await?;
         Ok(format!("broker {id} ready in {} ms", started.elapsed().as_millis()))
     }
