@@ -19,6 +19,8 @@ pub(crate) struct Named {
     has_address: bool,
     /// What tells whether a change took effect; for a new subscription, what shows a secret once more.
     after_doubt: Option<&'static str>,
+    /// The right to its topic that the command needs once it may see it.
+    topic_right: Option<&'static str>,
     /// The deleted topics that are to come back.
     undelete: Option<TopicUndelete>,
 }
@@ -81,7 +83,12 @@ impl Named {
             Command::Topic(Topic::Undelete(args)) => Some(args.clone()),
             _ => None,
         };
-        Self { topics, groups, has_address: !cli.global.addr.is_empty(), after_doubt, undelete }
+        let topic_right = match command {
+            Command::Produce(_) => Some("write"),
+            Command::Consume(_) => Some("read"),
+            _ => None,
+        };
+        Self { topics, groups, has_address: !cli.global.addr.is_empty(), after_doubt, topic_right, undelete }
     }
 
     /// The command that helps with an error, if there is one and everything in it is known.
@@ -94,7 +101,7 @@ impl Named {
             return Some("altair dev".to_owned());
         }
         if error.code == ErrorCode::Denied {
-            return missing_right(&error.message);
+            return missing_right(&error.message, self.topic_right);
         }
         let after_doubt = self.after_doubt.filter(|_| error.code == ErrorCode::OutcomeUnknown);
         let known = after_doubt.or_else(|| error.code.command());
@@ -164,7 +171,7 @@ pub(crate) fn grant(user: &str, right: &str, (kind, name): (&str, &str)) -> Opti
 }
 
 /// The same for what a broker refused, in its words: `user "alice" may not read topic "orders"`.
-fn missing_right(message: &str) -> Option<String> {
+fn missing_right(message: &str, topic_right: Option<&str>) -> Option<String> {
     let (user, rest) = quoted(message.strip_prefix("user ")?)?;
     let (right, thing) = rest.strip_prefix(" may not ")?.split_once(' ')?;
     let (kind, name) = thing.split_once(' ').unwrap_or((thing, "\"\""));
@@ -172,6 +179,7 @@ fn missing_right(message: &str) -> Option<String> {
     if !behind.is_empty() || !kind.chars().chain(right.chars()).all(|c| c.is_ascii_lowercase() || c == '-') {
         return None;
     }
+    let right = topic_right.filter(|_| (right, kind) == ("describe", "topic")).unwrap_or(right);
     grant(user, right, (kind, name))
 }
 
@@ -303,6 +311,19 @@ mod tests {
             if let Some(command) = command.filter(|command| !command.contains('\'')) {
                 Cli::try_parse_from(command.split(' ')).unwrap();
             }
+        }
+    }
+
+    #[test]
+    fn whoever_may_not_see_a_topic_is_told_the_right_that_the_command_needs() {
+        let refused = r#"user "alice" may not describe topic "orders""#;
+        for (line, right) in [
+            (&["produce", "orders", "x"][..], "write"),
+            (&["consume", "orders"], "read"),
+            (&["topic", "describe", "orders"], "describe"),
+        ] {
+            let command = format!("altair-cli acl add --principal alice --allow {right} --topic orders");
+            assert_eq!(advised(line, ErrorCode::Denied, refused), Some(command));
         }
     }
 
