@@ -103,7 +103,7 @@ macro_rules! message {
             headers: Option<Headers>,
             /// The partition; else the key decides.
             partition: Option<u32>,
-            /// The message's time; else now.
+            /// The message's time; missing or 0 = now.
             timestamp_ms: Option<i64>,
             /// The message appears in its topic this much later, for example after `10m`.
             delay: Option<Span>,
