@@ -34,7 +34,8 @@ const CLIENT: &str = "client";
 const KERNEL: &str = "kernel";
 const REST: &str = "rest";
 /// The parts of a broker, and what the names of their functions begin with.
-const PARTS: [(&str, &[&str]); 9] = [
+const PARTS: [(&str, &[&str]); 10] = [
+    ("tls", &["rustls::", "aws_lc_"]),
     ("doors", &["http_server::", "grpc_server::", "kafka_server::", "hyper", "h2::", "tonic::"]),
     ("queues", &["api::queues::task", "api::queues::deliver", "api::queues::steps", "engine::queue::"]),
     ("push", &["push::"]),
@@ -45,10 +46,11 @@ const PARTS: [(&str, &[&str]); 9] = [
     ("read", &["engine::partition::read::", "partition_log::"]),
     ("raft", &["openraft", "raft_store::", "engine::raft::", "engine::partition::", "engine::metadata::"]),
 ];
-const WHAT: [(&str, &str); 12] = [
+const WHAT: [(&str, &str); 13] = [
     (CLIENT, "clients, and all other programs"),
+    ("tls", "encryption, handshakes, hashes"),
     ("doors", "gRPC, HTTP and Kafka's protocol"),
-    ("api", "checks, routing, metrics, TLS handshakes"),
+    ("api", "checks, routing, metrics"),
     ("queues", "who works on what"),
     ("push", "requests to endpoints"),
     ("raft", "agreement on entries"),
@@ -63,6 +65,7 @@ const WHAT: [(&str, &str); 12] = [
 pub(super) fn contests() -> Vec<Contest> {
     let mut all = vec![
         contest("sdk-write", "1 KiB records written by the SDK", "CPU-s/GB", sdk_write),
+        contest("secured-write", "the same with TLS, a login and a quota", "CPU-s/GB", secured_write),
         contest("sdk-read", "1 KiB records read by the SDK", "CPU-s/GB", sdk_read),
         contest("http", "single messages over HTTP", "µs a message", http),
         contest("logins", "logins by password over new TLS connections", "µs a login", logins),
@@ -95,6 +98,16 @@ async fn sdk_write() -> Result<Figures> {
     let args = ["produce", "--topic", "speed", "--warmup", "0s"];
     bench_at(&bootstrap, &args, Some(WARMUP)).await?;
     let (told, spent) = watched(bench_at(&bootstrap, &args, Some(SPAN))).await?;
+    Ok(each(&spent, told.get("records").context("records")? * SPAN as f64 * KIB / GB))
+}
+
+async fn secured_write() -> Result<Figures> {
+    let secured = Secured::start().await?;
+    secured.set_quota().await?;
+    secured.topic("speed", 12).await?;
+    let args = ["produce", "--topic", "speed", "--warmup", "0s"];
+    secured.produce(&args, Duration::from_secs(WARMUP)).await?;
+    let (told, spent) = watched(secured.produce(&args, Duration::from_secs(SPAN))).await?;
     Ok(each(&spent, told.get("records").context("records")? * SPAN as f64 * KIB / GB))
 }
 

@@ -83,7 +83,24 @@ impl Secured {
         Ok((count.load(Ordering::Relaxed) as f64, beside))
     }
 
-    async fn produce(&self, what: &[&str], span: Duration) -> Result<Figures> {
+    /// A quota that is never reached.
+    pub(super) async fn set_quota(&self) -> Result<()> {
+        let (login, environment) = self.login();
+        let address = self.cluster.brokers.bootstrap().join(",");
+        let mut quota = environment;
+        quota.extend([altair_cli().display().to_string(), "--addr".to_owned(), address]);
+        quota.extend(login);
+        quota.extend(["quota", "set", "--principal", USER, "--produce", "100GiB"].map(str::to_owned));
+        let set = run(Path::new("env").to_owned(), quota, None).await?;
+        ensure!(set.status.success(), "{}", String::from_utf8_lossy(&set.stderr));
+        Ok(())
+    }
+
+    pub(super) async fn topic(&self, name: &str, partitions: u32) -> Result<()> {
+        self.cluster.topic(&self.log_in().await?, name, partitions, 3).await
+    }
+
+    pub(super) async fn produce(&self, what: &[&str], span: Duration) -> Result<Figures> {
         bench_as(self.login(), &self.cluster.brokers.bootstrap(), what, Some(span.as_secs())).await
     }
 }
@@ -94,14 +111,7 @@ impl Secured {
 /// If the cluster or the benchmark fails.
 pub(super) async fn produce(args: &'static str, span: Duration) -> Result<Figures> {
     let secured = Secured::start().await?;
-    let (login, environment) = secured.login();
-    let address = secured.cluster.brokers.bootstrap().join(",");
-    let mut quota = environment;
-    quota.extend([altair_cli().display().to_string(), "--addr".to_owned(), address]);
-    quota.extend(login);
-    quota.extend(["quota", "set", "--principal", USER, "--produce", "100GiB"].map(str::to_owned));
-    let set = run(Path::new("env").to_owned(), quota, None).await?;
-    ensure!(set.status.success(), "{}", String::from_utf8_lossy(&set.stderr));
+    secured.set_quota().await?;
     secured.produce(&args.split(' ').collect::<Vec<_>>(), span).await
 }
 
