@@ -32,7 +32,7 @@ impl PinnedBroker {
         &self.address
     }
 
-    /// Committed records of replicas on this broker, leader or not.
+    /// Committed records of replicas on this broker, leader or not, unless they are still being copied.
     ///
     /// # Errors
     /// The broker did not answer or refused the whole call; the answer has a separate error for each

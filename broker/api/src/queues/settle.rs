@@ -113,7 +113,7 @@ fn refused(lease: &Lease, fault: LeaseFault) -> ApiError {
         LeaseFault::Done => ApiError::new(ErrorCode::LeaseLost, format!("{lease} is done already")),
         LeaseFault::RanOut => {
             ApiError::new(ErrorCode::LeaseLost, format!("the lease {lease} holds no longer")).reason(
-                "it ran out, the partition got another leader or the queue was moved: the record is handed out again",
+                "it ran out, or ended when the queue was moved or a leader took it up anew: the record is handed out again",
             )
         }
         LeaseFault::Behind => {

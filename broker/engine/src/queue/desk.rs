@@ -33,6 +33,9 @@ const WAITING_MAX: usize = 4_000_000;
 const ENDINGS_MAX: usize = 4_096;
 /// Records that are ready before more are read.
 const READY_ENOUGH: usize = 2_000;
+/// Marks the number of a lease of a keyed queue with one record of each key: the number is all that a later desk knows of a lease.
+/// Older brokers mark none.
+const ONE_OF_EACH_KEY: u64 = 1 << 31;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 enum Place {
@@ -342,16 +345,15 @@ impl Desk {
             }
         }
         self.last_lease += 1;
-        if is_with_followers(self.last_lease) != has_followers {
-            self.last_lease += 1;
-        }
+        // The count passes over the mark.
+        self.last_lease += self.last_lease & ONE_OF_EACH_KEY;
+        let lease = self.last_lease | if self.terms.keyed && !has_followers { ONE_OF_EACH_KEY } else { 0 };
         let until_ms = now_ms.saturating_add(i64::from(lease_ms));
-        chosen.into_iter().map(|offset| self.lease(offset, until_ms)).collect()
+        chosen.into_iter().map(|offset| self.lease(offset, lease, until_ms)).collect()
     }
 
-    /// The record goes out with the last lease.
-    fn lease(&mut self, offset: u64, until_ms: i64) -> HandedOut {
-        let (lease, open) = (self.last_lease, self.open.entry(offset).or_default());
+    fn lease(&mut self, offset: u64, lease: u64, until_ms: i64) -> HandedOut {
+        let open = self.open.entry(offset).or_default();
         open.attempts = open.attempts.saturating_add(1);
         open.place = Place::Leased { lease, until_ms };
         let (attempt, failures, bytes) = (open.attempts, open.failures, open.bytes);
@@ -384,8 +386,9 @@ impl Desk {
     /// # Errors
     /// [`LeaseFault`].
     pub fn check(&self, offset: u64, lease: u64) -> Result<(), LeaseFault> {
-        let is_of_before = lease <= self.first_lease;
-        let outlasts = is_of_before && !self.was_moved && !(self.terms.keyed && is_with_followers(lease));
+        let (count, is_marked) = (lease & !ONE_OF_EACH_KEY, lease & ONE_OF_EACH_KEY != 0);
+        let is_of_before = count <= self.first_lease;
+        let outlasts = is_of_before && !self.was_moved && (is_marked || !self.terms.keyed);
         if offset >= self.next {
             return match self.done.contains(offset) || self.ended.contains(&offset) {
                 true => Err(LeaseFault::Done),
@@ -406,7 +409,7 @@ impl Desk {
             Place::Leased { lease: held, .. } if held == lease => Ok(()),
             Place::Ready | Place::Later(_) if outlasts => Ok(()),
             Place::InLine(_) if open.lost_lease == lease => Err(LeaseFault::Behind),
-            _ if lease > self.last_lease => Err(LeaseFault::Unknown),
+            _ if count > self.last_lease => Err(LeaseFault::Unknown),
             _ => Err(LeaseFault::RanOut),
         }
     }
@@ -706,9 +709,4 @@ impl Desk {
             Some(Place::InLine(_) | Place::Leaving) | None => {}
         }
     }
-}
-
-/// True if several records of one key went out with the lease. The number is all that a later desk knows of a lease.
-fn is_with_followers(lease: u64) -> bool {
-    lease % 2 == 1
 }

@@ -380,6 +380,26 @@ fn records_that_came_alone_of_their_key_outlast_their_leader() {
 }
 
 #[test]
+fn leases_have_their_golden_numbers_and_those_of_older_brokers_end_in_keyed_queues() {
+    let numbers = |keyed, last_lease| {
+        let mut desk = Desk::new(&Ledger::default(), Terms { keyed, max_attempts: 0 }, last_lease);
+        for (offset, key) in (0..).zip([7, 8, 8].map(Some)) {
+            desk.take_in(Arrival { offset, key, due_ms: 0, expires_ms: i64::MAX, bytes: 1, record: None }, 0);
+        }
+        let wanted = |most| Wanted { most, bytes: 1_000, lease_ms: 1_000, in_order: true };
+        [1, 2].map(|most| desk.hand_out(wanted(most), 0)[0].lease)
+    };
+    assert_eq!(numbers(false, 5 << 32), [0x5_0000_0001, 0x5_0000_0002]);
+    assert_eq!(numbers(true, 5 << 32), [0x5_8000_0001, 0x5_0000_0002]);
+    assert_eq!(numbers(true, 0x5_7fff_fffe), [0x5_ffff_ffff, 0x6_0000_0000]);
+
+    let desk = Desk::new(&Ledger::default(), Terms { keyed: true, max_attempts: 0 }, 6 << 32);
+    for lease in [0x5_0000_0001, 0x5_0000_0002] {
+        assert_eq!(desk.check(0, lease), Err(LeaseFault::RanOut));
+    }
+}
+
+#[test]
 fn leases_end_when_their_queue_is_moved() {
     let mut partition = Partition::new(Terms { keyed: false, max_attempts: 0 });
     partition.happens(&Event::Write(1));
