@@ -479,7 +479,7 @@ errors! {
         "take another name, or delete this group first", run "altair-cli group describe <group>";
     LeaseLost: "ALT-8102", "lease_lost", ABORTED, http 409, kafka 35, retriable false, definite true,
         "the lease of the record holds no longer",
-        "A worker has a record for a limited time, and at most until the partition gets another leader or the queue is moved. Then another worker gets it.",
+        "A worker has a record for a limited time, which another leader of the partition or a move of the queue may cut short. Then another worker gets it.",
         "do nothing more with this record; if the work took too long, ask for longer leases, or extend them";
     UnknownLease: "ALT-8103", "unknown_lease", INVALID_ARGUMENT, http 400, kafka 42, retriable false, definite true,
         "nobody was given this lease",

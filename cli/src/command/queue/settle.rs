@@ -163,7 +163,8 @@ impl Report {
             return Err(Failure::Api(error));
         }
         let message = format!("{} of {of} refused, {lease} first", count_text(self.refused));
-        Err(Failure::Api(ApiError::new(error.code, message).reason(error.message).hint(error.hint)))
+        let reason = if error.reason.is_empty() { error.message } else { error.reason };
+        Err(Failure::Api(ApiError::new(error.code, message).reason(reason).hint(error.hint)))
     }
 }
 
@@ -202,7 +203,9 @@ mod tests {
         let leases = ["a/0@1:2".to_owned(), "a/0@2:2".to_owned(), "a/0@3:2".to_owned()];
         let refusal = |at| pb::SettleError {
             at,
-            error: Some(ApiError::new(ErrorCode::LeaseLost, "it ran out").into()),
+            error: Some(
+                ApiError::new(ErrorCode::LeaseLost, "it holds no longer").reason("it ran out").into(),
+            ),
         };
         let mut report = Report::default();
         report.add(&leases, Vec::new());

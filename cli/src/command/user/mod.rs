@@ -74,7 +74,8 @@ async fn list(context: &Context) -> Result<(), Failure> {
 async fn who_am_i(context: &Context) -> Result<(), Failure> {
     let security = context.client()?.security();
     let user = security.who_am_i(context.call("Security/WhoAmI", pb::WhoAmIRequest {})).await?;
-    let nobody = "nobody in particular: the brokers ask for no login, or none was given";
+    let nobody =
+        "nobody in particular: the brokers ask for no login, or none was given (--user, ALTAIR_TOKEN)";
     context.out.show(View::one(&USERS, row(&user)).note_if(user.name.is_empty(), nobody))
 }
 
