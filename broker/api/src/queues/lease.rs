@@ -10,6 +10,7 @@ use engine::queue::QueueId;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::{PartitionIndex, TopicId, TopicPartition};
+use wire::limits::TOPIC_NAME_LEN_MAX;
 
 /// Longest range that one text may name.
 const RANGE_MAX: u64 = 10_000;
@@ -70,7 +71,8 @@ impl FromStr for Lease {
         let parse = || {
             let (place, number) = text.rsplit_once(':')?;
             let (of, offsets) = place.rsplit_once('@')?;
-            let (topic, partition) = of.rsplit_once('/')?;
+            let (topic, partition) =
+                of.rsplit_once('/').filter(|(topic, _)| topic.len() <= TOPIC_NAME_LEN_MAX)?;
             let (first, last) = offsets.split_once('-').unwrap_or((offsets, offsets));
             let (first, last) = (digits(first)?, digits(last)?);
             let is_hex =
@@ -140,6 +142,7 @@ mod tests {
             "o/0@9-5:a12345678",
             "o/0@0-10000:a12345678",
             "o/0@5:ä12345678",
+            &format!("{}/0@5:a12345678", "o".repeat(TOPIC_NAME_LEN_MAX + 1)),
         ];
         for text in wrong {
             assert_eq!(text.parse::<Lease>().unwrap_err().code, ErrorCode::UnknownLease, "{text}");
