@@ -82,6 +82,12 @@ async fn a_failed_fsync_stops_the_broker_and_acknowledges_nothing_after() {
     let broker = start_on(config(), Arc::new(disk.clone())).await.expect("starts");
     broker.topic("t", 1).await;
     assert_eq!(produce(&broker, "before").await.error, None);
+    // Else the next sync may be that of a spare file of the write-ahead log, which holds nothing and is thrown away.
+    let deadline = tokio::time::Instant::now() + PATIENCE;
+    while !broker.get("/metrics").await.1.lines().any(|line| line == "altair_wal_pool_files 2") {
+        assert!(tokio::time::Instant::now() < deadline, "the spare files are not made");
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
     disk.fail_sync(1);
     let answer = tokio::time::timeout(PATIENCE, produce(&broker, "after")).await.expect("an answer");
     assert!(answer.error.is_some(), "nothing is acknowledged after a failed fsync");
