@@ -40,7 +40,7 @@ pub const FIRST: u32 = 1;
 /// Level of the second release.
 pub const SECOND: u32 = 10;
 /// The highest level that this build understands.
-pub const NEWEST: u32 = 11;
+pub const NEWEST: u32 = 12;
 
 /// From this level on there are queues.
 pub const QUEUES: u32 = SECOND;
@@ -80,7 +80,7 @@ pub const FILTERED_READS: u32 = 11;
 pub const ROUTES: u32 = 11;
 
 /// What each level brings, as users know it.
-const BRINGS: [(u32, &str); 21] = [
+const BRINGS: &[(u32, &str)] = &[
     (SECOND, "old copies of a data directory and clocks that are wrong are found out"),
     (SECOND, "producers may be silent for long and still write nothing twice"),
     (SECOND, "clients learn every address at which a broker listens"),
@@ -112,7 +112,7 @@ const RELEASED: [(&str, u32); 1] = [("0.1.0", 1)];
 
 /// What a cluster gains that rises from one level to another; as far as this build knows.
 pub fn gains(from: u32, to: u32) -> impl Iterator<Item = (u32, &'static str)> {
-    BRINGS.into_iter().filter(move |(level, _)| (from + 1..=to).contains(level))
+    BRINGS.iter().copied().filter(move |(level, _)| (from + 1..=to).contains(level))
 }
 
 /// The oldest released version that a cluster of this level lets in; `None` if there is none yet.
