@@ -3,6 +3,10 @@
 //! Every frame from a broker is a sign of life, and beats make sure that there are enough of them. A wrong
 //! verdict costs at most an unnecessary election; it is never unsafe, because only votes decide who leads
 //! (I2).
+//!
+//! Wrong verdicts close connections and start elections, which adds load and causes more wrong verdicts. Two
+//! rules break that loop. Time during which this broker was not running does not count as a peer's silence,
+//! and a peer that was declared dead by mistake gets a longer timeout for a while.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -14,6 +18,11 @@ use tokio::time::Instant;
 use wire::ids::BrokerId;
 
 use super::identity::Hello;
+
+/// Each false verdict doubles a peer's timeout, up to this multiple of the configured one.
+const TIMEOUT_FACTOR_MAX: u32 = 4;
+/// A peer's timeout returns to the configured one this long after the last false verdict.
+const EXTENDED_TIMEOUT_PERIOD: Duration = Duration::from_secs(60);
 
 /// This broker's verdict on another one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -54,6 +63,10 @@ pub(crate) struct Taken {
 
 struct Seen {
     last: Instant,
+    /// The part of the time since `last` during which this broker itself was stalled.
+    local_stall: Duration,
+    /// Multiple of the configured timeout that applies to this peer, and when it was last raised.
+    extended_timeout: Option<(u32, Instant)>,
     verdict: Verdict,
     hello: Option<Arc<Hello>>,
     /// Links that stand: one by its number, and one by each address that leads to it.
@@ -68,13 +81,22 @@ struct Seen {
 /// The verdicts on all peers.
 pub(crate) struct Liveness {
     dead_after: Duration,
+    sweep_interval: Duration,
+    last_sweep: Mutex<Instant>,
     table: Mutex<BTreeMap<BrokerId, Seen>>,
     changes: watch::Sender<u64>,
 }
 
 impl Liveness {
-    pub(crate) fn new(dead_after: Duration) -> Self {
-        Self { dead_after, table: Mutex::default(), changes: watch::Sender::new(0) }
+    /// The owner calls [`Liveness::sweep`] every `sweep_interval`.
+    pub(crate) fn new(dead_after: Duration, sweep_interval: Duration) -> Self {
+        Self {
+            dead_after,
+            sweep_interval,
+            last_sweep: Mutex::new(Instant::now()),
+            table: Mutex::default(),
+            changes: watch::Sender::new(0),
+        }
     }
 
     fn changed(&self) {
@@ -116,12 +138,17 @@ impl Liveness {
         seen.admits(hello, at)?;
         let restarted = seen.hello.as_ref().is_none_or(|old| old.process != hello.process);
         let news = restarted || seen.verdict != Verdict::Alive || seen.hello.as_ref() != Some(hello);
+        if restarted {
+            seen.extended_timeout = None;
+        } else if seen.verdict == Verdict::Dead {
+            seen.extend_timeout_if_only_slow(self.dead_after);
+        }
         seen.starts += u64::from(restarted);
         // Bytes still in transit from the previous process are not a sign of life of this one.
         seen.session += u64::from(restarted);
         seen.hello = Some(hello.clone());
         seen.verdict = Verdict::Alive;
-        seen.last = Instant::now();
+        seen.record_contact();
         let session = seen.session;
         drop(table);
         if news {
@@ -138,7 +165,7 @@ impl Liveness {
         if seen.session != session {
             return false;
         }
-        seen.last = Instant::now();
+        seen.record_contact();
         let revived = std::mem::replace(&mut seen.verdict, Verdict::Alive) != Verdict::Alive;
         drop(table);
         if revived {
@@ -188,20 +215,28 @@ impl Liveness {
     /// Updates the verdicts on silent brokers.
     pub(crate) fn sweep(&self) {
         let now = Instant::now();
+        let since_last_sweep =
+            now.saturating_duration_since(std::mem::replace(&mut *locked(&self.last_sweep), now));
+        // A late sweep means that this process was not scheduled, so heartbeats may be waiting unread in its
+        // sockets. Every sweep still counts one interval, so a starved broker detects a real failure in the end.
+        let stall = since_last_sweep.saturating_sub(self.sweep_interval);
         let mut died = Vec::new();
         let mut news = false;
         for (broker, seen) in locked(&self.table).iter_mut() {
-            let silent = now.saturating_duration_since(seen.last);
-            if silent >= self.dead_after && seen.verdict != Verdict::Dead {
+            let elapsed = now.saturating_duration_since(seen.last);
+            seen.local_stall = (seen.local_stall + stall).min(elapsed);
+            let silent = elapsed.saturating_sub(seen.local_stall);
+            let timeout = self.dead_after * seen.timeout_factor(now);
+            if silent >= timeout && seen.verdict != Verdict::Dead {
                 seen.die();
-                died.push(*broker);
-            } else if silent >= self.dead_after / 2 && seen.verdict == Verdict::Alive {
+                died.push((*broker, silent));
+            } else if silent >= timeout / 2 && seen.verdict == Verdict::Alive {
                 seen.verdict = Verdict::Suspect;
                 news = true;
             }
         }
-        for broker in &died {
-            tracing::warn!(broker = %broker, silent_ms = self.dead_after.as_millis(), "a peer fell silent");
+        for (broker, silent) in &died {
+            tracing::warn!(broker = %broker, silent_ms = silent.as_millis(), "a peer fell silent");
         }
         if news || !died.is_empty() {
             self.changed();
@@ -228,6 +263,8 @@ impl Seen {
     fn unknown() -> Self {
         Self {
             last: Instant::now(),
+            local_stall: Duration::ZERO,
+            extended_timeout: None,
             verdict: Verdict::Suspect,
             hello: None,
             open_links: 0,
@@ -247,6 +284,26 @@ impl Seen {
                 Err(Taken { broker: hello.broker_id, peer: holder.peer.clone() })
             }
             _ => Ok(()),
+        }
+    }
+
+    fn record_contact(&mut self) {
+        self.last = Instant::now();
+        self.local_stall = Duration::ZERO;
+    }
+
+    fn timeout_factor(&self, now: Instant) -> u32 {
+        let current = self.extended_timeout.filter(|(_, raised)| now < *raised + EXTENDED_TIMEOUT_PERIOD);
+        current.map_or(1, |(factor, _)| factor)
+    }
+
+    /// Called when a process that was declared dead reconnects. If the longest timeout would have covered its
+    /// silence, the verdict was false. A longer silence was a real outage and changes nothing.
+    fn extend_timeout_if_only_slow(&mut self, dead_after: Duration) {
+        let now = Instant::now();
+        let silent = now.saturating_duration_since(self.last).saturating_sub(self.local_stall);
+        if silent <= dead_after * TIMEOUT_FACTOR_MAX {
+            self.extended_timeout = Some(((self.timeout_factor(now) * 2).min(TIMEOUT_FACTOR_MAX), now));
         }
     }
 
@@ -282,25 +339,79 @@ mod tests {
 
     const PEER: BrokerId = BrokerId(3);
 
-    #[test]
-    fn silence_makes_suspect_and_then_dead() {
-        let liveness = Liveness::new(Duration::from_millis(40));
+    const INTERVAL: Duration = Duration::from_millis(100);
+    const TIMEOUT: Duration = Duration::from_millis(700);
+
+    /// Sweeps after each `gap` until the peer is dead, and returns the number of sweeps.
+    async fn sweeps_until_dead(liveness: &Liveness, gap: Duration) -> u32 {
+        for sweeps in 1..1_000 {
+            tokio::time::advance(gap).await;
+            liveness.sweep();
+            if liveness.verdict(PEER) == Verdict::Dead {
+                return sweeps;
+            }
+        }
+        panic!("the peer is never declared dead");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn silent_peer_becomes_suspect_and_then_dead() {
+        let liveness = Liveness::new(TIMEOUT, INTERVAL);
         assert_eq!(liveness.verdict(PEER), Verdict::Dead);
         let session = liveness.greeted(&hello(1), None).unwrap();
         assert_eq!(liveness.verdict(PEER), Verdict::Alive);
-        std::thread::sleep(Duration::from_millis(25));
-        liveness.sweep();
+        for _ in 0..4 {
+            tokio::time::advance(INTERVAL).await;
+            liveness.sweep();
+        }
         assert_eq!(liveness.verdict(PEER), Verdict::Suspect);
         assert!(liveness.heard(PEER, session));
         assert_eq!(liveness.verdict(PEER), Verdict::Alive);
-        std::thread::sleep(Duration::from_millis(45));
+        assert_eq!(sweeps_until_dead(&liveness, INTERVAL).await, 7);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn local_stall_does_not_count_as_silence_of_the_peer() {
+        let liveness = Liveness::new(TIMEOUT, INTERVAL);
+        let session = liveness.greeted(&hello(1), None).unwrap();
+        tokio::time::advance(10 * TIMEOUT).await;
         liveness.sweep();
-        assert_eq!(liveness.verdict(PEER), Verdict::Dead);
+        assert_eq!(liveness.verdict(PEER), Verdict::Alive);
+        assert!(liveness.heard(PEER, session), "the connection stays open");
+        assert_eq!(sweeps_until_dead(&liveness, 10 * TIMEOUT).await, 7, "a real failure is still detected");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn false_verdict_extends_the_timeout_for_a_while() {
+        let liveness = Liveness::new(TIMEOUT, INTERVAL);
+        for expected in [7, 14, 28, 28] {
+            liveness.greeted(&hello(1), None).unwrap();
+            assert_eq!(sweeps_until_dead(&liveness, INTERVAL).await, expected);
+        }
+        let session = liveness.greeted(&hello(1), None).unwrap();
+        tokio::time::advance(super::EXTENDED_TIMEOUT_PERIOD).await;
+        liveness.sweep();
+        assert!(liveness.heard(PEER, session));
+        assert_eq!(sweeps_until_dead(&liveness, INTERVAL).await, 7);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn restart_or_long_outage_does_not_extend_the_timeout() {
+        let liveness = Liveness::new(TIMEOUT, INTERVAL);
+        liveness.greeted(&hello(1), None).unwrap();
+        sweeps_until_dead(&liveness, INTERVAL).await;
+        liveness.greeted(&hello(2), None).unwrap();
+        assert_eq!(sweeps_until_dead(&liveness, INTERVAL).await, 7);
+        for _ in 0..50 {
+            sweeps_until_dead(&liveness, INTERVAL).await;
+        }
+        liveness.greeted(&hello(2), None).unwrap();
+        assert_eq!(sweeps_until_dead(&liveness, INTERVAL).await, 7);
     }
 
     #[test]
     fn the_dead_rise_by_a_new_greeting_only() {
-        let liveness = Liveness::new(Duration::from_secs(60));
+        let liveness = Liveness::new(TIMEOUT, INTERVAL);
         let old = liveness.greeted(&hello(1), None).unwrap();
         liveness.refused(PEER);
         assert_eq!(liveness.verdict(PEER), Verdict::Dead);
@@ -313,7 +424,7 @@ mod tests {
 
     #[test]
     fn a_living_broker_keeps_its_number_until_it_is_dead_or_gone_from_its_address() {
-        let liveness = Liveness::new(Duration::from_secs(60));
+        let liveness = Liveness::new(TIMEOUT, INTERVAL);
         let session = liveness.greeted(&hello(1), None).unwrap();
         let refused = liveness.greeted(&hello(2), None).unwrap_err();
         assert_eq!(refused.peer, "c:3", "it says who has the number");
@@ -329,7 +440,7 @@ mod tests {
 
     #[test]
     fn a_refusal_says_nothing_of_a_broker_that_holds_a_link_or_never_spoke() {
-        let liveness = Liveness::new(Duration::from_secs(60));
+        let liveness = Liveness::new(TIMEOUT, INTERVAL);
         liveness.expect(PEER);
         liveness.refused(PEER);
         assert_eq!(liveness.verdict(PEER), Verdict::Suspect);
@@ -341,7 +452,7 @@ mod tests {
 
     #[test]
     fn a_broker_is_connected_until_its_last_link_breaks() {
-        let liveness = Liveness::new(Duration::from_secs(60));
+        let liveness = Liveness::new(TIMEOUT, INTERVAL);
         liveness.greeted(&hello(1), None).unwrap();
         let is_connected = || liveness.all().iter().any(|(_, health)| health.connected);
         (0..2).for_each(|_| liveness.linked(PEER));

@@ -109,7 +109,7 @@ impl PeerState {
             tasks: seams.tasks.child("raft"),
             process: seams.random.nonzero_u64(),
             began: Instant::now(),
-            liveness: Liveness::new(config.dead),
+            liveness: Liveness::new(config.dead, config.beat),
             time: AgreedTime::new(seams.clock.clone()),
             seams,
             config,
