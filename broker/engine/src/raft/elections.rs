@@ -23,6 +23,9 @@ const SWEEP: Duration = Duration::from_secs(1);
 /// A group that opens without a leader waits this long for one to report before it elects. A leader sends a
 /// heartbeat as soon as it has a link.
 const WAIT_FOR_LEADER: Duration = Duration::from_millis(700);
+/// A leader repeats its heartbeat to a newly connected broker for this long, until the replica there responds.
+/// A restarted broker rejects heartbeats for groups that it has not opened yet.
+const ANNOUNCE_PERIOD: Duration = Duration::from_secs(120);
 /// Extra delay in ms of the first, second, third … candidate in line. A voter that has not noticed the death yet refuses its vote, so even the
 /// first candidate waits a little.
 const STAGGER: [u64; 4] = [10, 300, 900, 1_500];
@@ -85,12 +88,14 @@ pub(crate) struct Elections {
     nudged: mpsc::Receiver<(u64, Nudge)>,
     watched: BTreeMap<u64, Watched>,
     peers: BTreeMap<BrokerId, LastSeen>,
+    /// Brokers with replicas that have not responded to a local leader since the link opened, and when it opened.
+    new_links: BTreeMap<BrokerId, Instant>,
 }
 
 impl Elections {
     /// `nudged` delivers groups that may need a leader.
     pub(crate) fn new(links: Arc<PeerLinks>, nudged: mpsc::Receiver<(u64, Nudge)>) -> Self {
-        Self { links, nudged, watched: BTreeMap::new(), peers: BTreeMap::new() }
+        Self { links, nudged, watched: BTreeMap::new(), peers: BTreeMap::new(), new_links: BTreeMap::new() }
     }
 
     /// Runs until the scope is cancelled.
@@ -118,6 +123,7 @@ impl Elections {
                     self.elect_due().await;
                     if Instant::now() >= sweep_at {
                         self.sweep().await;
+                        self.repeat_announcements().await;
                         sweep_at = Instant::now() + SWEEP;
                     }
                 }
@@ -136,7 +142,8 @@ impl Elections {
                 self.broker_lost(broker, restarted);
             }
             if linked {
-                self.link_opened(broker).await;
+                self.new_links.insert(broker, Instant::now());
+                self.announce_leaders(broker, Duration::ZERO).await;
             }
         }
         self.elect_due().await;
@@ -164,9 +171,9 @@ impl Elections {
         }
     }
 
-    /// A link to a broker was opened: tells it at once which groups are led here, and resumes replication to
-    /// it.
-    async fn link_opened(&self, broker: BrokerId) {
+    /// Sends a heartbeat, and resumes replication, in each group that is led here and whose replica on `broker`
+    /// has not responded within `window`. Returns false if there was no such group.
+    async fn announce_leaders(&self, broker: BrokerId, window: Duration) -> bool {
         let mut led: Vec<(Arc<RunningGroup>, Vec<u64>)> = Vec::new();
         for (_, port) in self.links.ports.all() {
             let summary = port.summary();
@@ -175,16 +182,32 @@ impl Elections {
                 .iter()
                 .filter(|(_, at, _)| *at == broker)
                 .map(|(replica, _, _)| replica.0)
+                .filter(|replica| window.is_zero() || !port.acked_within(*replica, window))
                 .collect();
             if summary.leading && !there.is_empty() {
                 led.push((port, there));
             }
         }
+        let announced = !led.is_empty();
         in_batches(led, |(port, there)| async move {
             port.reset_backoff(there).await;
             port.beat().await;
         })
         .await;
+        announced
+    }
+
+    /// Repeats the heartbeats that newly connected brokers have not acknowledged.
+    async fn repeat_announcements(&mut self) {
+        for (broker, opened) in std::mem::take(&mut self.new_links) {
+            let age = opened.elapsed();
+            if age < ANNOUNCE_PERIOD
+                && !self.links.is_dead(broker)
+                && self.announce_leaders(broker, age).await
+            {
+                self.new_links.insert(broker, opened);
+            }
+        }
     }
 
     /// The only other voter that lives has refused its vote.

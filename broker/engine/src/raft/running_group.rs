@@ -425,6 +425,14 @@ impl RunningGroup {
         self.seen(quorum_age)
     }
 
+    /// On a leader: true if the member has acknowledged a request that was sent within `window`.
+    pub(crate) fn acked_within(&self, member: u64, window: Duration) -> bool {
+        self.seen(|metrics| {
+            let acked = metrics.heartbeat.as_ref().and_then(|all| *all.get(&member)?);
+            acked.is_some_and(|at| openraft::Instant::elapsed(&*at) <= window)
+        })
+    }
+
     /// The request that asks a replica to take over from this leader; `None` if this replica does not lead.
     pub(crate) fn transfer_request(&self, to: ReplicaId) -> Option<Transfer> {
         self.seen(|metrics| {

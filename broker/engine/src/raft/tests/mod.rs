@@ -144,6 +144,31 @@ async fn a_restarted_broker_is_told_who_leads_and_catches_up_without_a_new_elect
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn idle_leader_repeats_its_heartbeat_to_a_replica_that_opens_late() {
+    let mut brokers = three().await;
+    form(&mut brokers, 7, Profile::Partition).await;
+    write_somewhere(&brokers.iter().collect::<Vec<_>>(), 7, "one").await;
+    until("all have the value", || brokers.iter().all(|broker| broker.values(7).len() == 1)).await;
+    let leader_id = leader(&brokers, 7).await.id;
+    let victim = brokers.remove(brokers.iter().position(|broker| broker.id != leader_id).unwrap());
+    let lead = leader(&brokers, 7).await;
+    let (term, victim_id) = (lead.groups.status(GROUP).unwrap().term, BrokerId(victim.id));
+    victim.kill();
+    until("the victim is dead", || lead.groups.peers().verdict(victim_id) == Verdict::Dead).await;
+
+    let restarted = Instant::now();
+    let mut back = victim.restart().await;
+    introduce(&[&brokers[0], &brokers[1], &back]);
+    // The other follower acknowledges the heartbeat that the new link triggers; the restarted broker rejects it.
+    let port = lead.groups.port(GROUP).unwrap();
+    let other = replica(7, brokers.iter().find(|broker| broker.id != leader_id).unwrap().id);
+    until("the first heartbeat was sent", || port.acked_within(other, restarted.elapsed())).await;
+    back.open(7, replica(7, back.id), Profile::Partition).await;
+    until("the late replica responds", || port.acked_within(replica(7, back.id), restarted.elapsed())).await;
+    assert_eq!(back.groups.status(GROUP).unwrap().term, term, "there was no election");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn all_brokers_restarted_at_once_elect_and_serve_what_was_acked() {
     let mut brokers = three().await;
     form(&mut brokers, 7, Profile::Partition).await;
