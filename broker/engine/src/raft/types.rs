@@ -79,6 +79,8 @@ impl Profile {
             api_channel_size: Some(1024),
             notification_channel_size: Some(4096),
             state_machine_channel_size: Some(1024),
+            // Sizes the statistics buffers of each group, which nothing reads.
+            log_stage_capacity: Some(1),
             enable_pre_vote: Some(true),
             // I9: after a restart, a former leader stands for election like every other replica.
             enable_leader_restore: Some(mutant::on(Mutant::ResumeAsLeader)),
