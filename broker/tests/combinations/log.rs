@@ -1,0 +1,258 @@
+//! A partition that a script builds, together with the model of its records.
+
+use std::fmt::Debug;
+use std::time::Duration;
+
+use api::{
+    Acks, BeginProducerRequest, Identity, ProduceItem, ProducePayload, ProduceRequest, RequestContext,
+    TransactionOutcome,
+};
+use serde_json::{Value, json};
+use tokio::time::Instant;
+use wire::ids::{Offset, PartitionIndex, TopicPartition};
+use wire::pb;
+use wire::record::{Compression, RecordBatchBuilder, set_transaction};
+
+use crate::support::rest::{self, http};
+use crate::support::{PATIENCE, TestBroker};
+
+/// Timestamp of offset 0. It lies before the wall-clock timestamps of transaction markers.
+const FIRST_TIMESTAMP_MS: i64 = 1_700_000_000_000;
+
+/// One change of a log. Each character of a string is the key of one record; the records form one batch.
+#[derive(Debug, Clone, Copy)]
+pub enum Step {
+    Put(&'static str),
+    Tombstone(&'static str),
+    Commit(&'static str),
+    Abort(&'static str),
+    /// Writes records in a transaction that stays open.
+    Open(&'static str),
+    Compact,
+    /// Lets retention remove everything that was written so far.
+    Expire,
+    /// Kafka's DeleteRecords.
+    DeleteBefore(u64),
+}
+
+/// A record as every reader can report it.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Record {
+    pub offset: u64,
+    pub key: String,
+    pub value: Option<String>,
+}
+
+impl Record {
+    pub fn from_bytes(offset: u64, key: Option<&[u8]>, value: Option<&[u8]>) -> Self {
+        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+        Self { offset, key: key.map(text).unwrap_or_default(), value: value.map(text) }
+    }
+
+    pub fn from_json(record: &Value) -> Self {
+        let bytes = |field: &str| record[field].as_str().map(str::as_bytes);
+        Self::from_bytes(record["offset"].as_u64().expect("an offset"), bytes("key"), bytes("value"))
+    }
+
+    pub fn timestamp_ms(&self) -> i64 {
+        FIRST_TIMESTAMP_MS + 1_000 * i64::try_from(self.offset).unwrap()
+    }
+}
+
+/// A topic with one partition, and what it should contain.
+pub struct TestLog<'a> {
+    pub broker: &'a TestBroker,
+    pub topic: String,
+    /// Log start offset.
+    pub start: u64,
+    /// Log end offset.
+    pub end: u64,
+    /// Plain and committed records that neither compaction nor truncation has removed.
+    records: Vec<Record>,
+    /// The producer and first offset of the open transaction.
+    open: Option<(Identity, u64)>,
+}
+
+pub fn context() -> RequestContext {
+    RequestContext::anonymous("test", Instant::now() + PATIENCE)
+}
+
+/// Polls `observe` until `done` accepts its result, and returns that result.
+pub async fn poll_until<T: Debug>(mut observe: impl AsyncFnMut() -> T, done: impl Fn(&T) -> bool) -> T {
+    let deadline = Instant::now() + PATIENCE;
+    loop {
+        let observed = observe().await;
+        if done(&observed) {
+            return observed;
+        }
+        assert!(Instant::now() < deadline, "the condition never held; last observed: {observed:?}");
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+}
+
+impl<'a> TestLog<'a> {
+    pub async fn build(broker: &'a TestBroker, topic: &str, steps: &[Step]) -> Self {
+        broker.topic(topic, 1).await;
+        let mut log =
+            Self { broker, topic: topic.to_owned(), start: 0, end: 0, records: Vec::new(), open: None };
+        for step in steps {
+            log.apply(*step).await;
+        }
+        log
+    }
+
+    /// The model: the records that a `read_committed` consumer sees.
+    pub fn visible(&self) -> Vec<Record> {
+        let last_stable_offset = self.open.map_or(self.end, |(_, first)| first);
+        self.records.iter().filter(|record| record.offset < last_stable_offset).cloned().collect()
+    }
+
+    /// The visible records and those that only an open transaction holds back.
+    pub fn committed(&self) -> Vec<Record> {
+        self.records.clone()
+    }
+
+    pub fn has_open_transaction(&self) -> bool {
+        self.open.is_some()
+    }
+
+    /// Aborts the open transaction, if any, and appends one more record. A reader that has received that record has
+    /// also received everything that it would wrongly deliver.
+    pub async fn finish(&mut self) {
+        self.end_transaction(TransactionOutcome::Abort).await;
+        self.apply(Step::Put("z")).await;
+    }
+
+    /// Sends a REST request that must succeed. `line` is a method and a path below `/api/v1`.
+    pub async fn send(&self, line: &str, body: Value) -> Value {
+        let (status, response) =
+            rest::send(http(self.broker), &line.replacen(' ', " /api/v1/", 1), body).await;
+        assert!(status < 300, "{line}: {response}");
+        response
+    }
+
+    pub async fn get(&self, path: &str) -> Value {
+        let (status, response) = rest::get(http(self.broker), &format!("/api/v1/{path}")).await;
+        assert_eq!(status, 200, "{path}: {response}");
+        response
+    }
+
+    /// Runs an `altair cli` command that must succeed, and returns its output.
+    pub async fn cli(&self, line: &str) -> String {
+        let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_altair"));
+        command.args(["cli", "--addr", &self.broker.node.addresses().grpc.to_string()]).args(line.split(' '));
+        let output = tokio::task::spawn_blocking(move || command.output()).await.unwrap().unwrap();
+        assert!(output.status.success(), "{line}: {}", String::from_utf8_lossy(&output.stderr));
+        String::from_utf8(output.stdout).unwrap()
+    }
+
+    /// All records of a topic, read through REST.
+    pub async fn read(&self, topic: &str) -> Vec<Record> {
+        let page = self.get(&format!("topics/{topic}/messages?from=earliest")).await;
+        page["messages"].as_array().unwrap().iter().map(Record::from_json).collect()
+    }
+
+    pub async fn list_offset(&self, at: pb::partition_offset_query::At) -> u64 {
+        let query = pb::PartitionOffsetQuery { topic: self.topic.clone(), partition: 0, at: Some(at) };
+        let request = pb::ListOffsetsRequest { partitions: vec![query], linearizable: true };
+        let response = self.broker.broker().await.list_offsets(request).await.unwrap();
+        let found = response.into_inner().partitions.remove(0);
+        assert_eq!(found.error, None);
+        found.offset
+    }
+
+    async fn apply(&mut self, step: Step) {
+        let api = self.broker.node.api();
+        match step {
+            Step::Put(keys) | Step::Tombstone(keys) => {
+                let written = self.append(keys, matches!(step, Step::Put(_)), None).await;
+                self.records.extend(written);
+            }
+            Step::Commit(keys) => {
+                let written = self.begin_transaction(keys).await;
+                self.records.extend(written);
+                self.end_transaction(TransactionOutcome::Commit).await;
+            }
+            Step::Abort(keys) => {
+                self.begin_transaction(keys).await;
+                self.end_transaction(TransactionOutcome::Abort).await;
+            }
+            Step::Open(keys) => drop(self.begin_transaction(keys).await),
+            Step::Compact => {
+                self.configure(json!({ "cleanup_policy": "compact" })).await;
+                api.compact_topic(&context(), (self.topic.clone(), Vec::new())).await.unwrap();
+                let all = self.records.clone();
+                self.records
+                    .retain(|old| !all.iter().any(|new| new.key == old.key && new.offset > old.offset));
+                poll_until(async || self.read(&self.topic).await, |read| *read == self.visible()).await;
+            }
+            Step::Expire => {
+                self.configure(json!({ "retention_ms": "1s" })).await;
+                self.await_start(self.end).await;
+                self.configure(json!({ "retention_ms": "7d" })).await;
+            }
+            Step::DeleteBefore(offset) => {
+                api.delete_records(&context(), self.partition(), Some(Offset(offset))).await.unwrap();
+                self.await_start(offset).await;
+            }
+        }
+    }
+
+    fn partition(&self) -> TopicPartition {
+        TopicPartition { topic: self.topic.clone(), partition: PartitionIndex(0) }
+    }
+
+    async fn configure(&self, config: Value) {
+        self.send(&format!("PATCH topics/{}", self.topic), json!({ "config": config })).await;
+    }
+
+    async fn await_start(&mut self, start: u64) {
+        let earliest = pb::partition_offset_query::At::Earliest(true);
+        poll_until(async || self.list_offset(earliest).await, |offset| *offset == start).await;
+        self.start = start;
+        self.records.retain(|record| record.offset >= start);
+    }
+
+    async fn begin_transaction(&mut self, keys: &str) -> Vec<Record> {
+        let api = self.broker.node.api();
+        let request = BeginProducerRequest { id: self.topic.clone(), known: None, timeout_ms: 600_000 };
+        let producer = api.begin_producer(&context(), request).await.unwrap();
+        let transaction = (self.topic.clone(), producer);
+        let rejected = api.join_transaction(&context(), transaction, vec![self.partition()]).await.unwrap();
+        assert!(rejected.is_empty(), "{rejected:?}");
+        self.open = Some((producer, self.end));
+        self.append(keys, true, Some(producer)).await
+    }
+
+    /// Ends the open transaction, if any, and waits for its marker.
+    async fn end_transaction(&mut self, outcome: TransactionOutcome) {
+        let Some((producer, _)) = self.open.take() else { return };
+        let api = self.broker.node.api();
+        api.end_transaction(&context(), (self.topic.clone(), producer), (outcome, false)).await.unwrap();
+        self.end += 1;
+        let latest = pb::partition_offset_query::At::Latest(true);
+        poll_until(async || self.list_offset(latest).await, |offset| *offset == self.end).await;
+    }
+
+    async fn append(&mut self, keys: &str, with_values: bool, transaction: Option<Identity>) -> Vec<Record> {
+        let mut builder = RecordBatchBuilder::new(Compression::None);
+        let mut written = Vec::new();
+        for key in keys.chars() {
+            let value = with_values.then(|| format!("v{}", self.end));
+            let record = Record { offset: self.end, key: key.to_string(), value };
+            let value = record.value.as_deref().map(str::as_bytes);
+            builder.push(record.timestamp_ms(), Some(record.key.as_bytes()), value, &[]);
+            written.push(record);
+            self.end += 1;
+        }
+        let mut batch = Vec::from(builder.build().unwrap());
+        if let Some(producer) = transaction {
+            set_transaction(&mut batch, producer.id, producer.epoch, 0);
+        }
+        let payload = ProducePayload::Batches(batch.into());
+        let item = ProduceItem { topic: self.topic.clone(), partition: Some(PartitionIndex(0)), payload };
+        let request = ProduceRequest { acks: Acks::All, items: vec![item], idempotency_key: None };
+        self.broker.node.api().produce(&context(), request).await.unwrap().pop().unwrap().result.unwrap();
+        written
+    }
+}

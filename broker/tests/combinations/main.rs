@@ -1,0 +1,86 @@
+//! Every kind of log against every reader and copier of a log.
+//!
+//! A row is a script that builds a log. A column reads or copies that log and compares the result with
+//! [`log::TestLog::visible`], the one model of the records that consumers may see. A feature that changes what a
+//! log can contain adds a row; a feature that reads logs adds a column.
+
+#![expect(
+    clippy::unwrap_used,
+    clippy::expect_used,
+    unreachable_pub,
+    reason = "helpers of tests fail the test that uses them"
+)]
+
+#[path = "../support/mod.rs"]
+mod support;
+
+mod deliveries;
+mod log;
+mod reads;
+
+use std::panic::AssertUnwindSafe;
+
+use futures::FutureExt as _;
+use futures::future::{LocalBoxFuture, join_all};
+
+use self::log::Step::{Abort, Commit, Compact, DeleteBefore, Expire, Open, Put, Tombstone};
+use self::log::{Step, TestLog};
+use crate::support::rest::cluster;
+
+type Column = for<'a> fn(TestLog<'a>) -> LocalBoxFuture<'a, ()>;
+
+macro_rules! columns {
+    ($($module:ident::$column:ident),+ $(,)?) => {
+        const COLUMNS: &[(&str, Column)] = &[$((stringify!($column), |log| $module::$column(log).boxed_local())),+];
+    };
+}
+
+columns![
+    reads::grpc_fetch,
+    reads::kafka_fetch,
+    reads::rest_read,
+    reads::cli_consume,
+    reads::seek_by_time,
+    reads::lag,
+    reads::explain,
+    deliveries::queue,
+    deliveries::dead_letters,
+    deliveries::webhook,
+    deliveries::route,
+    deliveries::backup_and_restore,
+];
+
+macro_rules! rows {
+    ($($name:ident: $steps:expr;)+) => {$(
+        #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+        async fn $name() {
+            check_row(&$steps).await;
+        }
+    )+};
+}
+
+// Each character of a string is the key of one record.
+rows! {
+    plain: [Put("abc"), Put("a"), Tombstone("b")];
+    compacted: [Put("abc"), Put("b"), Tombstone("c"), Put("db"), Compact];
+    ends_in_commit: [Put("a"), Commit("bc"), Commit("d")];
+    ends_in_abort: [Commit("a"), Abort("b"), Put("c"), Abort("de")];
+    only_aborted: [Abort("ab"), Abort("c")];
+    ends_in_open_transaction: [Put("a"), Commit("b"), Open("cd"), Put("e")];
+    truncated_by_retention: [Put("ab"), Commit("c"), Expire, Put("d"), Commit("e")];
+    truncated_inside_aborted_transaction: [Put("a"), Abort("bcd"), Commit("ef"), DeleteBefore(2)];
+    compacted_transactions: [Commit("ab"), Abort("a"), Commit("bc"), Put("c"), Abort("b"), Compact];
+    truncated_compacted_and_open: [Put("abc"), Commit("bd"), Abort("c"), Put("d"), DeleteBefore(1), Compact, Open("c"), Put("b")];
+}
+
+/// Runs all columns at once, each on a topic of its own, and reports every cell that fails.
+async fn check_row(steps: &[Step]) {
+    let broker = cluster(1).await.remove(0);
+    let cells = COLUMNS.iter().map(async |(name, column)| {
+        let cell = async { column(TestLog::build(&broker, name, steps).await).await };
+        AssertUnwindSafe(cell).catch_unwind().await.is_err().then_some(*name)
+    });
+    let failed: Vec<&str> = join_all(cells).await.into_iter().flatten().collect();
+    assert!(failed.is_empty(), "failed columns: {failed:?}");
+    broker.stop().await;
+}
