@@ -548,6 +548,7 @@ fn metadata_config(config: &BrokerConfig) -> MetadataConfig {
         offset_retention: Duration::from_millis(config.groups.offset_retention_ms),
         replace_after: Duration::from_millis(config.cluster.replace_after),
         rebalance: config.cluster.rebalance,
+        replica_limit: config.limits.replica_limit(),
     }
 }
 

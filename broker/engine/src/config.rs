@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use crate::runtime::{TlsMode, UserFrom};
+use crate::runtime::{TlsMode, UserFrom, default_replica_limit, memory_limit, open_files_max};
 use settings::kind::{
     Directory, Kind, Listen, Millis, Number, OptionalMillis, OptionalNumber, OptionalSize, Size, Switch,
     Text, TextList, wrong,
@@ -287,6 +287,15 @@ section! {
         pub message_bytes: u64 as Size [Range::Between(64 * KIB, 64 * MIB)] = 16 * MIB;
         /// Memory for the newest records of all partitions, at most 4 MiB each; 0 = a tenth of what the broker may use: the machine's memory or the least limit of its control groups.
         pub tail_cache_bytes: u64 as Size [Range::Any] = 0;
+        /// Maximum number of partition replicas on this broker. Topics and partitions beyond it are rejected. `none` allows one replica per 1.5 MiB of the broker's memory limit, up to three quarters of its open file limit.
+        pub replicas: Option<u32> as OptionalNumber [Range::AtLeast(1)] = None;
+    }
+}
+
+impl LimitsConfig {
+    /// `limits.replicas`, or the limit that follows from this process's resources.
+    pub fn replica_limit(&self) -> u32 {
+        self.replicas.unwrap_or_else(|| default_replica_limit(memory_limit().bytes, open_files_max()))
     }
 }
 

@@ -51,7 +51,7 @@ impl Api {
         BrokerStatus {
             not_ready,
             refuses: self.parts().partitions.refusal(),
-            troubles: failure.into_iter().collect(),
+            troubles: failure.into_iter().chain(self.replica_limit_warning()).collect(),
             partitions: self.not_whole(&metadata.image()),
         }
     }

@@ -18,7 +18,7 @@ use super::core::{Core, SERVICE, Word};
 use super::founder;
 use super::greetings::{self, Company, Reply, Round};
 use super::level;
-use super::message::{Answer, Request, gained, whereabouts};
+use super::message::{Answer, Request, whereabouts};
 use super::pending::Pending;
 use super::proposer::{Attempt, propose_here};
 use crate::raft::{Removed, TooOld};
@@ -144,7 +144,7 @@ impl Journey {
         let (image, identity) = (core.image(), core.identity.borrow().clone());
         let own = image.broker(core.me()).filter(|own| own.incarnation == identity.incarnation);
         let Some(own) = own.filter(|_| image.feature_level >= level::SECOND) else { return };
-        if gained(&identity).is_ok_and(|gained| gained == own.gained) {
+        if core.registration_fields(image.feature_level).is_ok_and(|fields| fields == own.gained) {
             return;
         }
         let Ok(register) = core.register(image.feature_level) else { return };

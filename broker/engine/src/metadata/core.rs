@@ -16,9 +16,11 @@ use wire::ids::{BrokerId, RaftGroupId, ReplicaId};
 
 use super::classic::table::ClassicGroups;
 use super::command::{BrokerRegistration, Command};
+use super::fields::Fields;
 use super::founding::{Birth, Outbid, Promises};
 use super::group_changes::WatchedGroups;
 use super::image::MetadataImage;
+use super::image::REPLICA_LIMIT;
 use super::level;
 use super::loads::Loads;
 use super::machine::Shared;
@@ -55,6 +57,8 @@ pub struct MetadataConfig {
     pub replace_after: Duration,
     /// `cluster.rebalance`.
     pub rebalance: bool,
+    /// `limits.replicas`, or its default.
+    pub replica_limit: u32,
 }
 
 /// Shared by every part of metadata; one a broker.
@@ -141,7 +145,16 @@ impl Core {
         if level < level::SECOND {
             return Ok(Command::RegisterBroker { broker, time_ms });
         }
-        Ok(Command::Register { broker, gained: gained(&self.identity.borrow())?, time_ms })
+        Ok(Command::Register { broker, gained: self.registration_fields(level)?, time_ms })
+    }
+
+    /// The tagged fields of this broker's registration in a cluster of a feature level.
+    pub(crate) fn registration_fields(&self, level: u32) -> Result<Fields, CodecError> {
+        let fields = gained(&self.identity.borrow())?;
+        if level < level::REPLICA_LIMITS {
+            return Ok(fields);
+        }
+        fields.with(REPLICA_LIMIT, &self.config.replica_limit)
     }
 
     /// The present image.

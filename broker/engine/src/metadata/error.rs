@@ -247,6 +247,20 @@ pub enum MetaError {
     /// A change under a transactional id is refused.
     #[error(transparent)]
     Transaction(TransactionError),
+    /// The change would place more replicas on a broker than its limit allows.
+    #[error(
+        "broker {broker} hosts {hosted} replicas and cannot add {added}: its limit is {limit} (limits.replicas)"
+    )]
+    ReplicaLimit {
+        /// The broker.
+        broker: BrokerId,
+        /// Replicas that it hosts now.
+        hosted: u32,
+        /// Replicas that the change would add.
+        added: u32,
+        /// Its limit.
+        limit: u32,
+    },
 }
 
 impl From<MetaError> for ApiError {
@@ -260,6 +274,9 @@ impl From<MetaError> for ApiError {
                 .reason(rule)
                 .hint("a name of 1 to 249 of the characters a-z A-Z 0-9 . _ -"),
             MetaError::InvalidPartitionCount { .. } => plain(ErrorCode::InvalidPartitionCount),
+            MetaError::ReplicaLimit { .. } => plain(ErrorCode::InvalidPartitionCount)
+                .reason("the default limit follows the broker's memory and open file limit; replicas of deleted topics count until they are purged")
+                .hint("use fewer partitions or replicas, delete unused topics, add brokers, or raise limits.replicas together with the brokers' memory"),
             MetaError::InvalidReplicationFactor { .. } => {
                 plain(ErrorCode::InvalidReplicationFactor).hint("a replication factor of 1, 3 or 5")
             }

@@ -58,7 +58,7 @@ pub struct BrokerEntry {
     pub since_ms: i64,
     /// Replicas on this broker with a lower id went with an earlier disk: they must never vote again (I4).
     pub lost_below: ReplicaId,
-    /// What it registered beside that, as it came; stored apart. The numbers are `LISTENERS` and `LEVEL`.
+    /// What it registered beside that, as it came; stored apart. The numbers are `LISTENERS`, `LEVEL` and `REPLICA_LIMIT`.
     #[serde(skip)]
     pub gained: Fields,
 }
@@ -74,6 +74,8 @@ impl std::ops::Deref for BrokerEntry {
 pub(crate) const LISTENERS: u32 = 1;
 /// Field of a registration: the highest feature level that the broker knows, a `u32`.
 pub const LEVEL: u32 = 2;
+/// Field of a registration: the maximum number of replicas that the broker hosts, a `u32`.
+pub(crate) const REPLICA_LIMIT: u32 = 3;
 
 /// Field of a consumer group: the first Raft group that was not given out when it began, a [`RaftGroupId`].
 pub(crate) const GROUP_BEGAN: u32 = 1;

@@ -25,6 +25,7 @@
 //! | 11 | how endpoints are reached: [`crate::queue::PushTerms`] |
 //! | 11 | filters of readers, which leaders apply |
 //! | 11 | queues that write to a topic |
+//! | 12 | brokers register a replica limit, which the state machine enforces |
 //!
 //! No build that anybody has knows a level between 1 and 10.
 
@@ -78,6 +79,8 @@ pub const PUSH_TERMS: u32 = 11;
 pub const FILTERED_READS: u32 = 11;
 /// From this level on a queue may write its records to a topic: older brokers take the topic for an address, and send nothing there.
 pub const ROUTES: u32 = 11;
+/// From this level on brokers register their replica limit: older brokers would accept topics that exceed it.
+pub(crate) const REPLICA_LIMITS: u32 = 12;
 
 /// What each level brings, as users know it.
 const BRINGS: &[(u32, &str)] = &[
@@ -105,6 +108,7 @@ const BRINGS: &[(u32, &str)] = &[
     ),
     (11, "readers and consumer groups that get only the records that pass a filter"),
     (11, "routes, which write records of one topic to another"),
+    (12, "partitions that exceed a broker's replica limit are rejected"),
 ];
 
 /// Released versions, each with the highest level that it knows. A release adds its own.

@@ -43,6 +43,7 @@ mod plan;
 mod proposer;
 mod quorum;
 mod recovery;
+pub mod replica_limit;
 pub mod secret_text;
 mod service;
 mod sessions;

@@ -130,6 +130,7 @@ async fn start(root: &Path, plan: Plan) -> Broker {
         offset_retention: Duration::from_secs(3600),
         replace_after: Duration::from_secs(600),
         rebalance: true,
+        replica_limit: u32::MAX,
     };
     let parts = MetadataParts { seams, wal, groups, config, root: root.to_path_buf(), node, identity: told };
     let metadata = Metadata::start(parts).await.unwrap();

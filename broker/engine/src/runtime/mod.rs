@@ -31,7 +31,7 @@ pub use descriptors::{check_open_files, open_files_max, open_files_wanted};
 pub use disk_io::disk_io;
 pub use fatal::{Fatal, causes};
 pub use http_executor::HttpExecutor;
-pub use memory::{MemoryLimit, memory_limit, memory_used};
+pub use memory::{MemoryLimit, default_replica_limit, memory_limit, memory_used};
 pub use net::{BoxStream, Duplex, Listener, Net, TcpNet};
 pub(crate) use probe::ReplicaProbe;
 pub use probe::{Probe, ProbeEvent};

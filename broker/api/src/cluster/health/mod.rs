@@ -35,6 +35,9 @@ pub(crate) use recent::Recent;
 /// Percentage of the write-ahead log's bound above which producers are being slowed down.
 const WAL_PRESSED_PERCENT: u64 = 90;
 
+/// Percentage of its replica limit from which a broker is degraded.
+const REPLICA_LIMIT_WARNING_PERCENT: u64 = 90;
+
 /// The whole document of `/health`.
 #[derive(Debug, Clone)]
 pub struct HealthReport {
@@ -273,6 +276,14 @@ impl Api {
         text
     }
 
+    /// A warning if this broker hosts nearly as many replicas as its limit allows, or more.
+    pub(super) fn replica_limit_warning(&self) -> Option<String> {
+        let hosted = self.parts().metadata.image().local_replicas(self.me).len() as u64;
+        let limit = u64::from(self.parts().config.limits.replica_limit());
+        (hosted * 100 >= limit * REPLICA_LIMIT_WARNING_PERCENT)
+            .then(|| format!("{hosted} replicas are hosted here, and the limit is {limit} (limits.replicas)"))
+    }
+
     fn partition_logs(&self) -> ComponentHealth {
         let image = self.parts().metadata.image();
         let (mut logs, mut missing, mut bytes) = (0_u64, 0_u64, 0_u64);
@@ -297,8 +308,10 @@ impl Api {
             let ago = i64::try_from(flushed.elapsed().as_millis()).unwrap_or(i64::MAX);
             self.parts().seams.clock.now_ms().saturating_sub(ago)
         });
+        let near_limit = self.replica_limit_warning();
         let details = json!({
             "logs": logs,
+            "replica_limit": self.parts().config.limits.replica_limit(),
             "not_open": missing,
             "size_bytes": bytes,
             "wal_bytes": self.parts().partitions.wal_bytes(),
@@ -306,6 +319,7 @@ impl Api {
             "last_flush": flushed_ms.map(timestamp),
         });
         ComponentHealth::new(details)
+            .worse(near_limit.is_some(), Health::Degraded, || near_limit.unwrap_or_default())
             .worse(missing > 0, Health::Degraded, || format!("{missing} replicas are not open"))
             .worse(failure.is_some(), Health::Unhealthy, || failure.unwrap_or_default())
     }

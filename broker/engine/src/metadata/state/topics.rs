@@ -15,6 +15,7 @@ use crate::metadata::image::{Partition, Replica, Topic};
 use crate::metadata::level;
 use crate::metadata::marks::Marks;
 use crate::metadata::placement::{self, Candidate};
+use crate::metadata::replica_limit::ReplicaCounts;
 use crate::metadata::spread::{self, Share};
 use crate::metadata::topic_config::{REPLICATION_FACTOR_MAX, TopicConfig};
 
@@ -64,7 +65,7 @@ impl MetadataState {
             deleted_ms: None,
             marks: Arc::new(marks),
         };
-        self.place_partitions(&mut entry, topic.partitions, &candidates);
+        self.place_partitions(&mut entry, topic.partitions, &candidates)?;
         self.name_topic(topic.name.clone(), topic.id);
         Arc::make_mut(&mut self.image.topics).insert(topic.id, Arc::new(entry));
         Ok(CommandReply::TopicCreated { id: topic.id, warnings: Vec::new() })
@@ -82,7 +83,7 @@ impl MetadataState {
         }
         let candidates = self.candidates(&topic.name, topic.replication_factor)?;
         let mut entry = Topic::clone(topic);
-        self.place_partitions(&mut entry, total, &candidates);
+        self.place_partitions(&mut entry, total, &candidates)?;
         Arc::make_mut(&mut self.image.topics).insert(id, Arc::new(entry));
         Ok(CommandReply::Done)
     }
@@ -215,8 +216,16 @@ impl MetadataState {
     }
 
     /// Fills a topic up to `total` partitions.
-    fn place_partitions(&mut self, topic: &mut Topic, total: u32, candidates: &[Candidate]) {
+    fn place_partitions(
+        &mut self,
+        topic: &mut Topic,
+        total: u32,
+        candidates: &[Candidate],
+    ) -> Result<(), MetaError> {
         let have = u32::try_from(topic.partitions.len()).unwrap_or(u32::MAX);
+        let counts = ReplicaCounts::new(&self.image);
+        let eligible: Vec<BrokerId> = candidates.iter().map(|candidate| candidate.id).collect();
+        counts.check_total(&eligible, total - have, topic.replication_factor)?;
         let mut here: BTreeMap<BrokerId, Share> = BTreeMap::new();
         for partition in &topic.partitions {
             for replica in &partition.replicas {
@@ -227,12 +236,13 @@ impl MetadataState {
             }
         }
         let factor = usize::try_from(topic.replication_factor).unwrap_or(usize::MAX);
-        let places = if self.image.feature_level >= level::SECOND {
+        let mut places = if self.image.feature_level >= level::SECOND {
             spread::spread(topic.id, have..total, factor, candidates, &here)
         } else {
             let leaders_here = here.into_iter().map(|(broker, share)| (broker, share.leaders)).collect();
             placement::place(topic.id, have..total, factor, candidates, &leaders_here)
         };
+        counts.fit(&mut places, &eligible)?;
         assert!(
             places.iter().all(|brokers| brokers.len() == factor),
             "each partition has all of its replicas"
@@ -244,6 +254,7 @@ impl MetadataState {
             assert_eq!(other, None, "Raft groups are given out once");
             topic.partitions.push(Arc::new(partition));
         }
+        Ok(())
     }
 
     fn new_partition(&mut self, index: PartitionIndex, brokers: &[BrokerId]) -> Partition {

@@ -135,6 +135,7 @@ pub(super) async fn start(plan: &Plan) -> Broker {
         offset_retention: Duration::from_secs(3600),
         replace_after: Duration::from_secs(600),
         rebalance: true,
+        replica_limit: u32::MAX,
     };
     let parts = MetadataParts {
         seams: seams.clone(),

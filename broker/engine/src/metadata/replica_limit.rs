@@ -1,0 +1,174 @@
+//! The maximum number of replicas that a broker hosts.
+//!
+//! Each broker registers its own limit. The state machine rejects topics and partitions beyond it, and the
+//! balancer moves nothing to a broker that has reached it. Replicas of deleted topics count until they are
+//! purged, because they keep running.
+
+use std::collections::BTreeMap;
+
+use wire::ids::BrokerId;
+
+use super::error::MetaError;
+use super::image::{MetadataImage, REPLICA_LIMIT};
+
+/// The number of replicas on each broker, to compare with the brokers' limits.
+#[derive(Debug, Clone)]
+pub struct ReplicaCounts<'a> {
+    image: &'a MetadataImage,
+    hosted: BTreeMap<BrokerId, u32>,
+}
+
+impl<'a> ReplicaCounts<'a> {
+    /// Counts the replicas of all topics, including those that are being added.
+    pub fn new(image: &'a MetadataImage) -> Self {
+        let mut counts = Self { image, hosted: BTreeMap::new() };
+        for partition in image.topics.values().flat_map(|topic| &topic.partitions) {
+            partition.all_replicas().for_each(|replica| counts.add(replica.broker));
+        }
+        counts
+    }
+
+    /// Counts one more replica on a broker.
+    pub(crate) fn add(&mut self, broker: BrokerId) {
+        *self.hosted.entry(broker).or_default() += 1;
+    }
+
+    fn hosted(&self, broker: BrokerId) -> u32 {
+        self.hosted.get(&broker).copied().unwrap_or(0)
+    }
+
+    /// Brokers have no limit until the cluster's feature level lets them register one.
+    fn limit(&self, broker: BrokerId) -> u32 {
+        self.image.broker(broker).and_then(|entry| entry.gained.get(REPLICA_LIMIT)).unwrap_or(u32::MAX)
+    }
+
+    /// The number of additional replicas that a broker can host.
+    pub(crate) fn free(&self, broker: BrokerId) -> u32 {
+        self.limit(broker).saturating_sub(self.hosted(broker))
+    }
+
+    /// Checks that a broker can host `added` more replicas.
+    pub(crate) fn check(&self, broker: BrokerId, added: u32) -> Result<(), MetaError> {
+        if added <= self.free(broker) {
+            return Ok(());
+        }
+        Err(MetaError::ReplicaLimit { broker, hosted: self.hosted(broker), added, limit: self.limit(broker) })
+    }
+
+    /// Checks that `brokers` together can host `factor` replicas of each of `partitions` new partitions.
+    ///
+    /// # Errors
+    /// [`MetaError::ReplicaLimit`] for the broker with the least free capacity.
+    pub fn check_total(&self, brokers: &[BrokerId], partitions: u32, factor: u32) -> Result<(), MetaError> {
+        // A broker hosts at most one replica of each partition.
+        let usable: u64 = brokers.iter().map(|broker| u64::from(self.free(*broker).min(partitions))).sum();
+        let needed = u64::from(partitions) * u64::from(factor);
+        let fullest = brokers.iter().min_by_key(|broker| self.free(**broker));
+        let Some(fullest) = fullest.filter(|_| usable < needed) else { return Ok(()) };
+        let share = needed.div_ceil(brokers.len() as u64);
+        self.check(*fullest, u32::try_from(share).unwrap_or(u32::MAX))
+    }
+
+    /// Moves the replicas of a planned placement that exceed a broker's limit to other `brokers`. The caller has
+    /// passed [`Self::check_total`].
+    pub(crate) fn fit(
+        mut self,
+        placement: &mut [Vec<BrokerId>],
+        brokers: &[BrokerId],
+    ) -> Result<(), MetaError> {
+        placement.iter().flatten().for_each(|broker| self.add(*broker));
+        let rack = |broker: BrokerId| self.image.broker(broker).map(|entry| &entry.rack);
+        let racks: BTreeMap<BrokerId, _> = brokers.iter().map(|broker| (*broker, rack(*broker))).collect();
+        for replicas in placement.iter_mut() {
+            for position in 0..replicas.len() {
+                let Some(&from) = replicas.get(position).filter(|from| self.is_over_limit(**from)) else {
+                    continue;
+                };
+                let shares_rack = |to: &BrokerId| {
+                    replicas.iter().any(|other| *other != from && racks.get(other) == racks.get(to))
+                };
+                let targets = brokers.iter().filter(|to| !replicas.contains(to) && self.free(**to) > 0);
+                let target = targets.min_by_key(|to| (shares_rack(to), self.hosted(**to))).copied();
+                if let Some((to, replica)) = target.zip(replicas.get_mut(position)) {
+                    *replica = to;
+                    self.add(to);
+                    self.hosted.entry(from).and_modify(|hosted| *hosted -= 1);
+                }
+            }
+        }
+        let Some(&broker) = placement.iter().flatten().find(|broker| self.is_over_limit(**broker)) else {
+            return Ok(());
+        };
+        let added = placement.iter().flatten().filter(|other| **other == broker).count();
+        let added = u32::try_from(added).unwrap_or(u32::MAX);
+        let hosted = self.hosted(broker).saturating_sub(added);
+        Err(MetaError::ReplicaLimit { broker, hosted, added, limit: self.limit(broker) })
+    }
+
+    fn is_over_limit(&self, broker: BrokerId) -> bool {
+        self.hosted(broker) > self.limit(broker)
+    }
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use uuid::Uuid;
+    use wire::api_error::ApiError;
+    use wire::ids::TopicId;
+
+    use super::*;
+    use crate::metadata::command::Command;
+    use crate::metadata::fields::Fields;
+    use crate::metadata::level;
+    use crate::metadata::state::testing::{Cluster, create, registration};
+
+    pub(in crate::metadata) fn register_with_limit(id: u32, limit: u32) -> Command {
+        let gained = Fields::default().with(REPLICA_LIMIT, &limit).unwrap();
+        Command::Register { broker: registration(id, u128::from(id)), gained, time_ms: 1 }
+    }
+
+    fn cluster_with_limits(limits: &[u32]) -> Cluster {
+        let mut cluster = Cluster::of(0);
+        cluster.fine(Command::RaiseLevel { level: level::NEWEST });
+        for (id, limit) in (1..).zip(limits) {
+            cluster.fine(register_with_limit(id, *limit));
+        }
+        cluster
+    }
+
+    fn hosted(cluster: &Cluster) -> Vec<u32> {
+        ReplicaCounts::new(cluster.state.image()).hosted.into_values().collect()
+    }
+
+    #[test]
+    fn topics_and_partitions_beyond_the_limit_are_rejected_until_a_topic_is_purged() {
+        let mut cluster = cluster_with_limits(&[10, 10, 10]);
+        let id = TopicId(Uuid::from_u128(1));
+        cluster.fine(Command::CreateTopic(create(1, "a", 8, 3)));
+        let second = Command::CreateTopic(create(2, "b", 3, 3));
+        let error = ApiError::from(cluster.apply(second.clone()).unwrap_err());
+        assert_eq!(
+            error.message,
+            "broker 1 hosts 8 replicas and cannot add 3: its limit is 10 (limits.replicas)"
+        );
+        assert!(cluster.apply(Command::AddPartitions { id, total: 11 }).is_err());
+        assert_eq!(hosted(&cluster), [8, 8, 8]);
+        cluster.fine(Command::AddPartitions { id, total: 10 });
+
+        cluster.fine(Command::DeleteTopic { id, time_ms: 9 });
+        assert!(cluster.apply(second.clone()).is_err(), "replicas of a deleted topic still run");
+        cluster.fine(Command::PurgeTopic { id });
+        cluster.fine(second);
+    }
+
+    #[test]
+    fn placement_uses_the_capacity_of_larger_brokers() {
+        let mut cluster = cluster_with_limits(&[2, 100, 100, 100]);
+        cluster.fine(Command::CreateTopic(create(1, "a", 40, 3)));
+        assert_eq!((hosted(&cluster)[0], hosted(&cluster).iter().sum::<u32>()), (2, 120));
+        // A broker that restarts with a lower limit keeps its replicas and does not block new topics.
+        cluster.fine(register_with_limit(1, 1));
+        cluster.fine(Command::CreateTopic(create(2, "b", 40, 3)));
+        assert_eq!(hosted(&cluster)[0], 2);
+    }
+}
