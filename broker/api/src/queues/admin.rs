@@ -80,7 +80,11 @@ impl Queues {
             }
             self.knows_queues(deadline).await?;
             let image = self.parts().metadata.image();
-            let mut settings = check::settings(&image, QueueSettings::default(), request.wishes, true)?;
+            // A queue that is restored from a backup keeps its stored filter.
+            let filter = request.wishes.filter.clone();
+            let filter = filter.filter(|text| paused.is_some() && engine::queue::Filter::parse(text).is_ok());
+            let defaults = QueueSettings { filter, ..QueueSettings::default() };
+            let mut settings = check::settings(&image, defaults, request.wishes, true)?;
             self.may_read_for_queue(&context, &image, (&request.name, &settings))?;
             self.knows_terms(&settings, deadline).await?;
             self.check_route(&request.name, &settings, deadline).await?;

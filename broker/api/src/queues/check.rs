@@ -127,10 +127,11 @@ pub(super) fn settings(
         settings.dead_letters = (!topic.is_empty()).then_some(topic);
     }
     if let Some(text) = wishes.filter {
+        // A stored filter stays valid even if it would be rejected as new input.
+        if settings.filter.as_ref() != Some(&text) {
+            filter_of(&text)?;
+        }
         settings.filter = (!text.trim().is_empty()).then_some(text);
-    }
-    if let Some(text) = &settings.filter {
-        filter_of(text)?;
     }
     if let Some(push) = wishes.push {
         settings.push = Some(endpoint(settings.push.unwrap_or_default(), push)?);

@@ -17,7 +17,7 @@ pub fn filter_of(text: &str) -> Result<Option<Arc<Filter>>, ApiError> {
     if text.trim().is_empty() {
         return Ok(None);
     }
-    let filter = Filter::parse(text);
+    let filter = Filter::from_input(text);
     let filter = filter.map_err(|error| ApiError::new(ErrorCode::InvalidFilter, error.to_string()))?;
     Ok(Some(Arc::new(filter)))
 }

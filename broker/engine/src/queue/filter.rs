@@ -62,11 +62,21 @@ struct Looked<'a, N, V> {
 struct Pattern(Vec<String>);
 
 impl Filter {
-    /// Reads a filter of a queue.
+    /// Parses a stored filter. Unlike [`Filter::from_input`], it accepts unquoted `<` and `>` as part of a name or value, because stored
+    /// filters can contain them.
     ///
     /// # Errors
     /// What is wrong, and where.
     pub fn parse(text: &str) -> Result<Self, FilterError> {
+        Self::read(text, false)
+    }
+
+    /// Parses a filter that a client supplies for a queue or a reader.
+    ///
+    /// # Errors
+    /// The syntax error and its position.
+    pub fn from_input(text: &str) -> Result<Self, FilterError> {
+        reject_comparisons(text)?;
         Self::read(text, false)
     }
 
@@ -75,6 +85,7 @@ impl Filter {
     /// # Errors
     /// What is wrong, and where.
     pub fn of_search(text: &str) -> Result<Self, FilterError> {
+        reject_comparisons(text)?;
         Self::read(text, true)
     }
 
@@ -201,6 +212,26 @@ fn words(text: &str) -> Result<Vec<(usize, Word)>, FilterError> {
         words.push((at, word));
     }
     Ok(words)
+}
+
+/// Rejects unquoted `<` and `>`. Otherwise `header.n>=5` would test a header named `n>` and match nothing.
+fn reject_comparisons(text: &str) -> Result<(), FilterError> {
+    let mut rest = (1..).zip(text.chars().take(TEXT_BYTES_MAX));
+    while let Some((at, c)) = rest.next() {
+        match c {
+            // The parser reports an unterminated string.
+            '"' | '\'' => drop(quoted(c, at, &mut rest)),
+            '<' | '>' => {
+                let what = format!(
+                    "the supported operators are =, != and ~ (pattern), and a value that contains < or > must be quoted: \
+                    found \"{c}\""
+                );
+                return Err(FilterError { what, at });
+            }
+            _ => {}
+        }
+    }
+    Ok(())
 }
 
 /// The text up to the closing quote. A backslash takes the next character as it is.
@@ -416,6 +447,21 @@ mod tests {
             assert_eq!(Filter::parse(text).unwrap_err().to_string(), told, "{text}");
         }
         assert!(Filter::parse(&"x".repeat(TEXT_BYTES_MAX + 1)).is_err());
+    }
+
+    #[test]
+    fn comparisons_are_rejected_in_new_filters_and_kept_in_stored_ones() {
+        for text in
+            ["header.n>=5", "header.n >= 5", "header.n<5", "header.n<>5", "header.n=>5", "key = 'a' or key>1"]
+        {
+            for parsed in [Filter::from_input(text), Filter::of_search(text)] {
+                assert!(parsed.unwrap_err().to_string().contains("=, != and ~"), "{text}");
+            }
+        }
+        assert!(Filter::of_search("value.total > 290").unwrap_err().to_string().ends_with("at character 13"));
+        let quoted = Filter::from_input(r#"key = "a\">b" or key = '<'"#).unwrap();
+        assert!(quoted.passes(Some(b"a\">b"), &[("", "")]));
+        assert!(passes("key = a->b", Some("a->b"), &[]) && passes("header.n>=5", None, &[("n>", "5")]));
     }
 
     proptest! {
