@@ -7,6 +7,8 @@ use engine::metadata::image::MetadataImage;
 
 /// Time of one step. Unit: ms.
 pub(super) const STEP_MS: i64 = 10_000;
+/// Time after the end of a step until every broker has added its last sample.
+const SAMPLE_DELAY_MS: i64 = 1_000;
 /// Steps that are kept: an hour.
 pub(super) const STEPS: usize = 360;
 /// Topics of which counts are kept, and groups. Those without any in the hour make room.
@@ -192,6 +194,17 @@ impl Kept {
     }
 }
 
+impl Series {
+    /// Removes the steps that brokers may still add to. A partly filled step would look like a drop in the rate.
+    pub(super) fn without_open_steps(mut self, now_ms: i64) -> Self {
+        let closed = u64::try_from(now_ms.saturating_sub(SAMPLE_DELAY_MS) / STEP_MS).unwrap_or(0);
+        let open = usize::try_from(self.last.saturating_sub(closed)).unwrap_or(usize::MAX);
+        self.counts.truncate(self.counts.len().saturating_sub(open));
+        self.last = self.last.min(closed);
+        self
+    }
+}
+
 /// Adds up what several brokers counted of the same thing.
 pub(super) fn sum(all: impl IntoIterator<Item = Series>) -> Vec<Series> {
     let mut sums: BTreeMap<String, BTreeMap<u64, u64>> = BTreeMap::new();
@@ -242,6 +255,16 @@ mod tests {
             hour.kept().add(topic(), step, &[1, 1]);
         }
         assert_eq!(hour.series(&topic())[0].counts.len(), STEPS);
+    }
+
+    #[test]
+    fn a_step_is_reported_only_when_it_is_complete() {
+        let series = Series { name: "records_in".into(), last: 12, counts: vec![Some(400), Some(200)] };
+        for (now_ms, last, steps) in [(105_000, 10, 0), (115_500, 11, 1), (120_100, 11, 1), (121_000, 12, 2)]
+        {
+            let reported = series.clone().without_open_steps(now_ms);
+            assert_eq!((reported.last, &reported.counts[..]), (last, &series.counts[..steps]), "{now_ms}");
+        }
     }
 
     #[test]

@@ -20,7 +20,7 @@ use crate::{Api, Operation, RequestContext};
 pub struct LastHour {
     /// Time of one step. Unit: ms.
     pub step_ms: u64,
-    /// When the newest step ends. Unit: ms since 1970.
+    /// When the newest complete step ended. Unit: ms since 1970.
     pub time_ms: i64,
     /// All of them end with this step.
     pub series: Vec<Series>,
@@ -45,9 +45,12 @@ impl Api {
                 HourOf::Topic(name) => self.may(&context, Operation::DescribeTopics, name)?,
                 HourOf::Group(name) => self.may(&context, Operation::DescribeGroups, name)?,
             }
+            // Read before the brokers are queried: a step that closes in the meantime may lack samples.
+            let now_ms = self.now_ms();
             let series = sum(self.ask_hours(&of, context.deadline).await);
+            let series: Vec<Series> = series.into_iter().map(|one| one.without_open_steps(now_ms)).collect();
             let last = series.first().and_then(|series| i64::try_from(series.last).ok());
-            let time_ms = last.map_or_else(|| self.now_ms(), |last| last.saturating_mul(STEP_MS));
+            let time_ms = last.map_or(now_ms, |last| last.saturating_mul(STEP_MS));
             Ok(LastHour { step_ms: STEP_MS.unsigned_abs(), time_ms, series, events: self.0.hour.events(&of) })
         })
     }
