@@ -3,6 +3,7 @@
 use engine::group::{GroupCommand, GroupError};
 use futures::future::BoxFuture;
 use wire::api_error::ApiError;
+use wire::error_code::ErrorCode;
 
 use crate::groups::{ConsumerGroups, check};
 use crate::{Operation, RequestContext, count};
@@ -64,8 +65,22 @@ impl ConsumerGroups {
         let deadline = context.deadline;
         self.serve(self.admit(context, Operation::PauseGroup, &[&request.group]), async move {
             let group = check::group_id(&request.group)?;
-            self.change_group(&group, GroupCommand::SetPaused { paused: request.paused }, deadline).await?;
-            Ok(())
+            let command = GroupCommand::SetPaused { paused: request.paused };
+            match self.change_group(&group, command, deadline).await {
+                Err(error) if error.code == ErrorCode::OtherGroupProtocol => {
+                    Err(not_pausable(&request.group))
+                }
+                result => result.map(drop),
+            }
         })
     }
+}
+
+fn not_pausable(group: &str) -> ApiError {
+    ApiError::new(
+        ErrorCode::OtherGroupProtocol,
+        "groups that use the Kafka classic protocol cannot be paused",
+    )
+    .reason(format!("the members of group {group:?} assign their partitions themselves"))
+    .hint("stop the consumers, or call pause() and resume() in the application")
 }

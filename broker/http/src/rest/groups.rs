@@ -57,6 +57,8 @@ document! {
         state: &'static str = group.phase.name(),
         /// True if its members shall not read.
         paused: bool = group.paused,
+        /// False while its members use the Kafka classic protocol.
+        pausable: bool = group.own_assignor.is_none(),
         /// How many members it has.
         member_count: u32 = group.members,
         /// Partitions of the topics that it reads.
