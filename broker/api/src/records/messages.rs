@@ -14,6 +14,7 @@ use wire::record::split_batches;
 
 use crate::records::Records;
 use crate::records::filtered::filter_of;
+use crate::records::topics::data_loss::{CountExpiredRequest, CountExpiredResponse};
 use crate::routes::relay::{ANSWER_WITHIN, damaged, encode, unread};
 use crate::routes::{ROOM, ROOM_UNIT};
 use crate::{
@@ -24,6 +25,7 @@ use crate::{
 const PRODUCE: u8 = 5;
 const FETCH: u8 = 6;
 const OFFSETS: u8 = 7;
+const COUNT_EXPIRED: u8 = 22;
 /// Time that a request waits for room before it is refused.
 const ROOM_WITHIN: Duration = Duration::from_millis(500);
 /// The other broker gives up this much earlier, so that its answer still comes.
@@ -35,6 +37,9 @@ pub(crate) async fn answer(api: &Records, question: u8, body: Bytes) -> Option<R
         PRODUCE => produce_for(api, body).await,
         FETCH => fetch_for(api, body).await,
         OFFSETS => offsets_for(api, body).await,
+        COUNT_EXPIRED => CountExpiredRequest::decode(body)
+            .map(|request| encode(api.count_expired_local(&request)))
+            .map_err(|error| error.to_string()),
         _ => return None,
     })
 }
@@ -93,6 +98,16 @@ impl Records {
         let answer: pb::FetchResponse = asked.map_err(unread)?;
         let found: Vec<_> = answer.partitions.into_iter().map(fetched_in).collect();
         if found.len() == request.items.len() { Ok(found) } else { Err(damaged()) }
+    }
+
+    /// Counts the records that exceed retention limits, at the broker that leads the partitions.
+    pub(crate) async fn request_expired_count(
+        &self,
+        broker: BrokerId,
+        request: &CountExpiredRequest,
+        deadline: Instant,
+    ) -> Result<CountExpiredResponse, ApiError> {
+        self.ask(broker, COUNT_EXPIRED, request, deadline).await
     }
 
     /// Finds offsets at the broker that leads the partitions; one answer for each question, in their order.

@@ -1,5 +1,6 @@
 //! Topics: create, delete, change, describe.
 
+pub(crate) mod data_loss;
 mod deleted;
 mod describe;
 mod marks;
@@ -357,8 +358,7 @@ impl Records {
                 return Err(ApiError::new(ErrorCode::Conflict, message)
                     .hint("give the queue another topic for them, or delete it first"));
             }
-            let deleted =
-                DeletedTopic { id, removed_after_ms: self.parts().config.topics.delete_retention_ms };
+            let deleted = DeletedTopic { id, removed_after_ms: self.undelete_window_ms(&image, id) };
             if dry_run {
                 return Ok(deleted);
             }
@@ -372,6 +372,15 @@ impl Records {
             self.wait_image(deadline, gone).await;
             Ok(deleted)
         })
+    }
+
+    /// How long a topic can be restored after its deletion. The controller purges it at once if one of its disks is short of space.
+    fn undelete_window_ms(&self, image: &MetadataImage, id: TopicId) -> u64 {
+        let short = self.parts().metadata.short_of_room();
+        let partitions = image.topic_by_id(id).into_iter().flat_map(|topic| &topic.partitions);
+        let mut replicas = partitions.flat_map(|partition| partition.all_replicas());
+        let is_purged = replicas.any(|replica| short.contains(&replica.broker));
+        if is_purged { 0 } else { self.parts().config.topics.delete_retention_ms }
     }
 
     /// Changes settings of a topic and lets it grow.
@@ -425,9 +434,10 @@ impl Records {
             if !change.marks.is_empty() {
                 self.knows_level(level::MOVES, marks::LACKS, deadline).await?;
             }
-            if args.dry_run {
-                altered(&before, &change)?;
-            } else {
+            let (config, overridden, _) = altered(&before, &change)?;
+            let after = Topic { config, overridden, ..Topic::clone(&before) };
+            warnings.extend(self.data_loss_warnings(&before, &after, deadline).await);
+            if !args.dry_run {
                 if let Some(command) = marks::command(change) {
                     self.change(command, deadline).await?;
                 }

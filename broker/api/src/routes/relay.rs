@@ -28,6 +28,7 @@
 //! | 19       | `Facts` of `altair.internal.v1`: what `explain` rests on             |
 //! | 20       | `Ping` of `altair.internal.v1`                                       |
 //! | 21       | `Hour` of `altair.internal.v1`: counts of the last hour              |
+//! | 22       | `CountExpired` of `records::topics::data_loss`                       |
 //!
 //! The answer is one byte, 0 = the call's response follows, 1 = an `ErrorDetail` follows, and that message. A broker that is too
 //! old for a question refuses it in the words of [`UNKNOWN_QUESTION`].
