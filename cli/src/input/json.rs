@@ -41,13 +41,18 @@ enum Between {
 pub(crate) fn cut(mut text: Text<'_>, first: u64) -> Result<(), Stop> {
     let mut between = if first > 1 { Between::Unknown } else { Between::Objects };
     text.skip_to(first)?;
+    let mut warned = false;
     loop {
         let place = text.place;
         text.begun = place.line();
         let Some(sign) = text.next()? else { break };
         between = between.then(sign, place)?;
         if sign == '{' {
-            let parts = record(place, &object(&mut text, place)?)?;
+            let (parts, warning) = record(place, &object(&mut text, place)?)?;
+            if let Some(warning) = warning.filter(|_| !warned) {
+                crate::terminal::warn(&[format!("line {}: {warning}", place.line())]);
+                warned = true;
+            }
             text.put(place.line(), Content::Parts(Box::new(parts)));
         }
     }
@@ -137,8 +142,8 @@ fn malformed(begun: Place, error: &serde_json::Error) -> Fault {
 /// The fields of an object, each as it stands there: numbers keep all their digits.
 type Fields = BTreeMap<String, Box<RawValue>>;
 
-/// The record that an object says.
-fn record(begun: Place, object: &str) -> Result<Parts, Fault> {
+/// The record that an object says, and a warning about it.
+fn record(begun: Place, object: &str) -> Result<(Parts, Option<String>), Fault> {
     let fields: Fields = serde_json::from_str(object).map_err(|error| malformed(begun, &error))?;
     parts(fields).map_err(|(message, hint)| Fault::new(begun.line(), message, hint))
 }
@@ -149,9 +154,9 @@ type Refusal = (String, &'static str);
 /// A field may say that there is nothing: the outer `None` is a field that is not there.
 type Field<T> = Option<Option<T>>;
 
-fn parts(fields: Fields) -> Result<Parts, Refusal> {
+fn parts(fields: Fields) -> Result<(Parts, Option<String>), Refusal> {
     let (mut key, mut value): (Field<Bytes>, Field<Bytes>) = (None, None);
-    let (mut time, mut time_ms) = (None, None);
+    let (mut time, mut time_ms, mut warning) = (None, None, None);
     let mut parts = Parts::default();
     for (name, raw) in fields {
         let known = name.to_ascii_lowercase();
@@ -166,7 +171,7 @@ fn parts(fields: Fields) -> Result<Parts, Refusal> {
             "value_base64" => put(&mut value, base64(&name, field)?, "value")?,
             "headers" => parts.headers = headers(field)?,
             "timestamp_ms" => time_ms = number(&name, &field)?,
-            "timestamp" => time = timestamp(&field)?,
+            "timestamp" => (time, warning) = (timestamp(&field)?, unit_warning(&field)),
             "partition" => parts.partition = number(&name, &field)?,
             "partitions" => parts.partitions = number(&name, &field)?,
             // Where the record was read, and what `queue receive` says of it.
@@ -179,7 +184,21 @@ fn parts(fields: Fields) -> Result<Parts, Refusal> {
         ("there is no value".to_owned(), "for a record without a value write \"value\": null")
     })?;
     parts.timestamp_ms = time_ms.or(time);
-    Ok(parts)
+    Ok((parts, warning.filter(|_| time_ms.is_none())))
+}
+
+/// Warns if a numeric `timestamp` is probably in seconds, microseconds or nanoseconds. The name of that field gives no unit.
+fn unit_warning(field: &Value) -> Option<String> {
+    /// From March 1973 to the year 5138.
+    const PLAUSIBLE_MS: std::ops::Range<i64> = 100_000_000_000..100_000_000_000_000;
+    let number = field.as_i64().or_else(|| field.as_str()?.parse().ok())?;
+    (number > 0 && !PLAUSIBLE_MS.contains(&number)).then(|| {
+        format!(
+            "timestamp {number} was read as milliseconds ({}); convert it to milliseconds or RFC 3339, or name the field timestamp_ms \
+            if this is intended",
+            crate::convert::time_text(number)
+        )
+    })
 }
 
 fn put<T>(field: &mut Field<T>, found: Option<T>, name: &str) -> Result<(), Refusal> {
