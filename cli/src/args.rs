@@ -133,10 +133,27 @@ impl Global {
         })
     }
 
-    /// The value of `--addr`; empty if the next command finds the brokers without it.
-    pub(crate) fn given_addresses(&self) -> String {
-        let given = self.addr.join(",");
-        if std::env::var(ADDRESSES).is_ok_and(|known| known == given) { String::new() } else { given }
+    /// The flags that another command needs to reach the same cluster as the same user, each with a leading space. Values that are in
+    /// the environment are left out.
+    pub(crate) fn connection_flags(&self, env: impl Fn(&str) -> Option<String>) -> String {
+        let mut flags = String::new();
+        for (flag, variable, value) in [
+            ("--addr", ADDRESSES, self.addr.join(",")),
+            ("--ca", "ALTAIR_CA", self.ca.clone().unwrap_or_default()),
+            ("--user", "ALTAIR_USER", self.user.clone().unwrap_or_default()),
+        ] {
+            if value.is_empty() || env(variable).as_ref() == Some(&value) {
+                continue;
+            }
+            let is_plain = value.chars().all(|c| c.is_ascii_alphanumeric() || "_@%+:,./=-".contains(c));
+            let separator = if value.starts_with('-') { "=" } else { " " };
+            let value = if is_plain { value } else { format!("'{}'", value.replace('\'', r"'\''")) };
+            flags.extend([" ", flag, separator, value.as_str()]);
+        }
+        if self.tls && env("ALTAIR_TLS").is_none_or(|value| value != "true") {
+            flags.push_str(" --tls");
+        }
+        flags
     }
 }
 
@@ -255,7 +272,8 @@ pub(crate) struct TopicSettings {
     #[arg(long, value_name = "TEXT")]
     pub(crate) description: Option<String>,
     /// Set one of retention_ms, retention_bytes, segment_bytes, max_batch_bytes, min_insync_replicas, timestamp_type, cleanup_policy,
-    /// min_cleanable_dirty_ratio, delete_retention_ms, min_compaction_lag_ms and description; can be repeated
+    /// min_cleanable_dirty_ratio, delete_retention_ms, min_compaction_lag_ms, max_compaction_lag_ms and description; can be
+    /// repeated
     #[arg(long = "config", short = 'c', value_name = "KEY=VALUE", value_parser = convert::topic_setting)]
     pub(crate) config: Vec<(String, String)>,
 }
@@ -402,6 +420,9 @@ pub(crate) struct TopicUpdate {
     /// Lift the protection
     #[arg(long, conflicts_with = "protect")]
     pub(crate) unprotect: bool,
+    /// Do not ask for confirmation if the new settings delete existing records; only a terminal is asked
+    #[arg(long, short = 'y')]
+    pub(crate) yes: bool,
     /// Only check whether it would work; change nothing
     #[arg(long)]
     pub(crate) dry_run: bool,

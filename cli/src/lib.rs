@@ -18,6 +18,7 @@ pub mod exit;
 mod input;
 mod interrupt;
 mod output;
+mod suggestions;
 mod terminal;
 #[cfg(test)]
 mod tests;
@@ -61,12 +62,12 @@ fn run_line(args: Vec<OsString>, broker: Option<SocketAddr>) -> ExitCode {
         Err(failure) => return report(&failure, &Named::default()),
     }
     let is_part_of_altair = args.first().is_some_and(|program| program == PART_OF_ALTAIR);
-    let mut cli = match Cli::try_parse_from(args) {
+    let mut cli = match Cli::try_parse_from(&args) {
         Ok(cli) => cli,
-        Err(error) => return usage(&error),
+        Err(error) => return usage(&suggestions::improve(error, &args)),
     };
     let program = if is_part_of_altair { PART_OF_ALTAIR } else { "altair-cli" };
-    terminal::propose(program, &cli.global.given_addresses());
+    terminal::propose(program, &cli.global.connection_flags(|name| std::env::var(name).ok()));
     let named = Named::by(&cli);
     if cli.global.addr.is_empty() {
         cli.global.addr = dev_cluster::addresses(broker.map(|address| address.to_string()));

@@ -16,10 +16,9 @@ static PROGRAM: OnceLock<String> = OnceLock::new();
 
 /// Makes proposed commands begin like the user's own. Otherwise they would ask other brokers, or would not be found where
 /// only the server's binary is installed.
-pub(crate) fn propose(program: &str, addresses: &str) {
-    let flag = if addresses.is_empty() { String::new() } else { format!(" --addr {addresses}") };
+pub(crate) fn propose(program: &str, connection_flags: &str) {
     // A second call in one process changes nothing.
-    let _ = PROGRAM.set(format!("{program}{flag} "));
+    let _ = PROGRAM.set(format!("{program}{connection_flags} "));
 }
 
 /// Prints an error: what happened, why, what to do, and the command for it if there is one.
@@ -44,9 +43,14 @@ pub(crate) fn warn(warnings: &[String]) {
     warnings.iter().for_each(|warning| note(&format!("warning: {warning}")));
 }
 
+/// Rewrites the commands in a text so that they reach the same cluster as the user's own.
+pub(crate) fn with_connection_flags(text: &str) -> String {
+    text.replace("altair-cli ", PROGRAM.get().map_or("altair-cli ", String::as_str))
+}
+
 /// Text as standard error takes it: what came from others must not steer a terminal.
 fn said(text: &str) -> String {
-    let text = text.replace("altair-cli ", PROGRAM.get().map_or("altair-cli ", String::as_str));
+    let text = with_connection_flags(text);
     if io::stderr().is_terminal() { visible::text(&text).into_owned() } else { text }
 }
 

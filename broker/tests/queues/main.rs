@@ -17,5 +17,6 @@ mod grpc;
 mod push;
 mod rest;
 mod routes;
+mod safeguards;
 mod subscriptions;
 mod traces;

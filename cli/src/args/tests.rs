@@ -110,6 +110,15 @@ fn the_lines_of_the_documentation_parse() {
 }
 
 #[test]
+fn suggested_commands_repeat_the_connection_flags() {
+    let line = ["altair-cli", "--addr", "a:1,b:2", "--ca", "my ca.crt", "--user", "ann", "--tls", "version"];
+    let global = Cli::try_parse_from(line).unwrap().global;
+    assert_eq!(global.connection_flags(|_| None), " --addr a:1,b:2 --ca 'my ca.crt' --user ann --tls");
+    let env = |name: &str| (name == "ALTAIR_CA").then(|| "my ca.crt".to_owned());
+    assert_eq!(global.connection_flags(env), " --addr a:1,b:2 --user ann --tls");
+}
+
+#[test]
 fn contradictions_are_usage_errors() {
     for line in [
         "altair-cli produce orders value --file x",

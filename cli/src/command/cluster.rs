@@ -98,10 +98,8 @@ fn described(status: &pb::ClusterStatusResponse) -> String {
         let _ = write!(text, "\n  {reason}");
     }
     if status.feature_level_known > status.feature_level {
-        let _ = write!(
-            text,
-            "\nevery broker runs a newer version: `altair-cli cluster upgrade status` shows what finalizing brings"
-        );
+        let command = crate::terminal::with_connection_flags("altair-cli cluster upgrade status");
+        let _ = write!(text, "\nevery broker runs a newer version: `{command}` shows what finalizing brings");
     }
     for (what, list) in [
         ("without leader", &status.leaderless),

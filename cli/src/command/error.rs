@@ -44,7 +44,7 @@ fn explained(code: ErrorCode) -> String {
         "{code} {}: {}\n\n{}\n\n{retriable}; {definite}\ngRPC status {}, HTTP {}, Kafka {}, exit code {}",
         code.name(),
         code.title(),
-        code.help(),
+        crate::terminal::with_connection_flags(code.help()),
         code.grpc_code(),
         code.http_status(),
         code.kafka_number(),

@@ -1,5 +1,6 @@
 //! `topic`: create, list, describe, update, delete, and back.
 
+mod confirm;
 mod deleted;
 mod row;
 
@@ -248,8 +249,10 @@ async fn update(context: &Context, args: TopicUpdate) -> Result<(), Failure> {
         remove_labels,
         protected,
     };
+    let confirmed = !args.yes && confirm::update(context, &request).await?;
     let answer = admin.update_topic(context.call("Admin/UpdateTopic", request.clone())).await?;
-    terminal::warn(&answer.warnings);
+    let unseen = answer.warnings.iter().filter(|warning| !(confirmed && confirm::is_data_loss(warning)));
+    terminal::warn(&unseen.cloned().collect::<Vec<_>>());
     let topic =
         answer.topic.unwrap_or_else(|| pb::TopicInfo { name: request.name.clone(), ..Default::default() });
     let mut row = topic_row(&topic);
@@ -299,8 +302,7 @@ fn with_fewer_in_sync(error: ApiError, replicas: &pb::SetReplicas) -> ApiError {
 
 async fn delete(context: &Context, names: &[String], yes: bool, dry_run: bool) -> Result<(), Failure> {
     if !dry_run {
-        let question = format!("delete {} with all records", names.join(", "));
-        terminal::confirm(&question, yes, "--dry-run shows what would happen")?;
+        confirm::delete(context, names, yes).await?;
     }
     let admin = context.client()?.admin();
     let delete = async |name: &str| {
@@ -317,17 +319,13 @@ async fn delete(context: &Context, names: &[String], yes: bool, dry_run: bool) -
     if deleted.is_empty() {
         return end;
     }
-    let (rows, waits): (Vec<Row>, Vec<u64>) = deleted.into_iter().unzip();
-    let first = rows.first().map(|row| row.name.clone()).unwrap_or_default();
-    let view = View::list(&TOPICS, rows);
-    context.out.show(match waits.into_iter().max() {
-        _ if dry_run => view,
-        // An older broker does not say.
-        None | Some(0) => view,
-        Some(wait) => {
-            view.note(room_comes_back(wait)).note(format!("undo: altair-cli topic undelete {first}"))
-        }
-    })?;
+    let purged = deleted.iter().filter(|(_, wait)| *wait == 0);
+    let mut notes: Vec<String> = purged.map(|(row, _)| confirm::no_undo(&row.name)).collect();
+    if let Some((row, wait)) = deleted.iter().find(|(_, wait)| *wait > 0 && !dry_run) {
+        notes.extend([room_comes_back(*wait), format!("undo: altair-cli topic undelete {}", row.name)]);
+    }
+    let view = View::list(&TOPICS, deleted.into_iter().map(|(row, _)| row).collect());
+    context.out.show(notes.into_iter().fold(view, View::note))?;
     end
 }
 

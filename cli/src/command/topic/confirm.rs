@@ -1,0 +1,65 @@
+//! Confirmations before topic commands delete records.
+
+use std::io::{self, IsTerminal as _};
+
+use wire::pb;
+
+use crate::context::Context;
+use crate::exit::Failure;
+use crate::terminal;
+
+/// Start of the broker's warnings about existing records that an update deletes.
+const DATA_LOSS: &str = "data loss: ";
+
+/// On a terminal, shows how many records an update would delete and asks for confirmation. Scripts are never asked. Returns true if
+/// the user confirmed a data loss.
+pub(super) async fn update(context: &Context, request: &pb::UpdateTopicRequest) -> Result<bool, Failure> {
+    let changes_settings = !request.set.is_empty() || !request.reset.is_empty();
+    if request.dry_run || !changes_settings || !is_interactive() {
+        return Ok(false);
+    }
+    let dry_run =
+        context.call("Admin/UpdateTopic", pb::UpdateTopicRequest { dry_run: true, ..request.clone() });
+    let mut warnings = context.client()?.admin().update_topic(dry_run).await?.warnings;
+    warnings.retain(|warning| is_data_loss(warning));
+    if warnings.is_empty() {
+        return Ok(false);
+    }
+    terminal::warn(&warnings);
+    terminal::confirm(&format!("change {} and delete these records permanently", request.name), false, "")?;
+    Ok(true)
+}
+
+pub(super) fn is_data_loss(warning: &str) -> bool {
+    warning.starts_with(DATA_LOSS)
+}
+
+/// Asks before topics are deleted. On a terminal, first names those that could not be restored.
+pub(super) async fn delete(context: &Context, names: &[String], yes: bool) -> Result<(), Failure> {
+    if !yes && is_interactive() {
+        let admin = context.client()?.admin();
+        for name in names {
+            let request = pb::DeleteTopicRequest { name: name.clone(), dry_run: true };
+            // The deletion itself reports errors.
+            let Ok(response) = admin.delete_topic(context.call("Admin/DeleteTopic", request)).await else {
+                break;
+            };
+            if response.removed_after_ms == 0 {
+                terminal::note(&no_undo(name));
+            }
+        }
+    }
+    let question = format!("delete {} with all records", names.join(", "));
+    terminal::confirm(&question, yes, "--dry-run shows what would happen")
+}
+
+pub(super) fn no_undo(name: &str) -> String {
+    format!(
+        "there is no undo for {name}: its data is removed immediately, because a disk is nearly full or topics.delete_retention_ms is 0"
+    )
+}
+
+/// True if a user can both see a question and answer it.
+fn is_interactive() -> bool {
+    io::stdin().is_terminal() && io::stderr().is_terminal()
+}
