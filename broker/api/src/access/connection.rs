@@ -215,7 +215,7 @@ impl Connection {
         name: &str,
         quotas: &Quotas,
     ) -> Result<Option<Place<(QuotaKind, String)>>, ApiError> {
-        let Some(most) = quotas.of(kind, name).and_then(|quota| quota.connections) else { return Ok(None) };
+        let Some(most) = quotas.resolve(kind, name, |quota| quota.connections) else { return Ok(None) };
         let place = Place::take(&self.all.named, (kind, name.to_owned()), most);
         place.map(Some).ok_or_else(|| exceeded(kind, name, "connections", AGAIN_AFTER))
     }

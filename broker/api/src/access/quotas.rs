@@ -33,7 +33,7 @@ impl Access {
             (QuotaKind::Topic, topic.unwrap_or_default()),
         ];
         let rate = |(kind, name): (QuotaKind, &str)| {
-            let rate = vault.quotas.of(kind, name)?.rate(meter)?;
+            let rate = vault.quotas.resolve(kind, name, |quota| quota.rate(meter))?;
             Some(((kind, meter, name.to_owned()), rate))
         };
         names.into_iter().filter_map(rate).collect()

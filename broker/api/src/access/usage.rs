@@ -108,6 +108,9 @@ impl Usage {
     pub(crate) fn charge(&self, of: &[(Key, u64)], amount: u64) {
         let mut usage = self.inner.lock().unwrap_or_else(PoisonError::into_inner);
         for (key, _) in of {
+            // A name that did not fit into the table is charged to the shared balance.
+            let shared = (key.0, key.1, String::new());
+            let key = if usage.balances.contains_key(key) { key } else { &shared };
             if let Some(balance) = usage.balances.get_mut(key) {
                 balance.charge(amount);
             }
@@ -119,4 +122,22 @@ pub(crate) fn exceeded(kind: QuotaKind, name: &str, what: &str, wait: Duration) 
     let wait_ms = u32::try_from(wait.min(TOLD_MAX).as_millis()).unwrap_or(u32::MAX).max(1);
     let message = format!("the quota of {what} for {} {name:?} is used up", kind.name());
     ApiError::new(ErrorCode::QuotaExceeded, message).retry_after_ms(wait_ms)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reads_are_charged_when_the_table_is_full() {
+        let usage = Usage::default();
+        let limit = |name: String| [((QuotaKind::Client, Meter::Fetched, name), 1)];
+        for number in 0..KNOWN_MAX {
+            usage.take(&limit(number.to_string()), 1_000_000).unwrap();
+        }
+        let late = limit("late".to_owned());
+        usage.take(&late, 0).unwrap();
+        usage.charge(&late, 1_000_000);
+        assert!(usage.take(&late, 0).is_err());
+    }
 }

@@ -45,12 +45,12 @@ pub enum Meter {
     Requests,
 }
 
-/// Limits of one user, client or topic at each broker. What is `None` has no limit.
+/// Limits of one user, client or topic at each broker. A limit that is `None` falls back to the default (`*`), if there is one.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Quota {
     /// Whom it holds.
     pub kind: QuotaKind,
-    /// The name; `*` = each that has no quota of its own.
+    /// The name; `*` = the default for each name.
     pub name: String,
     /// Bytes written. Unit: 1/s.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -127,11 +127,12 @@ impl Quotas {
         self.0.values().flat_map(BTreeMap::values)
     }
 
-    /// The quota of this name, or that for everybody without one. Nobody in particular has none.
+    /// Resolves one limit for a name: its own, or else the default (`*`). Each limit is resolved separately, so setting one limit for a
+    /// name does not lift the defaults of the others. An empty name has no limits.
     #[must_use]
-    pub fn of(&self, kind: QuotaKind, name: &str) -> Option<&Quota> {
+    pub fn resolve<T>(&self, kind: QuotaKind, name: &str, limit: impl Fn(&Quota) -> Option<T>) -> Option<T> {
         let named = self.0.get(&kind).filter(|_| !name.is_empty())?;
-        named.get(name).or_else(|| named.get(ANY))
+        [name, ANY].into_iter().find_map(|name| limit(named.get(name)?))
     }
 }
 
@@ -217,13 +218,27 @@ mod tests {
             connections: None,
         };
         let mut quotas = Quotas::default();
-        assert!(quotas.is_empty() && quotas.of(QuotaKind::User, "alice").is_none());
+        assert!(quotas.is_empty());
         for quota in [quota(ANY, 1), quota("alice", 2), quota("alice", 3)] {
             quotas.insert(quota);
         }
-        let of = |kind, name| quotas.of(kind, name).and_then(|quota| quota.rate(Meter::Requests));
+        let of = |kind, name| quotas.resolve(kind, name, |quota| quota.rate(Meter::Requests));
         assert_eq!((of(QuotaKind::User, "alice"), of(QuotaKind::User, "bob")), (Some(3), Some(1)));
         assert_eq!((of(QuotaKind::User, ""), of(QuotaKind::Topic, "alice")), (None, None));
+    }
+
+    #[test]
+    fn each_limit_falls_back_to_the_default_separately() {
+        let mut quotas = Quotas::default();
+        let default = Quota::new(QuotaKind::User, ANY.into());
+        quotas.insert(Quota { produced: Some(20), fetched: Some(30), connections: Some(2), ..default });
+        quotas.insert(Quota { fetched: Some(5_000), ..Quota::new(QuotaKind::User, "anna".into()) });
+        let rate = |meter| quotas.resolve(QuotaKind::User, "anna", |quota| quota.rate(meter));
+        assert_eq!(
+            [Meter::Produced, Meter::Fetched, Meter::Requests].map(rate),
+            [Some(20), Some(5_000), None]
+        );
+        assert_eq!(quotas.resolve(QuotaKind::User, "anna", |quota| quota.connections), Some(2));
     }
 
     #[test]
