@@ -4,6 +4,7 @@
 //! whoever guesses from wherever. Some guesses are free; behind them, the next one waits.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{DefaultHasher, Hash, Hasher as _};
 use std::net::IpAddr;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -14,6 +15,10 @@ use crate::access::connections::counted_as;
 
 /// Debts that are remembered, and users of which it is known where they were right.
 const KNOWN_MAX: usize = 10_000;
+/// Number of shared counters for failed logins that do not fit into the table.
+const OVERFLOW_SLOTS: u64 = 1 << 16;
+/// Minimum time between two scans of a full table for expired entries.
+const PURGE_INTERVAL: Duration = Duration::from_millis(100);
 /// The first wrong login is answered after this time, the next after twice as long and so on, up to the second.
 const PAUSE: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
@@ -21,7 +26,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(5);
 const NAME_MAX: usize = wire::limits::TOPIC_NAME_LEN_MAX;
 
 /// Who owes guesses.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 enum Debtor {
     /// An address for one user.
     AddressFor(IpAddr, String),
@@ -38,6 +43,13 @@ impl Debtor {
             Self::User(_) => (100, Duration::from_millis(100)),
         }
     }
+
+    /// The shared counter that is used while the table is full.
+    fn overflow_slot(&self) -> u64 {
+        let mut hasher = DefaultHasher::new();
+        self.hash(&mut hasher);
+        hasher.finish() % OVERFLOW_SLOTS
+    }
 }
 
 /// What is owed.
@@ -50,6 +62,34 @@ struct Inner {
     debts: BTreeMap<Debtor, Instant>,
     /// Users, and where they were right: they do not wait for what others owe.
     right: BTreeSet<(IpAddr, String)>,
+    /// Entries that did not fit into `debts`, by [`Debtor::overflow_slot`]. A collision can only throttle more, never less.
+    overflow: BTreeMap<u64, Instant>,
+    /// When `debts` was last scanned for expired entries.
+    purged_at: Option<Instant>,
+}
+
+impl Inner {
+    /// The time at which all failed logins of `debtor` have expired, at least `now`.
+    fn expiry(&self, debtor: &Debtor, now: Instant) -> Instant {
+        let recorded = [self.debts.get(debtor), self.overflow.get(&debtor.overflow_slot())];
+        recorded.into_iter().flatten().copied().fold(now, Instant::max)
+    }
+
+    /// Stores a new expiry. A full table neither drops it nor evicts another: either would let a flood of names disable the throttle.
+    fn record(&mut self, debtor: Debtor, expiry: Instant, now: Instant) {
+        if self.debts.len() >= KNOWN_MAX && self.purged_at.is_none_or(|at| now >= at + PURGE_INTERVAL) {
+            self.purged_at = Some(now);
+            self.debts.retain(|_, until| *until > now);
+        }
+        if self.debts.len() < KNOWN_MAX || self.debts.contains_key(&debtor) {
+            self.debts.insert(debtor, expiry);
+            return;
+        }
+        // Capped, so that the other users of a slot are not delayed for long after the failures stop.
+        let (free, each) = debtor.allowance();
+        let slot = self.overflow.entry(debtor.overflow_slot()).or_insert(now);
+        *slot = expiry.min(now + each * free).max(*slot);
+    }
 }
 
 fn cut(user: &str) -> String {
@@ -71,11 +111,11 @@ impl Guesses {
         }
         let wait = |debtor: &Debtor| {
             let (free, each) = debtor.allowance();
-            let owed = inner.debts.get(debtor)?.saturating_duration_since(now);
+            let owed = inner.expiry(debtor, now) - now;
             // There has to be room for one more.
-            Some((owed + each).saturating_sub(each * free))
+            (owed + each).saturating_sub(each * free)
         };
-        debtors.iter().filter_map(wait).max().unwrap_or_default()
+        debtors.iter().map(wait).max().unwrap_or_default()
     }
 
     /// Notes a wrong login, and says when it is answered. A login that names no user owes nothing for others.
@@ -88,19 +128,14 @@ impl Guesses {
         }
         let mut pause = PAUSE;
         for debtor in debtors {
-            if inner.debts.len() >= KNOWN_MAX {
-                inner.debts.retain(|_, until| *until > now);
-            }
             let (_, each) = debtor.allowance();
             let is_own = matches!(debtor, Debtor::AddressFor(..));
-            let until = inner.debts.get(&debtor).copied().unwrap_or(now).max(now) + each;
+            let until = inner.expiry(&debtor, now) + each;
             if is_own {
                 let before = (until - now - each).as_millis().div_ceil(each.as_millis());
                 pause = PAUSE * 2_u32.saturating_pow(u32::try_from(before).unwrap_or(u32::MAX).min(20));
             }
-            if inner.debts.len() < KNOWN_MAX || inner.debts.contains_key(&debtor) {
-                inner.debts.insert(debtor, until);
-            }
+            inner.record(debtor, until, now);
         }
         pause.min(PAUSE_MAX)
     }
@@ -163,5 +198,28 @@ mod tests {
         }
         assert!(!guesses.wait(Some(IpAddr::from([10, 0, 2, 1])), "alice", now).is_zero());
         assert!(guesses.wait(HERE, "alice", now).is_zero());
+    }
+
+    #[test]
+    fn failed_logins_are_throttled_while_the_table_is_full() {
+        let (guesses, now) = (Guesses::default(), Instant::now());
+        for number in 0..5_000_u32 {
+            let host = std::net::Ipv4Addr::from_bits(0x0b00_0000 + number);
+            guesses.wrong(Some(host.into()), &format!("user-{number}"), now);
+        }
+        assert_eq!(guesses.inner().debts.len(), KNOWN_MAX);
+        for _ in 0..10 {
+            guesses.wrong(HERE, "alice", now);
+        }
+        assert!(!guesses.wait(HERE, "alice", now).is_zero());
+        assert!(guesses.wait(HERE, "bob", now).is_zero(), "other users still log in");
+
+        // Free space in the table does not reset the count.
+        let later = now + Duration::from_secs(2);
+        for _ in 0..2 {
+            guesses.wrong(HERE, "alice", later);
+        }
+        assert!(guesses.inner().debts.len() < KNOWN_MAX);
+        assert!(!guesses.wait(HERE, "alice", later).is_zero());
     }
 }
