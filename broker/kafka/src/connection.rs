@@ -11,7 +11,7 @@ use api::{Api, Client, Principal, RequestContext, RequestGuard};
 use bytes::{BufMut as _, Bytes, BytesMut};
 use engine::group::NAME_BYTES_MAX;
 use engine::runtime::BoxStream;
-use futures::future::{BoxFuture, FutureExt as _};
+use futures::future::{BoxFuture, FutureExt as _, ready};
 use futures::stream::{FuturesOrdered, StreamExt as _};
 use tokio::io::{AsyncWriteExt as _, WriteHalf};
 use tokio::time::{Instant, timeout};
@@ -66,6 +66,12 @@ pub(crate) async fn serve(api: Api, settings: Arc<Settings>, client: Client) {
 
 fn broken(why: Refused) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, why)
+}
+
+/// Closes the connection, so that the client reconnects and authenticates again. Kafka has no error code for an ended login, and clients
+/// treat authorization errors as fatal.
+fn login_ended() -> Answer {
+    Answer::Close("the login has ended".to_owned())
 }
 
 struct Talk {
@@ -143,10 +149,6 @@ impl Talk {
         if self.is_stranger() && !apis::is_before_login(header.key) {
             return Err(io::Error::new(io::ErrorKind::PermissionDenied, "a request before the login"));
         }
-        if self.session.has_ended(self.api.now_ms()) && !apis::is_before_login(header.key) {
-            // The client comes again, and logs in.
-            return Err(io::Error::new(io::ErrorKind::PermissionDenied, "the login has ended"));
-        }
         let call = Call {
             api: self.api.clone(),
             settings: self.settings.clone(),
@@ -155,7 +157,11 @@ impl Talk {
             version: header.version,
             context: self.context(&header),
         };
-        let (api, debt) = (self.api.clone(), call.context.debt.clone().unwrap_or_default());
+        let (api, context, key) = (self.api.clone(), call.context.clone(), header.key);
+        if !apis::is_before_login(key) && api.check_caller(&context).is_err() {
+            // Queued like a response, so that the writes in flight are acknowledged first.
+            return Ok(ready((login_ended(), guard)).boxed());
+        }
         let mut work: Work = apis::begin(call, header, &bytes).map_err(broken)?;
         let answer = work.as_mut().now_or_never();
         Ok(async move {
@@ -163,7 +169,10 @@ impl Talk {
                 Some(answer) => answer,
                 None => work.await,
             };
-            let wait = debt.settle().min(LATE_MAX);
+            if !apis::is_answered_after_login_ends(key) && api.check_caller(&context).is_err() {
+                return (login_ended(), guard);
+            }
+            let wait = context.debt.as_ref().map_or(Duration::ZERO, |debt| debt.settle().min(LATE_MAX));
             if !wait.is_zero() {
                 // Whoever is over a quota is answered late, as by Kafka's brokers: many clients take an error for the end.
                 tokio::select! {

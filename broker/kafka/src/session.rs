@@ -48,11 +48,6 @@ impl Session {
         self.state().principal.clone()
     }
 
-    /// True if there was a login that does not hold any more.
-    pub(crate) fn has_ended(&self, now_ms: i64) -> bool {
-        matches!(&self.state().principal, Principal::User(login) if login.until_ms.is_some_and(|until_ms| until_ms <= now_ms))
-    }
-
     /// Finds out who it is, by `authorization` as HTTP has it, or by the certificate. Whoever that is, has the connection from now on.
     ///
     /// # Errors

@@ -16,7 +16,8 @@ use crate::{Operation, RequestContext};
 
 impl Access {
     /// Gives a user other passwords, or takes them away (`None`), and leaves those for other hashes. A user who is not there is made; one who
-    /// is left without password, role and key is gone, and the rules for that name stay. The same password again ends no login.
+    /// is left without password, role and key is gone, and the rules for that name stay. Logins end only if a credential is replaced
+    /// by a different one or removed. The same password with a new salt cannot be recognized, so it counts as different.
     ///
     /// # Errors
     /// `UnknownUser` if a password is to go that is not there; `Conflict` if nobody could administer the cluster any more; `InvalidRequest`.
@@ -55,7 +56,7 @@ impl Access {
                     user.verifiers.extend(verifier.clone());
                 }
                 user.verifiers.sort_by_key(|one| one.hash);
-                if user.verifiers != before {
+                if before.iter().any(|old| !user.verifiers.contains(old)) {
                     user.stamp = stamp;
                 }
                 let has_key = || self.vault().keys.values().any(|key| key.user == name);

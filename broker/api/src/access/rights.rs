@@ -149,7 +149,10 @@ impl Access {
     }
 
     /// Fails if the login has ended since.
-    pub(crate) fn check_caller(&self, context: &RequestContext) -> Result<(), ApiError> {
+    ///
+    /// # Errors
+    /// `LoginExpired`.
+    pub fn check_caller(&self, context: &RequestContext) -> Result<(), ApiError> {
         match &context.principal {
             Principal::User(login) if self.is_secured() => check_login(&self.vault(), login, self.now_ms()),
             _ => Ok(()),

@@ -36,7 +36,7 @@ messages! {
 }
 
 /// A broker has one directory. Where that is, is nobody's business who comes by the network.
-const DIRECTORY: &str = "data";
+pub(super) const DIRECTORY: &str = "data";
 
 pub(super) async fn handle(call: Call, request: Request) -> Result<Response, Response> {
     let here = DescribePartitionsRequest { local_only: true, ..Default::default() };

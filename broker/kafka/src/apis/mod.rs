@@ -5,6 +5,7 @@ mod add_partitions_to_txn;
 mod alter_client_quotas;
 mod alter_configs;
 mod alter_partition_reassignments;
+mod alter_replica_log_dirs;
 mod alter_user_scram_credentials;
 mod answer;
 mod api_versions;
@@ -62,6 +63,7 @@ use answer::Answering;
 /// Its requests overlap on a connection.
 pub(crate) const PRODUCE: i16 = 0;
 const SASL_HANDSHAKE: i16 = 17;
+const ALTER_USER_SCRAM_CREDENTIALS: i16 = 51;
 /// No version of such an API has varints.
 const NEVER: i16 = i16::MAX;
 
@@ -122,6 +124,7 @@ table! {
     "DeleteAcls" 31, 1..=3, flexible 2 => delete_acls::handle;
     "DescribeConfigs" 32, 1..=4, flexible 4 => describe_configs::handle;
     "AlterConfigs" 33, 0..=2, flexible 2 => alter_configs::replace;
+    "AlterReplicaLogDirs" 34, 1..=2, flexible 2 => alter_replica_log_dirs::handle;
     "DescribeLogDirs" 35, 1..=4, flexible 2 => describe_log_dirs::handle;
     "SaslAuthenticate" 36, 0..=2, flexible 2 => sasl_authenticate::handle;
     "CreatePartitions" 37, 0..=3, flexible 2 => create_partitions::handle;
@@ -165,6 +168,12 @@ pub(crate) fn known() -> impl Iterator<Item = &'static Known> {
 /// True if whoever has not logged in yet may ask it.
 pub(crate) fn is_before_login(key: i16) -> bool {
     matches!(key, SASL_HANDSHAKE | API_VERSIONS | SASL_AUTHENTICATE)
+}
+
+/// True if the response is sent even if the login ended while the request was in flight: a producer must get its acknowledgement, and
+/// a user who changes their own password must get the result.
+pub(crate) fn is_answered_after_login_ends(key: i16) -> bool {
+    is_before_login(key) || matches!(key, PRODUCE | ALTER_USER_SCRAM_CREDENTIALS)
 }
 
 /// Reads a request and makes its answer, which does nothing until it is polled.

@@ -1,0 +1,55 @@
+//! AlterReplicaLogDirs. A broker has one log directory, so a move to that directory is a no-op. Reassignment plans name it.
+
+use super::describe_log_dirs::DIRECTORY;
+use crate::call::Call;
+use crate::error::{self, NONE, UNKNOWN_TOPIC_OR_PARTITION};
+use crate::messages::Topic;
+
+messages! {
+    struct Request {
+        dirs: Vec<Directory> = ..;
+    }
+
+    struct Directory {
+        path: String = ..;
+        topics: Vec<Topic<i32>> = ..;
+    }
+
+    struct Response {
+        throttle_time_ms: i32 = ..;
+        results: Vec<Topic<PartitionResult>> = ..;
+    }
+
+    struct PartitionResult {
+        partition_index: i32 = ..;
+        error_code: i16 = ..;
+    }
+}
+
+const LOG_DIR_NOT_FOUND: i16 = 57;
+
+pub(super) async fn handle(call: Call, request: Request) -> Response {
+    let mut results = Vec::new();
+    for Directory { path, topics } in request.dirs {
+        for topic in topics {
+            let count =
+                if path == DIRECTORY { count_partitions(&call, &topic.name) } else { Err(LOG_DIR_NOT_FOUND) };
+            results.push(topic.map(|partition_index| {
+                let error_code = match count {
+                    Ok(count) if usize::try_from(partition_index).is_ok_and(|index| index < count) => NONE,
+                    Ok(_) => UNKNOWN_TOPIC_OR_PARTITION,
+                    Err(error_code) => error_code,
+                };
+                PartitionResult { partition_index, error_code }
+            }));
+        }
+    }
+    Response { results, ..Default::default() }
+}
+
+/// Returns the number of partitions of a topic, or Kafka's error code.
+fn count_partitions(call: &Call, topic: &str) -> Result<usize, i16> {
+    let described = call.api.describe_topics(&call.context, &[topic.to_owned()]);
+    let found = described.and_then(|mut topics| topics.pop().map(|named| named.result).transpose());
+    found.map(|topic| topic.map_or(0, |topic| topic.partitions.len())).map_err(|error| error::number(&error))
+}
