@@ -43,7 +43,7 @@ pub(crate) fn next(ground: &Ground<'_>) -> Vec<Command> {
     planner.commands
 }
 
-/// Jobs that have come to their end.
+/// Jobs that have come to their end. A reassignment first makes the replica on its first broker the preferred leader.
 pub(crate) fn ended(image: &MetadataImage, time_ms: i64) -> Vec<Command> {
     let outcome = |order: &Order| match order {
         Order::Move { group, to } => match image.group(*group) {
@@ -69,8 +69,20 @@ pub(crate) fn ended(image: &MetadataImage, time_ms: i64) -> Vec<Command> {
         }
         Order::Rebalance => None,
     };
-    let ended = image.running_jobs().filter_map(|job| Some((job.number, outcome(&job.start.order)?)));
-    ended.map(|(number, outcome)| Command::EndJob { number, end: JobEnd { time_ms, outcome } }).collect()
+    let ended = image.running_jobs().filter_map(|job| {
+        let end = JobEnd { time_ms, outcome: outcome(&job.start.order)? };
+        let prefer = prefer_first_broker(image, &job.start.order).filter(|_| end.outcome == Outcome::Done);
+        Some(prefer.unwrap_or(Command::EndJob { number: job.number, end }))
+    });
+    ended.collect()
+}
+
+/// The command that makes the first broker of a reassignment the preferred leader, unless it is already.
+fn prefer_first_broker(image: &MetadataImage, order: &Order) -> Option<Command> {
+    let Order::Move { group, to } = order else { return None };
+    let (_, partition) = image.group(*group)?;
+    let replica = partition.replica_on(*to.first()?)?.id;
+    (replica != partition.preferred).then_some(Command::PreferReplica { group: *group, replica })
 }
 
 /// Brokers that were ordered to leave, carry nothing and do not vote on metadata.

@@ -26,6 +26,8 @@
 //! | 11 | filters of readers, which leaders apply |
 //! | 11 | queues that write to a topic |
 //! | 12 | brokers register a replica limit, which the state machine enforces |
+//! | 12 | a completed reassignment stores the requested order of the replicas |
+//! | 12 | ACLs for the settings of the cluster and of groups |
 //!
 //! No build that anybody has knows a level between 1 and 10.
 
@@ -81,6 +83,11 @@ pub const FILTERED_READS: u32 = 11;
 pub const ROUTES: u32 = 11;
 /// From this level on brokers register their replica limit: older brokers would accept topics that exceed it.
 pub(crate) const REPLICA_LIMITS: u32 = 12;
+/// From this level on a completed reassignment stores the replicas in the requested order.
+pub(crate) const REPLICA_ORDER: u32 = 12;
+/// From this level on `DescribeConfigs` and `AlterConfigs` can be granted on the cluster and on groups. Older brokers would treat them as
+/// `Describe` and `Alter`.
+pub const CONFIG_ACLS: u32 = 12;
 
 /// What each level brings, as users know it.
 const BRINGS: &[(u32, &str)] = &[
@@ -109,6 +116,8 @@ const BRINGS: &[(u32, &str)] = &[
     (11, "readers and consumer groups that get only the records that pass a filter"),
     (11, "routes, which write records of one topic to another"),
     (12, "partitions that exceed a broker's replica limit are rejected"),
+    (12, "reassignments keep the requested order of the replicas"),
+    (12, "Kafka ACLs that allow reading the settings of brokers"),
 ];
 
 /// Released versions, each with the highest level that it knows. A release adds its own.

@@ -54,6 +54,13 @@ const DELETE: i8 = 1;
 const APPEND: i8 = 2;
 const SUBTRACT: i8 = 3;
 
+/// Broker settings that reassignment tools set for a move. They have no effect: `replica.copy_bytes_per_second` limits copying.
+const THROTTLE_RATES: [&str; 3] = [
+    "follower.replication.throttled.rate",
+    "leader.replication.throttled.rate",
+    "replica.alter.log.dirs.io.max.bytes.per.second",
+];
+
 /// What is not named goes back to its default, as far as Kafka has a name for it.
 pub(super) async fn replace(call: Call, request: Request<Setting>) -> Response {
     alter(call, request, replacement).await
@@ -110,11 +117,8 @@ fn replacement(call: &Call, resource: &Resource<Setting>) -> Result<Option<Chang
 }
 
 fn changes(call: &Call, resource: &Resource<Change>) -> Result<Option<Changes>, ApiError> {
-    if resource.resource_type == BROKER
-        && resource.configs.iter().all(|config| config.config_operation == DELETE)
-    {
-        // Tools clean up behind themselves what they never set.
-        return Ok(None);
+    if resource.resource_type == BROKER {
+        return resource.configs.iter().try_for_each(check_broker_change).map(|()| None);
     }
     check_kind(resource.resource_type)?;
     let mut changes = Changes::default();
@@ -142,6 +146,24 @@ fn changes(call: &Call, resource: &Resource<Change>) -> Result<Option<Changes>, 
         }
     }
     Ok(Some(changes))
+}
+
+/// Accepts the changes of a broker that need no action: a throttle rate, and any deletion, since tools also delete what they never set.
+fn check_broker_change(change: &Change) -> Result<(), ApiError> {
+    let Change { name, config_operation, value } = change;
+    match *config_operation {
+        DELETE => Ok(()),
+        SET if THROTTLE_RATES.contains(&name.as_str()) => {
+            let rate = value.as_deref().unwrap_or_default().trim().parse::<u64>();
+            rate.map(drop).map_err(|_| {
+                ApiError::new(
+                    ErrorCode::InvalidConfig,
+                    format!("{name} must be a number of bytes per second"),
+                )
+            })
+        }
+        _ => check_kind(BROKER),
+    }
 }
 
 /// What a setting of a topic lists now.

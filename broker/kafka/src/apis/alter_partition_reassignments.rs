@@ -90,13 +90,6 @@ async fn alter(call: &Call, of: TopicPartition, replicas: Option<Vec<i32>>) -> R
     let Some(brokers) = replicas else { return stay(call, &of).await };
     let to: Vec<BrokerId> =
         brokers.iter().map(|id| BrokerId(u32::try_from(*id).unwrap_or(u32::MAX))).collect();
-    if only_reorders(call, &of, &to)? {
-        let TopicPartition { topic, partition } = of;
-        let message =
-            format!("{topic}/{partition} has these replicas already, and their order cannot be chosen");
-        return Err(ApiError::new(ErrorCode::InvalidRequest, message)
-            .reason("the brokers share out the leaderships by themselves"));
-    }
     start(call, JobOrder::Move { of, to }).await
 }
 
@@ -109,18 +102,6 @@ fn answer(partition_index: i32, altered: &Result<(), ApiError>) -> PartitionResu
     };
     let error_message = altered.as_ref().err().and_then(error::text);
     PartitionResult { partition_index, error_code, error_message }
-}
-
-/// True if nothing would change but which replica comes first, which Kafka's brokers take for the one that should lead.
-fn only_reorders(call: &Call, of: &TopicPartition, to: &[BrokerId]) -> Result<bool, ApiError> {
-    let described = call.api.describe_topics(&call.context, std::slice::from_ref(&of.topic))?;
-    let partitions =
-        described.iter().filter_map(|topic| topic.result.as_ref().ok()).flat_map(|topic| &topic.partitions);
-    let Some(now) = partitions.into_iter().find(|partition| partition.index == of.partition) else {
-        return Ok(false);
-    };
-    let set = |brokers: &[BrokerId]| brokers.iter().copied().collect::<BTreeSet<_>>();
-    Ok(set(&now.replicas) == set(to) && to.first().copied() != now.preferred_leader)
 }
 
 /// Takes back the order to move a partition.

@@ -141,12 +141,7 @@ impl<'a> Planner<'a> {
             }
             (Some(to), None) => self.push(group, Command::PlaceReplica { group, to }, Some(to)),
             (None, Some(spare)) => self.drop(partition, spare.id),
-            (None, None) => {
-                let first = partition.replicas.iter().find(|replica| Some(&replica.broker) == to.first());
-                if let Some(first) = first.filter(|first| first.id != partition.preferred) {
-                    self.commands.push(Command::PreferReplica { group, replica: first.id });
-                }
-            }
+            (None, None) => {}
         }
     }
 

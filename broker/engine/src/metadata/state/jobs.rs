@@ -10,6 +10,7 @@ use super::topics::check_config;
 use crate::metadata::command::CommandReply;
 use crate::metadata::error::MetaError;
 use crate::metadata::job::{Job, JobEnd, Order, Outcome, StartJob};
+use crate::metadata::level;
 use crate::metadata::topic_config::REPLICATION_FACTOR_MAX;
 
 /// Jobs that have ended and are kept to be looked at.
@@ -60,6 +61,16 @@ impl MetadataState {
             return Ok(CommandReply::Done);
         }
         self.close_job(number, end);
+        if let Order::Move { group, to } = &job.start.order
+            && end.outcome == Outcome::Done
+            && self.image.feature_level >= level::REPLICA_ORDER
+            && self.image.group(*group).is_some()
+        {
+            let position = |broker| to.iter().position(|named| *named == broker).unwrap_or(usize::MAX);
+            self.change_partition(*group, |partition| {
+                partition.replicas.sort_by_key(|one| position(one.broker))
+            })?;
+        }
         let taken_back = end.outcome == Outcome::Cancelled;
         let still = |broker| self.image.running_jobs().any(|job| job.start.order.empties() == Some(broker));
         if let Some(broker) = job.start.order.empties().filter(|broker| taken_back && !still(*broker)) {
@@ -150,5 +161,41 @@ fn overtakes(new: &Order, old: &Order) -> bool {
         (Order::Remove { broker }, Order::Drain { broker: before }) => broker == before,
         (Order::Drain { broker } | Order::Remove { broker }, Order::Move { to, .. }) => to.contains(broker),
         _ => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use uuid::Uuid;
+
+    use super::*;
+    use crate::metadata::balance;
+    use crate::metadata::command::Command;
+    use crate::metadata::state::testing::{Cluster, create};
+
+    #[test]
+    fn a_reassignment_sets_the_preferred_leader_and_from_its_level_on_the_replica_order() {
+        for level in [level::REPLICA_ORDER - 1, level::REPLICA_ORDER] {
+            let mut cluster = Cluster::of(3);
+            cluster.fine(Command::RaiseLevel { level });
+            cluster.fine(Command::CreateTopic(create(1, "t", 1, 3)));
+            let partition =
+                |cluster: &Cluster| cluster.state.image().topic("t").unwrap().partitions[0].clone();
+            let before: Vec<BrokerId> = partition(&cluster).brokers().collect();
+            let to: Vec<BrokerId> = before.iter().rev().copied().collect();
+            let order = Order::Move { group: partition(&cluster).group, to: to.clone() };
+            let start = StartJob { id: Uuid::from_u128(9), order, by: String::new(), time_ms: 6 };
+            cluster.fine(Command::StartJob(start));
+            for _ in 0..2 {
+                for command in balance::ended(cluster.state.image(), 7) {
+                    cluster.fine(command);
+                }
+            }
+            assert_eq!(cluster.state.image().running_jobs().count(), 0);
+            let after = partition(&cluster);
+            assert_eq!(after.replica(after.preferred).unwrap().broker, to[0]);
+            let expected = if level < level::REPLICA_ORDER { before } else { to };
+            assert_eq!(after.brokers().collect::<Vec<_>>(), expected, "level {level}");
+        }
     }
 }
