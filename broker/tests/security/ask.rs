@@ -180,6 +180,9 @@ pub async fn ask(api: &Api, context: &RequestContext, operation: Operation) -> R
         Operation::DescribeBroker => api.describe_broker(context, BrokerId(1)).map(drop),
         Operation::BrokerHealth => api.broker_health(context, BrokerId(1)).await.map(drop),
         Operation::InspectBroker => api.inspect_broker(context, BrokerId(1)).await.map(drop),
+        Operation::DescribeBrokerSettings => {
+            api.describe_broker_settings(context, BrokerId(1)).await.map(drop)
+        }
         Operation::ClusterStatus => api.cluster_status(context).await.map(drop),
         Operation::Explain => {
             let subject = api::Subject { kind: api::Kind::Topic, name: TOPIC.to_owned() };

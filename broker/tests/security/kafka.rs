@@ -288,3 +288,61 @@ async fn kafkas_tools_make_users_who_can_log_in() {
     let refused = api.put_salted(&by_broker(), "admin".to_owned(), all).await.unwrap_err();
     assert_eq!((refused.code, log_in(&broker, PASSWORD).await.1), (ErrorCode::Conflict, 0));
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_changed_credential_closes_connections_and_an_added_one_does_not() {
+    const HEARTBEAT: i16 = 12;
+    let broker = start().await;
+    let api = broker.node.api();
+    let put = async |hash, salt: &[u8]| {
+        let verifier = scram::Verifier::new(hash, "pencil", salt.to_vec(), 4_096);
+        let passwords = BTreeMap::from([(hash, Some(verifier))]);
+        api.put_salted(&by_broker(), "anna".to_owned(), passwords).await.unwrap();
+    };
+    put(scram::Hash::Sha256, b"salt").await;
+    api.change_rules(&by_broker(), vec![rule("anna", Right::Read, ResourceKind::Group, "g")], true)
+        .await
+        .unwrap();
+    let (mut anna, _) = log_in_by_scram(&broker, "anna", "pencil").await;
+    let heartbeat = [&text("g")[..], &[0; 4], &text("member")].concat();
+    let before = anna.ask(HEARTBEAT, 0, &heartbeat).await;
+    assert_ne!(before[..], [0, 30]);
+    put(scram::Hash::Sha512, b"salt").await;
+    assert_eq!(anna.ask(HEARTBEAT, 0, &heartbeat).await, before);
+
+    put(scram::Hash::Sha256, b"pepper").await;
+    anna.say(&request(HEARTBEAT, 0, 1, &heartbeat)).await;
+    assert_eq!(anna.hear().await, None, "an authorization error would end the consumer");
+    let (mut anna, _) = log_in_by_scram(&broker, "anna", "pencil").await;
+    assert_eq!(anna.ask(HEARTBEAT, 0, &heartbeat).await, before);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn config_acls_on_the_cluster_show_broker_settings_and_nothing_else() {
+    const DESCRIBE_ACLS: i16 = 29;
+    const CREATE_ACLS: i16 = 30;
+    const DESCRIBE_CONFIGS: i16 = 32;
+    let broker = start().await;
+    let api = broker.node.api();
+    let (mut admin, _) = log_in(&broker, PASSWORD).await;
+    let describe = [list(&[&[&[4][..], &text("1"), &[0xff; 4]].concat()]), vec![0]].concat();
+    // DescribeConfigs and AlterConfigs.
+    for (name, operation) in [("ui", 10), ("tuner", 11)] {
+        user(api, name, "pencil").await;
+        let (mut client, _) = log_in_by_scram(&broker, name, "pencil").await;
+        assert_eq!(client.ask(DESCRIBE_CONFIGS, 1, &describe).await[8..10], [0, 31]);
+        let acl = |kind: u8, resource: &str| {
+            [&[kind][..], &text(resource), &[3], &text(&format!("User:{name}")), &text("*"), &[operation, 3]]
+                .concat()
+        };
+        let (cluster, group) = (acl(4, "kafka-cluster"), acl(3, "g"));
+        let created = admin.ask(CREATE_ACLS, 1, &list(&[&cluster, &group])).await;
+        assert_eq!(created, [&NO_THROTTLE[..], &list(&[&FINE, &FINE])].concat());
+        assert_eq!(client.ask(DESCRIBE_CONFIGS, 1, &describe).await[8..10], [0, 0]);
+        assert_eq!(client.ask(DESCRIBE_ACLS, 1, &cluster).await[4..6], [0, 31]);
+        let context = super::by(super::named(name));
+        let log = api.inspect_broker(&context, wire::ids::BrokerId(1)).await;
+        assert_eq!(log.unwrap_err().code, ErrorCode::Denied);
+        assert_eq!(api.own_rights(&context, ResourceKind::Group, "g").unwrap(), []);
+    }
+}

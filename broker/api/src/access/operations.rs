@@ -90,6 +90,8 @@ operations! {
     BrokerHealth: Describe Cluster,
     /// Look into one broker: its settings, metrics and log.
     InspectBroker: Alter Cluster,
+    /// Read the settings of one broker.
+    DescribeBrokerSettings: DescribeConfigs Cluster,
     /// Look at the state of the cluster.
     ClusterStatus: Describe Cluster,
     /// Look at what went through the cluster lately.

@@ -44,20 +44,20 @@ pub(crate) fn check_rule(rule: &Rule) -> Result<(), ApiError> {
 
 /// Fails where a right that only Kafka has would mean something else here.
 fn check_right(rule: &Rule) -> Result<(), ApiError> {
-    let (kind, why, hint) = match rule.right {
+    let (is_supported, why, hint) = match rule.right {
         Right::DescribeConfigs | Right::AlterConfigs => (
-            ResourceKind::Topic,
-            "only of a topic can it be allowed to see or change the settings, and they are not denied alone",
+            matches!(rule.kind, ResourceKind::Topic | ResourceKind::Group | ResourceKind::Cluster),
+            "access to settings can be allowed on a topic, a group or the cluster, and cannot be denied separately",
             "speak of describe or alter, which mean the whole",
         ),
         Right::IdempotentWrite => (
-            ResourceKind::Cluster,
+            rule.kind == ResourceKind::Cluster,
             "whoever may write may write idempotently, which is allowed for the cluster and never denied",
             "leave it out, or speak of write",
         ),
         _ => return Ok(()),
     };
-    if rule.allow && rule.kind == kind { Ok(()) } else { Err(invalid(why, hint)) }
+    if rule.allow && is_supported { Ok(()) } else { Err(invalid(why, hint)) }
 }
 
 /// Fails if nothing of this kind can have the name, or one that begins so.
@@ -150,10 +150,15 @@ mod tests {
         };
         for right in Right::OF_KAFKA {
             let taken = ResourceKind::EVERY.into_iter().filter(|kind| is_taken(right, *kind, true));
-            let only =
-                if right == Right::IdempotentWrite { ResourceKind::Cluster } else { ResourceKind::Topic };
-            assert_eq!(taken.collect::<Vec<_>>(), [only], "{right:?}");
-            assert!(!is_taken(right, only, false), "{right:?} cannot be denied alone");
+            let supported: &[ResourceKind] = match right {
+                Right::IdempotentWrite => &[ResourceKind::Cluster],
+                _ => &[ResourceKind::Cluster, ResourceKind::Topic, ResourceKind::Group],
+            };
+            assert_eq!(taken.collect::<Vec<_>>(), supported, "{right:?}");
+            assert!(
+                !supported.iter().any(|kind| is_taken(right, *kind, false)),
+                "{right:?} cannot be denied alone"
+            );
         }
     }
 }

@@ -264,6 +264,13 @@ impl Access {
                     let lacks = "the cluster knows no rights that only Kafka has yet";
                     self.knows_level(level::RIGHTS_OF_KAFKA, lacks, deadline).await?;
                 }
+                let is_for_settings =
+                    |rule: &&Rule| matches!(rule.right, Right::DescribeConfigs | Right::AlterConfigs);
+                if rules.iter().filter(is_for_settings).any(|rule| rule.kind != ResourceKind::Topic) {
+                    let lacks =
+                        "the cluster does not support ACLs for the settings of brokers and groups yet";
+                    self.knows_level(level::CONFIG_ACLS, lacks, deadline).await?;
+                }
             }
             let vault = self.vault();
             let named: BTreeMap<String, Rule> =

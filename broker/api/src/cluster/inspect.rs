@@ -2,6 +2,7 @@
 //! are in it.
 
 use futures::future::BoxFuture;
+use tokio::time::Instant;
 use wire::api_error::ApiError;
 use wire::ids::BrokerId;
 
@@ -38,16 +39,33 @@ impl Api {
         context: &RequestContext,
         broker: BrokerId,
     ) -> BoxFuture<'_, Result<BrokerInspection, ApiError>> {
+        let admitted = self.admit(context, Operation::InspectBroker, &[CLUSTER]);
+        self.serve(admitted, self.inspect_any(broker, context.deadline))
+    }
+
+    /// Returns the settings of any broker, without secrets.
+    ///
+    /// # Errors
+    /// As [`Api::inspect_broker`].
+    pub fn describe_broker_settings(
+        &self,
+        context: &RequestContext,
+        broker: BrokerId,
+    ) -> BoxFuture<'_, Result<Vec<KnownSetting>, ApiError>> {
         let deadline = context.deadline;
-        self.serve(self.admit(context, Operation::InspectBroker, &[CLUSTER]), async move {
-            if broker == self.me {
-                return Ok(self.inspect_here().await);
-            }
-            if self.parts().metadata.image().broker(broker).is_none() {
-                return Err(unknown_broker(broker));
-            }
-            self.ask_inspection(broker, deadline).await
+        self.serve(self.admit(context, Operation::DescribeBrokerSettings, &[CLUSTER]), async move {
+            Ok(self.inspect_any(broker, deadline).await?.settings)
         })
+    }
+
+    async fn inspect_any(&self, broker: BrokerId, deadline: Instant) -> Result<BrokerInspection, ApiError> {
+        if broker == self.me {
+            return Ok(self.inspect_here().await);
+        }
+        if self.parts().metadata.image().broker(broker).is_none() {
+            return Err(unknown_broker(broker));
+        }
+        self.ask_inspection(broker, deadline).await
     }
 
     pub(crate) async fn inspect_here(&self) -> BrokerInspection {

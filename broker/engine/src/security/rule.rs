@@ -45,9 +45,9 @@ pub enum Right {
     Alter,
     /// See that it is there, and how it does.
     Describe,
-    /// See its settings, as Kafka's tools say: it lets one see the thing.
+    /// See its settings, as Kafka's tools say: it lets one see a topic, and the settings of brokers.
     DescribeConfigs,
-    /// Change its settings, as they say: it lets one change the thing.
+    /// Change its settings, as they say: it lets one change a topic, and see the settings of brokers.
     AlterConfigs,
     /// Write idempotently, as they say: whoever may write may do so, and it lets one do nothing.
     IdempotentWrite,
@@ -93,19 +93,15 @@ impl Right {
         }
     }
 
-    /// True if who may do this to a thing may do the other as well.
-    const fn implies(self, other: Self) -> bool {
-        match other {
-            Self::Describe => matches!(
-                self,
-                Self::Read
-                    | Self::Write
-                    | Self::Delete
-                    | Self::Alter
-                    | Self::DescribeConfigs
-                    | Self::AlterConfigs
-            ),
-            Self::Alter => matches!(self, Self::AlterConfigs),
+    /// True if this permission on a resource of this kind includes `other`. The settings permissions extend to the whole resource only
+    /// for topics: on the cluster that would include users and ACLs.
+    fn implies(self, other: Self, kind: ResourceKind) -> bool {
+        let is_topic = kind == ResourceKind::Topic;
+        match (self, other) {
+            (Self::Read | Self::Write | Self::Delete | Self::Alter, Self::Describe)
+            | (Self::Alter | Self::AlterConfigs, Self::DescribeConfigs) => true,
+            (Self::DescribeConfigs | Self::AlterConfigs, Self::Describe)
+            | (Self::AlterConfigs, Self::Alter) => is_topic,
             _ => false,
         }
     }
@@ -340,8 +336,9 @@ impl Rules {
         for (hosts, rule) in
             names.filter_map(|who| self.of.get(who)?.get(&kind)).flat_map(|shelf| shelf.about(name))
         {
-            let speaks =
-                rule.right == Right::All || rule.right == right || rule.allow && rule.right.implies(right);
+            let speaks = rule.right == Right::All
+                || rule.right == right
+                || rule.allow && rule.right.implies(right, kind);
             // Who may read everything does not mean what the brokers write for themselves.
             let is_beyond = rule.allow && rule.name == ANY && topic_name::is_own(name);
             if !speaks || is_beyond || !hosts.hold(host) {
@@ -465,7 +462,7 @@ mod tests {
                 || rule.prefix && question.name.starts_with(&rule.name);
             let right = rule.right == Right::All
                 || rule.right == question.right
-                || rule.allow && rule.right.implies(question.right);
+                || rule.allow && rule.right.implies(question.right, question.kind);
             who && name && right && rule.kind == question.kind
         };
         let about: Vec<&Rule> = rules.iter().filter(speaks).collect();

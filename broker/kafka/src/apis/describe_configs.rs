@@ -54,9 +54,12 @@ pub(super) async fn handle(call: Call, request: Request) -> Response {
             BROKER => of_broker(&call, &resource_name).await,
             other => Err(no_settings(other)),
         };
-        let (error_code, error_message) = error::of_change(&found);
+        let (error_code, error_message) =
+            if resource_type == BROKER { error::of_administration(&found) } else { error::of_change(&found) };
         let mut configs = found.unwrap_or_default();
-        configs.retain(|config| wanted.as_ref().is_none_or(|wanted| wanted.contains(&config.name)));
+        // An empty list selects all settings, like a null one.
+        let wanted = wanted.unwrap_or_default();
+        configs.retain(|config| wanted.is_empty() || wanted.contains(&config.name));
         for config in &mut configs {
             if !request.include_synonyms {
                 config.synonyms.clear();
@@ -90,7 +93,7 @@ async fn of_broker(call: &Call, name: &str) -> Result<Vec<Config>, ApiError> {
         return Ok(Vec::new());
     }
     let broker = BrokerId(name.parse().map_err(|_| unknown())?);
-    let settings = call.api.inspect_broker(&call.context, broker).await?.settings;
+    let settings = call.api.describe_broker_settings(&call.context, broker).await?;
     let source = |setting: &KnownSetting| if setting.origin == "default" { DEFAULT } else { OF_BROKER };
     let theirs = of_brokers::named(&settings).into_iter().map(|(name, kind, found)| {
         let about = format!("{} of this broker", found.key);
