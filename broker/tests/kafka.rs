@@ -12,8 +12,8 @@ mod support;
 use api::{DeleteTopicRequest, FetchItem, FetchRequest, Isolation, RequestContext};
 use bytes::Buf as _;
 use support::kafka::{
-    ALTER_PARTITION_REASSIGNMENTS, API_VERSIONS, Client, INIT_PRODUCER_ID, METADATA, OFFSET_FOR_LEADER_EPOCH,
-    PRODUCE, batch, epoch_end, produce, request, text,
+    ALTER_PARTITION_REASSIGNMENTS, API_VERSIONS, Client, FETCH, INIT_PRODUCER_ID, METADATA,
+    OFFSET_FOR_LEADER_EPOCH, PRODUCE, batch, epoch_end, produce, request, text,
 };
 use support::start_with;
 use tokio::time::Instant;
@@ -303,6 +303,116 @@ async fn a_topic_gets_as_many_replicas_as_all_its_partitions_are_given() {
             return assert_eq!(topic.replication_factor, 3);
         }
         assert!(Instant::now() < until, "{topic:?}");
+        tokio::time::sleep(std::time::Duration::from_millis(20)).await;
+    }
+}
+
+/// The body of a Fetch request in version 7 for partition 0 of `orders`. It waits longer than any test does.
+fn fetch_v7((session_id, epoch): (i32, i32), min_bytes: i32, max_bytes: [i32; 2]) -> Vec<u8> {
+    let numbers =
+        |numbers: &[i32]| numbers.iter().flat_map(|number| number.to_be_bytes()).collect::<Vec<u8>>();
+    let head = [numbers(&[-1, 500_000, min_bytes, max_bytes[0]]), vec![0], numbers(&[session_id, epoch, 1])];
+    // Partition 0 from offset 0, no log start offset, and no forgotten topics.
+    [head.concat(), text("orders"), numbers(&[1, 0, 0, 0, -1, -1, max_bytes[1], 0])].concat()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_full_fetch_ignores_its_session_id_and_a_full_response_does_not_wait() {
+    let broker = start_with(support::config()).await;
+    broker.topic("orders", 1).await;
+    let mut client = Client::of(&broker).await;
+    let records = batch(&["x".repeat(2_000).as_str()], Compression::None);
+    assert_eq!(client.produce("orders", 0, -1, &records).await, (0, 0));
+    for (session, error) in [((-1, -1), 0), ((9, 0), 0), ((9, 1), 70)] {
+        let response = client.ask(FETCH, 7, &fetch_v7(session, 1, [1 << 20; 2])).await;
+        assert_eq!((response[5], response.len() > records.len()), (error, error == 0), "{session:?}");
+    }
+    for max_bytes in [[100, 1 << 20], [1 << 20, 100]] {
+        let response = client.ask(FETCH, 7, &fetch_v7((0, -1), 100_000, max_bytes)).await;
+        assert!(response.len() > records.len(), "{max_bytes:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_zero_timeout_and_an_empty_key_list_select_the_defaults() {
+    const CREATE_TOPICS: i16 = 19;
+    const DELETE_TOPICS: i16 = 20;
+    const DESCRIBE_CONFIGS: i16 = 32;
+    const LIST_PARTITION_REASSIGNMENTS: i16 = 46;
+    let broker = start_with(support::config()).await;
+    broker.topic("other", 1).await;
+    let mut client = Client::of(&broker).await;
+    let (one, zero) = (1_i32.to_be_bytes(), [0; 4]);
+    let listed = client.ask(LIST_PARTITION_REASSIGNMENTS, 0, &[0; 7]).await;
+    assert_eq!(listed[5..7], [0, 0], "{listed:?}");
+    let create = [&one[..], &text("orders"), &one, &[0, 1], &zero, &zero, &zero, &[0]].concat();
+    let created = client.ask(CREATE_TOPICS, 2, &create).await;
+    assert!(created.ends_with(&[0, 0, 0xff, 0xff]), "{created:?}");
+    let describe = |keys: i32| [&one[..], &[2], &text("orders"), &keys.to_be_bytes(), &[0]].concat();
+    let all = client.ask(DESCRIBE_CONFIGS, 1, &describe(-1)).await;
+    assert!(String::from_utf8_lossy(&all).contains("retention.ms"));
+    assert_eq!(client.ask(DESCRIBE_CONFIGS, 1, &describe(0)).await, all);
+    let deleted = client.ask(DELETE_TOPICS, 1, &[&one[..], &text("orders"), &zero].concat()).await;
+    assert!(deleted.ends_with(&[0, 0]), "{deleted:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn throttle_rates_and_the_only_log_directory_are_accepted() {
+    const ALTER_REPLICA_LOG_DIRS: i16 = 34;
+    const INCREMENTAL_ALTER_CONFIGS: i16 = 44;
+    let broker = start_with(support::config()).await;
+    broker.topic("orders", 1).await;
+    let mut client = Client::of(&broker).await;
+    let one = 1_i32.to_be_bytes();
+    for (name, value, error) in [
+        ("leader.replication.throttled.rate", "50000000", 0),
+        ("follower.replication.throttled.rate", "50000000", 0),
+        ("follower.replication.throttled.rate", "fast", 40),
+        ("num.partitions", "3", 40),
+    ] {
+        let body = [&one[..], &[4], &text("1"), &one, &text(name), &[0], &text(value), &[0]].concat();
+        assert_eq!(
+            client.ask(INCREMENTAL_ALTER_CONFIGS, 0, &body).await[8..10],
+            [0, error],
+            "{name} {value}"
+        );
+    }
+    for (path, topic, partition, error) in [
+        ("data", "orders", 0, 0),
+        ("/mnt", "orders", 0, 57),
+        ("data", "orders", 1, 3),
+        ("data", "none", 0, 3),
+    ] {
+        let body = [&one[..], &text(path), &one, &text(topic), &one, &[0, 0, 0, partition]].concat();
+        let response = client.ask(ALTER_REPLICA_LOG_DIRS, 1, &body).await;
+        assert!(response.ends_with(&[partition, 0, error]), "{path} {topic}/{partition}: {response:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_reassignment_can_reorder_the_replicas() {
+    let brokers = support::rest::cluster(3).await;
+    let api = brokers[0].node.api();
+    let until = Instant::now() + support::PATIENCE;
+    let context = RequestContext::anonymous("test", until);
+    let (name, wait) = ("orders".to_owned(), Some(support::PATIENCE));
+    let topic =
+        api::CreateTopicRequest { name, partitions: 1, replication_factor: 3, wait, ..Default::default() };
+    let mut wanted = api.create_topic(&context, topic).await.unwrap().topic.partitions[0].replicas.clone();
+    wanted.reverse();
+    let replicas: Vec<u8> = wanted.iter().flat_map(|broker| broker.0.to_be_bytes()).collect();
+    let topic = [&[7_u8][..], b"orders", &[2, 0, 0, 0, 0, 4], &replicas, &[0, 0]].concat();
+    let body = [&[0_u8][..], &30_000_i32.to_be_bytes(), &[2], &topic, &[0]].concat();
+    let mut response = Client::of(&brokers[0]).await.ask(ALTER_PARTITION_REASSIGNMENTS, 0, &body).await;
+    response.advance(1 + 4 + 2 + 1 + 1 + 7 + 1 + 4);
+    assert_eq!(response.get_i16(), 0, "{response:?}");
+    loop {
+        let topics = api.describe_topics(&context, &["orders".to_owned()]).unwrap();
+        let partition = &topics[0].result.as_ref().unwrap().partitions[0];
+        if partition.replicas == wanted && partition.preferred_leader == Some(wanted[0]) {
+            return;
+        }
+        assert!(Instant::now() < until, "{partition:?}");
         tokio::time::sleep(std::time::Duration::from_millis(20)).await;
     }
 }

@@ -46,8 +46,9 @@ pub(crate) struct Call {
 }
 
 impl Call {
-    /// The same for a client that waits for so long, within reason.
+    /// The same for a client that waits for so long, within reason. Zero, which some clients send by default, means [`ANSWER_WITHIN`].
     pub(crate) fn within(&self, limit: Duration) -> RequestContext {
+        let limit = if limit.is_zero() { ANSWER_WITHIN } else { limit };
         self.context.until(Instant::now() + limit.min(LONGEST))
     }
 }

@@ -232,7 +232,9 @@ impl Records {
             let bytes = self.read_changed(&image, request, &mut parts).await;
             let failed = parts.iter().any(|part| part.result.is_err());
             let is_cut = request.items.iter().zip(&parts).any(|(item, part)| part.is_cut(item));
-            let enough = bytes >= request.min_bytes.max(1) || (bytes > 0 && is_cut);
+            let is_full = bytes >= request.max_bytes
+                || request.items.iter().zip(&parts).all(|(item, part)| part.bytes() >= item.max_bytes);
+            let enough = bytes > 0 && (bytes >= request.min_bytes || is_cut || is_full);
             if enough || failed || Instant::now() >= until || self.is_stopping() {
                 break (image, bytes);
             }

@@ -75,13 +75,15 @@ messages! {
 
 const OFFSET_OUT_OF_RANGE: i16 = 1;
 const FETCH_SESSION_ID_NOT_FOUND: i16 = 70;
+/// Session epochs of a request that lists all its partitions, so that its session id does not matter (KIP-227).
+const FULL_FETCH_EPOCHS: [i32; 2] = [-1, 0];
 /// First version whose clients know that a replica may not have caught up yet.
 const KNOWS_LAGGING: i16 = 10;
 /// First version that names topics by their ids.
 const BY_ID: i16 = 13;
 
 pub(super) async fn handle(call: Call, request: Request) -> Result<Response, Response> {
-    if request.session_id != 0 {
+    if request.session_id != 0 && !FULL_FETCH_EPOCHS.contains(&request.session_epoch) {
         // Every answer says that there are no sessions, so this one is of another broker.
         return Err(Response { error_code: FETCH_SESSION_ID_NOT_FOUND, ..Default::default() });
     }

@@ -46,9 +46,7 @@ const EARLIEST_LOCAL: i64 = -4;
 const LATEST_TIERED: i64 = -5;
 
 pub(super) async fn handle(mut call: Call, request: Request) -> Response {
-    if request.timeout_ms > 0 {
-        call.context = call.within(millis(request.timeout_ms));
-    }
+    call.context = call.within(millis(request.timeout_ms));
     let latest = if request.isolation_level == 0 { OffsetSpec::End } else { OffsetSpec::Latest };
     let answer = |topic, partition| answer(&call, topic, partition, latest);
     let topics = each_partition(request.topics, answer).await;
