@@ -3,20 +3,21 @@
 mod names;
 mod otlp;
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use api::{Backoff, Span, Spans};
-use engine::runtime::Seams;
-use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Uri, header};
+use engine::runtime::{Clock, Seams};
+use http::{HeaderMap, HeaderName, HeaderValue, Uri, header};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::registry::Registry;
 use prost::Message as _;
-use push::decoded;
+use push::{decoded, retry_after};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
 use crate::config::TelemetryConfig;
-use crate::web::{NoAnswer, Web};
+use crate::web::{ANSWERED_WITHIN, NoAnswer, Web, redact};
 
 /// Spans that wait for the collector: a second of a busy broker, and some MiB.
 const WAITING_MAX: usize = 10_000;
@@ -29,14 +30,31 @@ const PAUSE: Backoff = Backoff { first_ms: 1_000, most_ms: 30_000 };
 /// Time for the last spans of a broker that stops.
 const LAST_WITHIN: Duration = Duration::from_secs(1);
 
+/// Maximum length of a message from the collector in the log.
+const MESSAGE_CHARS_MAX: usize = 500;
+/// The HTTP statuses that OTLP allows to retry.
+const RETRYABLE_STATUSES: [u16; 4] = [429, 502, 503, 504];
+/// Exporter options that cannot be changed, each with the value that describes this exporter.
+const FIXED_OPTIONS: [(&str, &str); 5] = [
+    ("PROTOCOL", "http/protobuf"),
+    ("COMPRESSION", "none"),
+    ("CERTIFICATE", ""),
+    ("CLIENT_CERTIFICATE", ""),
+    ("CLIENT_KEY", ""),
+];
+
 /// Who gets the spans.
 #[derive(Debug, PartialEq, Eq)]
 struct Collector {
     address: String,
     /// What it wants to see, such as a key.
     headers: HeaderMap,
-    /// The name of this service.
-    service: String,
+    /// Resource attributes from the environment.
+    resource: BTreeMap<String, String>,
+    /// Timeout of one request.
+    timeout: Duration,
+    /// Environment variables that are set and have no effect.
+    ignored: Vec<String>,
 }
 
 /// How many spans there were. Handles are cheap to clone.
@@ -71,11 +89,14 @@ pub(crate) fn start(config: &TelemetryConfig, broker: u32, seams: &Seams, regist
             return Spans::default();
         }
     };
-    tracing::info!(address = collector.address, "sampled traces are sent to a collector");
+    tracing::info!(address = redact(&collector.address), "sampled traces are sent to a collector");
+    for variable in &collector.ignored {
+        tracing::warn!(%variable, "the trace exporter does not support this value and ignores it");
+    }
     let (spans, told) =
         Spans::open((seams.random.clone(), seams.clock.clone()), WAITING_MAX, metrics.dropped.clone());
-    let (batch, trouble) = (Vec::new(), String::new());
-    let mut exporter = Exporter { collector, broker, web, metrics, told, batch, trouble };
+    let (batch, trouble, clock) = (Vec::new(), String::new(), seams.clock.clone());
+    let mut exporter = Exporter { collector, broker, clock, web, metrics, told, batch, trouble };
     let tasks = seams.tasks.child("traces");
     let stop = tasks.token();
     tasks.spawn("traces", 0, async move {
@@ -110,25 +131,47 @@ impl Collector {
         }
         let mut headers = HeaderMap::new();
         headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/x-protobuf"));
-        let told = set("OTEL_EXPORTER_OTLP_TRACES_HEADERS").or_else(|| set("OTEL_EXPORTER_OTLP_HEADERS"));
-        for (name, value) in
-            told.iter().flat_map(|told| told.split(',')).filter_map(|one| one.split_once('='))
-        {
-            if let (Ok(name), Ok(mut value)) =
-                (HeaderName::try_from(name.trim()), HeaderValue::try_from(decoded(value.trim())))
-            {
+        // The variable for traces takes precedence over the general one.
+        let option = |suffix: &str| {
+            let names =
+                [format!("OTEL_EXPORTER_OTLP_TRACES_{suffix}"), format!("OTEL_EXPORTER_OTLP_{suffix}")];
+            names.into_iter().find_map(|name| set(&name).map(|value| (name, value)))
+        };
+        for (name, value) in parse_pairs(&option("HEADERS").unwrap_or_default().1) {
+            if let (Ok(name), Ok(mut value)) = (HeaderName::try_from(name), HeaderValue::try_from(value)) {
                 value.set_sensitive(true);
                 headers.insert(name, value);
             }
         }
-        let service = set("OTEL_SERVICE_NAME").unwrap_or_else(|| "altair".to_owned());
-        Some(Self { address, headers, service })
+        let mut resource: BTreeMap<String, String> =
+            parse_pairs(&set("OTEL_RESOURCE_ATTRIBUTES").unwrap_or_default())
+                .map(|(key, value)| (key.to_owned(), String::from_utf8_lossy(&value).into_owned()))
+                .collect();
+        resource.extend(set("OTEL_SERVICE_NAME").map(|service| (names::SERVICE.to_owned(), service)));
+        let ignored = FIXED_OPTIONS.into_iter().filter_map(|(suffix, fixed)| {
+            option(suffix).filter(|(_, value)| !value.eq_ignore_ascii_case(fixed)).map(|(name, _)| name)
+        });
+        let (mut ignored, mut timeout) = (ignored.collect::<Vec<_>>(), ANSWERED_WITHIN);
+        if let Some((name, value)) = option("TIMEOUT") {
+            match value.parse::<u32>() {
+                Ok(timeout_ms @ 1..) => timeout = Duration::from_millis(timeout_ms.into()),
+                _ => ignored.push(name),
+            }
+        }
+        Some(Self { address, headers, resource, timeout, ignored })
     }
+}
+
+/// Parses `key=value,key=value` with percent-encoded values.
+fn parse_pairs(list: &str) -> impl Iterator<Item = (&str, Vec<u8>)> {
+    let pairs = list.split(',').filter_map(|pair| pair.split_once('='));
+    pairs.map(|(key, value)| (key.trim(), decoded(value.trim()))).filter(|(key, _)| !key.is_empty())
 }
 
 struct Exporter {
     collector: Collector,
     broker: u32,
+    clock: Clock,
     web: Web,
     metrics: TraceMetrics,
     told: mpsc::Receiver<Span>,
@@ -144,56 +187,74 @@ impl Exporter {
             sleep(GATHER_FOR).await;
             let mut tries = 0;
             // Meanwhile others wait, and are dropped where they have no room.
-            while !self.send().await {
+            while let Some(delay) = self.send().await {
                 tries += 1;
-                sleep(Duration::from_millis(PAUSE.pause_ms(tries, u64::from(self.broker)))).await;
+                sleep(delay.max(Duration::from_millis(PAUSE.pause_ms(tries, u64::from(self.broker))))).await;
             }
         }
     }
 
-    /// Sends what is there; false if it has to be sent again.
-    async fn send(&mut self) -> bool {
+    /// Sends what is there; if the batch has to be retried, returns the minimum delay before that.
+    async fn send(&mut self) -> Option<Duration> {
         while self.batch.len() < TOGETHER_MAX
             && let Ok(span) = self.told.try_recv()
         {
             self.batch.push(span);
         }
         if self.batch.is_empty() {
-            return true;
+            return None;
         }
-        let Collector { address, headers, service } = &self.collector;
-        let body = otlp::export(service, self.broker, &self.batch).encode_to_vec();
-        let sent = self.web.post(address, headers, body.into()).await;
+        let Collector { address, headers, resource, timeout, .. } = &self.collector;
+        let body = otlp::export(resource, self.broker, &self.batch).encode_to_vec();
+        let sent = self.web.post(address, headers, body.into(), *timeout).await;
         let count = u64::try_from(self.batch.len()).unwrap_or(u64::MAX);
-        let trouble = sent.as_ref().err().map(ToString::to_string).unwrap_or_default();
+        let (rejected, trouble) = match &sent {
+            Ok(response) => parse_rejections(response),
+            Err(error) => (count, error.to_string()),
+        };
         if !trouble.is_empty() && trouble != self.trouble {
-            tracing::warn!(error = trouble, "the collector takes no traces");
+            tracing::warn!(error = trouble, "the trace export reported a problem");
         }
         self.trouble = trouble;
-        match sent {
-            Ok(()) => drop(self.metrics.sent.inc_by(count)),
-            Err(error) if is_passing(&error) => return false,
-            Err(_) => drop(self.metrics.dropped.inc_by(count)),
+        let delay = sent.err().and_then(|error| retry_delay(&error, self.clock.now_ms()));
+        if delay.is_none() {
+            self.metrics.sent.inc_by(count.saturating_sub(rejected));
+            self.metrics.dropped.inc_by(rejected.min(count));
+            self.batch.clear();
         }
-        self.batch.clear();
-        true
+        delay
     }
 }
 
-/// True if the same request may be taken later.
-fn is_passing(error: &NoAnswer) -> bool {
+/// Returns the number of spans that a successful response rejects, and the collector's message (empty if there is nothing to report).
+fn parse_rejections(response: &[u8]) -> (u64, String) {
+    let partial = otlp::ExportResponse::decode(response).ok().and_then(|response| response.partial_success);
+    let otlp::PartialSuccess { rejected_spans, error_message } = partial.unwrap_or_default();
+    let message: String = error_message.chars().take(MESSAGE_CHARS_MAX).collect();
+    match u64::try_from(rejected_spans) {
+        Ok(rejected @ 1..) => (rejected, format!("the collector rejected spans: {message}")),
+        _ => (0, message),
+    }
+}
+
+/// Returns the minimum delay before a retry, or `None` if the request must not be retried.
+fn retry_delay(error: &NoAnswer, now_ms: i64) -> Option<Duration> {
     match error {
-        NoAnswer::Refused { status, .. } => {
-            status.is_server_error() && *status != StatusCode::NOT_IMPLEMENTED
-                || *status == StatusCode::TOO_MANY_REQUESTS
+        NoAnswer::Refused { status, retry_after: header, .. }
+            if RETRYABLE_STATUSES.contains(&status.as_u16()) =>
+        {
+            Some(header.as_deref().and_then(|header| retry_after(header, now_ms)).unwrap_or_default())
         }
-        NoAnswer::Silent { .. } | NoAnswer::Unreachable { .. } => true,
-        _ => false,
+        NoAnswer::Silent { .. } | NoAnswer::Unreachable { .. } => Some(Duration::ZERO),
+        _ => None,
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    use tokio::net::TcpListener;
+
     use super::*;
 
     fn named(endpoint: &str, variables: &[(&str, &str)]) -> Option<Collector> {
@@ -225,5 +286,78 @@ mod tests {
             (headers.len(), &headers["x-key"], &headers["x-two"]),
             (3, &HeaderValue::from_static("a b"), &HeaderValue::from_static("2"))
         );
+    }
+
+    #[test]
+    fn standard_variables_are_applied_or_reported() {
+        let variables = [
+            ("OTEL_RESOURCE_ATTRIBUTES", "service.name=other, team=a%20b"),
+            ("OTEL_SERVICE_NAME", "orders"),
+            ("OTEL_EXPORTER_OTLP_TIMEOUT", "2500"),
+            ("OTEL_EXPORTER_OTLP_COMPRESSION", "gzip"),
+            ("OTEL_EXPORTER_OTLP_PROTOCOL", "grpc"),
+            ("OTEL_EXPORTER_OTLP_TRACES_PROTOCOL", "http/protobuf"),
+            ("OTEL_EXPORTER_OTLP_TRACES_CERTIFICATE", "ca.crt"),
+        ];
+        let collector = named("http://a", &variables).unwrap();
+        assert_eq!(collector.timeout, Duration::from_millis(2_500));
+        assert_eq!(
+            collector.ignored,
+            ["OTEL_EXPORTER_OTLP_COMPRESSION", "OTEL_EXPORTER_OTLP_TRACES_CERTIFICATE"]
+        );
+        let request = format!("{:?}", otlp::export(&collector.resource, 1, &[]));
+        assert!(
+            ["team", "a b", "orders", "service.version"].iter().all(|text| request.contains(text)),
+            "{request}"
+        );
+        assert!(!request.contains("other"), "{request}");
+    }
+
+    /// Exports three spans to a collector that sends this response. Returns the retry delay and the exporter.
+    async fn export_with_response(head: &str, body: &[u8]) -> (Option<Duration>, Exporter) {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let collector =
+            named(&format!("http://user:s3cret@{}", listener.local_addr().unwrap()), &[]).unwrap();
+        let parent = api::TraceParent { trace_id: 1, parent_id: 1, flags: 1 };
+        let span = Span { parent, id: 2, began_ns: 0, took: Duration::ZERO, facts: Default::default() };
+        let mut exporter = Exporter {
+            web: Web::to(&collector.address).unwrap(),
+            collector,
+            broker: 1,
+            clock: Clock::system(),
+            metrics: TraceMetrics::default(),
+            told: mpsc::channel(1).1,
+            batch: vec![span; 3],
+            trouble: String::new(),
+        };
+        let respond = async {
+            let (mut stream, _) = listener.accept().await.unwrap();
+            stream.read_u8().await.unwrap();
+            let head = format!("HTTP/1.1 {head}\r\ncontent-length: {}\r\n\r\n", body.len());
+            stream.write_all(&[head.as_bytes(), body].concat()).await.unwrap();
+            // Kept open until the exporter has read the response.
+            stream
+        };
+        let (delay, _stream) = tokio::join!(exporter.send(), respond);
+        (delay, exporter)
+    }
+
+    #[tokio::test]
+    async fn responses_are_handled_as_otlp_specifies() {
+        // `partial_success { rejected_spans: 2, error_message: "old" }`
+        let partial = b"\x0a\x07\x08\x02\x12\x03old";
+        for (head, body, delay_s, counts, logged) in [
+            ("200 OK", &b""[..], None, (3, 0), ""),
+            ("200 OK", &partial[..], None, (1, 2), "rejected spans: old"),
+            ("500 Error", &b""[..], None, (0, 3), "500"),
+            ("503 Unavailable", &b""[..], Some(0), (0, 0), "503"),
+            ("429 Too Many\r\nretry-after: 20", &b""[..], Some(20), (0, 0), "429"),
+        ] {
+            let (delay, Exporter { metrics, batch, trouble, .. }) = export_with_response(head, body).await;
+            assert_eq!(delay, delay_s.map(Duration::from_secs), "{head}");
+            assert_eq!((metrics.sent.get(), metrics.dropped.get()), counts, "{head}");
+            assert_eq!(batch.is_empty(), delay.is_none(), "{head}");
+            assert!(trouble.contains(logged) && !trouble.contains("s3cret"), "{trouble}");
+        }
     }
 }

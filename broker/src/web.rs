@@ -6,17 +6,19 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
 use engine::runtime::{BoxStream, TcpNet};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
-use http::{HeaderMap, Request, StatusCode, Uri};
+use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, Uri, header};
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::{Connected, Connection, HttpConnector};
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use push::Proxy;
+use push::{Proxy, decoded};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::timeout;
 use tokio_rustls::rustls::crypto::aws_lc_rs::default_provider;
@@ -24,7 +26,7 @@ use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 use tower::{Service, ServiceExt as _};
 
 /// Time for an answer.
-const ANSWERED_WITHIN: Duration = Duration::from_secs(10);
+pub(crate) const ANSWERED_WITHIN: Duration = Duration::from_secs(10);
 /// Largest answer. Unit: bytes.
 const ANSWER_BYTES_MAX: usize = 1 << 20;
 
@@ -40,7 +42,7 @@ pub(crate) enum NoAnswer {
     #[error("{uri} cannot be reached: {why}")]
     Unreachable { uri: Uri, why: String },
     #[error("{uri} answered {status}")]
-    Refused { uri: Uri, status: StatusCode },
+    Refused { uri: Uri, status: StatusCode, retry_after: Option<String> },
     #[error("the answer of {uri} broke off, or is longer than 1 MiB")]
     Broken { uri: Uri },
 }
@@ -58,7 +60,7 @@ impl Web {
 
     /// The same for one address. Without https it needs no root certificates, which many containers do not have.
     pub(crate) fn to(address: &str) -> Result<Self, NoAnswer> {
-        Self::through(Proxy::named(|name| std::env::var(name).ok()), address.starts_with("https"))
+        Self::through(Proxy::named(|name| std::env::var(name).ok()), is_https(address))
     }
 
     fn through(proxy: Option<Proxy>, is_https: bool) -> Result<Self, NoAnswer> {
@@ -81,19 +83,21 @@ impl Web {
 
     /// Fetches a document.
     pub(crate) async fn get(&self, address: &str) -> Result<Bytes, NoAnswer> {
-        let request = Request::get(address).body(Full::default());
-        self.ask(request.map_err(|_| NoAnswer::NoAddress(address.to_owned()))?).await
+        self.ask(build_request(Method::GET, address, HeaderMap::new(), Bytes::new())?, ANSWERED_WITHIN).await
     }
 
-    /// Sends a document.
-    pub(crate) async fn post(&self, address: &str, headers: &HeaderMap, body: Bytes) -> Result<(), NoAnswer> {
-        let request = Request::post(address).body(Full::new(body));
-        let mut request = request.map_err(|_| NoAnswer::NoAddress(address.to_owned()))?;
-        request.headers_mut().clone_from(headers);
-        self.ask(request).await.map(drop)
+    /// Sends a document, and returns the body of the response.
+    pub(crate) async fn post(
+        &self,
+        address: &str,
+        headers: &HeaderMap,
+        body: Bytes,
+        limit: Duration,
+    ) -> Result<Bytes, NoAnswer> {
+        self.ask(build_request(Method::POST, address, headers.clone(), body)?, limit).await
     }
 
-    async fn ask(&self, request: Request<Full<Bytes>>) -> Result<Bytes, NoAnswer> {
+    async fn ask(&self, request: Request<Full<Bytes>>, limit: Duration) -> Result<Bytes, NoAnswer> {
         let uri = request.uri().clone();
         let answering = async {
             let answer = self.http.request(request).await.map_err(|error| {
@@ -101,14 +105,57 @@ impl Web {
                 NoAnswer::Unreachable { uri: uri.clone(), why }
             })?;
             if !answer.status().is_success() {
-                return Err(NoAnswer::Refused { uri: uri.clone(), status: answer.status() });
+                let retry_after =
+                    answer.headers().get(header::RETRY_AFTER).and_then(|value| value.to_str().ok());
+                let retry_after = retry_after.map(str::to_owned);
+                return Err(NoAnswer::Refused { uri: uri.clone(), status: answer.status(), retry_after });
             }
             let body = Limited::new(answer.into_body(), ANSWER_BYTES_MAX).collect().await;
             Ok(body.map_err(|_| NoAnswer::Broken { uri: uri.clone() })?.to_bytes())
         };
-        let answered = timeout(ANSWERED_WITHIN, answering).await;
+        let answered = timeout(limit, answering).await;
         answered.map_err(|_| NoAnswer::Silent { uri: uri.clone() })?
     }
+}
+
+fn is_https(address: &str) -> bool {
+    address.split_once("://").is_some_and(|(scheme, _)| scheme.eq_ignore_ascii_case("https"))
+}
+
+/// Splits a URL into the text before its `user:password`, those credentials, and the text after the `@`.
+fn split_credentials(url: &str) -> Option<(&str, &str, &str)> {
+    let (scheme, rest) = url.split_at(url.find("://").map_or(0, |at| at + "://".len()));
+    let authority = rest.split(['/', '?', '#']).next()?;
+    let (credentials, _) = authority.rsplit_once('@')?;
+    Some((scheme, credentials, rest.get(credentials.len() + 1..)?))
+}
+
+/// Hides the credentials of a URL, for logs and other output.
+pub(crate) fn redact(url: &str) -> String {
+    split_credentials(url).map_or_else(|| url.to_owned(), |(scheme, _, rest)| format!("{scheme}***@{rest}"))
+}
+
+/// Builds a request. Credentials in the URL become basic authentication, unless `headers` has its own, and so appear in no error.
+fn build_request(
+    method: Method,
+    address: &str,
+    mut headers: HeaderMap,
+    body: Bytes,
+) -> Result<Request<Full<Bytes>>, NoAnswer> {
+    let mut url = address.to_owned();
+    if let Some((scheme, credentials, rest)) = split_credentials(address) {
+        url = format!("{scheme}{rest}");
+        let (user, password) = credentials.split_once(':').unwrap_or((credentials, ""));
+        let encoded = BASE64.encode(decoded(&format!("{user}:{password}")));
+        if let Ok(mut value) = HeaderValue::try_from(format!("Basic {encoded}")) {
+            value.set_sensitive(true);
+            headers.entry(header::AUTHORIZATION).or_insert(value);
+        }
+    }
+    let request = Request::builder().method(method).uri(&url).body(Full::new(body));
+    let mut request = request.map_err(|_| NoAnswer::NoAddress(url))?;
+    *request.headers_mut() = headers;
+    Ok(request)
 }
 
 /// An error with its causes: the first one of a client says only that it could not connect.
@@ -209,5 +256,23 @@ mod tests {
         assert_eq!(&*web.get(&format!("http://{address}/keys")).await.unwrap(), b"{}");
         let refused = web.get("https://login.example/keys").await.unwrap_err().to_string();
         assert!(refused.contains("403 for tests"), "{refused}");
+    }
+
+    #[test]
+    fn the_scheme_is_case_insensitive() {
+        assert_eq!(["HTTPS://a", "https://a", "http://https"].map(is_https), [true, true, false]);
+    }
+
+    #[test]
+    fn credentials_in_a_url_are_sent_and_never_shown() {
+        let url = "https://u:p%40ss@host:4318/a@b";
+        assert_eq!(redact(url), "https://***@host:4318/a@b");
+        assert_eq!(["u:p@ss@host", "http://host/a@b"].map(redact), ["***@host", "http://host/a@b"]);
+        let request = build_request(Method::GET, url, HeaderMap::new(), Bytes::new()).unwrap();
+        assert_eq!(request.uri(), "https://host:4318/a@b");
+        assert_eq!(
+            request.headers()[header::AUTHORIZATION],
+            format!("Basic {}", BASE64.encode("u:p@ss")).as_str()
+        );
     }
 }

@@ -53,6 +53,7 @@ use wire::ids::BrokerId;
 pub use config::PushConfig;
 pub use metrics::PushMetrics;
 pub use proxy::{Proxy, decoded};
+pub use retry_after::retry_after;
 
 use allow::AllowList;
 use delivery::{Load, PushContext};

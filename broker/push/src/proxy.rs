@@ -46,7 +46,8 @@ impl Proxy {
         if proxy.is_empty() || except == "*" {
             return None;
         }
-        let rest = proxy.strip_prefix("http://").unwrap_or(&proxy);
+        let rest = proxy.split_once("://").filter(|(scheme, _)| scheme.eq_ignore_ascii_case("http"));
+        let rest = rest.map_or(proxy.as_str(), |(_, rest)| rest);
         let (user, place) = rest.rsplit_once('@').map_or((None, rest), |(user, place)| (Some(user), place));
         let Ok(EndpointUrl { host, port, .. }) = format!("http://{place}").parse() else {
             tracing::warn!("HTTPS_PROXY names no proxy such as http://proxy.example:3128, and is not used");

@@ -6,7 +6,7 @@ use std::time::{Duration, UNIX_EPOCH};
 const LONGEST: Duration = Duration::from_secs(3_600);
 
 /// The time to wait that a header asks for: seconds, or a date. `None` if it says neither. Unit of `now_ms`: ms since 1970.
-pub(crate) fn retry_after(header: &str, now_ms: i64) -> Option<Duration> {
+pub fn retry_after(header: &str, now_ms: i64) -> Option<Duration> {
     let header = header.trim();
     let wait = if !header.is_empty() && header.bytes().all(|byte| byte.is_ascii_digit()) {
         // More digits than a number has are a long time, too.

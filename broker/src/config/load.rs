@@ -31,7 +31,7 @@ pub struct LoadArgs {
 pub struct Setting {
     /// Full name of the key.
     pub path: &'static str,
-    /// Value, as it could be written in a file.
+    /// Value, as it could be written in a file, except that secrets and the credentials in URLs are hidden.
     pub value: String,
     /// Where it was set.
     pub origin: Origin,
@@ -80,7 +80,10 @@ pub fn load(args: &LoadArgs) -> Result<Loaded, ConfigError> {
         return Err(ConfigError::Invalid(problems));
     }
     warnings.extend(validate::warnings(&config));
-    let setting = |Key { path, value, .. }| Setting { path, value, origin: origin(path) };
+    let setting = |Key { path, value, .. }| {
+        let value = if value.contains("://") { crate::web::redact(&value) } else { value };
+        Setting { path, value, origin: origin(path) }
+    };
     let settings = config.keys().into_iter().map(setting).collect();
     Ok(Loaded { config, settings, file, warnings })
 }

@@ -163,7 +163,7 @@ fn texts(config: &BrokerConfig, found: &mut Found) {
     found.add_if(
         !collector.is_empty() && !traces::is_address(collector),
         "telemetry.otlp_endpoint",
-        format!("{collector:?} is no address of a collector"),
+        format!("{:?} is no address of a collector", crate::web::redact(collector)),
         "telemetry.otlp_endpoint: http://127.0.0.1:4318",
     );
     let directory = config.storage.data_dir.as_os_str().as_encoded_bytes();

@@ -1,5 +1,7 @@
 //! Spans as OpenTelemetry's collector reads them: the messages of its protocol (OTLP 1) that are needed for them.
 
+use std::collections::BTreeMap;
+
 use api::{Deed, Span, SpanFacts};
 use prost::{Enumeration, Message, Oneof};
 
@@ -10,6 +12,22 @@ use super::names;
 pub(super) struct Export {
     #[prost(message, repeated, tag = "1")]
     of: Vec<ResourceSpans>,
+}
+
+/// `opentelemetry.proto.collector.trace.v1.ExportTraceServiceResponse`
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct ExportResponse {
+    #[prost(message, optional, tag = "1")]
+    pub(super) partial_success: Option<PartialSuccess>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct PartialSuccess {
+    #[prost(int64, tag = "1")]
+    pub(super) rejected_spans: i64,
+    /// The reason, or a warning if no span was rejected.
+    #[prost(string, tag = "2")]
+    pub(super) error_message: String,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -115,13 +133,16 @@ fn number(key: &str, value: impl TryInto<i64>) -> KeyValue {
     KeyValue { key: key.to_owned(), value: Some(AnyValue { value: Some(value) }) }
 }
 
-/// A request with these spans of a broker.
-pub(super) fn export(service: &str, broker: u32, spans: &[Span]) -> Export {
-    let attributes = vec![
-        text(names::SERVICE, service),
-        text(names::SERVICE_VERSION, VERSION),
-        text(names::SERVICE_INSTANCE, broker.to_string()),
-    ];
+/// A request with these spans of a broker. The attributes in `resource` override the broker's own.
+pub(super) fn export(resource: &BTreeMap<String, String>, broker: u32, spans: &[Span]) -> Export {
+    let broker = broker.to_string();
+    let mut attributes = BTreeMap::from([
+        (names::SERVICE, "altair"),
+        (names::SERVICE_VERSION, VERSION),
+        (names::SERVICE_INSTANCE, broker.as_str()),
+    ]);
+    attributes.extend(resource.iter().map(|(key, value)| (key.as_str(), value.as_str())));
+    let attributes = attributes.into_iter().map(|(key, value)| text(key, value)).collect();
     let scope = Scope { name: "altair".to_owned(), version: VERSION.to_owned() };
     let spans = spans.iter().map(message).collect();
     let scopes = vec![ScopeSpans { scope: Some(scope), spans }];
