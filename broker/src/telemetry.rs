@@ -20,7 +20,7 @@ const KEPT_MAX: usize = 256 << 10;
 static KEPT: Mutex<Kept> = Mutex::new(Kept { events: VecDeque::new(), bytes: 0 });
 
 /// Crates whose own name is a filter. Any other word without a level would silence all that is not named.
-const CRATES: [&str; 21] = [
+const CRATES: [&str; 25] = [
     "altair",
     "api",
     "broker",
@@ -31,10 +31,14 @@ const CRATES: [&str; 21] = [
     "http_server",
     "hyper",
     "hyper_util",
+    "kafka_server",
+    "local_cluster",
     "openraft",
     "partition_log",
+    "push",
     "raft_store",
     "rustls",
+    "settings",
     "sled",
     "tokio",
     "tokio_util",
@@ -96,7 +100,9 @@ fn with_new_names(level: &str) -> String {
         let name_end = part.find(['=', '[']).unwrap_or(part.len());
         let (name, rest) = part.split_at(name_end);
         if name == "broker" {
-            filter.push_str(&format!(",engine{rest},api{rest},grpc_server{rest},http_server{rest}"));
+            for part in ["engine", "api", "grpc_server", "http_server", "kafka_server", "push"] {
+                filter.push_str(&format!(",{part}{rest}"));
+            }
         }
         if name == "engine" {
             filter.push_str(&format!(",api{rest}"));
@@ -277,7 +283,7 @@ mod tests {
         assert_eq!(filter, "info,broker::raft=debug,engine::raft=debug");
         assert_eq!(
             with_new_names("broker=warn, broker::grpc::admin"),
-            "broker=warn, broker::grpc::admin,engine=warn,api=warn,grpc_server=warn,http_server=warn,grpc_server::admin"
+            "broker=warn, broker::grpc::admin,engine=warn,api=warn,grpc_server=warn,http_server=warn,kafka_server=warn,push=warn,grpc_server::admin"
         );
         assert_eq!(
             with_new_names("engine=debug,engine::api=warn"),
@@ -285,5 +291,21 @@ mod tests {
         );
         assert_eq!(with_new_names("brokers=info,broker::graft"), "brokers=info,broker::graft");
         assert!(EnvFilter::try_new(&filter).is_ok());
+    }
+
+    #[test]
+    fn every_crate_of_the_broker_is_a_filter() {
+        let entries = std::fs::read_dir(env!("CARGO_MANIFEST_DIR")).unwrap();
+        let manifests =
+            entries.filter_map(|entry| std::fs::read_to_string(entry.ok()?.path().join("Cargo.toml")).ok());
+        let names = manifests.map(|manifest| {
+            let name = manifest.lines().find_map(|line| line.strip_prefix("name = ")).unwrap();
+            name.trim_matches('"').replace('-', "_")
+        });
+        let names: Vec<String> = names.collect();
+        assert!(names.contains(&"kafka_server".to_owned()), "{names:?}");
+        for name in names {
+            assert_eq!(check(&format!("info,{name}")), Ok(()));
+        }
     }
 }
