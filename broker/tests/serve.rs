@@ -103,6 +103,16 @@ fn check_config_prints_values_and_origins() {
 }
 
 #[test]
+fn check_config_prints_effective_addresses_and_no_passwords() {
+    let collector = "telemetry.otlp_endpoint=http://user:s3cret@127.0.0.1:4318";
+    let printed = run(&["check-config", "--grpc-addr", "127.0.0.1:7401", "--set", collector, "-o", "json"]);
+    let document: serde_json::Value = serde_json::from_slice(&printed.stdout).expect("JSON");
+    let value = |key: &str| document["settings"][key]["value"].as_str().unwrap();
+    assert_eq!((value("kafka.addr"), value("kafka.internal_addr")), ("127.0.0.1:9093", "none"));
+    assert_eq!(value("telemetry.otlp_endpoint"), "http://***@127.0.0.1:4318");
+}
+
+#[test]
 fn a_broker_stops_cleanly_on_sigterm_and_its_directory_can_be_used_again() {
     let dir = tempfile::tempdir().unwrap();
     for _ in 0..2 {

@@ -29,7 +29,8 @@ pub(crate) fn run(args: &CheckConfigArgs) -> anyhow::Result<ExitCode> {
     let text = if args.reference {
         config::reference()
     } else {
-        let loaded = args.config.load()?;
+        let mut loaded = args.config.load()?;
+        resolve_listen_addresses(&mut loaded);
         for warning in &loaded.warnings {
             // Nothing can be done when even standard error is closed.
             let _ = writeln!(std::io::stderr(), "warning: {warning}");
@@ -41,6 +42,15 @@ pub(crate) fn run(args: &CheckConfigArgs) -> anyhow::Result<ExitCode> {
     };
     let is_written = std::io::stdout().write_all(text.as_bytes()).is_ok();
     Ok(if is_written { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+/// Shows the address that each listener uses. A default that is derived from another setting would otherwise read as `none`.
+fn resolve_listen_addresses(loaded: &mut Loaded) {
+    for listener in loaded.config.listeners() {
+        if let Some(setting) = loaded.settings.iter_mut().find(|setting| setting.path == listener.addr_key) {
+            setting.value = listener.address.to_string();
+        }
+    }
 }
 
 fn table(loaded: &Loaded) -> String {
