@@ -22,6 +22,7 @@
 //! | 11 | topics whose records are compacted by their keys |
 //! | 11 | rules have rights that only Kafka's tools know |
 //! | 11 | transactions of producers |
+//! | 12 | producers continue after a transaction timeout; producer ids are tagged with their user |
 //! | 11 | how endpoints are reached: [`crate::queue::PushTerms`] |
 //! | 11 | filters of readers, which leaders apply |
 //! | 11 | queues that write to a topic |
@@ -75,6 +76,10 @@ pub(crate) const GROUP_BEGINNINGS: u32 = 11;
 pub const COMPACTED: u32 = 11;
 /// From this level on producers have transactions.
 pub const TRANSACTIONS: u32 = 11;
+/// From this level on, a producer can continue after its transaction has timed out.
+pub const TRANSACTION_EXPIRY: u32 = 12;
+/// From this level on, producer ids are tagged with their user, and transactional ids are evicted by user.
+pub const PRODUCER_OWNERS: u32 = 12;
 /// From this level on subscriptions may have [`crate::queue::PushTerms`].
 pub const PUSH_TERMS: u32 = 11;
 /// From this level on the leader of a partition applies a reader's filter: older brokers would answer with everything.
@@ -109,6 +114,8 @@ const BRINGS: &[(u32, &str)] = &[
     (11, "consumer groups that begin at the latest record miss nothing of partitions that come later"),
     (11, "topics that keep the newest record of each key, as Kafka's tools need them"),
     (11, "transactions: records in several partitions, and the offsets they come from, all or none"),
+    (12, "transactional producers can continue after a transaction timeout"),
+    (12, "users cannot write under each other's producer ids or evict each other's transactional ids"),
     (
         11,
         "bounds on the requests that wait at an endpoint, and connections that find out whether it is there",

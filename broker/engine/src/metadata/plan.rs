@@ -203,7 +203,11 @@ fn time_out(view: &View<'_>, commands: &mut Vec<Command>) {
         if let State::Open { number, began_ms, .. } = one.state
             && time_ms.saturating_sub(began_ms) > i64::from(one.timeout_ms)
         {
-            let command = TransactionCommand::TimeOut { number, time_ms };
+            let command = if view.image.feature_level >= level::TRANSACTION_EXPIRY {
+                TransactionCommand::Expire { number, time_ms }
+            } else {
+                TransactionCommand::TimeOut { number, time_ms }
+            };
             commands.push(Command::Transaction { id: id.clone(), command });
         }
     }

@@ -8,6 +8,7 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::{GroupId, ProducerId, TopicIdPartition};
 
+use super::owner::ProducerOwner;
 use crate::group::{CommitOffset, Committer, Refused};
 
 /// As whom a producer writes.
@@ -90,6 +91,26 @@ pub enum TransactionCommand {
         /// Time agreed by the brokers. Unit: ms since 1970.
         time_ms: i64,
     },
+    /// Like [`TransactionCommand::TimeOut`], but the producer can abort and continue with the next epoch (KIP-890). Since level 12.
+    Expire {
+        /// The number of the transaction.
+        number: u64,
+        /// Cluster time, as Unix time in milliseconds.
+        time_ms: i64,
+    },
+    /// Like [`TransactionCommand::Begin`], but a new transactional id has an owner, and a full table evicts by owner. Since level 12.
+    BeginAs {
+        /// The user who sent the request; `None` for an anonymous client.
+        owner: Option<ProducerOwner>,
+        /// The producer's previous identity, if it resumes after an error.
+        known: Option<Identity>,
+        /// The transaction timeout.
+        timeout_ms: u32,
+        /// Cluster time, as Unix time in milliseconds.
+        time_ms: i64,
+        /// The checksum of an atomic request with an idempotency key.
+        request: Option<u32>,
+    },
 }
 
 impl TransactionCommand {
@@ -100,7 +121,9 @@ impl TransactionCommand {
             | Self::Join { time_ms, .. }
             | Self::Hold { time_ms, .. }
             | Self::End { time_ms, .. }
-            | Self::TimeOut { time_ms, .. } => *time_ms,
+            | Self::TimeOut { time_ms, .. }
+            | Self::Expire { time_ms, .. }
+            | Self::BeginAs { time_ms, .. } => *time_ms,
         }
     }
 }

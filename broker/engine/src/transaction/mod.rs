@@ -17,17 +17,20 @@
 //! **Invariant** (I8): no clock, no randomness, no I/O. A refused command changes nothing.
 
 mod command;
+mod eviction;
 mod one;
+mod owner;
 mod registry;
 mod spread;
 pub use command::{Identity, Outcome, TransactionCommand, TransactionError, TransactionReply};
 pub use one::{Held, HeldOffsets, State, Transaction};
+pub use owner::{ProducerOwner, tag_producer_id, untag_producer_id};
 pub use registry::Transactions;
 
 /// Ids that begin so are the brokers' own, one for each request that is written all or none.
 pub const ONCE: char = '\u{1}';
-/// Transactional ids of producers that are kept, and as many of requests; above it those go that were unused for longest. Every broker has
-/// them in memory.
+/// Transactional ids of producers that are kept, and as many of requests; above it idle ones are evicted. Every broker has them in
+/// memory.
 pub const IDS_MAX: usize = 100_000;
 /// Partitions of one transaction.
 pub const PARTITIONS_MAX: usize = 100_000;

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use wire::ids::{GroupId, ProducerId, TopicIdPartition};
 
 use super::command::{Identity, Outcome, TransactionCommand, TransactionError, TransactionReply};
+use super::owner::{ProducerOwner, tag_producer_id};
 use super::{HELD_BYTES_MAX, PARTITIONS_MAX, TIMEOUT_MAX_MS};
 use crate::group::{CommitOffset, Committed, Committer, Refused};
 
@@ -102,9 +103,14 @@ impl State {
 
 impl Transaction {
     /// A new one. `next` is the next number that nobody has.
-    pub(super) fn new((timeout_ms, request): (u32, Option<u32>), time_ms: i64, next: &mut u64) -> Self {
+    pub(super) fn new(
+        (timeout_ms, request): (u32, Option<u32>),
+        owner: Option<ProducerOwner>,
+        time_ms: i64,
+        next: &mut u64,
+    ) -> Self {
         Self {
-            producer: Identity { id: ProducerId(take(next)), epoch: 0 },
+            producer: new_identity(owner, next),
             before: None,
             timeout_ms: timeout_ms.min(TIMEOUT_MAX_MS),
             changed_ms: time_ms,
@@ -157,17 +163,16 @@ impl Transaction {
     ) -> Result<(TransactionReply, HeldOffsets), TransactionError> {
         let mut committed = HeldOffsets::new();
         let reply = match command {
-            TransactionCommand::Begin { request: Some(request), .. } if self.is_taken_from(*request) => {
-                return Err(TransactionError::OtherRequest);
-            }
-            TransactionCommand::Begin { request: Some(_), .. } if self.is_committed() => {
-                TransactionReply::Ended
-            }
-            TransactionCommand::Begin { known, timeout_ms, request, .. } => {
-                let reply = self.begin(*known, *timeout_ms, next)?;
-                self.request = *request;
-                reply
-            }
+            TransactionCommand::Begin { known, timeout_ms, request, .. }
+            | TransactionCommand::BeginAs { known, timeout_ms, request, .. } => match request {
+                Some(request) if self.is_taken_from(*request) => return Err(TransactionError::OtherRequest),
+                Some(_) if self.is_committed() => TransactionReply::Ended,
+                _ => {
+                    let reply = self.begin(*known, *timeout_ms, next)?;
+                    self.request = *request;
+                    reply
+                }
+            },
             TransactionCommand::Join { by, after, partitions, time_ms } => {
                 self.check(*by, *after)?;
                 self.join(partitions, *time_ms, next)?
@@ -198,11 +203,12 @@ impl Transaction {
                 }
                 if *renews { TransactionReply::Begun(self.producer) } else { TransactionReply::Ended }
             }
-            TransactionCommand::TimeOut { number, .. } => {
+            TransactionCommand::TimeOut { number, .. } | TransactionCommand::Expire { number, .. } => {
                 if !matches!(&self.state, State::Open { number: open, .. } if open == number) {
                     return Err(TransactionError::NotOpen);
                 }
-                self.fence(None, next);
+                let can_resume = matches!(command, TransactionCommand::Expire { .. });
+                self.fence(can_resume.then_some(self.producer), next);
                 TransactionReply::Ended
             }
         };
@@ -358,10 +364,14 @@ impl Transaction {
     fn raise(&mut self, next: &mut u64) {
         let Identity { id, epoch } = self.producer;
         self.producer = match epoch {
-            EPOCH_LAST.. => Identity { id: ProducerId(take(next)), epoch: 0 },
+            EPOCH_LAST.. => new_identity(ProducerOwner::from_producer(id), next),
             _ => Identity { id, epoch: epoch + 1 },
         };
     }
+}
+
+fn new_identity(owner: Option<ProducerOwner>, next: &mut u64) -> Identity {
+    Identity { id: tag_producer_id(ProducerId(take(next)), owner), epoch: 0 }
 }
 
 /// Numbers of producers and of transactions come from one counter: neither is ever given twice.

@@ -3,10 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use wire::ids::{GroupId, TopicId, TopicIdPartition};
+use wire::ids::{GroupId, ProducerId, TopicId, TopicIdPartition};
 
 use super::command::{Identity, TransactionCommand, TransactionError, TransactionReply};
-use super::one::{HeldOffsets, State, Transaction};
+use super::eviction::select_victims;
+use super::one::{Held, HeldOffsets, State, Transaction};
 use super::spread::Spread;
 use super::{IDS_MAX, ONCE};
 use crate::group::Refused;
@@ -67,6 +68,12 @@ impl Transactions {
         Arc::ptr_eq(&self.ending, &before.ending)
     }
 
+    /// The transactional id that owns a producer id.
+    #[must_use]
+    pub fn transactional_id(&self, producer: ProducerId) -> Option<&String> {
+        self.producers.get(&producer.0)
+    }
+
     /// The number of a producer's open transaction, if a partition belongs to it.
     ///
     /// # Errors
@@ -84,11 +91,19 @@ impl Transactions {
     /// True if an open transaction has an offset of the group for this partition: which one counts is not decided yet.
     #[must_use]
     pub fn holds(&self, group: &GroupId, at: &TopicIdPartition) -> bool {
-        self.holding(group).any(|id| match self.get(id).map(|one| &one.state) {
-            Some(State::Open { offsets, .. }) => {
-                offsets.get(group).is_some_and(|held| held.offsets.contains_key(at))
-            }
-            _ => false,
+        self.pending_offsets(group).any(|held| held.offsets.contains_key(at))
+    }
+
+    /// Returns true if an open transaction can still commit an offset for this partition after the partition has changed its owner.
+    #[must_use]
+    pub fn blocks_new_owner(&self, group: &GroupId, at: &TopicIdPartition) -> bool {
+        self.pending_offsets(group).any(|held| held.owner.is_none() && held.offsets.contains_key(at))
+    }
+
+    fn pending_offsets<'a>(&'a self, group: &'a GroupId) -> impl Iterator<Item = &'a Held> {
+        self.holding(group).filter_map(move |id| match &self.get(id)?.state {
+            State::Open { offsets, .. } => offsets.get(group),
+            _ => None,
         })
     }
 
@@ -110,13 +125,17 @@ impl Transactions {
         next: &mut u64,
     ) -> Result<(TransactionReply, HeldOffsets), TransactionError> {
         let Some(known) = self.get(id) else {
-            let TransactionCommand::Begin { timeout_ms, time_ms, request, .. } = command else {
-                return Err(TransactionError::Unknown);
+            let (settings, owner) = match *command {
+                TransactionCommand::Begin { timeout_ms, request, .. } => ((timeout_ms, request), None),
+                TransactionCommand::BeginAs { timeout_ms, request, owner, .. } => {
+                    ((timeout_ms, request), owner)
+                }
+                _ => return Err(TransactionError::Unknown),
             };
-            let begun = Transaction::new((*timeout_ms, *request), *time_ms, next);
+            let begun = Transaction::new(settings, owner, command.time_ms(), next);
             let reply = TransactionReply::Begun(begun.producer);
             self.put(id, begun);
-            self.forget_unused(is_once(id));
+            self.forget_unused(is_once(id), command);
             return Ok((reply, HeldOffsets::new()));
         };
         let (mut changed, mut counter) = (Transaction::clone(known), *next);
@@ -240,17 +259,21 @@ impl Transactions {
 
     /// Makes room for some more ids of a kind at once, so that this is seldom needed. Those of producers and of requests leave each other
     /// alone.
-    fn forget_unused(&mut self, once: bool) {
+    fn forget_unused(&mut self, once: bool, begin: &TransactionCommand) {
         if self.counts[usize::from(once)] <= IDS_MAX {
             return;
         }
-        let mut idle: Vec<(i64, String)> = self
-            .iter()
-            .filter(|(id, one)| is_once(id) == once && one.state == State::Idle)
-            .map(|(id, one)| (one.changed_ms, id.clone()))
-            .collect();
-        idle.sort_unstable();
-        for (_, id) in idle.into_iter().take(IDS_MAX / 16) {
+        let entries = self.iter().filter(|(id, _)| is_once(id) == once).map(|(id, one)| (id, &**one));
+        let victims: Vec<String> = if let TransactionCommand::BeginAs { time_ms, .. } = begin {
+            select_victims(entries, IDS_MAX / 16, *time_ms)
+        } else {
+            // Brokers at level 11 evict the least recently used ids of all users.
+            let idle = entries.filter(|(_, one)| one.state == State::Idle);
+            let mut idle: Vec<_> = idle.map(|(id, one)| (one.changed_ms, id)).collect();
+            idle.sort_unstable();
+            idle.into_iter().take(IDS_MAX / 16).map(|(_, id)| id.clone()).collect()
+        };
+        for id in victims {
             if let Some(gone) = self.ids.remove(&id) {
                 self.producers.remove(&gone.producer.id.0);
                 self.counts[usize::from(once)] -= 1;

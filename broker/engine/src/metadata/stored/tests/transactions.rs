@@ -117,6 +117,16 @@ fn every_command_of_transactions_keeps_its_number_and_its_bytes() {
 }
 
 #[test]
+fn level_12_commands_keep_their_bytes() {
+    let begin =
+        TransactionCommand::BeginAs { owner: None, known: None, timeout_ms: 9, time_ms: 3, request: None };
+    let expire = TransactionCommand::Expire { number: 8, time_ms: 7 };
+    for (command, golden) in [(expire, "05080e"), (begin, "060000090600")] {
+        assert_eq!(hex(&encode_commands(&[of("t", command)]).unwrap()[16..]), golden);
+    }
+}
+
+#[test]
 fn replies_and_refusals_of_transactions_keep_their_bytes() {
     let refused = |error| Err(MetaError::Transaction(error));
     let by = Identity { id: ProducerId(258), epoch: 3 };
