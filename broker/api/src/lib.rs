@@ -85,6 +85,7 @@ pub use records::history::EpochQuery;
 pub use records::item::{PlainRecord, ProduceItem, ProduceOutcome, ProducePayload, ProduceRequest};
 pub use records::messages::produce_result;
 pub use records::offsets::{FoundOffset, ListOffsetsRequest, OffsetItem, OffsetQuery};
+pub use records::producer_access::is_producer_denial;
 pub use records::topics::{
     CreateTopicRequest, CreatedTopic, DeleteTopicRequest, DeletedTopic, DeletedTopicDescription, NamedTopic,
     PartitionDescription, TopicChanges, TopicDescription, UndeleteTopicRequest, UpdateTopicRequest,
@@ -102,7 +103,7 @@ pub use engine::security::{
     Rule, is_user,
 };
 pub use engine::transaction::{
-    Identity, Outcome as TransactionOutcome, State as TransactionState, TIMEOUT_MAX_MS,
+    Identity, Outcome as TransactionOutcome, State as TransactionState, TIMEOUT_MAX_MS, TransactionError,
 };
 
 pub use why::{Answer, Cause, Kind, Subject, Thing};

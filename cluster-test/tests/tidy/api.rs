@@ -52,6 +52,9 @@ const NO_REQUESTS: &[&str] = &[
     "serve_compaction",
     "turn_clients_away",
     "is_open_in_partition",
+    "is_transaction_coordinator",
+    "split_limit",
+    "authorize_transactional_id",
     "level_with_transactions",
 ];
 

@@ -88,6 +88,24 @@ impl ConsumerGroups {
         metadata.may_commit(group, Some(&member))?;
         Ok(Committer::Classic { member: member.member, generation: member.generation })
     }
+
+    /// Validates the member of a transactional commit, which Kafka also accepts between `JoinGroup` and `SyncGroup`. Returns `None` for a
+    /// valid member that the state machine cannot check again, because it is not stored before the group's first `SyncGroup` with it.
+    pub(crate) fn transactional_committer(
+        &self,
+        group: &GroupId,
+        by: &ClassicMemberIdentity,
+    ) -> Result<Option<Committer>, ApiError> {
+        match self.committer(group, Some(by)) {
+            // The coordinator reports this only after it has accepted the member and its generation.
+            Err(error) if error.code == ErrorCode::RebalanceInProgress => {}
+            committer => return committer.map(Some),
+        }
+        let (member, image) = (check::identity(by)?.member, self.parts().metadata.image());
+        let stored = image.consumer_groups.get(group).and_then(|entry| entry.classic.as_ref());
+        let is_stored = stored.is_some_and(|stored| stored.members.contains_key(&member));
+        Ok(is_stored.then_some(Committer::Classic { member, generation: by.generation }))
+    }
 }
 
 /// Whoever commits without a member id while the group has members is no member, in Kafka's words.

@@ -18,7 +18,8 @@ use wire::ids::{GroupId, TopicIdPartition, TopicPartition};
 use super::open_transactions::name_of;
 use crate::classic::KafkaCommitRequest;
 use crate::groups::{ConsumerGroups, PartitionCommit, RefusedCommit, group_id, offset_of, partition_of};
-use crate::{Operation, RequestContext, invalid};
+use crate::records::producer_access::producer_owner;
+use crate::{Operation, Principal, RequestContext, invalid};
 
 /// Time for the partitions of a transaction to write down how it ended, before its producer is told.
 const ENDED_WITHIN: Duration = Duration::from_secs(2);
@@ -49,20 +50,40 @@ impl ConsumerGroups {
         context: &RequestContext,
         request: BeginProducerRequest,
     ) -> BoxFuture<'_, Result<Identity, ApiError>> {
-        let deadline = context.deadline;
+        let (deadline, principal) = (context.deadline, context.principal.clone());
         let BeginProducerRequest { id, known, timeout_ms } = request;
         self.serve(self.admit(context, Operation::BeginProducer, &[&id]), async move {
             if id.is_empty() || id.len() > ID_BYTES_MAX || id.starts_with(ONCE) {
                 let message = format!("a transactional id has 1 to {ID_BYTES_MAX} bytes");
                 return Err(invalid(&message, "choose another one"));
             }
-            let begin =
-                TransactionCommand::Begin { known, timeout_ms, time_ms: self.now_ms(), request: None };
+            let begin = self.begin_command(&principal, known, timeout_ms, None);
             match self.transact(&id, begin, deadline).await? {
                 TransactionReply::Begun(identity) => Ok(identity),
                 _ => Err(other_answer()),
             }
         })
+    }
+
+    /// Builds the command that initializes a producer, in the form that the cluster's feature level allows.
+    pub(crate) fn begin_command(
+        &self,
+        principal: &Principal,
+        known: Option<Identity>,
+        timeout_ms: u32,
+        request: Option<u32>,
+    ) -> TransactionCommand {
+        let (image, time_ms) = (self.parts().metadata.image(), self.now_ms());
+        if image.feature_level < level::PRODUCER_OWNERS {
+            return TransactionCommand::Begin { known, timeout_ms, time_ms, request };
+        }
+        TransactionCommand::BeginAs {
+            owner: producer_owner(&image, principal),
+            known,
+            timeout_ms,
+            time_ms,
+            request,
+        }
     }
 
     /// Lets partitions belong to the transaction of a producer, which begins with the first ones. Returns those that cannot, each with the
@@ -124,7 +145,10 @@ impl ConsumerGroups {
             }
             let group = group_id(&request.group)?;
             self.parts().metadata.coordinator_begun().await;
-            let member = request.by.as_ref().map(|by| self.committer(&group, Some(by))).transpose()?;
+            let member = match &request.by {
+                Some(by) => self.transactional_committer(&group, by)?,
+                None => None,
+            };
             refused.extend(self.hold_offsets((&id, by), (group, member, false), offsets, deadline).await?);
             Ok(refused)
         })
@@ -246,6 +270,17 @@ impl ConsumerGroups {
     /// Waits for a moment until readers see how a transaction ended. It is decided: what is left comes by itself.
     pub(crate) async fn has_ended_soon(&self, id: &str, deadline: Instant) {
         let _ = self.has_ended(id, deadline.min(Instant::now() + ENDED_WITHIN)).await;
+    }
+
+    /// Returns true if this broker is the one that clients are sent to for transactions.
+    ///
+    /// # Errors
+    /// `NoCoordinator` while there is none.
+    pub fn is_transaction_coordinator(&self) -> Result<bool, ApiError> {
+        let coordinator = self.controller().ok_or_else(|| {
+            ApiError::new(ErrorCode::NoCoordinator, "there is no transaction coordinator").retry_after_ms(100)
+        })?;
+        Ok(coordinator == self.me)
     }
 
     /// The cluster's feature level if it knows transactions.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use engine::group::Committer;
 use engine::security::{Meter, ResourceKind, Right};
-use engine::transaction::{Identity, ONCE, Outcome as End, State, TransactionCommand, TransactionReply};
+use engine::transaction::{Identity, ONCE, Outcome as End, State, TransactionReply};
 use futures::future::BoxFuture;
 use tokio::time::Instant;
 use wire::api_error::ApiError;
@@ -73,8 +73,9 @@ impl Queues {
             }
             let Some(key) = &request.idempotency_key else {
                 let id = self.own_ids.take(self.me.0);
-                let written =
-                    self.write_all_or_none((&id, None, None), request.items, commit, deadline).await;
+                let written = self
+                    .write_all_or_none(&principal, (&id, None, None), request.items, commit, deadline)
+                    .await;
                 let image = self.parts().metadata.image();
                 // Whoever took it next would wait for a partition that is none of theirs.
                 if image.transactions.get(&id).is_none_or(|one| one.state == State::Idle) {
@@ -86,13 +87,20 @@ impl Queues {
             // Other records under the same key are another request: none of them may count as written.
             let content = content(&request.items, commit.as_ref());
             let id = format!("{ONCE}key/{}/{key}", principal.name());
-            self.write_all_or_none((&id, Some(&checked), Some(content)), request.items, commit, deadline)
-                .await
+            self.write_all_or_none(
+                &principal,
+                (&id, Some(&checked), Some(content)),
+                request.items,
+                commit,
+                deadline,
+            )
+            .await
         })
     }
 
     async fn write_all_or_none(
         &self,
+        principal: &Principal,
         (id, key, request): (&str, Option<&IdempotencyKey>, Option<u32>),
         items: Vec<ProduceItem>,
         commit: Option<CommitOffsetsRequest>,
@@ -100,10 +108,9 @@ impl Queues {
     ) -> Result<Vec<ProduceOutcome>, ApiError> {
         let options = WriteOptions { acks: Acks::All, reach: Reach::Cluster, deadline };
         let mut parts = self.prepare_all(items, key)?;
-        let (known, time_ms) = (None, self.now_ms());
         let left_ms = deadline.saturating_duration_since(Instant::now()).as_millis();
         let timeout_ms = u32::try_from(left_ms).unwrap_or(u32::MAX).saturating_add(TIMEOUT_MS);
-        let begin = TransactionCommand::Begin { known, timeout_ms, time_ms, request };
+        let begin = self.begin_command(principal, None, timeout_ms, request);
         let by = match self.transact(id, begin, deadline).await? {
             TransactionReply::Begun(by) => by,
             TransactionReply::Ended => {

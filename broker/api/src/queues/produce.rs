@@ -74,7 +74,12 @@ impl Queues {
             let mut items = Vec::with_capacity(request.items.len());
             let mut refused = refused.into_iter();
             for (at, item) in request.items.into_iter().enumerate() {
-                let refused = refused.next().flatten();
+                let refused = match (refused.next().flatten(), &item.payload) {
+                    (None, ProducePayload::Batches(batches)) => {
+                        self.authorize_producers(&asking, batches).await.err()
+                    }
+                    (refused, _) => refused,
+                };
                 match refused {
                     None => items.push((at, item)),
                     Some(error) => outcomes.push(refusal((at, item), error, now_ms)),

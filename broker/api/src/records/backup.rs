@@ -101,8 +101,10 @@ impl Records {
             self.draw(context, Meter::Produced, Some(topic), request.batches.len())?;
             Ok(pass)
         });
+        let context = context.clone();
         self.serve(admitted_here, async move {
             let RestoreRecordsRequest { of, batches } = request;
+            self.authorize_producers(&context, &batches).await?;
             let image = self.parts().metadata.image();
             let topic = self.topic(&image, &of.topic)?;
             check_restoring(topic)?;

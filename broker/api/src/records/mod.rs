@@ -15,6 +15,7 @@ pub(crate) mod leaders;
 pub(crate) mod messages;
 pub(crate) mod offsets;
 pub(crate) mod produce;
+pub(crate) mod producer_access;
 pub(crate) mod producer_ids;
 pub(crate) mod restoring;
 mod together;

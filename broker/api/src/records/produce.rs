@@ -8,7 +8,7 @@ use engine::config::StorageMode;
 use engine::metadata::image::{MetadataImage, Topic};
 use engine::metadata::level;
 use engine::partition::{Acks, ProduceBatches, Receipt, Replica};
-use engine::transaction::Identity;
+use engine::transaction::{Identity, untag_producer_id};
 use futures::future::join_all;
 use tokio::time::Instant;
 use wire::api_error::ApiError;
@@ -268,7 +268,7 @@ impl Records {
         produce: &ProduceBatches,
     ) -> Result<(), ApiError> {
         let producers = produce.batches.iter().filter_map(|(header, _)| header.producer());
-        match producers.map(|producer| producer.id).max() {
+        match producers.map(|producer| producer.id).max_by_key(|id| untag_producer_id(*id)) {
             Some(id) => self.known_producer(image, id, produce.deadline).await,
             None => Ok(()),
         }
@@ -280,13 +280,13 @@ impl Records {
         id: ProducerId,
         deadline: Instant,
     ) -> Result<(), ApiError> {
-        if id < image.next_producer {
+        if untag_producer_id(id) < image.next_producer {
             return Ok(());
         }
         // Given out by another broker a moment ago, perhaps.
         let metadata = &self.parts().metadata;
         metadata.refresh(deadline.min(Instant::now() + PRODUCER_KNOWN_WITHIN)).await.map_err(not_yet)?;
-        if id < metadata.image().next_producer {
+        if untag_producer_id(id) < metadata.image().next_producer {
             return Ok(());
         }
         Err(ApiError::new(ErrorCode::UnknownProducer, format!("producer id {id} was never given to anybody"))

@@ -1,6 +1,7 @@
 //! Producer ids, taken from the metadata group in blocks so that a new producer seldom waits for it.
 
 use engine::metadata::command::{Command, CommandReply};
+use engine::transaction::tag_producer_id;
 use futures::future::BoxFuture;
 use tokio::time::Instant;
 use wire::api_error::ApiError;
@@ -8,6 +9,7 @@ use wire::error_code::ErrorCode;
 use wire::ids::ProducerId;
 
 use crate::records::Records;
+use crate::records::producer_access::producer_owner;
 use crate::{Operation, RequestContext};
 
 /// Ids in a block. Those left over when a broker stops are never used: 2^64 last.
@@ -21,7 +23,9 @@ impl Records {
     pub fn init_producer(&self, context: &RequestContext) -> BoxFuture<'_, Result<ProducerId, ApiError>> {
         let admitted = self.admit(context, Operation::InitProducer, &[]);
         let admitted = admitted.and_then(|pass| self.needs_login(context).map(|()| pass));
-        self.serve(admitted, self.fresh_producer(context.deadline))
+        let (owner, deadline) =
+            (producer_owner(&self.parts().metadata.image(), &context.principal), context.deadline);
+        self.serve(admitted, async move { Ok(tag_producer_id(self.fresh_producer(deadline).await?, owner)) })
     }
 
     async fn fresh_producer(&self, deadline: Instant) -> Result<ProducerId, ApiError> {

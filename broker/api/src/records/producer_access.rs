@@ -1,0 +1,103 @@
+//! Authorizes the producer id in record batches.
+//!
+//! Partitions deduplicate and fence by producer id, and every reader can see the ids. A client that writes under another client's id can
+//! therefore have that client's next batch acknowledged as a duplicate, whether or not its own batch is transactional.
+
+use bytes::Bytes;
+use engine::metadata::image::MetadataImage;
+use engine::metadata::level;
+use engine::transaction::{ONCE, ProducerOwner};
+use wire::api_error::ApiError;
+use wire::error_code::ErrorCode;
+use wire::ids::ProducerId;
+use wire::record::split_batches;
+
+use crate::records::Records;
+use crate::{Operation, Principal, RequestContext};
+
+const DENIAL_REASON: &str =
+    "a producer id belongs to its transactional id, or else to the user it was issued to";
+
+/// Returns true if the error denies the use of a producer id or its transactional id, as opposed to a topic.
+#[must_use]
+pub fn is_producer_denial(error: &ApiError) -> bool {
+    error.reason == DENIAL_REASON
+}
+
+impl Records {
+    /// Authorizes a write under the transactional id that a request names.
+    ///
+    /// # Errors
+    /// An error for which [`is_producer_denial`] holds if the request names no id or the caller lacks the permission; `LoginExpired`.
+    pub fn authorize_transactional_id(
+        &self,
+        context: &RequestContext,
+        id: Option<&str>,
+    ) -> Result<(), ApiError> {
+        let id = id.ok_or_else(|| {
+            ApiError::new(ErrorCode::Denied, "the request has transactional batches but no transactional id")
+                .reason(DENIAL_REASON)
+                .hint("send the producer's transactional id with the request")
+        })?;
+        self.may(context, Operation::JoinTransaction, id).map_err(|error| match error.code {
+            ErrorCode::LoginExpired => error,
+            _ => error.reason(DENIAL_REASON),
+        })
+    }
+
+    /// Authorizes the producer id of each batch. Waits only if this broker does not know an id yet.
+    pub(crate) async fn authorize_producers(
+        &self,
+        context: &RequestContext,
+        batches: &Bytes,
+    ) -> Result<(), ApiError> {
+        if !self.is_secured() || context.principal == Principal::Broker {
+            return Ok(());
+        }
+        let mut previous = None;
+        // A malformed batch ends the loop; admission rejects all of the batches then.
+        for (header, _) in split_batches(batches.clone()).map_while(Result::ok) {
+            let Some(stamp) = header.producer() else { continue };
+            let producer = (stamp.id, header.is_transactional());
+            if previous.replace(producer) != Some(producer) {
+                // An image that knows the producer id also knows its transactional id: one command creates both.
+                self.known_producer(&self.parts().metadata.image(), stamp.id, context.deadline).await?;
+                self.authorize_producer(context, stamp.id, header.is_transactional())?;
+            }
+        }
+        Ok(())
+    }
+
+    fn authorize_producer(
+        &self,
+        context: &RequestContext,
+        producer: ProducerId,
+        is_transactional: bool,
+    ) -> Result<(), ApiError> {
+        let image = self.parts().metadata.image();
+        let user = context.principal.name();
+        let is_allowed = match image.transactions.transactional_id(producer) {
+            // Only the broker writes under the ids of atomic requests, even if an ACL covers all ids.
+            Some(id) if id.starts_with(ONCE) => false,
+            Some(id) => self.may(context, Operation::JoinTransaction, id).is_ok(),
+            // The leader rejects a transactional batch whose producer has no transactional id.
+            None if is_transactional => true,
+            None => ProducerOwner::from_producer(producer)
+                .is_none_or(|owner| Some(owner) == ProducerOwner::from_user(user)),
+        };
+        if is_allowed {
+            return Ok(());
+        }
+        self.check_caller(context)?;
+        // The message omits the transactional id, which the caller may not be allowed to see.
+        let message = format!("user {user:?} may not write as producer {producer}");
+        Err(ApiError::new(ErrorCode::Denied, message)
+            .reason(DENIAL_REASON)
+            .hint("request a new producer id, or ask for write permission on the transactional id"))
+    }
+}
+
+/// The owner to tag a new producer id with. There is none below the feature level at which all brokers accept tagged ids.
+pub(crate) fn producer_owner(image: &MetadataImage, principal: &Principal) -> Option<ProducerOwner> {
+    ProducerOwner::from_user(principal.name()).filter(|_| image.feature_level >= level::PRODUCER_OWNERS)
+}
