@@ -77,14 +77,14 @@ impl Api {
     /// # Cancel safety
     /// Looking changes nothing.
     pub fn cluster_status(&self, context: &RequestContext) -> BoxFuture<'_, Result<ClusterStatus, ApiError>> {
-        let deadline = context.deadline;
-        self.serve(self.admit(context, Operation::ClusterStatus, &[CLUSTER]), async move {
-            Ok(self.ask_around(deadline).await)
+        let context = context.clone();
+        self.serve(self.admit(&context, Operation::ClusterStatus, &[CLUSTER]), async move {
+            Ok(self.ask_around(&context).await)
         })
     }
 
-    async fn ask_around(&self, deadline: Instant) -> ClusterStatus {
-        let metadata = &self.parts().metadata;
+    async fn ask_around(&self, context: &RequestContext) -> ClusterStatus {
+        let (metadata, deadline) = (&self.parts().metadata, context.deadline);
         let quorum = metadata.quorum();
         let is_confirmed = quorum.lost_for.is_none() && metadata.refresh(part_of(deadline)).await.is_ok();
         let settled = deadline.min(Instant::now() + SETTLED_WITHIN);
@@ -110,7 +110,8 @@ impl Api {
         reasons.extend(metadata.joining().into_iter().map(|broker| (Health::Degraded, not_joined(broker))));
         reasons.extend(image.brokers.keys().flat_map(|broker| of_broker(&image, *broker, &words)));
         reasons.extend(self.short_brokers(&image, &words).map(|reason| (Health::Degraded, reason)));
-        reasons.extend(stuck(&image, self.now_ms()).into_iter().map(|reason| (Health::Degraded, reason)));
+        let transactions = stuck(&image, self.now_ms(), &|kind, name| self.sees(context, kind, name));
+        reasons.extend(transactions.into_iter().map(|reason| (Health::Degraded, reason)));
         reasons.extend(self.wrong_clocks().into_iter().map(|reason| (Health::Degraded, reason)));
         reasons.sort_by_key(|(health, _)| std::cmp::Reverse(*health));
         let mut brokers = self.all_brokers(&image);

@@ -48,14 +48,15 @@ impl ConsumerGroups {
         let named: Vec<&str> = ids.iter().map(String::as_str).collect();
         self.admit(context, Operation::DescribeTransactions, &named)?;
         let image = self.parts().metadata.image();
-        let is_named = |id: &String| if ids.is_empty() { !id.starts_with(ONCE) } else { ids.contains(id) };
-        let all = image.transactions.iter().filter(|(id, _)| is_named(id));
-        let seen = all.filter(|(id, _)| self.sees(context, ResourceKind::TransactionalId, id));
+        let selected: Vec<_> = if ids.is_empty() {
+            image.transactions.iter().filter(|(id, _)| !id.starts_with(ONCE)).collect()
+        } else {
+            ids.iter().filter_map(|id| Some((id, image.transactions.get(id)?))).collect()
+        };
+        let is_visible = |kind: ResourceKind, name: &str| self.sees(context, kind, name);
+        let seen = selected.into_iter().filter(|(id, _)| is_visible(ResourceKind::TransactionalId, id));
         let described = seen.map(|(id, one)| {
-            let places = places(one);
-            let mut waiting = readers(&image, &places);
-            waiting.retain(|group| self.sees(context, ResourceKind::Group, group));
-            let partitions = places.iter().filter_map(|at| name_of(&image, at)).collect();
+            let (partitions, waiting) = visible_partitions_and_readers(&image, one, &is_visible);
             TransactionDescription { id: id.clone(), state: one.clone(), partitions, waiting }
         });
         Ok(described.collect())
@@ -63,7 +64,12 @@ impl ConsumerGroups {
 }
 
 /// Transactions that have held up readers for half of the time after which they are aborted, or cannot end: the oldest, each in a sentence.
-pub(crate) fn stuck(image: &MetadataImage, now_ms: i64) -> Vec<String> {
+/// The sentences name only the resources that are visible to the caller.
+pub(crate) fn stuck(
+    image: &MetadataImage,
+    now_ms: i64,
+    is_visible: &impl Fn(ResourceKind, &str) -> bool,
+) -> Vec<String> {
     let open = image.transactions.open().filter_map(|(id, one)| match one.state {
         State::Open { began_ms, .. } => {
             let patience_ms = STUCK_AFTER_MS.max(i64::from(one.timeout_ms) / 2);
@@ -79,25 +85,24 @@ pub(crate) fn stuck(image: &MetadataImage, now_ms: i64) -> Vec<String> {
     let mut stuck: Vec<_> = open.chain(ending).filter(is_stuck).collect();
     stuck.sort_by_key(|(_, _, _, since_ms, _)| *since_ms);
     let told = stuck.into_iter().take(STUCK_TOLD_MAX).map(|(id, one, what, since_ms, _)| {
-        let places = places(one);
-        let partitions: Vec<String> = places
-            .iter()
-            .filter_map(|at| name_of(image, at))
-            .map(|of| format!("{}/{}", of.topic, of.partition))
-            .collect();
+        let (partitions, waiting) = visible_partitions_and_readers(image, one, is_visible);
+        let partitions: Vec<String> =
+            partitions.iter().map(|of| format!("{}/{}", of.topic, of.partition)).collect();
+        let partitions = if partitions.is_empty() { "its partitions".to_owned() } else { first(&partitions) };
         let since = Duration::from_secs(u64::try_from((now_ms - since_ms) / 1_000).unwrap_or_default());
         let whose = match id.strip_prefix(ONCE) {
             Some(_) => "a request with \"atomic\"".to_owned(),
+            None if !is_visible(ResourceKind::TransactionalId, id) => "a transaction".to_owned(),
             None => {
                 format!("transaction {id:?} (producer {}, epoch {})", one.producer.id.0, one.producer.epoch)
             }
         };
-        let waiting = match readers(image, &places) {
+        let waiting = match waiting {
             none if none.is_empty() => String::new(),
             some => format!(", among them {}", first(&some)),
         };
         let since = humantime::format_duration(since);
-        format!("{whose} has {what} for {since}: readers of {} wait{waiting}", first(&partitions))
+        format!("{whose} has {what} for {since}: readers of {partitions} wait{waiting}")
     });
     told.collect()
 }
@@ -110,9 +115,18 @@ fn first(names: &[String]) -> String {
     }
 }
 
-/// The partitions that belong to a transaction which is not over.
-fn places(one: &Transaction) -> Vec<TopicIdPartition> {
-    one.state.partitions().copied().collect()
+/// The partitions of an unfinished transaction and the groups and queues that read them, as far as they are visible to the caller.
+fn visible_partitions_and_readers(
+    image: &MetadataImage,
+    transaction: &Transaction,
+    is_visible: &impl Fn(ResourceKind, &str) -> bool,
+) -> (Vec<TopicPartition>, Vec<String>) {
+    let named = transaction.state.partitions().filter_map(|at| Some((*at, name_of(image, at)?)));
+    let (ids, partitions): (Vec<_>, Vec<_>) =
+        named.filter(|(_, of)| is_visible(ResourceKind::Topic, &of.topic)).unzip();
+    let mut readers = readers(image, &ids);
+    readers.retain(|group| is_visible(ResourceKind::Group, group));
+    (partitions, readers)
 }
 
 /// Groups with members, and queues, that read the topics of these partitions.
@@ -167,6 +181,9 @@ mod tests {
         let (TransactionReply::Begun(by), _) = apply(begin) else { panic!("nobody was there") };
         let join = TransactionCommand::Join { by, after: 0, partitions: vec![at], time_ms: 1_000 };
         let (_, open) = apply(join);
+        let anonymized = "a transaction has been open for 31s: readers of its partitions wait";
+        assert_eq!(stuck(&open, 32_000, &|_, _| false), [anonymized]);
+        let stuck = |image: &MetadataImage, now_ms| stuck(image, now_ms, &|_, _| true);
         assert!(stuck(&open, 31_000).is_empty(), "half of its time is not over");
         let told = stuck(&open, 32_000);
         assert!(told.len() == 1, "{told:?}");
