@@ -33,14 +33,31 @@ pub struct AssignedPartition {
     pub is_later: bool,
 }
 
-/// The assignment as of the member's epoch, with the offsets where it begins. Both are of one image: whatever an earlier
+/// The newest epoch that can be reported to a member that knows the epoch `known`.
+///
+/// An assignment carries the offsets to start from, so a newly assigned partition is withheld while an open transaction can still commit an
+/// offset for it. The member stays at an earlier epoch meanwhile, which makes every broker send the assignment once the transaction ends.
+pub(super) fn stable_epoch(image: &MetadataImage, found: &Found<'_>, known: MemberEpoch) -> MemberEpoch {
+    if found.epoch() <= known {
+        return found.epoch();
+    }
+    let pending = found.group.assignment.owned_by(found.id).filter(|(at, owner)| {
+        owner.since > known && owner.revoking.is_none() && image.transactions.blocks_new_owner(found.name, at)
+    });
+    pending.map(|(_, owner)| MemberEpoch(owner.since.0 - 1)).min().unwrap_or(found.epoch())
+}
+
+/// The assignment as of `epoch`, with the offsets where it begins. Both are of one image: whatever an earlier
 /// owner committed is in it, and nothing more of it can come.
-pub(super) fn of(image: &MetadataImage, found: &Found<'_>) -> MemberAssignment {
+pub(super) fn of(image: &MetadataImage, found: &Found<'_>, epoch: MemberEpoch) -> MemberAssignment {
     let mut assignment = MemberAssignment { paused: found.group.paused, ..Default::default() };
     for (at, owner) in found.group.assignment.owned_by(found.id) {
         let Some(of) = name(image, at) else { continue };
         if owner.revoking.is_some() {
             assignment.revoked.push(of);
+            continue;
+        }
+        if epoch < found.epoch() && owner.since > epoch {
             continue;
         }
         let committed = found.entry.committed(at);

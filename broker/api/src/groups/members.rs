@@ -6,6 +6,7 @@ use engine::group::{GroupCommand, Join};
 use futures::future::BoxFuture;
 use tokio::time::Instant;
 use wire::api_error::ApiError;
+use wire::error_code::ErrorCode;
 use wire::ids::{BrokerId, Generation, MemberEpoch, MemberId, TopicPartition};
 
 use crate::groups::assignment::MemberAssignment;
@@ -152,15 +153,21 @@ impl ConsumerGroups {
             let lease = self.hear_member(&group, member, deadline).await?;
             let image = self.parts().metadata.image();
             let known = find(&image, &group, member)?;
+            let epoch = assignment::stable_epoch(&image, &known, MemberEpoch(0));
+            if epoch < known.member.joined {
+                // A static member inherits its partitions in its first epoch, so there is no earlier epoch to wait in.
+                let message = "an open transaction has pending offsets for the partitions of this member";
+                return Err(ApiError::new(ErrorCode::OffsetUndecided, message).retry_after_ms(100));
+            }
             let heartbeat = config.heartbeat_interval_ms.min(u64::from(session_timeout_ms) / 3);
             Ok(JoinedGroup {
                 member,
-                epoch: known.epoch(),
+                epoch,
                 generation: known.group.generation,
                 session_timeout_ms,
                 heartbeat_interval_ms: u32::try_from(heartbeat).unwrap_or(u32::MAX),
                 valid_ms: millis(lease),
-                assignment: assignment::of(&image, &known),
+                assignment: assignment::of(&image, &known, epoch),
                 coordinator: self.coordinator(),
             })
         })
@@ -200,24 +207,29 @@ impl ConsumerGroups {
             let lease = self.hear_member(&group, member, deadline.min(Instant::now() + FOLLOW)).await?;
             let until = deadline.min(Instant::now() + request.wait);
             let mut bound = None;
+            let mut images = self.parts().metadata.watch();
             loop {
-                let image = self.parts().metadata.image();
+                let image = images.borrow_and_update().clone();
                 let known = find(&image, &group, member)?;
                 known.group.fenced(member, told)?;
                 let session = Duration::from_millis(u64::from(known.member.session_timeout_ms));
                 let until = until.min(*bound.get_or_insert_with(|| Instant::now() + session / WAIT_SHARE));
-                let news = known.epoch() > told;
+                let is_withheld = assignment::stable_epoch(&image, &known, told) < known.epoch();
+                let epoch = if is_withheld { told } else { known.epoch() };
+                let news = epoch > told;
                 if news || Instant::now() >= until || self.is_stopping() {
                     return Ok(HeartbeatReply {
-                        epoch: known.epoch(),
+                        epoch,
                         generation: known.group.generation,
                         valid_ms: millis(lease),
-                        assignment: news.then(|| assignment::of(&image, &known)),
+                        assignment: news.then(|| assignment::of(&image, &known, epoch)),
                         coordinator: self.coordinator(),
                     });
                 }
                 tokio::select! {
                     () = changes.changed() => {}
+                    // The end of a transaction is not a change of the group.
+                    Ok(()) = images.changed(), if is_withheld => {}
                     () = tokio::time::sleep_until(until) => {}
                     () = self.stopping() => {}
                 }

@@ -1,6 +1,7 @@
 //! Committed offsets: commit, fetch, delete.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use engine::group::{
@@ -288,7 +289,20 @@ impl ConsumerGroups {
                 self.parts().metadata.refresh(deadline).await?;
             }
             let image = self.parts().metadata.image();
-            let entry = image.consumer_groups.get(&group).ok_or_else(|| check::unknown(&group))?;
+            let is_pending = |of: &TopicPartition| {
+                request.stable
+                    && check::partition(&image, of).is_ok_and(|at| image.transactions.holds(&group, &at))
+            };
+            let reject_pending = |CommittedOffset { of, result }| CommittedOffset {
+                result: if is_pending(&of) { Err(undecided(&of)) } else { result },
+                of,
+            };
+            let entry = match image.consumer_groups.get(&group) {
+                Some(entry) => Arc::clone(entry),
+                // The transaction creates the group when it commits.
+                None if request.partitions.iter().any(is_pending) => Arc::default(),
+                None => return Err(check::unknown(&group)),
+            };
             if request.partitions.is_empty() {
                 let all = entry.offsets.iter().flat_map(|(topic, of_topic)| {
                     let name = assignment::topic_name(&image, *topic);
@@ -298,22 +312,14 @@ impl ConsumerGroups {
                     })
                 });
                 let seen = |one: &CommittedOffset| self.sees(&context, ResourceKind::Topic, &one.of.topic);
-                return Ok(all.filter(seen).collect());
+                return Ok(all.filter(seen).map(reject_pending).collect());
             }
             check::count(request.partitions.len())?;
             let named = request.partitions.into_iter().map(|of| {
                 let result = check::partition(&image, &of).map(|at| entry.committed(at).cloned());
                 CommittedOffset { of, result }
             });
-            let mut named: Vec<CommittedOffset> = named.collect();
-            if request.stable {
-                for one in &mut named {
-                    let is_held = |at| image.transactions.holds(&group, &at);
-                    if check::partition(&image, &one.of).is_ok_and(is_held) {
-                        one.result = Err(undecided(&one.of));
-                    }
-                }
-            }
+            let mut named: Vec<CommittedOffset> = named.map(reject_pending).collect();
             if request.begins_later && entry.members() > 0 {
                 self.begin_later(&image, &group, &mut named, deadline).await?;
             }
