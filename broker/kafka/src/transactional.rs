@@ -1,6 +1,6 @@
 //! What requests about transactions have in common.
 
-use api::{Identity, TransactionDescription, TransactionOutcome, TransactionState};
+use api::{Identity, TransactionDescription, TransactionError, TransactionOutcome, TransactionState};
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::ProducerId;
@@ -8,10 +8,12 @@ use wire::ids::ProducerId;
 use crate::error;
 
 pub(crate) const OPERATION_NOT_ATTEMPTED: i16 = 55;
+const ILLEGAL_GENERATION: i16 = 22;
 const COORDINATOR_LOAD_IN_PROGRESS: i16 = 14;
 const INVALID_PRODUCER_EPOCH: i16 = 47;
-const INVALID_PRODUCER_ID_MAPPING: i16 = 49;
+pub(crate) const INVALID_PRODUCER_ID_MAPPING: i16 = 49;
 const CONCURRENT_TRANSACTIONS: i16 = 51;
+pub(crate) const TRANSACTIONAL_ID_AUTHORIZATION_FAILED: i16 = 53;
 const PRODUCER_FENCED: i16 = 90;
 
 /// States in Kafka's words.
@@ -48,6 +50,7 @@ pub(crate) fn number(error: &ApiError, knows_fenced: bool) -> i16 {
         ErrorCode::ProducerFenced if knows_fenced => PRODUCER_FENCED,
         ErrorCode::ProducerFenced => INVALID_PRODUCER_EPOCH,
         ErrorCode::UnknownProducer => INVALID_PRODUCER_ID_MAPPING,
+        ErrorCode::Denied | ErrorCode::LoginRequired => TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
         ErrorCode::NotReady => CONCURRENT_TRANSACTIONS,
         code if code.retriable() => COORDINATOR_LOAD_IN_PROGRESS,
         _ => error::number(error),
@@ -57,11 +60,21 @@ pub(crate) fn number(error: &ApiError, knows_fenced: bool) -> i16 {
 /// The number of an error of offsets in a transaction.
 pub(crate) fn number_of_offsets(error: &ApiError) -> i16 {
     match error.code {
-        ErrorCode::ProducerFenced
-        | ErrorCode::UnknownProducer
-        | ErrorCode::TransactionNotOpen
-        | ErrorCode::NotReady
-        | ErrorCode::OutcomeUnknown => number(error, false),
-        _ => error::of_commits(error),
+        _ if api::is_producer_denial(error) => TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
+        ErrorCode::ProducerFenced | ErrorCode::UnknownProducer | ErrorCode::TransactionNotOpen => {
+            number(error, false)
+        }
+        ErrorCode::NotReady | ErrorCode::OutcomeUnknown => COORDINATOR_LOAD_IN_PROGRESS,
+        // Clients abort and continue after this error. Java treats STALE_MEMBER_EPOCH and GROUP_ID_NOT_FOUND as fatal here.
+        ErrorCode::FencedMemberEpoch
+        | ErrorCode::StaleGeneration
+        | ErrorCode::NotOwner
+        | ErrorCode::UnknownGroup => ILLEGAL_GENERATION,
+        _ => error::of_groups(error),
     }
+}
+
+/// Returns true if a transactional batch was rejected because no transactional id owns its producer id, for example after eviction.
+pub(crate) fn is_unmapped_producer(error: &ApiError) -> bool {
+    *error == ApiError::from(TransactionError::Unknown)
 }

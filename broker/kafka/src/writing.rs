@@ -9,6 +9,7 @@ use wire::ids::TopicPartition;
 use wire::record::{BatchHeader, ProducerStamp};
 
 use crate::call::Call;
+use crate::transactional::is_unmapped_producer;
 
 /// Writes records; one outcome for each item. `transaction`: the transactional id under which they are written, and whether their partitions
 /// join its transaction with them.
@@ -28,12 +29,14 @@ pub(crate) async fn write(
         // Batches behind this one wait until its partition knows the transaction, or they would overtake it.
         turn = Some(order.turn(call.place).await);
     }
-    let begins = transaction.and_then(|(id, begins)| begins.then_some(id));
-    let written = match begin(call, context, begins, &unopened).await {
-        Ok(()) => call.api.produce(context, request.clone()).await,
-        Err(error) => Err(error),
+    let written = async {
+        if !in_transactions(&request).is_empty() {
+            call.api.authorize_transactional_id(context, transaction.as_ref().map(|(id, _)| id.as_str()))?;
+        }
+        begin(call, context, transaction.and_then(|(id, begins)| begins.then_some(id)), &unopened).await?;
+        call.api.produce(context, request.clone()).await
     };
-    let mut outcomes = match written {
+    let mut outcomes = match written.await {
         Ok(outcomes) => outcomes,
         Err(error) => {
             request.items.iter().for_each(|item| note(call, item, false));
@@ -42,9 +45,8 @@ pub(crate) async fn write(
     };
     let mut adopted = BTreeSet::new();
     loop {
-        let is_unknown = |outcome: &&mut ProduceOutcome| matches!(&outcome.result, Err(error) if error.code == ErrorCode::UnknownProducer);
         let mut again = Vec::new();
-        for outcome in outcomes.iter_mut().filter(is_unknown) {
+        for outcome in outcomes.iter_mut().filter(|outcome| needs_adoption(outcome)) {
             let Some(item) = request.items.get(outcome.item) else { continue };
             if turn.is_some() {
                 let result = match adopted.insert(outcome.item) {
@@ -91,6 +93,11 @@ pub(crate) async fn write(
             Some(outcome)
         }));
     }
+}
+
+/// Returns true if the partition rejected a batch because it has no state for the producer.
+fn needs_adoption(outcome: &ProduceOutcome) -> bool {
+    matches!(&outcome.result, Err(error) if error.code == ErrorCode::UnknownProducer && !is_unmapped_producer(error))
 }
 
 /// Lets partitions belong to the transaction of their records, which begins with the first ones.

@@ -20,6 +20,7 @@ mod quotas;
 mod tls;
 mod tokens;
 mod trail;
+mod transactions;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use api::{TransactionDescription, TransactionState};
 
 use crate::call::{Call, once};
-use crate::error::{self, NONE};
-use crate::transactional::state_name;
+use crate::error::NONE;
+use crate::transactional::{number, state_name};
 
 messages! {
     struct Request {
@@ -38,23 +38,18 @@ messages! {
 const TRANSACTIONAL_ID_NOT_FOUND: i16 = 105;
 
 pub(super) async fn handle(call: Call, request: Request) -> Response {
-    let ids = once(request.transactional_ids);
-    let blank =
-        |error_code, id: &String| State { error_code, transactional_id: id.clone(), ..Default::default() };
-    if ids.is_empty() {
-        return Response::default();
-    }
-    let states = match call.api.describe_transactions(&call.context, &ids) {
-        Ok(found) => {
-            let mut found: BTreeMap<_, _> = found.into_iter().map(|one| (one.id.clone(), one)).collect();
-            let state = |id: &String| {
-                found.remove(id).map_or_else(|| blank(TRANSACTIONAL_ID_NOT_FOUND, id), described)
-            };
-            ids.iter().map(state).collect()
-        }
-        Err(error) => ids.iter().map(|id| blank(error::number(&error), id)).collect(),
+    // Each id is authorized separately, so that one denial does not fail the others.
+    let describe = |id: String| {
+        let found = call.api.describe_transactions(&call.context, std::slice::from_ref(&id));
+        let error_code = match found.map(|mut found| found.pop()) {
+            Ok(Some(transaction)) => return described(transaction),
+            Ok(None) => TRANSACTIONAL_ID_NOT_FOUND,
+            Err(error) => number(&error, true),
+        };
+        State { error_code, transactional_id: id, ..Default::default() }
     };
-    Response { transaction_states: states, ..Default::default() }
+    let transaction_states = once(request.transactional_ids).into_iter().map(describe).collect();
+    Response { transaction_states, ..Default::default() }
 }
 
 fn described(one: TransactionDescription) -> State {

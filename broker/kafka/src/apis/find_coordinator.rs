@@ -1,8 +1,11 @@
 //! Which broker coordinates a group or a transaction: the same one for all.
 
+use wire::error_code::ErrorCode;
+
 use crate::brokers::Node;
 use crate::call::Call;
 use crate::error::{self, COORDINATOR_NOT_AVAILABLE, INVALID_REQUEST, NONE};
+use crate::transactional::TRANSACTIONAL_ID_AUTHORIZATION_FAILED;
 
 messages! {
     struct Request {
@@ -72,6 +75,12 @@ fn find(call: &Call, key_type: i8, key: String) -> Coordinator {
                 (COORDINATOR_NOT_AVAILABLE, why.to_owned())
             }
         },
+        Err(error)
+            if key_type == TRANSACTION
+                && matches!(error.code, ErrorCode::Denied | ErrorCode::LoginRequired) =>
+        {
+            (TRANSACTIONAL_ID_AUTHORIZATION_FAILED, format!("{error:#}"))
+        }
         Err(error) => (error::of_coordinators(&error), format!("{error:#}")),
     };
     let error_message = Some(message);

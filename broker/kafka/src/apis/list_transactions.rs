@@ -3,8 +3,7 @@
 use api::{TransactionDescription, TransactionState};
 
 use crate::call::Call;
-use crate::error;
-use crate::transactional::{STATES, state_name};
+use crate::transactional::{STATES, number, state_name};
 
 messages! {
     struct Request {
@@ -28,9 +27,13 @@ messages! {
 }
 
 pub(super) async fn handle(call: Call, request: Request) -> Response {
-    let found = match call.api.describe_transactions(&call.context, &[]) {
+    // Clients query every broker and concatenate the responses.
+    let listed = call.api.is_transaction_coordinator().and_then(|is_coordinator| {
+        if is_coordinator { call.api.describe_transactions(&call.context, &[]) } else { Ok(Vec::new()) }
+    });
+    let found = match listed {
         Ok(found) => found,
-        Err(error) => return Response { error_code: error::number(&error), ..Default::default() },
+        Err(error) => return Response { error_code: number(&error, true), ..Default::default() },
     };
     let now_ms = call.api.now_ms();
     let is_wanted = |one: &TransactionDescription| {

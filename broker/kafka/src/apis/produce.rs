@@ -12,6 +12,9 @@ use crate::brokers::{Leader, Leaders, Node};
 use crate::call::{ANSWER_WITHIN, Call, millis};
 use crate::error::{self, INVALID_RECORD, INVALID_REQUIRED_ACKS, NONE, UNKNOWN_TOPIC_OR_PARTITION};
 use crate::messages::Topic;
+use crate::transactional::{
+    INVALID_PRODUCER_ID_MAPPING, TRANSACTIONAL_ID_AUTHORIZATION_FAILED, is_unmapped_producer,
+};
 use crate::writing;
 
 messages! {
@@ -169,6 +172,8 @@ fn refuse(
     partition.error_code = match error.code {
         ErrorCode::CorruptBatch | ErrorCode::UnsupportedVersion if is_damaged(records) => CORRUPT_MESSAGE,
         ErrorCode::CorruptBatch | ErrorCode::UnsupportedVersion | ErrorCode::InvalidRequest => INVALID_RECORD,
+        _ if api::is_producer_denial(error) => TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
+        _ if is_unmapped_producer(error) => INVALID_PRODUCER_ID_MAPPING,
         _ => error::of_written(error),
     };
     partition.error_message = error::text(error);

@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 
 use api::{ClassicMemberIdentity, KafkaCommitRequest};
+use wire::api_error::ApiError;
+use wire::error_code::ErrorCode;
 
 use super::offset_commit::{Partition, commit};
 use crate::call::{Call, partition_of};
@@ -40,6 +42,7 @@ messages! {
     }
 }
 
+const TOPIC_AUTHORIZATION_FAILED: i16 = 29;
 /// From this version on a transaction may begin with it.
 const BEGINS: i16 = 5;
 
@@ -64,20 +67,24 @@ pub(super) async fn handle(call: Call, request: Request) -> Response {
         offsets: offsets.collect(),
     };
     let by = (request.transactional_id, identity(request.producer_id, request.producer_epoch));
-    let begun = match call.version >= BEGINS {
-        true => call.api.join_transaction(&call.context, by.clone(), Vec::new()).await.map(drop),
-        false => Ok(()),
+    let committed = async {
+        // Checked first, so that a later denial of the whole request concerns the group.
+        call.api.authorize_transactional_id(&call.context, Some(&by.0))?;
+        if call.version >= BEGINS {
+            call.api.join_transaction(&call.context, by.clone(), Vec::new()).await?;
+        }
+        call.api.commit_in_transaction(&call.context, by, commit).await
     };
-    let committed = match begun {
-        Ok(()) => call.api.commit_in_transaction(&call.context, by, commit).await,
-        Err(error) => Err(error),
-    };
-    let (all, refused) = match committed {
+    let (all, refused) = match committed.await {
         Ok(refused) => (NONE, refused),
         Err(error) => (number_of_offsets(&error), Vec::new()),
     };
+    let partition_error = |error: &ApiError| match error.code {
+        ErrorCode::Denied | ErrorCode::LoginRequired => TOPIC_AUTHORIZATION_FAILED,
+        _ => number_of_offsets(error),
+    };
     let refused: BTreeMap<_, _> =
-        refused.into_iter().map(|one| (one.of, number_of_offsets(&one.error))).collect();
+        refused.into_iter().map(|one| (one.of, partition_error(&one.error))).collect();
     let topics = request.topics.into_iter().map(|Topic { name, partitions }| {
         let answer = |Offset { partition_index, .. }| {
             let refused = refused.get(&partition_of(name.clone(), partition_index)).copied();
