@@ -20,7 +20,8 @@ pub const BATCHES_REMEMBERED: usize = 16;
 
 /// Producers remembered per partition. Each takes at most about 300 bytes, 20 MiB in all, so a client that
 /// invents producer ids cannot exhaust the broker's memory. Above this number, the sixteenth that has been
-/// silent longest is forgotten.
+/// silent longest is forgotten. The broker's internal idempotency keys have a separate allowance of the same size,
+/// so that they never evict a client.
 const PRODUCERS_MAX: usize = 1 << 16;
 
 /// Producer ids per chunk of the table. A chunk is copied when it first changes after a flush.
@@ -142,6 +143,8 @@ pub struct ProducerState {
     /// By id / [`CHUNK_IDS`]; no chunk is empty.
     chunks: Arc<BTreeMap<u64, Arc<Chunk>>>,
     len: usize,
+    /// How many of them are internal idempotency keys.
+    internal_len: usize,
 }
 
 impl ProducerState {
@@ -149,8 +152,12 @@ impl ProducerState {
     #[must_use]
     pub fn check(&self, stamp: &ProducerStamp) -> Verdict {
         let Some(known) = self.get(stamp.id.0) else {
-            return if stamp.first_sequence == 0 { Verdict::Append } else { Verdict::Unknown };
+            let is_first = stamp.first_sequence == 0 || has_checksum(stamp.id.0, stamp.epoch);
+            return if is_first { Verdict::Append } else { Verdict::Unknown };
         };
+        if stamp.id.0 >= ProducerStamp::FIRST_KEY_ID && (stamp.epoch, known.epoch) != (0, 0) {
+            return check_key(stamp, known);
+        }
         if stamp.epoch < known.epoch {
             return Verdict::Fenced { current: known.epoch };
         }
@@ -177,6 +184,7 @@ impl ProducerState {
         let (first_sequence, last_sequence) = (stamp.first_sequence, stamp.last_sequence);
         let batch = RememberedBatch { first_sequence, last_sequence, base_offset };
         let fresh = || ProducerEntry { epoch: stamp.epoch, last_ms: time_ms, batches: batch.into() };
+        let internal = is_internal(stamp.id.0, stamp.epoch);
         let chunk = self.chunk(stamp.id.0);
         match chunk.binary_search_by_key(&stamp.id.0, |(id, _)| *id) {
             Ok(at) => {
@@ -191,10 +199,12 @@ impl ProducerState {
             Err(at) => {
                 put(chunk, at, (stamp.id.0, fresh()));
                 self.len += 1;
+                self.internal_len += usize::from(internal);
             }
         }
-        if self.len > PRODUCERS_MAX {
-            self.forget_silent(PRODUCERS_MAX / 16);
+        let same_kind = if internal { self.internal_len } else { self.len - self.internal_len };
+        if same_kind > PRODUCERS_MAX {
+            self.forget_silent(internal, PRODUCERS_MAX / 16);
         }
     }
 
@@ -210,6 +220,27 @@ impl ProducerState {
     /// Forgets producers whose last batch came in an entry before `before_ms`.
     pub fn expire(&mut self, before_ms: i64) {
         self.forget(|_, entry| entry.last_ms < before_ms);
+    }
+
+    /// Like [`ProducerState::expire`], but only for the broker's internal idempotency keys.
+    pub fn expire_internal(&mut self, before_ms: i64) {
+        self.forget(|id, entry| is_internal(id, entry.epoch) && entry.last_ms < before_ms);
+    }
+
+    /// Like [`ProducerState::oldest_ms`], but only for the broker's internal idempotency keys.
+    #[must_use]
+    pub fn oldest_internal_ms(&self) -> Option<i64> {
+        self.internal().map(|entry| entry.last_ms).min()
+    }
+
+    /// Number of producers that are internal idempotency keys of the broker.
+    #[must_use]
+    pub fn internal_len(&self) -> usize {
+        self.internal_len
+    }
+
+    fn internal(&self) -> impl Iterator<Item = &ProducerEntry> {
+        self.iter().filter(|(id, entry)| is_internal(id.0, entry.epoch)).map(|(_, entry)| entry)
     }
 
     /// Time of the entry with the last batch of the producer that has been silent longest; `None` if no
@@ -244,6 +275,7 @@ impl ProducerState {
 
     /// Adds a decoded producer; ids must be ascending.
     pub(crate) fn push(&mut self, id: ProducerId, entry: ProducerEntry) {
+        self.internal_len += usize::from(is_internal(id.0, entry.epoch));
         let chunk = self.chunk(id.0);
         assert!(chunk.last().is_none_or(|(last, _)| *last < id.0), "producers are sorted by id");
         put(chunk, chunk.len(), (id.0, entry));
@@ -261,13 +293,15 @@ impl ProducerState {
         Arc::make_mut(Arc::make_mut(&mut self.chunks).entry(id / CHUNK_IDS).or_default())
     }
 
-    /// Forgets the `count` producers that have been silent longest; equal times are ordered by id, so that
-    /// every replica agrees.
-    fn forget_silent(&mut self, count: usize) {
-        let mut order: Vec<(i64, u64)> = self.iter().map(|(id, entry)| (entry.last_ms, id.0)).collect();
+    /// Forgets the `count` internal keys, or other producers, that have been silent longest; equal times are
+    /// ordered by id, so that every replica agrees.
+    fn forget_silent(&mut self, internal: bool, count: usize) {
+        let same_kind = |id: u64, entry: &ProducerEntry| is_internal(id, entry.epoch) == internal;
+        let candidates = self.iter().filter(|(id, entry)| same_kind(id.0, entry));
+        let mut order: Vec<(i64, u64)> = candidates.map(|(id, entry)| (entry.last_ms, id.0)).collect();
         order.sort_unstable();
         if let Some(first_kept) = order.get(count) {
-            self.forget(|id, entry| (entry.last_ms, id) < *first_kept);
+            self.forget(|id, entry| same_kind(id, entry) && (entry.last_ms, id) < *first_kept);
         }
     }
 
@@ -283,6 +317,36 @@ impl ProducerState {
             !chunk.is_empty()
         });
         self.len = self.chunks.values().map(|chunk| chunk.len()).sum();
+        self.internal_len = self.internal().count();
+    }
+}
+
+fn is_internal(id: u64, epoch: u16) -> bool {
+    id >= ProducerStamp::FIRST_KEY_ID && epoch == ProducerStamp::INTERNAL_KEY_EPOCH
+}
+
+fn has_checksum(id: u64, epoch: u16) -> bool {
+    id >= ProducerStamp::FIRST_KEY_ID && epoch == ProducerStamp::CHECKSUM_KEY_EPOCH
+}
+
+/// Checks a batch under an idempotency key that is already known. The two attempts can have different epochs if the
+/// feature level rose between them; then only their record counts can be compared.
+fn check_key(stamp: &ProducerStamp, known: &ProducerEntry) -> Verdict {
+    let span = |first: u32, last: u32| last.wrapping_sub(first) & SEQUENCE_MAX;
+    let is_same = |batch: &&RememberedBatch| {
+        let starts_alike =
+            match (has_checksum(stamp.id.0, stamp.epoch), has_checksum(stamp.id.0, known.epoch)) {
+                (true, true) => stamp.first_sequence == batch.first_sequence,
+                (true, false) => true,
+                (false, _) => stamp.first_sequence == 0,
+            };
+        starts_alike
+            && span(stamp.first_sequence, stamp.last_sequence)
+                == span(batch.first_sequence, batch.last_sequence)
+    };
+    match known.batches.first().filter(is_same) {
+        Some(batch) => Verdict::Duplicate { base_offset: batch.base_offset },
+        None => Verdict::OutOfOrder { expected: 0 },
     }
 }
 
@@ -426,5 +490,51 @@ mod tests {
         }
         assert_eq!(state.len(), PRODUCERS_MAX + 1 - PRODUCERS_MAX / 16);
         assert_eq!(state.iter().next().unwrap().0, ProducerId(limit / 16));
+    }
+
+    fn key(number: u64, epoch: u16, first_sequence: u32, last_sequence: u32) -> ProducerStamp {
+        let id = ProducerId(ProducerStamp::FIRST_KEY_ID + number);
+        ProducerStamp { id, epoch, first_sequence, last_sequence }
+    }
+
+    #[test]
+    fn internal_keys_do_not_evict_clients() {
+        let mut state = ProducerState::default();
+        let clients = [stamp(1, 0, 0), key(0, 0, 0, 0), key(1, ProducerStamp::CHECKSUM_KEY_EPOCH, 9, 9)];
+        clients.iter().for_each(|client| state.record(client, Offset(3), 1));
+        for number in (2..).take(PRODUCERS_MAX + 1) {
+            state.record(&key(number, ProducerStamp::INTERNAL_KEY_EPOCH, 0, 0), Offset(number), 2);
+        }
+        assert_eq!(state.internal_len(), PRODUCERS_MAX + 1 - PRODUCERS_MAX / 16);
+        let mut restored = ProducerState::default();
+        state.iter().for_each(|(id, entry)| restored.push(id, entry.clone()));
+        assert!(restored == state, "a restart counts the same internal keys");
+        assert_eq!(state.oldest_internal_ms(), Some(2));
+        state.expire_internal(3);
+        assert_eq!((state.len(), state.internal_len()), (clients.len(), 0));
+        for client in clients {
+            assert_eq!(state.check(&client), Verdict::Duplicate { base_offset: Offset(3) });
+        }
+    }
+
+    #[test]
+    fn a_key_is_recognised_by_its_checksum_and_across_feature_levels() {
+        let (internal, checksum) = (ProducerStamp::INTERNAL_KEY_EPOCH, ProducerStamp::CHECKSUM_KEY_EPOCH);
+        let retry = |first: ProducerStamp, second: ProducerStamp| {
+            let mut state = ProducerState::default();
+            assert_eq!(state.check(&first), Verdict::Append);
+            state.record(&first, Offset(5), 1);
+            state.check(&second)
+        };
+        let (old, new) = (key(0, 0, 0, 1), key(0, checksum, SEQUENCE_MAX, 0));
+        let own = key(0, internal, 0, 1);
+        for (first, second) in [(new, new), (old, new), (new, old), (old, own), (own, old)] {
+            assert_eq!(retry(first, second), Verdict::Duplicate { base_offset: Offset(5) });
+        }
+        let others =
+            [key(0, checksum, 1, 2), key(0, checksum, SEQUENCE_MAX, 1), key(0, 0, 0, 0), key(0, 0, 7, 8)];
+        for other in others {
+            assert_eq!(retry(new, other), Verdict::OutOfOrder { expected: 0 }, "{other:?}");
+        }
     }
 }

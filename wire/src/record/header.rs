@@ -71,6 +71,18 @@ pub struct ProducerStamp {
     pub last_sequence: u32,
 }
 
+/// Brokers write a batch that has an idempotency key as the only batch of a producer whose id is derived from the key. The epoch of
+/// such a producer is not a version: it is 0, or one of the values below.
+#[doc(hidden)]
+impl ProducerStamp {
+    /// Ids from here on belong to idempotency keys. The ids of real producers count up from 1 and never get this far.
+    pub const FIRST_KEY_ID: u64 = 1 << 62;
+    /// The broker wrote the batch for itself: a routed record, a delayed record or a dead letter.
+    pub const INTERNAL_KEY_EPOCH: u16 = 1;
+    /// The first sequence number is a checksum of the records.
+    pub const CHECKSUM_KEY_EPOCH: u16 = 2;
+}
+
 impl BatchHeader {
     /// Reads the header at the front of `bytes`, which may go on beyond the batch or end before it.
     ///

@@ -29,6 +29,9 @@
 //! | 12 | brokers register a replica limit, which the state machine enforces |
 //! | 12 | a completed reassignment stores the requested order of the replicas |
 //! | 12 | ACLs for the settings of the cluster and of groups |
+//! | 12 | batches under idempotency keys carry a checksum, or are marked as the broker's own |
+//! | 12 | leases name the offsets that were delivered with them |
+//! | 12 | the metadata refuses queues whose routes and dead-letter topics form a cycle |
 //!
 //! No build that anybody has knows a level between 1 and 10.
 
@@ -46,6 +49,12 @@ pub const SECOND: u32 = 10;
 /// The highest level that this build understands.
 pub const NEWEST: u32 = 12;
 
+/// From this level on idempotency keys use the epochs of [`wire::record::ProducerStamp`], and atomic requests identify their topics by id.
+pub const KEY_CHECKSUMS: u32 = 12;
+/// From this level on a lease names the offsets that it covers: older brokers cannot parse it.
+pub const LEASE_OFFSETS: u32 = 12;
+/// From this level on applying a queue's settings fails if they close a cycle.
+pub const CYCLE_CHECK: u32 = 12;
 /// From this level on there are queues.
 pub const QUEUES: u32 = SECOND;
 /// From this level on there are users, rules and keys.
@@ -125,6 +134,9 @@ const BRINGS: &[(u32, &str)] = &[
     (12, "partitions that exceed a broker's replica limit are rejected"),
     (12, "reassignments keep the requested order of the replicas"),
     (12, "Kafka ACLs that allow reading the settings of brokers"),
+    (12, "idempotency keys are not affected by compaction, recreated topics or the brokers' own writes"),
+    (12, "a lease settles only the records delivered with it, also after a leader change"),
+    (12, "routes that are created at the same time cannot form a cycle"),
 ];
 
 /// Released versions, each with the highest level that it knows. A release adds its own.

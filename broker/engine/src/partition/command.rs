@@ -28,6 +28,7 @@ const KIND_BEGIN: u8 = 5;
 const KIND_ADOPT: u8 = 6;
 const KIND_COMPACT: u8 = 7;
 const KIND_TRANSACTIONS: u8 = 8;
+const KIND_FORGET_INTERNAL_KEYS: u8 = 9;
 /// Id, epoch and next sequence of a producer.
 const ADOPTED_LEN: usize = 8 + 2 + 4;
 /// Two bounds and an offset.
@@ -41,7 +42,7 @@ const FLAG_KEEP_SILENT: u16 = 1;
 /// | offset | size | field, little endian |
 /// |---|---|---|
 /// | 0 | 1 | version = 1 |
-/// | 1 | 1 | kind: 1 append, 2 set log start, 3 forget producers, 4 queues, 5 begin, 6 adopt, 7 compact, 8 transactions |
+/// | 1 | 1 | kind: 1 append, 2 set log start, 3 forget producers, 4 queues, 5 begin, 6 adopt, 7 compact, 8 transactions, 9 forget internal keys |
 /// | 2 | 2 | flags: 1 = [`SilentProducers::Keep`], of appends only |
 /// | 4 | 8 | time_ms i64: time of the proposal, as agreed by the brokers |
 /// | 12 | 4 | count of items |
@@ -75,6 +76,13 @@ pub enum Command {
         /// Time of the proposal, as agreed by the brokers. Unit: ms since 1970.
         time_ms: i64,
         /// Producers are forgotten if the entry with their last batch has an earlier time.
+        before_ms: i64,
+    },
+    /// Like [`Command::ForgetProducers`], but only for the broker's internal idempotency keys, which exist from feature level 12 on.
+    ForgetInternalKeys {
+        /// Time of the proposal in cluster time, in Unix milliseconds.
+        time_ms: i64,
+        /// Keys that were written before this time are forgotten.
         before_ms: i64,
     },
     /// Changes what is done of the partition for its queues. Used only from the feature level on that has it.
@@ -175,6 +183,9 @@ impl Command {
             Self::ForgetProducers { time_ms, before_ms } => {
                 encode_number(KIND_FORGET_PRODUCERS, *time_ms, before_ms.to_le_bytes())
             }
+            Self::ForgetInternalKeys { time_ms, before_ms } => {
+                encode_number(KIND_FORGET_INTERNAL_KEYS, *time_ms, before_ms.to_le_bytes())
+            }
             Self::Begin { time_ms, at } => encode_number(KIND_BEGIN, *time_ms, at.0.to_le_bytes()),
             Self::Adopt { time_ms, producer, epoch, next } => {
                 let mut body = header((KIND_ADOPT, 0), *time_ms, 1, ITEM_HEADER_LEN + ADOPTED_LEN);
@@ -231,6 +242,9 @@ impl Command {
             }
             KIND_FORGET_PRODUCERS => {
                 Ok(Self::ForgetProducers { time_ms, before_ms: i64::from_le_bytes(item(&batches)?) })
+            }
+            KIND_FORGET_INTERNAL_KEYS => {
+                Ok(Self::ForgetInternalKeys { time_ms, before_ms: i64::from_le_bytes(item(&batches)?) })
             }
             KIND_BEGIN => Ok(Self::Begin { time_ms, at: Offset(u64::from_le_bytes(item(&batches)?)) }),
             KIND_ADOPT => {
@@ -404,6 +418,14 @@ mod tests {
         .concat();
         assert_eq!(command.encode().as_ref(), golden);
         assert_eq!(Command::decode(&Bytes::from(golden)), Ok(command));
+    }
+
+    #[test]
+    fn forget_internal_keys_has_its_golden_bytes() {
+        let command = Command::ForgetInternalKeys { time_ms: 1, before_ms: 2 };
+        let golden = [1, 9, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 8, 0, 0, 0, 2, 0, 0, 0, 0, 0, 0, 0];
+        assert_eq!(command.encode().as_ref(), golden);
+        assert_eq!(Command::decode(&Bytes::copy_from_slice(&golden)), Ok(command));
     }
 
     #[test]

@@ -46,8 +46,15 @@ pub(super) async fn run(shared: Arc<Shared>, stop: CancellationToken) {
         }
         let Ok(now_ms) = shared.groups.peers().time().for_removal() else { continue };
         let replicas = shared.table.by_group();
-        let known = replicas.iter().map(|replica| replica.core().log.lock().log.producers().len()).sum();
-        let silence_ms = silence_ms(known);
+        let (mut total, mut internal) = (0, 0);
+        for replica in &replicas {
+            let inner = replica.core().log.lock();
+            total += inner.log.producers().len();
+            internal += inner.log.producers().internal_len();
+        }
+        // The broker's internal keys go first when memory is short, and never shorten the window of a client.
+        let known = total - internal;
+        let (internal_silence_ms, silence_ms) = (silence_ms(total), silence_ms(known));
         if silence_ms == SILENCE_OF_TOO_MANY_MS {
             tracing::warn!(
                 known,
@@ -56,8 +63,14 @@ pub(super) async fn run(shared: Arc<Shared>, stop: CancellationToken) {
         }
         let look = |replica: Arc<Replica>| async move {
             let oldest_ms = replica.core().log.lock().log.producers().oldest_ms();
+            let time_ms = replica.core().now_ms();
             if let Some(before_ms) = due(oldest_ms, now_ms, silence_ms) {
-                forget(&replica, before_ms).await;
+                forget(&replica, &Command::ForgetProducers { time_ms, before_ms }, before_ms).await;
+            } else if internal_silence_ms < silence_ms {
+                let oldest_ms = replica.core().log.lock().log.producers().oldest_internal_ms();
+                if let Some(before_ms) = due(oldest_ms, now_ms, internal_silence_ms) {
+                    forget(&replica, &Command::ForgetInternalKeys { time_ms, before_ms }, before_ms).await;
+                }
             }
         };
         shared.ask_leaders(look).await;
@@ -80,8 +93,8 @@ fn due(oldest_ms: Option<i64>, now_ms: i64, silence_ms: i64) -> Option<i64> {
     oldest_ms.filter(|oldest| *oldest < before_ms.saturating_sub(silence_ms / 7)).map(|_| before_ms)
 }
 
-async fn forget(replica: &Replica, before_ms: i64) {
-    let body = Command::ForgetProducers { time_ms: replica.core().now_ms(), before_ms }.encode();
+async fn forget(replica: &Replica, command: &Command, before_ms: i64) {
+    let body = command.encode();
     match replica.write_entry(&body, Instant::now() + PROPOSE_WITHIN).await {
         Ok(_) => tracing::debug!(partition = %replica.name(), before_ms, "silent producers forgotten"),
         Err(error) => {

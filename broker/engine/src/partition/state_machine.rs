@@ -255,19 +255,16 @@ fn apply_command(
             inner.log.producers_mut().expire(before_ms);
             Ok(PartitionReply::default())
         }
+        Command::ForgetInternalKeys { before_ms, .. } => {
+            inner.log.producers_mut().expire_internal(before_ms);
+            Ok(PartitionReply::default())
+        }
         Command::Adopt { time_ms, producer, epoch, next } => {
             let end = inner.log.next_offset();
             inner.log.producers_mut().adopt((producer, epoch), next, end, time_ms);
             Ok(PartitionReply::default())
         }
-        Command::Begin { at, .. } => {
-            let has_begun = inner.log.begin_at(at)?;
-            if has_begun {
-                inner.ledgers.cut(at.0);
-            }
-            let begun = BatchOutcome::Appended { base_offset: at };
-            Ok(PartitionReply { outcomes: has_begun.then_some(begun).into_iter().collect() })
-        }
+        Command::Begin { at, .. } => begin_at(inner, at),
         Command::Compact { time_ms, wanted, everywhere } => {
             let end = inner.log.next_offset();
             inner.compaction.order((wanted, everywhere), end, time_ms);
@@ -283,6 +280,15 @@ fn apply_command(
         }
         Command::Transactions { time_ms, changes } => change_transactions(inner, epoch, &changes, time_ms),
     }
+}
+
+fn begin_at(inner: &mut Inner, at: Offset) -> Result<PartitionReply, ApplyError> {
+    let has_begun = inner.log.begin_at(at)?;
+    if has_begun {
+        inner.ledgers.cut(at.0);
+    }
+    let begun = BatchOutcome::Appended { base_offset: at };
+    Ok(PartitionReply { outcomes: has_begun.then_some(begun).into_iter().collect() })
 }
 
 fn change_transactions(
