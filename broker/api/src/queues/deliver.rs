@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use engine::metadata::level;
 use engine::partition::Replica;
-use engine::queue::{Arrival, HandedOut, QueueId};
+use engine::queue::{Arrival, HandedOut, QueueId, Ranges};
 use futures::future::join_all;
 use tokio::sync::oneshot;
 use wire::api_error::ApiError;
@@ -23,6 +23,8 @@ pub(super) struct Handed {
     queue: QueueId,
     /// What its leases prove.
     proven: Option<TopicId>,
+    /// True if its leases name the delivered offsets.
+    names_offsets: bool,
     round: u64,
     epoch: LeaderEpoch,
     topic: Arc<str>,
@@ -51,6 +53,7 @@ impl Handed {
             at: place.at,
             queue,
             proven: (level >= level::LEASES_OF_TOPICS).then_some(place.at.topic),
+            names_offsets: level >= level::LEASE_OFFSETS,
             round: place.round,
             epoch: place.epoch,
             topic: place.topic.clone(),
@@ -80,18 +83,25 @@ impl Handed {
         let (looked, left) = missing.split_at(looked);
         // Whatever lies behind one that is left may be of its key, and must not go before it.
         let upto = left.first().copied().unwrap_or(u64::MAX);
-        let ready = self.records.iter().filter(|out| out.offset < upto).filter_map(|out| {
-            let record = out.record.as_ref().or_else(|| again.get(&out.offset))?.clone();
+        let sent: Vec<(&HandedOut, Arc<OwnedRecord>)> = (self.records.iter().filter(|out| out.offset < upto))
+            .filter_map(|out| Some((out, out.record.as_ref().or_else(|| again.get(&out.offset))?.clone())))
+            .collect();
+        let mut offsets = Ranges::default();
+        sent.iter().for_each(|(out, _)| offsets.add(out.offset, out.offset + 1));
+        let runs: BTreeMap<u64, u64> = offsets.iter().collect();
+        let ready = sent.into_iter().map(|(out, record)| {
+            let run = runs.range(..=out.offset).next_back().filter(|_| self.names_offsets);
+            let run = run.map(|(first, end)| (*first, end - first));
             let of = TopicPartition { topic: self.topic.to_string(), partition: self.at.partition };
-            Some(LeasedRecord {
+            LeasedRecord {
                 topic: self.topic.to_string(),
                 partition: self.at.partition,
                 record,
-                lease: Lease::new((self.queue, self.proven), of, (out.offset, out.lease)).to_string(),
+                lease: Lease::new((self.queue, self.proven), of, (out.offset, out.lease), run).to_string(),
                 attempt: out.attempt,
                 failures: out.failures,
                 lease_until_ms: out.until_ms,
-            })
+            }
         });
         Ok(Loaded {
             ready: ready.collect(),

@@ -2,6 +2,10 @@
 //!
 //! Behind the colon stand the number of the lease and eight digits that prove whose it is: a new leader knows no leases of the
 //! one before, and has to tell them from those of other queues, and of an earlier topic of the same name.
+//!
+//! From [`engine::metadata::level::LEASE_OFFSETS`] on, a lease ends with the run of consecutive offsets that were delivered with it, as
+//! first offset and count in hex: `orders/3@4711:1f000000025e6c1a2b.1267.50`. The checksum covers the run, so a new leader can tell
+//! which records the lease is for. All leases of a run have the same text after the colon, so clients can merge them into ranges.
 
 use std::fmt;
 use std::str::FromStr;
@@ -15,6 +19,9 @@ use wire::limits::TOPIC_NAME_LEN_MAX;
 /// Longest range that one text may name.
 const RANGE_MAX: u64 = 10_000;
 
+/// Consecutive offsets: the first one, and how many.
+pub(super) type Run = (u64, u64);
+
 /// The leases of one or more records that were handed out together.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Lease {
@@ -26,6 +33,8 @@ pub(super) struct Lease {
     pub(super) last: u64,
     /// Number of the lease.
     pub(super) number: u64,
+    /// `None` for a lease in the format that names no offsets.
+    delivered: Option<Run>,
     proof: u32,
 }
 
@@ -35,32 +44,48 @@ impl Lease {
         (queue, topic): (QueueId, Option<TopicId>),
         of: TopicPartition,
         (offset, number): (u64, u64),
+        delivered: Option<Run>,
     ) -> Self {
         let proven = topic.as_ref().map_or(of.topic.as_bytes(), |topic| topic.0.as_bytes());
-        let proof = proof(queue, proven, (of.partition, number));
-        Self { of, first: offset, last: offset, number, proof }
+        let proof = proof(queue, proven, (of.partition, number), delivered);
+        Self { of, first: offset, last: offset, number, delivered, proof }
+    }
+
+    /// False if the lease shows that this record was not delivered with it.
+    pub(super) fn covers(&self, offset: u64) -> bool {
+        self.delivered.is_none_or(|(first, count)| offset >= first && offset - first < count)
     }
 
     /// True if the queue gave it out, perhaps before all brokers knew proofs of a topic's identity.
     pub(super) fn is_of(&self, queue: QueueId, topic: TopicId) -> bool {
         let topics = [topic.0.as_bytes().as_slice(), self.of.topic.as_bytes()];
-        topics.iter().any(|topic| self.proof == proof(queue, topic, (self.of.partition, self.number)))
+        topics
+            .iter()
+            .any(|topic| self.proof == proof(queue, topic, (self.of.partition, self.number), self.delivered))
     }
 }
 
-fn proof(queue: QueueId, topic: &[u8], (partition, number): (PartitionIndex, u64)) -> u32 {
+fn proof(
+    queue: QueueId,
+    topic: &[u8],
+    (partition, number): (PartitionIndex, u64),
+    delivered: Option<Run>,
+) -> u32 {
     let parts: [&[u8]; 4] = [queue.0.as_bytes(), topic, &partition.0.to_le_bytes(), &number.to_le_bytes()];
-    parts.iter().fold(0, |crc, part| crc32c::crc32c_append(crc, part))
+    let crc = parts.iter().fold(0, |crc, part| crc32c::crc32c_append(crc, part));
+    let run = delivered.into_iter().flat_map(|(first, count)| [first, count]);
+    run.fold(crc, |crc, part| crc32c::crc32c_append(crc, &part.to_le_bytes()))
 }
 
 impl fmt::Display for Lease {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { of: TopicPartition { topic, partition }, first, last, number, proof } = self;
+        let Self { of: TopicPartition { topic, partition }, first, last, number, delivered, proof } = self;
         write!(f, "{topic}/{partition}@{first}")?;
         if last > first {
             write!(f, "-{last}")?;
         }
-        write!(f, ":{number:x}{proof:08x}")
+        write!(f, ":{number:x}{proof:08x}")?;
+        delivered.map_or(Ok(()), |(first, count)| write!(f, ".{first:x}.{count:x}"))
     }
 }
 
@@ -75,6 +100,13 @@ impl FromStr for Lease {
                 of.rsplit_once('/').filter(|(topic, _)| topic.len() <= TOPIC_NAME_LEN_MAX)?;
             let (first, last) = offsets.split_once('-').unwrap_or((offsets, offsets));
             let (first, last) = (digits(first)?, digits(last)?);
+            let (number, delivered) = match number.split_once('.') {
+                None => (number, None),
+                Some((number, run)) => {
+                    let (first, count) = run.split_once('.')?;
+                    (number, Some((hex(first)?, hex(count)?)))
+                }
+            };
             let is_hex =
                 (9..=24).contains(&number.len()) && number.bytes().all(|byte| byte.is_ascii_hexdigit());
             let (number, proof) = number.split_at_checked(number.len().checked_sub(8)?).filter(|_| is_hex)?;
@@ -84,6 +116,7 @@ impl FromStr for Lease {
                 first,
                 last,
                 number: u64::from_str_radix(number, 16).ok()?,
+                delivered,
                 proof: u32::from_str_radix(proof, 16).ok()?,
             })
         };
@@ -107,6 +140,11 @@ fn digits(text: &str) -> Option<u64> {
     text.bytes().all(|byte| byte.is_ascii_digit()).then(|| text.parse().ok()).flatten()
 }
 
+/// A hexadecimal number without sign or spaces.
+fn hex(text: &str) -> Option<u64> {
+    text.bytes().all(|byte| byte.is_ascii_hexdigit()).then(|| u64::from_str_radix(text, 16).ok()).flatten()
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
@@ -119,10 +157,10 @@ mod tests {
         let of = TopicPartition { topic: "shop.orders-eu".to_owned(), partition: PartitionIndex(3) };
         let [topic, later] = [8, 9].map(|id| TopicId(uuid::Uuid::from_u128(id)));
         assert!(
-            Lease::new((queue, None), of.clone(), (4711, 7)).is_of(queue, topic),
+            Lease::new((queue, None), of.clone(), (4711, 7), None).is_of(queue, topic),
             "it was given out before"
         );
-        let lease = Lease::new((queue, Some(topic)), of, (4711, 0x1f_0000_0002));
+        let lease = Lease::new((queue, Some(topic)), of, (4711, 0x1f_0000_0002), None);
         let text = lease.to_string();
         assert!(text.starts_with("shop.orders-eu/3@4711:1f00000002") && text.len() == 40, "{text}");
         assert_eq!(text.parse::<Lease>().unwrap(), lease);
@@ -149,9 +187,26 @@ mod tests {
         }
     }
 
+    #[test]
+    fn the_checksum_covers_the_delivered_offsets() {
+        let (queue, topic) = (QueueId(uuid::Uuid::from_u128(7)), TopicId(uuid::Uuid::from_u128(8)));
+        let of = TopicPartition { topic: "a.b".to_owned(), partition: PartitionIndex(3) };
+        let text = Lease::new((queue, Some(topic)), of, (17, 1 << 32), Some((16, 2))).to_string();
+        let lease: Lease = text.parse().unwrap();
+        assert!(lease.is_of(queue, topic));
+        assert_eq!([15, 16, 17, 18].map(|offset| lease.covers(offset)), [false, true, true, false]);
+        let stem = text.strip_suffix(".10.2").unwrap();
+        for edited in ["", ".10.3", ".f.2"] {
+            assert!(!format!("{stem}{edited}").parse::<Lease>().unwrap().is_of(queue, topic), "{edited}");
+        }
+        for malformed in [".", ".10", ".10.", ".+10.2", ".10.2.1"] {
+            assert!(format!("{stem}{malformed}").parse::<Lease>().is_err(), "{malformed}");
+        }
+    }
+
     proptest! {
         #[test]
-        fn no_text_makes_it_panic(text in "[a-z0-9/@:-]{0,40}|\\PC{0,20}") {
+        fn no_text_makes_it_panic(text in "[a-z0-9/@:.-]{0,40}|\\PC{0,20}") {
             if let Ok(lease) = text.parse::<Lease>() {
                 prop_assert_eq!(lease.to_string().parse::<Lease>().unwrap(), lease);
             }

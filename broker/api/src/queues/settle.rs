@@ -33,7 +33,7 @@ pub(super) fn take(
     }
     let settings = &queue.settings;
     let offsets = lease.first..=lease.last;
-    if let Some(fault) = offsets.clone().find_map(|offset| fault(desk, (offset, lease.number), &outcome)) {
+    if let Some(fault) = offsets.clone().find_map(|offset| fault(desk, (offset, lease), &outcome)) {
         return Taken::Ended(Err(refused(lease, fault)));
     }
     let later = |pause_ms: u64| now_ms.saturating_add(i64::try_from(pause_ms).unwrap_or(i64::MAX));
@@ -98,8 +98,13 @@ pub(super) fn take(
 }
 
 /// Why this cannot be said of a record.
-fn fault(desk: &Desk, (offset, lease): (u64, u64), outcome: &Outcome) -> Option<LeaseFault> {
-    match (desk.check(offset, lease).err()?, outcome) {
+fn fault(desk: &Desk, (offset, lease): (u64, &Lease), outcome: &Outcome) -> Option<LeaseFault> {
+    let Err(fault) = desk.check(offset, lease.number) else {
+        // The desk does not know which records an earlier leader delivered; only the lease does.
+        let was_delivered = lease.covers(offset) || desk.is_leased(offset, lease.number);
+        return (!was_delivered).then_some(LeaseFault::Unknown);
+    };
+    match (fault, outcome) {
         // Said twice, since the first answer got lost.
         (LeaseFault::Done, Outcome::Done) => None,
         // It came back already.

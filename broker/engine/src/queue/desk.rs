@@ -204,6 +204,14 @@ impl Desk {
         self.ended = self.ended.split_off(&self.next);
     }
 
+    /// Offsets from [`Desk::next`] up to `end` whose records an earlier desk dead-lettered, without recording them as done.
+    #[must_use]
+    pub fn pending_dead_letters(&self, end: u64) -> Vec<u64> {
+        let max_attempts = self.terms.max_attempts;
+        let is_dead = |tried: &Tried| tried.rejected || (max_attempts > 0 && tried.failures >= max_attempts);
+        self.tried.range(..end).filter(|(_, tried)| is_dead(tried)).map(|(offset, _)| *offset).collect()
+    }
+
     /// Takes a record in. They come in the order of their offsets.
     pub fn take_in(&mut self, arrival: Arrival, now_ms: i64) {
         let Arrival { offset, key, due_ms, expires_ms, bytes, record } = arrival;
@@ -412,6 +420,13 @@ impl Desk {
             _ if count > self.last_lease => Err(LeaseFault::Unknown),
             _ => Err(LeaseFault::RanOut),
         }
+    }
+
+    /// True if this desk delivered the record with this lease, and the lease still holds.
+    #[must_use]
+    pub fn is_leased(&self, offset: u64, lease: u64) -> bool {
+        let place = self.open.get(&offset).map(|open| open.place);
+        matches!(place, Some(Place::Leased { lease: held, .. }) if held == lease)
     }
 
     /// The record is done once the ledger says so: until then it is with nobody. Its lease was checked.
