@@ -200,11 +200,8 @@ pub(super) async fn write(
             let some = (upto - ended.len()).min(BURIED_AT_ONCE);
             let written = dead.by_ref().take(some).map(|dead| async {
                 let found = records.binary_search_by_key(&dead.offset, |record| record.offset.0);
-                let result = match found.ok().and_then(|at| records.get(at)) {
-                    Some(record) => write_one(api, queue, source, (&dead, record)).await,
-                    // One that retention removed meanwhile has nobody to miss it.
-                    None => Ok(()),
-                };
+                let record = found.ok().and_then(|at| records.get(at)).map(Arc::as_ref);
+                let result = write_one(api, queue, source, (&dead, record)).await;
                 (dead, result)
             });
             ended.extend(join_all(written).await);
@@ -213,25 +210,30 @@ pub(super) async fn write(
     ended
 }
 
+/// Writes one dead letter. `record` is `None` if compaction or retention has removed it: the letter then has only origin and reason.
 async fn write_one(
     api: &Queues,
     queue: &Queue,
     (of, replica, seeks): Source<'_>,
-    (dead, record): (&Dead, &OwnedRecord),
+    (dead, record): (&Dead, Option<&OwnedRecord>),
 ) -> Result<(), ApiError> {
     let Some(topic) = &queue.settings.dead_letters else { return Ok(()) };
     let text = |name: &str, value: String| (name.to_owned(), Bytes::from(value));
     // A letter lives as long as its topic says.
-    let mut headers: Vec<(String, Bytes)> = own_headers(record).filter(|(name, _)| name != EXPIRES).collect();
+    let mut headers: Vec<(String, Bytes)> =
+        record.into_iter().flat_map(own_headers).filter(|(name, _)| name != EXPIRES).collect();
     headers.push(text(REASON, dead.cause.name().to_owned()));
     headers.push(text(ATTEMPTS, dead.attempts.to_string()));
     headers.push(text(ERROR, dead.error.as_deref().unwrap_or_default().to_owned()));
     headers.push(text(ORIGIN, format!("{of}@{}", dead.offset)));
     headers.push(text(QUEUE, queue.name.0.clone()));
     headers.push(text(TIME, api.now_ms().to_string()));
+    if record.is_none() {
+        headers.push(text(LEFT_OUT, "record".to_owned()));
+    }
     let mut letter = PlainRecord {
-        key: record.key.clone(),
-        value: record.value.clone(),
+        key: record.and_then(|record| record.key.clone()),
+        value: record.and_then(|record| record.value.clone()),
         headers,
         ..PlainRecord::default()
     };
@@ -239,7 +241,7 @@ async fn write_one(
     let key = format!("letter:{}:{}:{}:{seeks}:{again}", queue.id.0, replica.group(), dead.offset);
     match api.write_once(topic, None, letter.clone(), &key).await {
         // It came compressed, or the topic takes less than that of the record. Where the value is stands in the letter.
-        Err(error) if is_too_large(&error) => {
+        Err(error) if is_too_large(&error) && record.is_some() => {
             letter.value = None;
             letter.headers.push(text(LEFT_OUT, "value".to_owned()));
             api.write_once(topic, None, letter, &key).await.map(drop)
@@ -262,7 +264,7 @@ fn own_headers(record: &OwnedRecord) -> impl Iterator<Item = (String, Bytes)> + 
     record.headers.iter().filter(|(name, _)| !name.starts_with(PREFIX)).cloned()
 }
 
-/// True if the value was too large for the letter.
+/// True if the value was too large for the letter, or the record was already removed.
 fn lacks_value(letter: &DeadLetter) -> bool {
     letter.record.headers.iter().any(|(name, _)| name == LEFT_OUT)
 }
@@ -466,7 +468,7 @@ impl Queues {
         let (deadline, context) = (context.deadline, context.clone());
         self.serve(self.admit(&context, Operation::SettleDeadLetters, &[&request.query.topic]), async move {
             let (mut from, mut settled) = ((PartitionIndex(0), 0), 0);
-            let mut request = request;
+            let (mut request, mut value_gone) = (request, None);
             if request.query.until_ms == 0 {
                 // Those that are given up again meanwhile are letters of their own.
                 request.query.until_ms = self.now_ms().saturating_add(1);
@@ -483,12 +485,16 @@ impl Queues {
                 }
                 let at_once = if letters.iter().any(lacks_value) { LARGE_AT_ONCE } else { AT_ONCE };
                 for some in letters.chunks(at_once).filter(|_| !request.dry_run) {
-                    self.settle_letters(&queue, some, request.redrive, deadline).await?;
+                    match self.settle_letters(&queue, some, request.redrive, deadline).await {
+                        // A letter whose value is gone can never be redriven, and must not block the letters after it.
+                        Err(error) if error.code == ErrorCode::OffsetOutOfRange => value_gone = Some(error),
+                        result => result?,
+                    }
                 }
                 settled += u64::try_from(letters.len()).unwrap_or(u64::MAX);
                 match next {
                     Some(next) => from = next,
-                    None => return Ok(settled),
+                    None => return value_gone.map_or(Ok(settled), Err),
                 }
             }
         })
@@ -547,7 +553,7 @@ impl Queues {
     async fn left_out(&self, letter: &DeadLetter, deadline: Instant) -> Result<Option<Bytes>, ApiError> {
         let gone = || {
             let message = format!(
-                "the value of {} was too large for a dead letter, and {} is gone",
+                "dead letter {} does not contain the value, and {} is gone",
                 letter.id, letter.origin
             );
             ApiError::new(ErrorCode::OffsetOutOfRange, message).hint("drop the letter")

@@ -321,7 +321,8 @@ pub(super) async fn read_some(
     let (mut found, mut bytes, mut looked) = (Vec::new(), 0, 0);
     while let Some(first) = offsets.get(looked).filter(|_| found.is_empty() || bytes < most) {
         let chunk = read(replica, *first).await?;
-        if chunk.records.is_empty() {
+        // A chunk of only markers, aborted or compacted batches has no records, but later offsets may still exist.
+        if chunk.next <= *first {
             looked = offsets.len();
             break;
         }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use disk::mutant::{self, Mutant};
 use engine::partition::Replica;
-use engine::queue::{Arrival, Change, Dead, Filter, Queue, QueueId, Start, key_hash};
+use engine::queue::{Arrival, Change, Dead, Desk, Filter, Queue, QueueId, Ranges, Start, key_hash};
 use tokio::time::Instant;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
@@ -64,7 +64,7 @@ pub(super) fn fill(
         let offset = record.offset.0;
         if offset > desk.next() {
             // Compaction removed what was there, or it is done already.
-            place.outbox.done.add(desk.next(), offset);
+            skip_gap(desk, &mut place.outbox.done, offset, now_ms);
         }
         if !desk.wants(offset) {
             continue;
@@ -86,9 +86,19 @@ pub(super) fn fill(
     }
     if chunk.next > desk.next() {
         // Records of aborted transactions, and the ends of others.
-        place.outbox.done.add(desk.next(), chunk.next);
+        skip_gap(desk, &mut place.outbox.done, chunk.next, now_ms);
     }
     desk.seen_until(chunk.next);
+}
+
+/// Marks the offsets before `end` as done, since the log has no records there. Those that still need a dead letter get it first.
+fn skip_gap(desk: &mut Desk, done: &mut Ranges, end: u64, now_ms: i64) {
+    for offset in desk.pending_dead_letters(end) {
+        done.add(desk.next(), offset);
+        let removed = Arrival { offset, key: None, due_ms: 0, expires_ms: i64::MAX, bytes: 0, record: None };
+        desk.take_in(removed, now_ms);
+    }
+    done.add(desk.next(), end);
 }
 
 /// When a record is given up: by its own word, or by its age. One that waits for its time has to appear in its topic first, and the time
@@ -110,7 +120,7 @@ fn expires_ms(
 
 /// Reads on, or waits until there is something to read.
 pub(super) fn look_ahead(place: &mut ServedPartition, work: &Work) {
-    let Some(from) = place.desk.as_ref().and_then(engine::queue::Desk::reads_from) else { return };
+    let Some(from) = place.desk.as_ref().and_then(Desk::reads_from) else { return };
     if place.busy.reads {
         return;
     }
