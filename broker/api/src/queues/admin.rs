@@ -283,7 +283,8 @@ impl Queues {
         deadline: Instant,
     ) -> Result<(), ApiError> {
         if settings.to_topic().is_none() {
-            return Ok(());
+            // Its dead-letter topic can close a cycle too.
+            return route::check(&self.parts().metadata.image(), name, settings);
         }
         let lacks = "some brokers cannot write records to other topics yet";
         self.knows_level(level::ROUTES, lacks, deadline).await?;

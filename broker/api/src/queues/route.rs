@@ -1,45 +1,39 @@
 //! Whether a queue may write its records to a topic.
 
-use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use engine::metadata::image::MetadataImage;
-use engine::queue::QueueSettings;
+use engine::queue::{QueueSettings, find_cycle, has_same_edges};
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
 use crate::invalid;
 use crate::records::topics::check_is_users;
 
-/// Refuses a topic that is not there, and one from which records would come back to where they were read.
+/// Refuses a target that is not there, and a target or dead-letter topic from which records would come back to where they were read.
 pub(super) fn check(image: &MetadataImage, name: &str, settings: &QueueSettings) -> Result<(), ApiError> {
-    let Some(target) = settings.to_topic() else { return Ok(()) };
-    check_is_users(target)?;
-    if image.topic(target).is_none() {
-        let message = format!("there is no topic {target:?} to write to");
-        let hint = format!("create the topic {target} first");
-        return Err(ApiError::new(ErrorCode::UnknownTopic, message).hint(hint));
-    }
-    let (mut ways, mut seen) = (vec![vec![target]], BTreeSet::new());
-    while let Some(way) = ways.pop() {
-        let Some(at) = way.last().copied().filter(|at| seen.insert(*at)) else { continue };
-        if settings.topics.covers(at) {
-            let message =
-                format!("records would come back and go round for ever: {at} → {}", way.join(" → "));
-            return Err(invalid(&message, "write to a topic from which no way leads to those that are read"));
+    if let Some(target) = settings.to_topic() {
+        check_is_users(target)?;
+        if image.topic(target).is_none() {
+            let message = format!("there is no topic {target:?} to write to");
+            let hint = format!("create the topic {target} first");
+            return Err(ApiError::new(ErrorCode::UnknownTopic, message).hint(hint));
         }
-        let others = image.queues.values().filter(|queue| queue.name.0 != name);
-        let on = others.filter(|queue| queue.settings.topics.covers(at));
-        ways.extend(
-            on.filter_map(|queue| queue.settings.to_topic()).map(|next| [&way[..], &[next]].concat()),
-        );
     }
-    Ok(())
+    let queues = || image.queues.values().map(Arc::as_ref);
+    if queues().any(|queue| queue.name.0 == name && has_same_edges(&queue.settings, settings)) {
+        return Ok(());
+    }
+    let Some(cycle) = find_cycle(queues(), name, settings) else { return Ok(()) };
+    let message = format!("records would come back and go round for ever: {cycle}");
+    Err(invalid(&message, "write to a topic from which no way leads to those that are read"))
 }
 
 #[cfg(test)]
 mod tests {
     use engine::group::Subscription;
     use engine::metadata::command::{Command, StoredQueue};
+    use engine::metadata::level;
     use engine::metadata::state::testing::{Cluster, create};
     use engine::queue::{PushSettings, Queue, QueueId};
     use wire::ids::GroupId;
@@ -72,5 +66,35 @@ mod tests {
         assert_eq!(check("b-c", "c", "a"), Ok(()), "what it replaces does not count");
         assert!(check("x", "a", "nowhere").unwrap_err().contains("no topic"));
         assert!(check("x", "a", "__groups").is_err(), "the brokers' own topics are no users'");
+    }
+
+    fn put(name: &str, version: u64, settings: QueueSettings) -> Command {
+        let id = QueueId(uuid::Uuid::from_u128(name.bytes().map(u128::from).sum()));
+        let queue = Queue { id, name: GroupId(name.to_owned()), version, created_ms: 0, settings };
+        Command::PutQueue(StoredQueue::new(&queue).unwrap())
+    }
+
+    #[test]
+    fn applying_a_queue_that_closes_a_cycle_fails() {
+        let mut cluster = Cluster::of(1);
+        // Below the level the command must have the effect that it has on older brokers.
+        cluster.fine(put("x", 1, route("old.a", "old.b")));
+        cluster.fine(put("y", 1, route("old.b", "old.a")));
+        cluster.fine(Command::RaiseLevel { level: level::CYCLE_CHECK });
+        cluster.fine(put("y", 2, QueueSettings { lease_ms: 5_000, ..route("old.b", "old.a") }));
+
+        let with_dead_letters = QueueSettings { dead_letters: Some("dlq".to_owned()), ..route("a", "b") };
+        cluster.fine(put("p", 1, with_dead_letters));
+        cluster.fine(put("q", 1, route("b", "c")));
+        let closing = [
+            (put("r", 1, route("b", "a")), "b → a → b"),
+            (put("r", 1, route("dlq", "a")), "dlq → a → dlq"),
+            (put("q", 2, route("b", "a")), "b → a → b"),
+        ];
+        for (command, cycle) in closing {
+            let error = cluster.apply(command).unwrap_err().to_string();
+            assert!(error.ends_with(cycle), "{error}");
+        }
+        assert_eq!(cluster.state.image().queues.len(), 4);
     }
 }

@@ -9,6 +9,7 @@
 //! **Invariant** (I8): no clock, no randomness, no I/O.
 
 mod change;
+mod cycle;
 mod desk;
 mod field;
 mod filter;
@@ -22,6 +23,7 @@ mod tests;
 mod work;
 
 pub use change::{Change, Tried, decode_changes, encode_changes};
+pub use cycle::{find_cycle, has_same_edges};
 pub use desk::Desk;
 pub use filter::Filter;
 pub use key::key_hash;

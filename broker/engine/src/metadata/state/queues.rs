@@ -7,7 +7,8 @@ use wire::ids::GroupId;
 use super::MetadataState;
 use crate::metadata::command::{CommandReply, StoredQueue};
 use crate::metadata::error::MetaError;
-use crate::queue::{QUEUES_MAX, QueueId, SETTINGS_BYTES_MAX};
+use crate::metadata::level;
+use crate::queue::{QUEUES_MAX, QueueId, SETTINGS_BYTES_MAX, find_cycle, has_same_edges};
 
 impl MetadataState {
     /// Creates a queue with version 1, or gives one its next version.
@@ -54,6 +55,15 @@ impl MetadataState {
             value: name.0.clone(),
             rule: error.to_string(),
         })?;
+        // The proposer checks this too, but cannot see a change that is proposed at the same time.
+        if self.image.feature_level >= level::CYCLE_CHECK
+            && known.is_none_or(|known| !has_same_edges(&known.settings, &queue.settings))
+            && let Some(cycle) =
+                find_cycle(self.image.queues.values().map(Arc::as_ref), &name.0, &queue.settings)
+        {
+            let rule = format!("records would come back and go round for ever: {cycle}");
+            return Err(MetaError::InvalidConfig { key: "queue".to_owned(), value: name.0.clone(), rule });
+        }
         if queue.version == 1 {
             queue.settings.next_group = self.next_group;
         }
