@@ -132,6 +132,10 @@ impl Envelope {
             let room = HEAD_BYTES_MAX.checked_sub(head).unwrap_or(TOLD_BYTES_MAX).min(TOLD_BYTES_MAX);
             tell(&leased.record, &mut headers, room);
         }
+        if body.is_empty() {
+            // The HTTP library omits the header for an empty body, and many servers require it on a POST.
+            headers.insert(header::CONTENT_LENGTH, HeaderValue::from_static("0"));
+        }
         let mut request = Request::new(Full::new(body));
         *request.method_mut() = Method::POST;
         *request.uri_mut() = Uri::from(self.path.clone());

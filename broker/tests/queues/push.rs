@@ -483,3 +483,17 @@ async fn slow_endpoint(crowds: (Option<Arc<Crowd>>, Arc<Crowd>)) -> (String, mps
     });
     (url, hooks)
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn requests_without_a_body_have_a_content_length() {
+    let broker = start().await;
+    let mut endpoint = Endpoint::open(|_| "204 No Content").await;
+    subscribe(&broker, "billing", to(&endpoint.url)).await.unwrap();
+    for value in [serde_json::Value::Null, "".into()] {
+        let message = serde_json::json!({"topic": "orders", "key": "k", "value": value});
+        let address = broker.node.addresses().http;
+        assert_eq!(crate::support::rest::send(address, "POST /api/v1/messages", message).await.0, 200);
+        assert_eq!(endpoint.next().await.header("content-length"), "0");
+    }
+    broker.stop().await;
+}
