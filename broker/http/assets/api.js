@@ -196,7 +196,7 @@
  */
 /** @typedef {Letter & Content} DeadLetter */
 /** @typedef {{ topic: string, letters: number, queues: string[] }} DeadLetterTopic */
-/** @typedef {{ id: string, topic: string, deliver_at_ms: number } & Content} Scheduled */
+/** @typedef {{ id: string, topic: string, deliver_at_ms: number, error: string | null } & Content} Scheduled */
 /** @typedef {{ time_ms: number | null, group: string | null, what: string }} TraceStep */
 
 /** @typedef {string | number | null | undefined} Value */

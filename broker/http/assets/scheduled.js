@@ -64,7 +64,7 @@ function waiting(messages, again) {
     messages.map((message) => ({
       key: message.id,
       cells: [
-        [moment(message.deliver_at_ms), h("small", null, `in ${left(message)}`)],
+        [moment(message.deliver_at_ms), h("small", null, message.error ?? `in ${left(message)}`)],
         h("a", { href: to(["topics", message.topic]) }, message.topic),
         h("span", { class: "short" }, keyText(message)),
         h("span", { class: "short" }, valuePreview(message)),

@@ -152,7 +152,9 @@ fn outcome(verdict: &Verdict, pause: Duration) -> Outcome {
         // The endpoint may have taken others meanwhile.
         Verdict::Later(wait) => Outcome::Release(pause.max(wait.unwrap_or_default())),
         Verdict::Gone => Outcome::Release(pause),
-        Verdict::Refused(error) | Verdict::Down(error) => Outcome::Failed(error.clone()),
+        Verdict::Refused(error) | Verdict::Invalid(error) | Verdict::Down(error) => {
+            Outcome::Failed(error.clone())
+        }
     }
 }
 

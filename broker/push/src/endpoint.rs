@@ -170,6 +170,7 @@ impl Endpoint {
             }
             // The endpoint has room for more: it does not want this record.
             Verdict::Refused(_) => state.circuit.refused(&attempt.id, at, now, chance),
+            Verdict::Invalid(_) => {}
         }
         match verdict {
             Verdict::Done => state.delivered += 1,
@@ -371,5 +372,15 @@ mod tests {
         }
         assert_eq!(endpoint.turn(now), Turn::Now(4));
         assert_eq!(endpoint.report(Instant::now()).attempts.len(), ATTEMPTS_KEPT);
+    }
+
+    #[test]
+    fn invalid_records_never_open_the_circuit() {
+        let (endpoint, now) = (Endpoint::default(), Instant::now());
+        for id in 0..100 {
+            endpoint.begin(now);
+            assert_eq!(end(&endpoint, id, Verdict::Invalid("no key".into()), now), (false, false));
+        }
+        assert_eq!((endpoint.turn(now), endpoint.report(now).failed), (Turn::Now(4), 100));
     }
 }

@@ -23,6 +23,8 @@ pub(crate) enum Verdict {
     Gone,
     /// The endpoint does not want these records, for this reason.
     Refused(String),
+    /// The target topic rejects these records as invalid. Unlike [`Verdict::Refused`], this says nothing about other records.
+    Invalid(String),
     /// The endpoint is not well, for this reason.
     Down(String),
 }
@@ -57,7 +59,7 @@ impl Verdict {
                 "the endpoint has too many requests (429), and gets none for a while".to_owned()
             }
             Self::Gone => "the endpoint is gone (410)".to_owned(),
-            Self::Refused(error) | Self::Down(error) => error.clone(),
+            Self::Refused(error) | Self::Invalid(error) | Self::Down(error) => error.clone(),
         }
     }
 
@@ -67,7 +69,7 @@ impl Verdict {
             Self::Done => "done",
             Self::Later(_) => "later",
             Self::Gone => "gone",
-            Self::Refused(_) => "refused",
+            Self::Refused(_) | Self::Invalid(_) => "refused",
             Self::Down(_) => "down",
         }
     }

@@ -93,7 +93,7 @@ fn verdict(written: &Result<(), ApiError>) -> Verdict {
     use ErrorCode::{InvalidRecord, RecordTooLarge, RequestTooLarge};
     let Err(error) = written else { return Verdict::Done };
     match error.code {
-        InvalidRecord | RecordTooLarge | RequestTooLarge => Verdict::Refused(error.to_string()),
+        InvalidRecord | RecordTooLarge | RequestTooLarge => Verdict::Invalid(error.to_string()),
         // A leader that is away is no fault of the record.
         _ if error.retriable() || !error.definite() => Verdict::Later(Some(PASSING)),
         _ => Verdict::Down(error.to_string()),
@@ -107,7 +107,7 @@ mod tests {
     #[test]
     fn only_what_will_not_pass_counts_as_failed() {
         let of = |code| verdict(&Err(ApiError::new(code, "no")));
-        assert!(matches!(of(ErrorCode::RecordTooLarge), Verdict::Refused(_)));
+        assert!(matches!(of(ErrorCode::RecordTooLarge), Verdict::Invalid(_)));
         assert!(matches!(of(ErrorCode::UnknownTopic), Verdict::Down(_)));
         for passing in [ErrorCode::NoLeader, ErrorCode::Unavailable, ErrorCode::OutcomeUnknown] {
             assert_eq!(of(passing), Verdict::Later(Some(PASSING)), "{passing:?}");

@@ -104,7 +104,7 @@ async fn records_that_pass_arrive_as_they_are_and_the_others_nowhere() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn a_way_that_leads_back_and_bad_input_are_refused() {
     let broker = start().await;
-    for topic in ["a", "b", "c"] {
+    for topic in ["a", "b", "c", "in"] {
         broker.topic(topic, 1).await;
     }
     assert!(refused(&broker, "sub create x --topic a --to a").await.contains("a → a"));
@@ -119,8 +119,32 @@ async fn a_way_that_leads_back_and_bad_input_are_refused() {
     assert!(refused(&broker, "sub create x --topic a --to __schedule").await.contains("ALT-"));
     assert!(refused(&broker, "sub test ab").await.contains("no HTTP endpoint"));
     assert!(refused(&broker, "sub rotate-secret ab").await.contains("no HTTP endpoint"));
+    fine(&broker, "sub create cd --topic in --to c --max-attempts 1 --dlq a").await;
+    assert!(refused(&broker, "sub create back --topic a --to in").await.contains("a → in → a"));
     let missing = run(&broker, "sub create x --topic a --to nowhere", "").await;
     assert!(String::from_utf8_lossy(&missing.stderr).contains("create the topic nowhere first"));
+    broker.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn invalid_records_do_not_stop_a_route() {
+    let broker = start().await;
+    broker.topic("src", 1).await;
+    fine(&broker, "topic create table --partitions 1 --cleanup compact").await;
+    fine(&broker, "sub create r --topic src --to table --batch 1").await;
+    assert!(run(&broker, "produce src", &"keyless\n".repeat(30)).await.status.success());
+    let until = Instant::now() + PATIENCE;
+    loop {
+        let described = broker.node.api().describe_queue(&context(), "r".to_owned()).await.unwrap();
+        let endpoint = described.endpoint.unwrap_or_default();
+        assert!(!endpoint.is_open && Instant::now() < until, "{endpoint:?}");
+        if endpoint.failed >= 60 {
+            break;
+        }
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+    fine(&broker, "produce src --key k valid").await;
+    assert_eq!(arrived(&broker, "table", 1).await[0][1], "valid");
     broker.stop().await;
 }
 

@@ -76,19 +76,7 @@ pub(crate) async fn answer(api: &Queues, question: u8, body: Bytes) -> Result<By
         }
         SOON => {
             let request = internal::QueueSoonRequest::decode(body).map_err(wrong)?;
-            let limit = usize::try_from(request.limit).unwrap_or(usize::MAX);
-            encode(match queue(api, &request.queue) {
-                Ok(queue) => {
-                    let soon = api.soon_here(queue.id, (request.from_ms, request.offset), limit).await;
-                    let record = |(due_ms, partition, offset): Waiting| internal::SoonRecord {
-                        due_ms,
-                        partition: partition.0,
-                        offset,
-                    };
-                    Ok(internal::QueueSoonResponse { records: soon.into_iter().map(record).collect() })
-                }
-                Err(error) => Err(error),
-            })
+            encode(list_waiting(api, request).await)
         }
         _ => {
             let request = internal::QueueMarkRequest::decode(body).map_err(wrong)?;
@@ -97,6 +85,24 @@ pub(crate) async fn answer(api: &Queues, question: u8, body: Bytes) -> Result<By
             encode(api.mark_here(&request.queue, &of, mark).await.map(|()| internal::QueueMarkResponse {}))
         }
     })
+}
+
+async fn list_waiting(
+    api: &Queues,
+    request: internal::QueueSoonRequest,
+) -> Result<internal::QueueSoonResponse, ApiError> {
+    let queue = queue(api, &request.queue)?;
+    let limit = usize::try_from(request.limit).unwrap_or(usize::MAX);
+    let soon = match request.failed_only {
+        true => api.failed_scheduled_local(limit),
+        false => api.soon_here(queue.id, (request.from_ms, request.offset), limit).await,
+    };
+    let record = |(due_ms, partition, offset): Waiting| internal::SoonRecord {
+        due_ms,
+        partition: partition.0,
+        offset,
+    };
+    Ok(internal::QueueSoonResponse { records: soon.into_iter().map(record).collect() })
 }
 
 /// The queue of a name. This broker may be behind the one that asks.
@@ -183,10 +189,12 @@ impl Queues {
         broker: BrokerId,
         queue: &str,
         ((from_ms, offset), limit): ((i64, u64), usize),
+        failed_only: bool,
         deadline: Instant,
     ) -> Result<Vec<Waiting>, ApiError> {
         let limit = u32::try_from(limit).unwrap_or(u32::MAX);
-        let question = internal::QueueSoonRequest { queue: queue.to_owned(), from_ms, offset, limit };
+        let question =
+            internal::QueueSoonRequest { queue: queue.to_owned(), from_ms, offset, limit, failed_only };
         let answer: internal::QueueSoonResponse = self.ask(broker, SOON, &question, deadline).await?;
         let one =
             |record: internal::SoonRecord| (record.due_ms, PartitionIndex(record.partition), record.offset);

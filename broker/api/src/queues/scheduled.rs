@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use engine::metadata::image::MetadataImage;
 use engine::queue::{Arrival, Ranges};
-use engine::queue::{Queue, QueueId};
+use engine::queue::{Ledger, Queue, QueueId};
 use futures::future::{BoxFuture, join_all};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -67,6 +67,8 @@ pub struct ScheduledRecord {
     pub deliver_at_ms: i64,
     /// The record.
     pub record: PlainRecord,
+    /// Why the topic, with its current settings, rejects the record. The record waits until it is accepted or cancelled.
+    pub error: Option<ApiError>,
 }
 
 /// Records of a page that are wanted, by partition and offset. One that is too much to keep is `None`.
@@ -112,7 +114,7 @@ impl Queues {
                         record => record.flatten(),
                     };
                     bytes += record.iter().map(|one| size(&one.record)).sum::<usize>();
-                    found.records.extend(record);
+                    found.records.extend(record.map(|record| self.with_error(&image, record)));
                 }
                 if page.len() < most {
                     return Ok(found);
@@ -123,6 +125,45 @@ impl Queues {
                 }
             }
         })
+    }
+
+    /// Some of the overdue records that their topics reject, for `explain`.
+    pub(crate) async fn refused_scheduled(&self, deadline: Instant) -> Vec<ScheduledRecord> {
+        let image = self.parts().metadata.image();
+        let Some(queue) = queue(&image) else { return Vec::new() };
+        let asked = self.leaders_of_queue(&image, &queue).into_iter().map(|leader| async move {
+            if leader == self.me {
+                self.failed_scheduled_local(LIMIT)
+            } else {
+                self.ask_soon(leader, TOPIC, ((0, 0), LIMIT), true, deadline).await.unwrap_or_default()
+            }
+        });
+        let failed: Vec<Waiting> = join_all(asked).await.into_iter().flatten().take(LIMIT).collect();
+        let read = self.read_wanted(&image, &failed, &|_: &str| true, deadline).await.unwrap_or_default();
+        let records = read.into_values().flatten().map(|record| self.with_error(&image, record));
+        records.filter(|record| record.error.is_some() && record.deliver_at_ms <= self.now_ms()).collect()
+    }
+
+    /// Records that were due and could not be written, in the partitions that this broker leads.
+    pub(crate) fn failed_scheduled_local(&self, limit: usize) -> Vec<Waiting> {
+        let image = self.parts().metadata.image();
+        let Some(topic) = image.topic(TOPIC) else { return Vec::new() };
+        let failed_in = |partition: PartitionIndex| {
+            let replica = self.parts().partitions.get(topic.id, partition).filter(|one| one.is_leader())?;
+            replica.look_at_ledger(ID, |ledger: &Ledger| -> Vec<Waiting> {
+                let tried = ledger.tried.iter().take(limit);
+                tried.map(|(offset, tried)| (tried.due_ms, partition, *offset)).collect()
+            })
+        };
+        let failed = topic.partitions.iter().filter_map(|partition| failed_in(partition.index));
+        failed.flatten().take(limit).collect()
+    }
+
+    /// Validates a record against the current settings of its topic, which may have changed since the record was accepted.
+    fn with_error(&self, image: &MetadataImage, record: ScheduledRecord) -> ScheduledRecord {
+        let error =
+            image.topic(&record.topic).and_then(|topic| self.would_take(topic, None, &record.record).err());
+        ScheduledRecord { error, ..record }
     }
 
     /// The next records that are due, by the word of all leaders.
@@ -139,7 +180,7 @@ impl Queues {
             if leader == self.me {
                 self.soon_here(ID, from, most).await
             } else {
-                self.ask_soon(leader, TOPIC, (from, most), deadline).await.unwrap_or_default()
+                self.ask_soon(leader, TOPIC, (from, most), false, deadline).await.unwrap_or_default()
             }
         });
         let mut soon: Vec<Waiting> = join_all(asked).await.into_iter().flatten().collect();
@@ -241,7 +282,13 @@ impl Queues {
 fn scheduled(image: &MetadataImage, partition: PartitionIndex, waited: &OwnedRecord) -> ScheduledRecord {
     let deliver_at_ms = number(waited, DELIVER_AT).unwrap_or_default();
     let (topic, _, record) = unwrapped(image, waited);
-    ScheduledRecord { id: format!("{partition}@{}", waited.offset), topic, deliver_at_ms, record }
+    ScheduledRecord {
+        id: format!("{partition}@{}", waited.offset),
+        topic,
+        deliver_at_ms,
+        record,
+        error: None,
+    }
 }
 
 /// The last record of a page: when it is due, its offset and partition.

@@ -47,6 +47,8 @@ document! {
         deliver_at: String = time_text(scheduled.deliver_at_ms),
         /// When it appears there, ms since 1970.
         deliver_at_ms: i64 = scheduled.deliver_at_ms,
+        /// Why the topic, with its current settings, rejects the message; null if it does not.
+        error: Option<String> = scheduled.error.map(|error| error.message),
         #[serde(flatten)]
         content: ContentDocument = ContentDocument::of(record.key.as_ref(), record.value.as_ref(), &record.headers),
     } where {

@@ -18,13 +18,15 @@ const AT_ONCE: usize = 100;
 kind! {
     SCHEDULED = "scheduled" [
         id "ID", topic "TOPIC", deliver_at_ms "DUE" Time, "KEY" = brief(record(waiting).key.as_ref()),
-        "VALUE" = brief(record(waiting).value.as_ref())
+        "VALUE" = brief(record(waiting).value.as_ref()), error "ERROR"
     ] row(waiting: &pb::ScheduledRecord)
     id: "string", "what it is cancelled by" = waiting.id;
     topic: "string", "where it will appear" = waiting.topic;
     deliver_at_ms: "number", "when, ms since the Unix epoch" = waiting.deliver_at_ms;
     record: "object", "key, value, headers, timestamp_ms; produce --format json reads it"
         = contents_json(&record(waiting));
+    error: "string", "why the topic rejects the record, which waits until it is accepted or cancelled; otherwise null"
+        = Some(&waiting.error).filter(|error| !error.is_empty());
     cancelled: "boolean", "after cancel";
 }
 

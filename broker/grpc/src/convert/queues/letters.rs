@@ -41,11 +41,12 @@ pub(crate) fn settle_letters(request: pb::SettleDeadLettersRequest) -> SettleLet
 }
 
 pub(crate) fn scheduled(found: ScheduledRecords) -> pb::ListScheduledResponse {
-    let one = |ScheduledRecord { id, topic, deliver_at_ms, record }| pb::ScheduledRecord {
+    let one = |ScheduledRecord { id, topic, deliver_at_ms, record, error }| pb::ScheduledRecord {
         id,
         topic,
         deliver_at_ms,
         record: Some(record_as_sent(record)),
+        error: error.map(|error| error.message).unwrap_or_default(),
     };
     let records = found.records.into_iter().map(one).collect();
     pb::ListScheduledResponse { records, next: found.next, waiting: found.waiting }
