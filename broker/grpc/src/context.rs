@@ -37,7 +37,7 @@ pub(super) fn context<T>(request: &Request<T>, within: Duration) -> RequestConte
         listener: LISTENER_NAME.clone(),
         deadline: deadline(metadata, within),
         trace: text(metadata, TRACEPARENT).parse().ok(),
-        trace_state: text(metadata, TRACESTATE).into(),
+        trace_state: trace_state(metadata).into(),
         // The SDK finds the leaders by itself.
         reach: Reach::Broker,
         debt: None,
@@ -54,6 +54,12 @@ pub(super) fn client_id(agent: &str) -> &str {
 pub(super) fn idempotency_key(metadata: &MetadataMap) -> Option<String> {
     let key = metadata.get("idempotency-key")?;
     Some(key.to_str().unwrap_or_default().to_owned())
+}
+
+/// All `tracestate` fields of a call, combined into one list.
+fn trace_state(metadata: &MetadataMap) -> String {
+    let fields = metadata.get_all(TRACESTATE).iter().filter_map(|field| field.to_str().ok());
+    fields.filter(|field| !field.is_empty()).collect::<Vec<_>>().join(",")
 }
 
 fn text<'a>(metadata: &'a MetadataMap, key: &str) -> &'a str {

@@ -167,7 +167,8 @@ impl FromStr for TraceParent {
         Ok(Self {
             trace_id,
             parent_id: u64::try_from(parent_id).map_err(|_| NoTraceParent)?,
-            flags: u8::try_from(flags).map_err(|_| NoTraceParent)?,
+            // The standard requires that unknown flags are not propagated.
+            flags: u8::from(flags & 1 == 1),
         })
     }
 }
@@ -190,6 +191,7 @@ mod tests {
         assert_eq!(parent.to_string(), text);
         let later = format!("cc{}-more", &text[2..]);
         assert_eq!(later.parse(), Ok(parent));
+        assert_eq!(text.replace("-01", "-ff").parse(), Ok(parent), "unknown flags are cleared");
         let wrong = [
             String::new(),
             format!("{text}-more"),

@@ -340,10 +340,16 @@ fn context(call: &Call, principal: Principal, deadline: Instant) -> RequestConte
         host: Some(call.from()),
         listener: LISTENER.clone(),
         trace: text(headers, TRACEPARENT).and_then(|parent| parent.parse().ok()),
-        trace_state: text(headers, TRACESTATE).unwrap_or_default().into(),
+        trace_state: trace_state(headers).into(),
         reach: Reach::Cluster,
         ..RequestContext::anonymous("", deadline)
     }
+}
+
+/// All `tracestate` fields of a request, combined into one list.
+fn trace_state(headers: &HeaderMap) -> String {
+    let fields = headers.get_all(TRACESTATE).iter().filter_map(|field| field.to_str().ok());
+    fields.filter(|field| !field.is_empty()).collect::<Vec<_>>().join(",")
 }
 
 fn text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
