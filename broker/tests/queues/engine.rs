@@ -381,3 +381,25 @@ async fn records_that_wait_are_found_behind_many_others() {
     assert_eq!(values, ["0", "1", "2", "3", "4"].map(|value| Some(value.into())));
     broker.stop().await;
 }
+
+/// The second record waits behind the first one, and its topic is deleted before its turn comes.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_queued_record_that_is_rejected_is_counted_once() {
+    let broker = crate::support::start().await;
+    broker.topic("orders", 1).await;
+    let api = broker.node.api();
+    let forwarding = RequestContext { reach: api::Reach::Cluster, ..context() };
+    let write = || {
+        let payload = ProducePayload::Records(vec![plain("k", "v")]);
+        let items = vec![ProduceItem { topic: "orders".to_owned(), partition: None, payload }];
+        api.produce(&forwarding, ProduceRequest { acks: Acks::All, items, idempotency_key: None })
+    };
+    let (mut first, mut second) = (write(), write());
+    assert!(futures::poll!(&mut first).is_pending() && futures::poll!(&mut second).is_pending());
+    api.delete_topic(&context(), DeleteTopicRequest { name: "orders".into(), dry_run: false }).await.unwrap();
+    drop(first);
+    assert_eq!(second.await.unwrap()[0].result.as_ref().unwrap_err().code, ErrorCode::UnknownTopic);
+    let (_, metrics) = broker.get("/metrics").await;
+    assert!(metrics.contains("\naltair_messages_received_total 2\n"), "{metrics}");
+    broker.stop().await;
+}

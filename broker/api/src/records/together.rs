@@ -166,15 +166,20 @@ impl Records {
             let Some(deadline) = waiting.iter().map(|waiting| waiting.deadline).max() else { return };
             let (records, replies): (Vec<_>, Vec<_>) =
                 waiting.into_iter().map(|waiting| (waiting.record, waiting.reply)).unzip();
-            let (result, append_ms) = self.write_gathered(line, records.clone(), deadline).await;
-            let is_refused = result.as_ref().is_err_and(|error| error.definite() && !error.retriable());
-            // Who is gone does not mind any answer.
-            for (place, (record, reply)) in (0..).zip(records.into_iter().zip(replies)) {
-                if is_refused {
-                    // The topic's settings have changed, perhaps, and it still takes some of the records.
-                    drop(reply.send(self.write_gathered(line, vec![record], deadline).await));
-                    continue;
+            let Ok((result, append_ms)) = self.write_gathered(line, records.clone(), deadline).await else {
+                // The topic's settings have changed, perhaps, and it still takes some of the records.
+                for (record, reply) in records.into_iter().zip(replies) {
+                    let written = self.write_gathered(line, vec![record], deadline).await;
+                    drop(reply.send(written.unwrap_or_else(|error| {
+                        self.metrics().messages_received.inc();
+                        self.metrics().failed(error.code, 1);
+                        (Err(error), None)
+                    })));
                 }
+                continue;
+            };
+            // Who is gone does not mind any answer.
+            for (place, reply) in (0..).zip(replies) {
                 let own = result.clone().map(|whole| Receipt {
                     base_offset: whole.base_offset.map(|base| Offset(base.0 + place)),
                     record_count: 1,
@@ -185,25 +190,24 @@ impl Records {
         }
     }
 
-    async fn write_gathered(&self, line: Line, records: Vec<PlainRecord>, deadline: Instant) -> Written {
-        let (image, is_single) = (self.parts().metadata.image(), records.len() == 1);
+    /// Writes records as one batch, and counts them in the metrics whatever the outcome.
+    ///
+    /// # Errors
+    /// If the batch fails validation. Nothing was submitted or counted then.
+    async fn write_gathered(
+        &self,
+        line: Line,
+        records: Vec<PlainRecord>,
+        deadline: Instant,
+    ) -> Result<Written, ApiError> {
+        let image = self.parts().metadata.image();
         let gone = || ApiError::new(ErrorCode::UnknownTopic, "the topic was deleted meanwhile");
         let topic = image.topic_by_id(line.topic).filter(|topic| topic.deleted_ms.is_none()).ok_or_else(gone);
         let packed = topic.and_then(|topic| self.pack(topic, Some(line.partition), records, None));
         let nothing = || invalid("there are no records", "send at least one record");
-        let batch = match packed.and_then(|mut batches| batches.pop().ok_or_else(nothing)) {
-            Ok(batch) => batch,
-            Err(error) => {
-                // Of several, each is tried again.
-                if is_single {
-                    self.metrics().messages_received.inc();
-                    self.metrics().failed(error.code, 1);
-                }
-                return (Err(error), None);
-            }
-        };
+        let batch = packed?.pop().ok_or_else(nothing)?;
         let options = WriteOptions { acks: line.acks, reach: Reach::Cluster, deadline };
         let outcome = self.hand_over(&image, batch, options).await;
-        (outcome.result, outcome.append_ms)
+        Ok((outcome.result, outcome.append_ms))
     }
 }
