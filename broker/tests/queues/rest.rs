@@ -3,8 +3,10 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use crate::commands::fine;
 use crate::support::rest::{call, cluster, endpoint, get, http, send};
-use crate::support::{PATIENCE, TestBroker, start, start_with};
+use crate::support::{PATIENCE, TestBroker, config, start, start_on, start_with};
+use broker::config::StorageMode;
 use futures::future::join_all;
 use serde_json::{Value, json};
 use tokio::io::AsyncWriteExt as _;
@@ -340,6 +342,124 @@ async fn wrong_wishes_have_named_errors() {
     ] {
         let (found, _, answer) = call(address, line, "content-type: application/json\r\n", body).await;
         assert!(found == status && answer.contains(said), "{line} {body}: {found}, not {status}: {answer}");
+    }
+    broker.stop().await;
+}
+
+fn durable_config() -> broker::config::BrokerConfig {
+    let mut config = config();
+    config.storage.mode = StorageMode::Disk;
+    config
+}
+
+async fn restart(broker: TestBroker) -> TestBroker {
+    let disk = broker.disk.clone();
+    broker.stop().await;
+    start_on(durable_config(), disk).await.expect("the broker starts again")
+}
+
+/// Compacts a topic until it has this many messages.
+pub(crate) async fn compact(broker: &TestBroker, topic: &str, remaining: usize) {
+    let path = format!("topics/{topic}/messages?from=earliest");
+    until(http(broker), &path, |page| page["messages"].is_array()).await;
+    fine(broker, &format!("topic compact {topic}")).await;
+    until(http(broker), &path, |page| page["messages"].as_array().is_some_and(|all| all.len() == remaining))
+        .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_lease_of_an_earlier_leader_settles_only_its_own_messages() {
+    let broker = start_with(durable_config()).await;
+    broker.topic("t", 1).await;
+    write(http(&broker), "t", &["0", "1", "2", "3", "4"]).await;
+    post(http(&broker), "queues", json!({"name": "q", "topics": ["t"]})).await;
+    let taken = take(http(&broker), "q", 2).await;
+    let lease = |offsets: &str| taken[0]["lease"].as_str().unwrap().replace("@0", offsets);
+
+    let broker = restart(broker).await;
+    let address = http(&broker);
+    until(address, "queues/q", |queue| queue["lag_records"] == 5).await;
+    for (outcome, offsets) in [("done", "@0-4"), ("done", "@3"), ("failed", "@1-2")] {
+        let (status, refused) =
+            send(address, "POST /api/v1/queues/q/settle", json!({outcome: [lease(offsets)]})).await;
+        assert!(status >= 400 && refused.to_string().contains("nobody was given"), "{offsets}: {refused}");
+    }
+    post(address, "queues/q/settle", json!({"done": [lease("@0-1")]})).await;
+    let rest: Vec<Value> =
+        take(address, "q", 3).await.iter().map(|message| message["offset"].clone()).collect();
+    assert_eq!(rest, [2, 3, 4]);
+    broker.stop().await;
+}
+
+/// The second letter cannot be written before the restart, so the next leader knows of it only from the ledger.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_message_rejected_after_compaction_gets_a_dead_letter() {
+    let broker = start_with(durable_config()).await;
+    let address = http(&broker);
+    fine(&broker, "topic create dead --partitions 1 --config max_batch_bytes=1KiB").await;
+    fine(&broker, "topic create c --partitions 1 --cleanup compact").await;
+    post(address, "queues", json!({"name": "q", "topics": ["c"], "dead_letters": "dead"})).await;
+    write(address, "c", &["a", "b"]).await;
+    let taken = take(address, "q", 2).await;
+    write(address, "c", &["a", "b"]).await;
+    compact(&broker, "c", 2).await;
+    let reject = |at: usize, reason: &str| json!({"rejected": [taken[at]["lease"]], "reason": reason});
+    let letter_from = async |address: SocketAddr, origin: &str| {
+        let has_letter = |page: &Value| page.to_string().contains(origin);
+        let letter = until(address, "topics/dead/messages?from=earliest", has_letter).await.to_string();
+        assert!(letter.contains("rejected") && letter.contains("altair-dlq-left-out"), "{letter}");
+        letter
+    };
+    post(address, "queues/q/settle", reject(0, "bad")).await;
+    assert!(letter_from(address, "c/0@0").await.contains("bad"));
+
+    // This reason makes the letter too large for its topic. The ledger does not keep reasons.
+    post(address, "queues/q/settle", reject(1, &"🚫".repeat(300))).await;
+    let broker = restart(broker).await;
+    compact(&broker, "c", 2).await;
+    take(http(&broker), "q", 2).await;
+    letter_from(http(&broker), "c/0@1").await;
+    broker.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_schedule_shows_why_a_topic_rejects_a_message() {
+    let broker = start().await;
+    let address = http(&broker);
+    broker.topic("t", 1).await;
+    post(address, "messages", json!({"topic": "t", "value": "keyless", "delay": "1h"})).await;
+    post(address, "messages", json!({"topic": "t", "key": "k", "value": "valid", "delay": "2h"})).await;
+    fine(&broker, "topic update t --cleanup compact").await;
+    let listed = until(address, "schedules", |page| page["messages"][1].is_object()).await;
+    assert!(listed["messages"][0]["error"].as_str().unwrap().contains("has no key"), "{listed}");
+    assert!(listed["messages"][1]["error"].is_null(), "{listed}");
+    assert!(fine(&broker, "schedule list").await.contains("has no key"));
+    broker.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_batch_is_split_by_the_limit_of_its_topic() {
+    let broker = start().await;
+    fine(&broker, "topic create t --partitions 1 --config max_batch_bytes=8KiB").await;
+    let messages = vec![json!({"value": "x".repeat(100), "ttl": "1h"}); 200];
+    let body = json!({"topic": "t", "messages": messages}).to_string();
+    let trace = format!("traceparent: 00-{:032}-{:016}-01\r\n", 1, 1);
+    let key = "idempotency-key: k\r\n";
+    let requests = [
+        (String::new(), 199),
+        (format!("{trace}tracestate: a={}\r\n", "b".repeat(200)), 399),
+        (key.to_owned(), 599),
+        (format!("{key}{trace}"), 599),
+    ];
+    for (headers, last) in requests {
+        let headers = format!("content-type: application/json\r\n{headers}");
+        let (status, _, answer) = call(http(&broker), "POST /api/v1/messages/batch", &headers, &body).await;
+        assert_eq!(status, 200, "{headers}: {answer}");
+        assert_eq!(
+            serde_json::from_str::<Value>(&answer).unwrap()["results"][199]["offset"],
+            last,
+            "{headers}"
+        );
     }
     broker.stop().await;
 }

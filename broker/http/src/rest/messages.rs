@@ -36,6 +36,11 @@ const BATCH_BYTES: usize = BATCH_BYTES_DEFAULT - (128 << 10);
 /// the client of a socket sent for a batch is one.
 const AROUND: usize = 32;
 const AROUND_HEADER: usize = 6;
+/// Upper bounds for the header of a batch, and for the headers that the broker adds to a record for its trace and its time to live.
+const BATCH_HEADER_BYTES: usize = 128;
+const TRACEPARENT_BYTES: usize = 72;
+const TRACESTATE_NAME_BYTES: usize = 16;
+const EXPIRES_BYTES: usize = 40;
 
 const IDEMPOTENCY_KEY: Parameter = Parameter::text(
     "Idempotency-Key",
@@ -459,8 +464,9 @@ pub(super) async fn write(
     let (mut items, mut places) = (Vec::new(), Vec::new());
     // What comes again under a key has to be cut at the same places, whichever version answers.
     let around_header = if idempotency_key.is_some() { AROUND } else { AROUND_HEADER };
+    let limit = topic_limit(api, context, topic, idempotency_key.is_some());
     for (partition, row) in rows {
-        for chunk in chunks(row, around_header) {
+        for chunk in chunks(row, around_header, limit) {
             let (at, records): (Vec<usize>, Vec<PlainRecord>) = chunk.into_iter().unzip();
             let payload = ProducePayload::Records(records);
             items.push(ProduceItem { topic: topic.to_owned(), partition, payload });
@@ -562,20 +568,49 @@ async fn post_batch(asked: Asked, new: NewMessages) -> Result<Answered<BatchWrit
     Ok(Answered { status, header: None, body: BatchWritten { topic: new.topic, written, results } })
 }
 
+/// How much of a request fits into one batch of its topic.
+#[derive(Clone, Copy)]
+struct TopicLimit {
+    /// The topic's `max_batch_bytes`.
+    batch_bytes: usize,
+    /// Bytes of trace headers that the broker may add to each record.
+    trace_bytes: usize,
+}
+
+fn topic_limit(api: &Api, context: &RequestContext, topic: &str, is_keyed: bool) -> Option<TopicLimit> {
+    let batch_bytes = api.split_limit(topic, is_keyed)?;
+    if is_keyed {
+        // A retry must be split at the same records, although it may belong to another trace or reach an older broker.
+        let limit = TopicLimit { batch_bytes, trace_bytes: TRACEPARENT_BYTES };
+        return (batch_bytes < BATCH_BYTES_DEFAULT).then_some(limit);
+    }
+    let trace_bytes =
+        context.trace.map_or(0, |_| TRACEPARENT_BYTES + TRACESTATE_NAME_BYTES + context.trace_state.len());
+    Some(TopicLimit { batch_bytes, trace_bytes })
+}
+
 /// Cuts records into rows that fit into one batch each, wherever they go.
-fn chunks(records: Vec<(usize, PlainRecord)>, around_header: usize) -> Vec<Vec<(usize, PlainRecord)>> {
-    let (mut chunks, mut chunk, mut bytes) = (Vec::new(), Vec::new(), 0);
+fn chunks(
+    records: Vec<(usize, PlainRecord)>,
+    around_header: usize,
+    limit: Option<TopicLimit>,
+) -> Vec<Vec<(usize, PlainRecord)>> {
+    let TopicLimit { batch_bytes, trace_bytes } =
+        limit.unwrap_or(TopicLimit { batch_bytes: usize::MAX, trace_bytes: 0 });
+    let (mut chunks, mut chunk, mut bytes, mut stored) = (Vec::new(), Vec::new(), 0, BATCH_HEADER_BYTES);
     for (at, record) in records {
         let headers: usize =
             record.headers.iter().map(|(name, value)| name.len() + value.len() + around_header).sum();
         let size = [&record.key, &record.value].into_iter().flatten().map(Bytes::len).sum::<usize>()
             + headers
             + AROUND;
-        if bytes + size > BATCH_BYTES && !chunk.is_empty() {
+        let stored_size = size + trace_bytes + if record.ttl.is_zero() { 0 } else { EXPIRES_BYTES };
+        if (bytes + size > BATCH_BYTES || stored + stored_size > batch_bytes) && !chunk.is_empty() {
             chunks.push(std::mem::take(&mut chunk));
-            bytes = 0;
+            (bytes, stored) = (0, BATCH_HEADER_BYTES);
         }
         bytes += size;
+        stored += stored_size;
         chunk.push((at, record));
     }
     chunks.push(chunk);
@@ -637,7 +672,7 @@ mod tests {
     #[test]
     fn many_records_go_in_rows_that_fit_into_a_batch() {
         let record = |_| PlainRecord { value: Some(vec![7; 300 << 10].into()), ..Default::default() };
-        let chunks = chunks((0..7).map(|at| (at, record(at))).collect(), AROUND);
+        let chunks = chunks((0..7).map(|at| (at, record(at))).collect(), AROUND, None);
         assert_eq!(chunks.iter().map(Vec::len).collect::<Vec<_>>(), [2, 2, 2, 1]);
     }
 }
