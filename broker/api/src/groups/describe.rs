@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use engine::group::{GroupEntry, Member, Slot};
+use engine::group::{GroupEntry, Losses, Member, Slot};
 use engine::metadata::image::{MetadataImage, Topic};
 use engine::security::ResourceKind;
 use futures::future::BoxFuture;
@@ -168,12 +168,15 @@ fn describe(image: &MetadataImage, id: &GroupId) -> Result<GroupDescription, Api
     let classic = ClassicMembers::of(image, entry);
     let members = group.members.iter().map(member).chain(classic.members).collect();
     let partitions = partitions_of(image, entry).into_iter();
+    let losses = image.losses(id);
     Ok(GroupDescription {
         summary: summary(image, id, entry),
         epoch: group.epoch,
         last_rebalance: group.last_rebalance.clone(),
         members,
-        partitions: partitions.filter_map(|at| partition(image, (id, entry), &classic.owners, at)).collect(),
+        partitions: partitions
+            .filter_map(|at| partition(image, (id, entry), &classic.owners, &losses, at))
+            .collect(),
         lag: None,
     })
 }
@@ -188,6 +191,7 @@ fn partition(
     image: &MetadataImage,
     (id, entry): (&GroupId, &GroupEntry),
     classic: &BTreeMap<TopicIdPartition, MemberId>,
+    losses: &Losses,
     at: TopicIdPartition,
 ) -> Option<GroupPartition> {
     let slot = entry.group.assignment.slots().get(&at).copied().unwrap_or_default();
@@ -195,7 +199,8 @@ fn partition(
     let owner = owner.or_else(|| classic.get(&at).copied());
     let of = assignment::name(image, at)?;
     let (committed, is_later) = (entry.committed(at).cloned(), image.is_later(id, at));
-    Some(GroupPartition { of, owner, next_owner, committed, is_later, position: None })
+    let loss = losses.get(&at).copied().unwrap_or_default();
+    Some(GroupPartition { of, owner, next_owner, committed, is_later, loss, position: None })
 }
 
 /// The owner, and the other member that the partition goes to.

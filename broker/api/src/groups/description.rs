@@ -1,6 +1,6 @@
 //! A group as people see it.
 
-use engine::group::{Assignor, Committed, Member, Phase, Rebalance};
+use engine::group::{Assignor, Committed, Loss, Member, Phase, Rebalance};
 use wire::api_error::ApiError;
 use wire::ids::{Generation, GroupId, MemberEpoch, MemberId, Offset, TopicPartition};
 
@@ -70,6 +70,8 @@ pub struct GroupPartition {
     pub committed: Option<Committed>,
     /// It came after the group began, which reads it from its first record.
     pub is_later: bool,
+    /// The records that the group is recorded to have lost here.
+    pub loss: Loss,
     /// How far the group is behind here, by the word of the partition's leader; `None` = nobody asked.
     pub position: Option<Result<GroupPosition, ApiError>>,
 }
@@ -83,6 +85,8 @@ pub struct GroupPosition {
     pub high_watermark: Offset,
     /// How far the group is behind.
     pub lag: Lag,
+    /// False if the group has read everything, even if `lag` still counts transaction markers and aborted records.
+    pub has_unread: bool,
 }
 
 /// Lag of one partition, or of several: records add up, the longest time counts.
@@ -92,7 +96,7 @@ pub struct Lag {
     pub records: u64,
     /// Age of the oldest of them; 0 = there is none.
     pub ms: u64,
-    /// Records that were removed before they were committed, and would be the next to read.
+    /// Records that were removed before they were committed, in total.
     pub lost: u64,
 }
 
@@ -102,6 +106,11 @@ impl Lag {
         let records = high_watermark.saturating_sub(next.max(log_start));
         let ms = age_ms.filter(|_| records > 0).unwrap_or(0);
         Self { records, ms, lost: log_start.saturating_sub(next) }
+    }
+
+    /// Includes the group's recorded loss in `lost`. `next` and `log_start` are those given to [`Lag::of`].
+    pub(super) fn with_loss(self, loss: &Loss, next: Offset, log_start: Offset) -> Self {
+        Self { lost: loss.records.saturating_add(loss.uncounted(next, log_start)), ..self }
     }
 
     pub(super) fn with(self, other: Self) -> Self {

@@ -41,8 +41,12 @@ fn position(partition: &GroupPartition, bounds: &Bounds) -> GroupPosition {
     let (log_start, high_watermark) = (bounds.log_start, bounds.high_watermark);
     let committed = partition.committed.as_ref().map(|committed| committed.offset);
     let next = committed.unwrap_or(if partition.is_later { Offset(0) } else { log_start });
-    let lag = Lag::of(next.0, log_start.0, high_watermark.0, bounds.age_ms);
-    GroupPosition { log_start, high_watermark, lag }
+    let lag = Lag::of(next.0, log_start.0, high_watermark.0, bounds.age_ms).with_loss(
+        &partition.loss,
+        next,
+        log_start,
+    );
+    GroupPosition { log_start, high_watermark, lag, has_unread: lag.records > 0 && bounds.age_ms.is_some() }
 }
 
 #[cfg(test)]

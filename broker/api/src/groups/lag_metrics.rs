@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use engine::group::Loss;
 use engine::metadata::image::MetadataImage;
 use engine::partition::Isolation;
 use wire::ids::{Offset, TopicIdPartition};
@@ -27,10 +28,12 @@ impl ConsumerGroups {
         show_transactions(metrics, &image, self.now_ms());
         let mut lags: BTreeMap<GroupLabels, Lag> = BTreeMap::new();
         for (id, entry) in groups {
+            let losses = image.losses(id);
             for at in partitions_of(&image, entry) {
                 let begins = image.is_later(id, at).then_some(Offset(0));
                 let next = entry.committed(at).map(|committed| committed.offset).or(begins);
-                let Some(lag) = self.lag_here(next, at).await else { continue };
+                let loss = losses.get(&at).copied().unwrap_or_default();
+                let Some(lag) = self.lag_here(next, at, &loss).await else { continue };
                 let Some(topic) = super::assignment::topic_name(&image, at.topic) else { continue };
                 let known = lags.entry(GroupLabels { group: id.0.clone(), topic }).or_default();
                 *known = known.with(lag);
@@ -40,12 +43,12 @@ impl ConsumerGroups {
     }
 
     /// Lag in one partition of which `next` is to be read, if this broker leads it.
-    async fn lag_here(&self, next: Option<Offset>, at: TopicIdPartition) -> Option<Lag> {
+    async fn lag_here(&self, next: Option<Offset>, at: TopicIdPartition, loss: &Loss) -> Option<Lag> {
         let replica = self.parts().partitions.get(at.topic, at.partition).filter(|one| one.is_leader())?;
         let (start, end) = (replica.log_start(), replica.readable_end(Isolation::Uncommitted));
         let next = next.unwrap_or(start);
         let age_ms = age(self, &replica, next.max(start), end).await.ok().flatten();
-        Some(Lag::of(next.0, start.0, end.0, age_ms))
+        Some(Lag::of(next.0, start.0, end.0, age_ms).with_loss(loss, next, start))
     }
 }
 

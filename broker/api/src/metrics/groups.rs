@@ -50,7 +50,7 @@ impl GroupMetrics {
         );
         registry.register(
             "altair_group_lost_messages",
-            "Records that were removed before a group committed them, and would be the next to read, of partitions that this broker leads",
+            "Records that were removed before a group committed them, in total, of partitions that this broker leads",
             self.lost_messages.clone(),
         );
         registry.register(

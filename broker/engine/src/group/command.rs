@@ -165,6 +165,16 @@ pub enum GroupCommand {
     },
     /// Commits offsets as a Kafka client does. Since level 10.
     CommitAsKafka(KafkaCommit),
+    /// A partition's log start moves: records below it that the group has not committed are added to its [`super::Loss`]. The
+    /// metadata state applies this itself, because the total is stored beside the group. Since level 12.
+    RecordLoss {
+        /// The partition.
+        at: TopicIdPartition,
+        /// The new log start.
+        log_start: Offset,
+        /// Cluster time, as Unix time in milliseconds.
+        time_ms: i64,
+    },
 }
 
 /// A partition whose commit was refused.
@@ -238,9 +248,9 @@ impl GroupCommand {
         )
     }
 
-    /// True if nothing but offsets changes.
+    /// True if nothing but offsets or losses changes.
     pub fn is_commit(&self) -> bool {
-        matches!(self, Self::Commit(_) | Self::CommitAsKafka(_))
+        matches!(self, Self::Commit(_) | Self::CommitAsKafka(_) | Self::RecordLoss { .. })
     }
 
     /// True if it is safe to apply the command again when the outcome of the first attempt is unknown.

@@ -21,6 +21,7 @@ mod cause;
 pub mod classic;
 mod command;
 mod error;
+mod loss;
 mod member;
 mod offsets;
 mod one;
@@ -38,6 +39,7 @@ pub use command::{
     Sharing,
 };
 pub use error::GroupError;
+pub use loss::{Loss, Losses};
 pub use member::{Member, Subscription};
 pub use offsets::{Committed, TopicOffsets};
 pub use one::{Group, Phase, Rebalance};

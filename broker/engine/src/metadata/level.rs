@@ -32,6 +32,7 @@
 //! | 12 | batches under idempotency keys carry a checksum, or are marked as the broker's own |
 //! | 12 | leases name the offsets that were delivered with them |
 //! | 12 | the metadata refuses queues whose routes and dead-letter topics form a cycle |
+//! | 12 | consumer groups keep a total of the records that were removed before they committed them |
 //!
 //! No build that anybody has knows a level between 1 and 10.
 
@@ -102,6 +103,8 @@ pub(crate) const REPLICA_ORDER: u32 = 12;
 /// From this level on `DescribeConfigs` and `AlterConfigs` can be granted on the cluster and on groups. Older brokers would treat them as
 /// `Describe` and `Alter`.
 pub const CONFIG_ACLS: u32 = 12;
+/// From this level on leaders propose [`crate::group::GroupCommand::RecordLoss`], and groups store the total.
+pub const GROUP_LOSSES: u32 = 12;
 
 /// What each level brings, as users know it.
 const BRINGS: &[(u32, &str)] = &[
@@ -137,6 +140,7 @@ const BRINGS: &[(u32, &str)] = &[
     (12, "idempotency keys are not affected by compaction, recreated topics or the brokers' own writes"),
     (12, "a lease settles only the records delivered with it, also after a leader change"),
     (12, "routes that are created at the same time cannot form a cycle"),
+    (GROUP_LOSSES, "consumer groups keep their count of lost records after they commit again"),
 ];
 
 /// Released versions, each with the highest level that it knows. A release adds its own.

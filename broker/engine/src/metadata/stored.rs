@@ -112,8 +112,8 @@ impl Applied {
         }
         let of_groups: Vec<(Vec<u8>, &Fields)> =
             image.group_fields.iter().map(|(id, fields)| (group_key(id), fields)).collect();
-        if !of_groups.is_empty() {
-            bytes.extend(codec::encode(codec::GAINED, &of_groups)?);
+        for some in of_groups.chunks(GROUP_FIELDS_PER_PART) {
+            bytes.extend(codec::encode(codec::GAINED, &some)?);
         }
         for queue in image.queues.values() {
             bytes.extend(codec::encode(codec::QUEUE, &stored_queue(queue)?)?);
@@ -173,6 +173,9 @@ const SECURED_AT_ONCE: usize = 200;
 
 /// Topics whose labels stand in one part of a snapshot: with the longest ones a part may have 1,600.
 const MARKED_AT_ONCE: usize = 1_000;
+
+/// Groups whose fields share one part of a snapshot. With the largest tables of losses, a part can hold 80.
+const GROUP_FIELDS_PER_PART: usize = 64;
 
 /// Partitions and offsets of transactions that stand in one part of a snapshot, counting one more for each transaction.
 const TRANSACTIONS_WEIGHT: usize = 20_000;

@@ -34,6 +34,7 @@ mod isr;
 mod isr_report;
 mod leader_report;
 mod ledgers;
+mod lost_records;
 mod manifest;
 mod marking;
 mod moves;

@@ -68,6 +68,7 @@ async fn look(replica: &Replica) {
     // size need no clock.
     let time = core.groups.peers().time();
     let Some(log_start) = target(core, &time) else { return };
+    replica.report_lost_records(log_start).await;
     let body = Command::SetLogStart { time_ms: core.now_ms(), log_start }.encode();
     match replica.write_entry(&body, Instant::now() + PROPOSE_WITHIN).await {
         Ok(_) => tracing::info!(partition = %replica.name(), log_start = %log_start, "old records removed"),

@@ -1,12 +1,14 @@
 //! Commands about consumer groups, and what topics do to groups.
 
+mod losses;
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use wire::ids::{GroupId, RaftGroupId, TopicId};
 
 use super::MetadataState;
-use crate::group::{GroupCommand, Rebalanced, Sharing};
+use crate::group::{GroupCommand, GroupReply, Rebalanced, Sharing};
 use crate::metadata::command::{Command, CommandReply};
 use crate::metadata::error::MetaError;
 use crate::metadata::fields::Fields;
@@ -25,6 +27,10 @@ impl MetadataState {
                 kind: queue.settings.mode.name().to_owned(),
             });
         }
+        if let GroupCommand::RecordLoss { at, log_start, time_ms } = command {
+            self.record_loss(id, *at, *log_start, *time_ms);
+            return Ok(CommandReply::Group(GroupReply::Done));
+        }
         // The topics that a group reads are in the same image: it is taken out for the call.
         let mut groups = std::mem::take(&mut self.image.consumer_groups);
         let together = self.image.feature_level >= level::SECOND;
@@ -42,6 +48,9 @@ impl MetadataState {
         assert!(!knows_beginnings || groups == dated, "each group knows which partitions came after it");
         let (reply, rebalance) = applied.map_err(MetaError::Group)?;
         self.overrule_transactions(id, command, &reply);
+        if matches!(command, GroupCommand::DeleteOffsets { .. }) {
+            self.prune_losses(id);
+        }
         match rebalance {
             Rebalanced::Not => {}
             Rebalanced::Now => _ = self.owed.remove(id),
@@ -118,7 +127,7 @@ mod tests {
     use wire::ids::{MemberId, PartitionIndex, TopicIdPartition};
 
     use super::*;
-    use crate::group::{Group, GroupReply, Join, Subscription};
+    use crate::group::{Group, Join, Subscription};
     use crate::metadata::state::tests::{Cluster, create};
 
     const MEMBERS: u128 = 100;

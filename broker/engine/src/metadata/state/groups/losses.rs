@@ -1,0 +1,122 @@
+//! Each group's total of lost records. It is stored in the group's fields, because a commit erases the gap between the committed
+//! offset and the log start that would otherwise show the loss.
+
+use std::sync::Arc;
+
+use wire::ids::{GroupId, Offset, TopicIdPartition};
+
+use crate::group::{Loss, Losses};
+use crate::metadata::image::MetadataImage;
+use crate::metadata::level;
+use crate::metadata::state::MetadataState;
+
+/// Number of the field in [`MetadataImage::group_fields`].
+const GROUP_LOSSES: u32 = 2;
+/// Maximum number of partitions for which one group keeps a total. It bounds the field at about 200 KB.
+const LOSSES_MAX: usize = 4_096;
+
+impl MetadataImage {
+    /// The recorded losses of a group. The call decodes them all.
+    pub fn losses(&self, group: &GroupId) -> Losses {
+        self.group_fields.get(group).and_then(|fields| fields.get(GROUP_LOSSES)).unwrap_or_default()
+    }
+}
+
+impl MetadataState {
+    /// Adds the records between the group's committed offset and `log_start` to its total.
+    pub(super) fn record_loss(
+        &mut self,
+        id: &GroupId,
+        at: TopicIdPartition,
+        log_start: Offset,
+        time_ms: i64,
+    ) {
+        let committed = self.image.consumer_groups.get(id).and_then(|entry| entry.committed(at));
+        let Some(next) = committed.map(|committed| committed.offset) else { return };
+        let mut losses = self.current_losses(id);
+        let known = losses.get(&at).copied().unwrap_or_default();
+        let more = known.uncounted(next, log_start);
+        let is_full = losses.len() >= LOSSES_MAX && !losses.contains_key(&at);
+        if more == 0 || is_full || self.image.feature_level < level::GROUP_LOSSES {
+            return;
+        }
+        losses
+            .insert(at, Loss { records: known.records.saturating_add(more), counted_to: log_start, time_ms });
+        self.store_losses(id, &losses);
+    }
+
+    /// Drops the totals of partitions whose offsets were deleted.
+    pub(super) fn prune_losses(&mut self, id: &GroupId) {
+        if !self.image.losses(id).is_empty() {
+            self.store_losses(id, &self.current_losses(id));
+        }
+    }
+
+    /// The losses of the partitions in which the group still has an offset.
+    fn current_losses(&self, id: &GroupId) -> Losses {
+        let entry = self.image.consumer_groups.get(id);
+        let mut losses = self.image.losses(id);
+        losses.retain(|at, _| entry.is_some_and(|entry| entry.committed(*at).is_some()));
+        losses
+    }
+
+    fn store_losses(&mut self, id: &GroupId, losses: &Losses) {
+        let Some(fields) = Arc::make_mut(&mut self.image.group_fields).get_mut(id) else { return };
+        // `LOSSES_MAX` keeps the value far below the size at which encoding fails.
+        if let Ok(changed) = fields.clone().with(GROUP_LOSSES, losses) {
+            *fields = changed;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use uuid::Uuid;
+    use wire::ids::{PartitionIndex, TopicId};
+
+    use super::*;
+    use crate::group::GroupCommand;
+    use crate::metadata::command::Command;
+    use crate::metadata::state::testing::{Cluster, create};
+    use crate::metadata::stored::Applied;
+
+    const AT: TopicIdPartition =
+        TopicIdPartition { topic: TopicId(Uuid::from_u128(1)), partition: PartitionIndex(0) };
+
+    /// Applies a command and returns the group's total, as read back from a snapshot.
+    fn total_after(cluster: &mut Cluster, command: GroupCommand) -> u64 {
+        let id = GroupId("g".into());
+        cluster.fine(Command::Group { id: id.clone(), command });
+        let snapshot =
+            Applied { state: cluster.state.clone(), ..Applied::default() }.encode_snapshot().unwrap();
+        let restored = Applied::decode_snapshot(&snapshot).unwrap();
+        restored.state.image().losses(&id).get(&AT).map_or(0, |loss| loss.records)
+    }
+
+    #[test]
+    fn each_lost_record_is_counted_once_until_the_offset_is_deleted() {
+        let seek = |offset| GroupCommand::Reset { offsets: vec![(AT, Offset(offset))], time_ms: 1 };
+        let remove = |start| GroupCommand::RecordLoss { at: AT, log_start: Offset(start), time_ms: 2 };
+        let mut cluster = Cluster::of(1);
+        cluster.fine(Command::RaiseLevel { level: level::GROUP_LOSSES - 1 });
+        cluster.fine(Command::CreateTopic(create(1, "t", 1, 1)));
+        total_after(&mut cluster, seek(10));
+        assert_eq!(total_after(&mut cluster, remove(30)), 0, "older brokers could not read the total");
+        cluster.fine(Command::RaiseLevel { level: level::GROUP_LOSSES });
+        let steps = [
+            (remove(10), 0),
+            (remove(30), 20),
+            (remove(30), 20),
+            (remove(35), 25),
+            (seek(50), 25),
+            (remove(60), 35),
+            (seek(0), 35),
+            (remove(61), 36),
+            (GroupCommand::DeleteOffsets { partitions: vec![AT] }, 0),
+            (remove(70), 0),
+        ];
+        for (command, total) in steps {
+            assert_eq!(total_after(&mut cluster, command.clone()), total, "{command:?}");
+        }
+    }
+}

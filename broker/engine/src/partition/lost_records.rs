@@ -1,0 +1,41 @@
+//! Reports to the metadata group which consumer groups lose records when the log start moves.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use wire::ids::{GroupId, Offset};
+
+use super::replica::Replica;
+use crate::group::GroupCommand;
+use crate::metadata::command::Command;
+use crate::metadata::level;
+
+/// How long a removal waits for the report. Freeing disk space must not depend on the metadata group.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
+
+impl Replica {
+    /// Adds the records below `log_start` to the total of each group that has not committed them. The leader calls this before it
+    /// proposes the removal: afterwards a consumer could reset its offset and commit first.
+    pub(super) async fn report_lost_records(&self, log_start: Offset) {
+        let (metadata, at, time_ms) = (&self.core().metadata, self.at(), self.core().now_ms());
+        let image = metadata.image();
+        if image.feature_level < level::GROUP_LOSSES || metadata.quorum().lost_for.is_some() {
+            return;
+        }
+        // The image may be stale. The state machine checks the committed offset again.
+        let behind: Vec<GroupId> = image
+            .consumer_groups
+            .all()
+            .iter()
+            .filter(|(_, entry)| entry.committed(at).is_some_and(|committed| committed.offset < log_start))
+            .map(|(id, _)| id.clone())
+            .collect();
+        let reports = behind.into_iter().map(|id| {
+            let command = GroupCommand::RecordLoss { at, log_start, time_ms };
+            metadata.propose(Command::Group { id, command }, REPORT_TIMEOUT)
+        });
+        if let Some(error) = join_all(reports).await.into_iter().find_map(Result::err) {
+            tracing::warn!(partition = %self.name(), %error, "lost records may be missing from a group's total");
+        }
+    }
+}
