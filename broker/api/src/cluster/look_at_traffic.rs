@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use engine::metadata::image::BrokerState;
+use engine::partition::Isolation;
 use engine::runtime::Tasks;
 use futures::future::{BoxFuture, join_all};
 use tokio::time::Instant;
@@ -116,7 +117,9 @@ impl Api {
             let mut is_led = false;
             for partition in topic.partitions.iter().filter(|one| one.leader_broker() == Some(self.me)) {
                 let Some(replica) = self.parts().partitions.get(topic.id, partition.index) else { continue };
-                let (end, size) = (replica.high_watermark().0, replica.status().size_bytes);
+                // Records behind an open transaction have been written, and count as lag.
+                let (end, size) =
+                    (replica.readable_end(Isolation::Uncommitted).0, replica.status().size_bytes);
                 let known =
                     before.get(&partition.group).copied().or_else(|| is_born(partition.group).then_some(0));
                 let records = known.map_or(0, |known| end.saturating_sub(known));

@@ -39,6 +39,9 @@ pub(crate) struct Bounds {
 
 /// Partitions that one broker is asked about in one message.
 const ASKED_AT_ONCE: usize = 2_000;
+/// Limits of the scan for the first unread record: the number of reads, and the size of each.
+const SKIP_READS_MAX: usize = 18;
+const SKIP_READ_BYTES: usize = 512 << 10;
 
 impl ConsumerGroups {
     /// Asks the leaders; one answer for each question, in their order.
@@ -125,20 +128,54 @@ async fn bounds_of(
     Ok(Bounds { log_start: replica.log_start(), high_watermark, age_ms, offset_at_time })
 }
 
-/// Age of the batch that holds a record; `None` if there is no such record yet.
+/// Age of the first batch at or after `offset` that holds records for a consumer; `None` if there is none below `high_watermark`.
 pub(crate) async fn age(
     api: &ConsumerGroups,
     replica: &Replica,
     offset: Offset,
     high_watermark: Offset,
 ) -> Result<Option<u64>, ApiError> {
-    if offset >= high_watermark {
+    let Some((offset, header)) = first_unread(replica, offset, high_watermark).await? else {
         return Ok(None);
-    }
-    let fetched = replica.fetch_as(offset, 1, Isolation::Uncommitted).await?;
-    let Some(batch) = fetched.batches.first() else { return Ok(None) };
-    let taken_ms = replica.taken_ms(offset, BatchHeader::parse(batch)?.base_timestamp);
-    let age = api.now_ms().saturating_sub(taken_ms);
+    };
+    let age = api.now_ms().saturating_sub(replica.taken_ms(offset, header.base_timestamp));
     // The end of what is known of it may lie ahead.
     Ok(Some(u64::try_from(age).unwrap_or(0)))
+}
+
+/// Skips transaction markers, aborted batches and the gaps left by compaction. Records of an open transaction count as unread. After
+/// `SKIP_READS_MAX` reads the scan stops and returns the batch that it has reached.
+async fn first_unread(
+    replica: &Replica,
+    mut offset: Offset,
+    end: Offset,
+) -> Result<Option<(Offset, BatchHeader)>, ApiError> {
+    for read in 0..=SKIP_READS_MAX {
+        if offset >= end {
+            break;
+        }
+        // Only a read below the last stable offset reports aborted transactions.
+        let is_stable = offset < replica.readable_end(Isolation::Stored);
+        let isolation = if is_stable { Isolation::Stored } else { Isolation::Uncommitted };
+        // The first batch usually holds a record, or else is a single marker.
+        let max_bytes = if read < 2 { 1 } else { SKIP_READ_BYTES };
+        let fetched = replica.fetch_as(offset, max_bytes, isolation).await?;
+        if fetched.batches.is_empty() {
+            break;
+        }
+        for batch in &fetched.batches {
+            let header = BatchHeader::parse(batch)?;
+            let is_aborted = header.is_transactional()
+                && fetched.aborted.iter().any(|one| {
+                    header.producer().is_some_and(|stamp| stamp.id == one.producer)
+                        && (one.first..one.last).contains(&header.base_offset)
+                });
+            let has_records = !header.is_control() && !is_aborted && header.record_count > 0;
+            if has_records || read == SKIP_READS_MAX {
+                return Ok((offset < end).then_some((offset, header)));
+            }
+            offset = header.next_offset();
+        }
+    }
+    Ok(None)
 }
