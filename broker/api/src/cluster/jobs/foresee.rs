@@ -201,8 +201,13 @@ fn warnings(before: &MetadataImage, after: &MetadataImage, order: &Order) -> Vec
     warnings
 }
 
-/// A job and how far it is.
-pub(super) fn describe(image: &MetadataImage, loads: &Loads, job: &Job) -> JobDescription {
+/// A job and how far it is. `full` are the brokers that accept no replicas for lack of disk space.
+pub(super) fn describe(
+    image: &MetadataImage,
+    loads: &Loads,
+    full: &BTreeSet<BrokerId>,
+    job: &Job,
+) -> JobDescription {
     let state = job.end.as_ref().map_or(JobState::Running, |end| state(&end.outcome));
     let (mut left, mut left_bytes, mut waits_for) = (0, 0, String::new());
     if state == JobState::Running {
@@ -216,6 +221,10 @@ pub(super) fn describe(image: &MetadataImage, loads: &Loads, job: &Job) -> JobDe
             }
             if let (true, Order::Move { to, .. }) = (waits_for.is_empty(), &job.start.order) {
                 waits_for = unfit(image, &BTreeSet::new(), partition, to);
+            }
+            if waits_for.is_empty() {
+                let targets = targets(image, partition, &job.start.order);
+                waits_for = full_disk(loads, full, partition, &targets).unwrap_or_default();
             }
         }
     }
@@ -231,6 +240,36 @@ pub(super) fn describe(image: &MetadataImage, loads: &Loads, job: &Job) -> JobDe
         left_bytes,
         waits_for,
     }
+}
+
+/// The brokers that could receive the next replica of a partition that a job has yet to move; none if it needs no new replica.
+fn targets(image: &MetadataImage, partition: &Partition, order: &Order) -> Vec<BrokerId> {
+    let mut targets: Vec<BrokerId> = match order {
+        Order::Move { to, .. } => to.clone(),
+        Order::Replicas { factor, .. } if partition.replicas.len() >= *factor as usize => Vec::new(),
+        _ => image.brokers.values().filter(|broker| broker.is_eligible()).map(|broker| broker.id).collect(),
+    };
+    targets.retain(|broker| !partition.is_moving() && partition.replica_on(*broker).is_none());
+    targets
+}
+
+/// The disk that holds up a partition: that of the broker which is copying it, or that of the first target if none has space.
+fn full_disk(
+    loads: &Loads,
+    full: &BTreeSet<BrokerId>,
+    partition: &Partition,
+    targets: &[BrokerId],
+) -> Option<String> {
+    // The space for a copy that has begun is already deducted from `loads.room`.
+    let needed = if partition.adding.is_some() { 1 } else { loads.of(partition.group).bytes };
+    let is_full = |broker: &BrokerId| {
+        full.contains(broker) || loads.room.get(broker).is_some_and(|room| *room < needed)
+    };
+    let broker = match partition.adding {
+        Some(new) => Some(new.broker).filter(is_full),
+        None => targets.first().copied().filter(|_| targets.iter().all(is_full)),
+    };
+    broker.map(|broker| format!("free space on the disk of broker {broker}"))
 }
 
 /// The partition that an order moves, and where to.
@@ -286,7 +325,12 @@ fn what(image: &MetadataImage, order: &Order) -> String {
 }
 
 /// Replicas on their way that belong to no job: the cluster takes care of itself.
-pub(super) fn unordered(image: &MetadataImage, loads: &Loads, now_ms: i64) -> Option<JobDescription> {
+pub(super) fn unordered(
+    image: &MetadataImage,
+    loads: &Loads,
+    full: &BTreeSet<BrokerId>,
+    now_ms: i64,
+) -> Option<JobDescription> {
     let jobs: Vec<&Order> = image.running_jobs().map(|job| &job.start.order).collect();
     if jobs.contains(&&Order::Rebalance) {
         return None;
@@ -309,6 +353,52 @@ pub(super) fn unordered(image: &MetadataImage, loads: &Loads, now_ms: i64) -> Op
         ended_ms: None,
         left: moving.len() as u64,
         left_bytes: moving.iter().map(|group| loads.of(*group).bytes).sum(),
-        waits_for: String::new(),
+        waits_for: moving
+            .iter()
+            .find_map(|group| full_disk(loads, full, image.group(*group)?.1, &[]))
+            .unwrap_or_default(),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use engine::metadata::command::{Command, LeaderReport};
+    use engine::metadata::job::StartJob;
+    use engine::metadata::level;
+    use engine::metadata::loads::PartitionLoad;
+    use engine::metadata::state::testing::{Cluster, create};
+    use wire::ids::LeaderEpoch;
+
+    use super::*;
+
+    #[test]
+    fn a_job_names_the_full_disk_that_it_waits_for() {
+        let (mut cluster, group) = (Cluster::of(2), RaftGroupId(1));
+        cluster.fine(Command::RaiseLevel { level: level::MOVES });
+        cluster.fine(Command::CreateTopic(create(1, "t", 1, 1)));
+        let old = cluster.state.image().group(group).unwrap().1.replicas[0];
+        let report = LeaderReport { group, replica: old.id, epoch: LeaderEpoch(1) };
+        cluster.fine(Command::ReportLeaders(vec![report]));
+        let to = BrokerId(3 - old.broker.0);
+        let waits_for = |cluster: &Cluster, order: &Order, room: u64, full: &[BrokerId]| {
+            let start =
+                StartJob { id: uuid::Uuid::nil(), order: order.clone(), by: String::new(), time_ms: 0 };
+            let partitions = [(group, PartitionLoad { bytes: 100, rate: 0 })].into();
+            let loads = Loads { room: [(to, room)].into(), partitions, ..Loads::default() };
+            let job = Job { number: 1, start, end: None };
+            describe(cluster.state.image(), &loads, &full.iter().copied().collect(), &job).waits_for
+        };
+        let disk = format!("free space on the disk of broker {to}");
+        let orders = [Order::Move { group, to: vec![to] }, Order::Drain { broker: old.broker }];
+        for order in &orders {
+            assert_eq!(waits_for(&cluster, order, 100, &[]), "");
+            assert_eq!(waits_for(&cluster, order, 99, &[]), disk, "the replica does not fit");
+            assert_eq!(waits_for(&cluster, order, 100, &[to]), disk);
+        }
+        cluster.fine(Command::ReplaceReplica { group, old: old.id, to });
+        for order in &orders {
+            assert_eq!(waits_for(&cluster, order, 99, &[]), "", "the copy has its space");
+            assert_eq!(waits_for(&cluster, order, 99, &[to]), disk, "the disk filled during the copy");
+        }
+    }
 }

@@ -89,8 +89,9 @@ impl Api {
             let moving = image.live_topics().flat_map(|topic| &topic.partitions).any(|one| one.is_moving());
             let busy = moving || image.running_jobs().next().is_some();
             let loads = if busy { self.ask_loads(deadline).await } else { Loads::default() };
-            let by_itself = foresee::unordered(&image, &loads, self.now_ms());
-            let jobs = image.jobs.values().rev().map(|job| foresee::describe(&image, &loads, job));
+            let full = self.parts().metadata.full();
+            let by_itself = foresee::unordered(&image, &loads, &full, self.now_ms());
+            let jobs = image.jobs.values().rev().map(|job| foresee::describe(&image, &loads, &full, job));
             Ok(by_itself.into_iter().chain(jobs).collect())
         })
     }
@@ -112,7 +113,7 @@ impl Api {
             let job = image.jobs.get(&number).ok_or_else(unknown)?;
             if job.end.as_ref().is_some_and(|end| end.outcome == Outcome::Cancelled) {
                 // A retry finds what it did itself.
-                return Ok(foresee::describe(&image, &Loads::default(), job));
+                return Ok(foresee::describe(&image, &Loads::default(), &BTreeSet::new(), job));
             }
             may_be_taken_back(&image, job)?;
             let end = JobEnd { time_ms: self.now_ms(), outcome: Outcome::Cancelled };
@@ -120,7 +121,7 @@ impl Api {
                 self.change(Command::EndJob { number, end: end.clone() }, deadline).await?;
             }
             let ended = Job { end: Some(end), ..Job::clone(job) };
-            Ok(foresee::describe(&image, &Loads::default(), &ended))
+            Ok(foresee::describe(&image, &Loads::default(), &BTreeSet::new(), &ended))
         })
     }
 
