@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::{FetchOffsetsRequest, RequestContext};
+use support::transaction::open_transaction;
 use support::{PATIENCE, TestBroker, config, record, start, start_on, start_with};
 use tokio::time::Instant;
 use tonic::transport::Channel;
@@ -335,12 +336,89 @@ async fn lag_counts_partitions_without_a_commit_while_no_member_runs() {
     let metrics = broker.get("/metrics").await.1;
     assert!(metrics.contains("altair_group_lost_messages{group=\"g\",topic=\"orders\"} 500"), "{metrics}");
 
+    // The total outlasts the commit with which a consumer skips the gap, and later losses add to it.
+    commit_as_tool(&broker, 1, 700).await;
+    assert_eq!(describe(&broker, "g").await.lost_records, Some(500));
+    api.delete_records(&context(), orders(1), Some(Offset(750))).await.expect("deleted");
+    commit_as_tool(&broker, 1, 1_000).await;
+    api.delete_records(&context(), orders(1), Some(Offset(900))).await.expect("deleted");
+    assert_eq!(describe(&broker, "g").await.lost_records, Some(550));
+    let answer = explain(&broker, api::Kind::Group, "g").await.answer;
+    assert!(answer.causes.iter().any(|cause| cause.text.starts_with("550 records of orders")), "{answer:?}");
+    let metrics = broker.get("/metrics").await.1;
+    assert!(metrics.contains("altair_group_lost_messages{group=\"g\",topic=\"orders\"} 550"), "{metrics}");
+
     // Whoever reads the topic by its name begins at the beginning of the one that has it now.
     let delete = pb::DeleteTopicRequest { name: "orders".into(), dry_run: false };
     broker.admin().await.delete_topic(delete).await.expect("deleted");
     broker.topic("orders", 1).await;
     broker.broker().await.produce(send(0, 7)).await.expect("produced");
     assert_eq!(describe(&broker, "g").await.lag_records, Some(7));
+    broker.stop().await;
+}
+
+/// Commits an offset of `orders` for the group `g`.
+async fn commit_as_tool(broker: &TestBroker, partition: u32, offset: u64) {
+    let commit = pb::PartitionCommit { topic: "orders".into(), partition, offset, ..Default::default() };
+    let request =
+        pb::CommitOffsetsRequest { group_id: "g".into(), partitions: vec![commit], ..Default::default() };
+    GroupsClient::new(broker.channel().await).commit_offsets(request).await.expect("committed");
+}
+
+async fn explain(broker: &TestBroker, kind: api::Kind, name: &str) -> api::Explained {
+    let context = RequestContext::anonymous("test", Instant::now() + PATIENCE);
+    broker
+        .node
+        .api()
+        .explain(&context, api::Subject { kind, name: name.to_owned() })
+        .await
+        .expect("explained")
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn markers_and_aborted_records_are_no_lag_time_but_an_open_transaction_is_reported() {
+    use api::TransactionOutcome::{Abort, Commit};
+    let broker = start().await;
+    broker.topic("orders", 1).await;
+    let api = broker.node.api();
+    let context = RequestContext::anonymous("test", Instant::now() + PATIENCE * 3);
+    for (id, outcome) in [("a", Commit), ("b", Abort), ("c", Abort)] {
+        let by = open_transaction(api, &context, id, "orders").await;
+        api.end_transaction(&context, (id.to_owned(), by), (outcome, false)).await.expect("ended");
+    }
+    commit_as_tool(&broker, 0, 1).await;
+    while describe(&broker, "g").await.lag_records != Some(5) {
+        assert!(Instant::now() < context.deadline, "the markers are not written");
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+    let unread = async || {
+        let request = api::DescribeGroupsRequest { groups: vec!["g".to_owned()], lag: true };
+        let group = api.describe_groups(&context, request).await.unwrap().groups.remove(0).result.unwrap();
+        group.partitions[0].position.clone().unwrap().unwrap().has_unread
+    };
+    assert!(!unread().await);
+    assert_eq!(describe(&broker, "g").await.lag_ms, Some(0));
+    let answer = explain(&broker, api::Kind::Group, "g").await.answer;
+    assert!(answer.causes.is_empty() && answer.lines == ["It has read everything."], "{answer:?}");
+
+    let wishes = api::QueueWishes { topics: vec!["orders".to_owned()], ..Default::default() };
+    let queue = api::PutQueueRequest { name: "q".to_owned(), wishes, dry_run: false };
+    api.create_queue(&context, queue).await.expect("created");
+    open_transaction(api, &context, "hung", "orders").await;
+    assert!(unread().await, "the record of the open transaction follows the markers");
+    let lines = explain(&broker, api::Kind::Queue, "q").await.answer.lines.join(" ");
+    assert!(
+        lines.contains("transaction \"hung\"") && lines.contains("blocks 1 record of orders/0"),
+        "{lines}"
+    );
+    // The console's chart shows the same lag as its table.
+    loop {
+        let hour = api.last_hour(&context, api::HourOf::Group("g".to_owned())).await.expect("counted");
+        if hour.series.iter().any(|series| series.name == "lag" && series.counts.last() == Some(&Some(6))) {
+            break;
+        }
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
     broker.stop().await;
 }
 

@@ -59,6 +59,7 @@ causes! {
     RecordsTooLarge: "records-too-large", Stops, "Records are refused because they are larger than the topic takes.";
     DeadEndpoint: "dead-endpoint", Stops, "The endpoint does not take what is sent to it.";
     NobodyReads: "nobody-reads", Stops, "No member reads the partition.";
+    OpenTransaction: "open-transaction", Stops, "An open transaction blocks the records behind its first one.";
     PoisonRecord: "poison-record", Stops, "Whoever reads one certain record fails, again and again.";
     NeverCommits: "never-commits", Slows, "The consumer reads, and commits nothing.";
     LeaseTooShort: "lease-too-short", Slows, "Work takes longer than the lease, so records are delivered twice.";
@@ -74,6 +75,7 @@ causes! {
     ColdReads: "cold-reads", Slows, "Old records are read from the disk, because memory does not hold them any more.";
     BusyBroker: "busy-broker", Slows, "One broker does nearly all the work.";
     BrokerDown: "broker-down", Threatens, "A broker is down, and the others do its work.";
+    LagUnknown: "lag-unknown", Threatens, "The leader of a partition did not report the lag of a group or queue.";
     WrongClock: "wrong-clock", Threatens, "The clock of a broker is wrong: it removes nothing by age.";
     DiskLow: "disk-low", Threatens, "The disk of a broker is nearly full.";
 }

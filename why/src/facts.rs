@@ -133,6 +133,24 @@ facts! {
         readers: Vec<Reader>,
         /// The most frequent keys among its newest records, or among those that a group has not read.
         keys: Vec<Key>,
+        /// The open transaction whose first record comes first.
+        transaction: Option<Transaction>,
+    }
+
+    /// A transaction that is open in a partition.
+    Transaction {
+        /// The transactional id; empty if it is unknown, internal, or hidden from the caller.
+        id: String,
+        /// Identifies the transaction across partitions. Later transactions have higher numbers.
+        number: u64,
+        /// When it was opened in the partition, as Unix time in milliseconds.
+        since_ms: i64,
+        /// How long it may stay open, in milliseconds.
+        timeout_ms: Option<u64>,
+        /// Offset of its first record, which is the last stable offset.
+        first: u64,
+        /// Number of records from `first` to the end of the log.
+        blocked: u64,
     }
 
     /// Writes to a partition during the last minute. Times are means of an entry of its log, which holds what came together.
@@ -207,6 +225,8 @@ facts! {
         lag_ms: u64,
         /// Records that were removed before they were read.
         removed: u64,
+        /// When the last of them was removed, as Unix time in milliseconds; `None` if that is unknown or the group has not moved on.
+        removed_ms: Option<i64>,
         /// Why nobody knows where it stands.
         error: Option<String>,
     }
@@ -225,6 +245,8 @@ facts! {
     Queue {
         /// It hands out nothing.
         paused: bool,
+        /// The topics that it reads.
+        topics: Vec<String>,
         /// Where its records go; `None` = to workers that ask.
         endpoint: Option<Endpoint>,
         /// Records that are not done.

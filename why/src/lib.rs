@@ -16,7 +16,7 @@ pub use answer::{Answer, State, Thing};
 pub use cause::{Cause, Certainty, Code, Weight};
 pub use facts::{
     Broker, Disk, Endpoint, Facts, Group, Key, Move, Partition, Presence, Queue, Reader, Reading, Standing,
-    Syncs, Trouble, Writes,
+    Syncs, Transaction, Trouble, Writes,
 };
 pub use subject::{Kind, Subject};
 

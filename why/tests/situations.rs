@@ -19,7 +19,7 @@ struct Situation {
     also: Option<Vec<String>>,
     state: Option<String>,
     next: Option<String>,
-    /// Parts of the lines.
+    /// Parts of the lines, or of the text of the first cause.
     #[serde(default)]
     says: Vec<String>,
     facts: Value,
@@ -45,7 +45,8 @@ fn the_right_cause_comes_first() {
         let facts = Facts::read(&situation.facts.to_string()).unwrap();
         let answer = explain(&facts, &asked(&situation.explain));
         let others: Vec<&str> = answer.causes.iter().skip(1).map(|cause| cause.code.as_str()).collect();
-        let lines = answer.lines.join("\n");
+        let text = answer.causes.first().map_or("", |cause| &cause.text);
+        let lines = format!("{}\n{text}", answer.lines.join("\n"));
         let next = answer.causes.first().and_then(|cause| cause.next.clone());
         let good = first(&answer) == situation.expect
             && situation
@@ -70,7 +71,7 @@ fn each_kind_of_cause_has_a_situation() {
         .map(|code| code.name())
         .filter(|name| !text.contains(&format!("expect: {name}")))
         .collect();
-    assert_eq!(missing, ["no-quorum", "disk-low"], "they need no test of their own");
+    assert_eq!(missing, ["disk-low"], "they need no test of their own");
 }
 
 /// What `cluster-test/why/matrix.py --save` kept of real clusters.

@@ -234,3 +234,182 @@
   expect: certificate-expired
   state: threatened
   facts: { brokers: { 1: { certificate_ends_ms: 90000000 } } }
+
+# Open transactions.
+
+- explain: group billing
+  expect: open-transaction
+  also: []
+  state: stopped
+  says: ['transaction "pay" has been open for 1m 40s and blocks 52 records of orders/0 and orders/1']
+  next: altair-cli transaction describe pay
+  facts: &blocked
+    partitions:
+      orders/0: { transaction: { id: pay, number: 7, since_ms: 900000, first: 10, blocked: 51 }, readers: [{ client: worker, read: 10, asked_ms: 999000, busy: 75 }] }
+      orders/1: { transaction: { id: pay, number: 7, since_ms: 900000, first: 4, blocked: 1 } }
+    queues: { mail: { topics: [orders] } }
+    groups:
+      billing:
+        members: [[worker, host]]
+        partitions:
+          orders/0: { owner: worker, committed: 10, committed_ms: 890000, lag: 51, lag_ms: 100000 }
+          # A commit marker lies between the committed offset and the transaction.
+          orders/1: { owner: worker, committed: 3, committed_ms: 890000, lag: 2, lag_ms: 100300 }
+
+- explain: queue mail
+  expect: open-transaction
+  state: stopped
+  says: [All its readable records are done]
+  facts: *blocked
+
+- explain: topic orders
+  expect: open-transaction
+  state: slowed
+  facts: *blocked
+
+- explain: cluster
+  expect: open-transaction
+  also: []
+  state: slowed
+  facts: *blocked
+
+- explain: topic orders
+  expect: open-transaction
+  says: [a transaction has been open]
+  next: altair-cli transaction list
+  facts: { partitions: { orders/0: { transaction: { number: 7, since_ms: 900000, blocked: 1 } } } }
+
+- explain: topic orders
+  expect: nothing
+  facts: { partitions: { orders/0: { transaction: { id: pay, number: 7, since_ms: 999000, blocked: 1 } } } }
+
+# The group is far from the transaction.
+- explain: group billing
+  expect: slow-handler
+  also: [open-transaction]
+  facts:
+    partitions: { orders/0: { transaction: { id: pay, number: 7, since_ms: 980000, first: 9000, blocked: 5 } } }
+    groups: { billing: { members: [[worker, host]], partitions: { orders/0: { owner: worker, committed: 10, committed_ms: 999000, lag: 8995, lag_ms: 90000 } } } }
+
+# The group reads uncommitted records.
+- explain: group billing
+  expect: slow-handler
+  also: []
+  facts:
+    partitions: { orders/0: { transaction: { id: pay, number: 7, since_ms: 900000, first: 5, blocked: 9000 } } }
+    groups: { billing: { members: [[worker, host]], partitions: { orders/0: { owner: worker, committed: 10, committed_ms: 999000, lag: 8995, lag_ms: 90000 } } } }
+
+# Outages.
+
+- explain: queue mail
+  expect: no-majority
+  state: stopped
+  says: [Its backlog is unknown., 2 partitions lack]
+  facts: &outage
+    undecided: no majority without brokers 2 and 3
+    brokers: { 1: {}, 2: { presence: down }, 3: { presence: down } }
+    partitions:
+      orders/0: { leader: 2, replicas: [1, 2, 3], standing: leaderless }
+      orders/1: { leader: 1, replicas: [1, 2, 3], standing: no_majority, readers: [{ client: worker, read: 90, asked_ms: 999000 }] }
+    queues: { mail: { topics: [orders], error: no leader } }
+    groups:
+      billing:
+        members: [[worker, host]]
+        partitions:
+          orders/0: { owner: worker, error: no leader }
+          orders/1: { owner: worker, committed: 10, committed_ms: 900000, lag: 80, lag_ms: 90000 }
+
+- explain: group billing
+  expect: no-majority
+  also: []
+  says: [Its lag is unknown in 1 of 2 partitions; it is at least 80 records behind., 2 partitions lack]
+  facts: *outage
+
+- explain: group billing
+  expect: no-quorum
+  also: []
+  facts:
+    undecided: no majority without brokers 2 and 3
+    partitions: { orders/1: { readers: [{ client: worker, read: 90, asked_ms: 999000 }] } }
+    groups: { billing: { members: [[worker, host]], partitions: { orders/1: { owner: worker, committed: 10, committed_ms: 900000, lag: 80, lag_ms: 90000 } } } }
+
+- explain: queue mail
+  expect: lag-unknown
+  says: ["Its backlog is unknown: at least 3 records."]
+  facts: { queues: { mail: { open: 3, error: the leader did not answer } } }
+
+# A member that prefetches every partition and processes one at a time.
+- explain: group billing
+  expect: slow-handler
+  also: []
+  says: ["worker is working through a backlog: the group processes 5/s"]
+  facts:
+    partitions:
+      orders/0: { readers: [{ client: worker, read: 1000, asked_ms: 999000 }] }
+      orders/1: { readers: [{ client: worker, read: 1000, asked_ms: 999000 }] }
+    groups:
+      billing:
+        members: [[worker, host]]
+        written: [0, 0, 0]
+        read: [50, 50, 50]
+        partitions:
+          orders/0: { owner: worker, committed: 200, committed_ms: 998000, lag: 800, lag_ms: 45000 }
+          orders/1: { owner: worker, lag: 1000, lag_ms: 45000 }
+
+# The commits of another member do not count.
+- explain: group billing
+  expect: never-commits
+  facts:
+    partitions: { orders/1: { readers: [{ client: b, read: 1000, asked_ms: 999000 }] } }
+    groups:
+      billing:
+        members: [[a, host], [b, host]]
+        partitions:
+          orders/0: { owner: a, committed: 1000, committed_ms: 998000 }
+          orders/1: { owner: b, lag: 1000, lag_ms: 45000 }
+
+- explain: cluster
+  expect: missing-right
+  state: threatened
+  facts: &denied
+    partitions: { orders/0: { leader: 1 } }
+    troubles: [{ error: denied, kind: topic, about: orders, user: ann, times: 104, since_ms: 990000, last_ms: 999000 }]
+
+- explain: topic orders
+  expect: missing-right
+  state: threatened
+  facts: *denied
+
+# Four members share a client id; each joins, and two of them restart once.
+- explain: group billing
+  expect: slow-handler
+  also: []
+  facts:
+    groups:
+      billing:
+        members: [[rdkafka, host], [rdkafka, host], [rdkafka, host], [rdkafka, host]]
+        moves:
+          - &joined { time_ms: 950000, client: rdkafka, text: member "rdkafka" joined }
+          - *joined
+          - *joined
+          - *joined
+          - &left { time_ms: 950000, client: rdkafka, text: member "rdkafka" left }
+          - *joined
+          - *left
+          - *joined
+        partitions: { orders/0: { owner: rdkafka, committed: 4711, committed_ms: 999900, lag: 3000, lag_ms: 99000 } }
+
+- explain: group billing
+  expect: flapping-member
+  facts:
+    groups:
+      billing:
+        members: [[rdkafka, host], [rdkafka, host]]
+        moves: [*left, *joined, *left, *joined, *left, *joined]
+        partitions: { orders/0: { owner: rdkafka, committed: 4711, committed_ms: 999900, lag: 3000, lag_ms: 99000 } }
+
+- explain: group billing
+  expect: nothing
+  says: ["5,000 records of orders were removed before billing had read them, more than an hour ago."]
+  facts:
+    groups: { billing: { partitions: { orders/0: { committed: 6000, removed: 5000, removed_ms: -3000000 } } } }

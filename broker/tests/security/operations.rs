@@ -11,6 +11,7 @@ use wire::ids::{Offset, PartitionIndex};
 
 use super::ask::{GROUP, TOPIC, ask};
 use super::support::PATIENCE;
+use super::support::transaction::open_transaction;
 use super::{by, by_broker, named, rule, start};
 
 /// What answers everybody about themselves.
@@ -133,6 +134,27 @@ async fn an_explanation_tells_nobody_more_than_they_may_see() {
     let told = api.explain(&by(named("carol")), topic()).await.unwrap();
     assert!(told.facts.brokers.values().all(|broker| broker.disk.is_some()), "{told:?}");
     assert_eq!((told.facts.brokers.len(), told.facts.partitions.len()), (1, 1));
+    broker.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn explain_shows_a_transactional_id_only_to_callers_who_may_describe_it() {
+    let broker = start().await;
+    let api = broker.node.api();
+    broker_topic(api).await;
+    open_transaction(api, &by_broker(), "payroll", TOPIC).await;
+    let rules = vec![
+        rule("carol", Right::All, ResourceKind::Topic, TOPIC),
+        rule("carol", Right::All, ResourceKind::Cluster, "*"),
+    ];
+    let describe_id = vec![rule("carol", Right::Describe, ResourceKind::TransactionalId, "payroll")];
+    for (rules, expected) in [(rules, ""), (describe_id, "payroll")] {
+        api.change_rules(&by_broker(), rules, true).await.unwrap();
+        let topic = api::Subject { kind: api::Kind::Topic, name: TOPIC.to_owned() };
+        let facts = api.explain(&by(named("carol")), topic).await.unwrap().facts;
+        let transaction = facts.partitions[&format!("{TOPIC}/0")].transaction.as_ref();
+        assert_eq!(transaction.map(|one| one.id.as_str()), Some(expected), "{facts:?}");
+    }
     broker.stop().await;
 }
 

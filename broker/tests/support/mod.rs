@@ -4,6 +4,7 @@
 
 pub mod kafka;
 pub mod rest;
+pub mod transaction;
 
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -49,7 +49,7 @@ fn cause(facts: &Facts, trouble: &Trouble) -> Option<Cause> {
     let (code, text, next) = match trouble.error.as_str() {
         "denied" | "login_required" => (
             Code::MissingRight,
-            format!("{who} was refused {times}: {}", trouble.text),
+            format!("{who} was refused {times}, retries included: {}", trouble.text),
             "altair-cli acl list".to_owned(),
         ),
         "quota_exceeded" => (

@@ -4,30 +4,28 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::found::Found;
 use super::lag::{Blame, Late, minute, share};
-use super::{clients, outage};
+use super::{clients, outage, transactions};
 use crate::facts::{Facts, Group, Move, Reading, topic_of};
 use crate::words::{count_text, counted, duration_text, rate_text, word};
-use crate::{Cause, Code};
+use crate::{Cause, Certainty, Code, Weight};
 
 /// Changes of members that are looked at. Unit: ms.
 const MOVES_MS: i64 = 600_000;
-/// As many of them by one client are too many.
+/// With fewer of them, rebalances are ruled out.
 const MOVES_MAX: usize = 4;
+/// How long a loss of records remains a cause. An older one is only mentioned.
+const LOSS_RECENT_MS: i64 = 3_600_000;
 
 /// A group; it is late once its oldest unread record waits for so long.
 pub(super) fn one(facts: &Facts, name: &str, late_ms: u64) -> Found {
     let Some(group) = facts.groups.get(name) else { return Found::default() };
     let mut found = Found { lines: vec![state(group)], ..Found::default() };
-    found.causes.extend(removed(name, group));
+    found = found.with(removed(facts, name, group));
+    let partitions: BTreeSet<&str> = group.partitions.keys().map(String::as_str).collect();
+    let is_unknown = group.partitions.values().any(|reading| reading.error.is_some());
+    found.causes.extend(outage::for_reader(facts, &partitions, is_unknown));
     let late: Vec<(&String, &Reading)> =
         group.partitions.iter().filter(|(_, reading)| reading.lag > 0 && reading.lag_ms >= late_ms).collect();
-    let unknown: BTreeSet<&str> = group
-        .partitions
-        .iter()
-        .filter(|(_, reading)| reading.error.is_some())
-        .map(|(name, _)| name.as_str())
-        .collect();
-    found.causes.extend(outage::of(facts, &unknown).causes);
     let clients: BTreeSet<&str> = group.members.iter().map(|(client, _)| client.as_str()).collect();
     let refused = refusals(facts, name, group, &clients);
     if late.is_empty() {
@@ -43,6 +41,22 @@ pub(super) fn one(facts: &Facts, name: &str, late_ms: u64) -> Found {
             .push(Cause::new(Code::Paused, text).next(format!("altair-cli group resume {}", word(name))));
         return found;
     }
+    if facts.undecided.is_some() {
+        // Without a metadata quorum members can neither join nor commit, so the lag says nothing about them.
+        return found;
+    }
+    let (blocked, mut late): (Vec<_>, Vec<_>) =
+        late.into_iter().partition(|(at, reading)| transactions::explains_lag(facts, at, reading));
+    late.retain(|(at, _)| !outage::is_unavailable(facts, at));
+    found.causes.extend(transactions::causes(
+        facts,
+        blocked.iter().map(|(at, _)| at.as_str()),
+        0,
+        Weight::Stops,
+    ));
+    let upcoming = late.iter().filter(|(at, reading)| transactions::ahead_of(facts, at, reading).is_some());
+    let upcoming = upcoming.map(|(at, _)| at.as_str());
+    found.causes.extend(transactions::causes(facts, upcoming, late_ms, Weight::Threatens));
     found.causes.extend(flapping(facts, group));
     found.causes.extend(blamed(facts, name, group, &late));
     found.ruled_out.extend(steady(facts, group));
@@ -53,6 +67,15 @@ pub(super) fn one(facts: &Facts, name: &str, late_ms: u64) -> Found {
 fn state(group: &Group) -> String {
     let lag: u64 = group.partitions.values().map(|reading| reading.lag).sum();
     let oldest = group.partitions.values().map(|reading| reading.lag_ms).max().unwrap_or(0);
+    let unknown = group.partitions.values().filter(|reading| reading.error.is_some()).count();
+    if unknown > 0 {
+        let known = if lag > 0 {
+            format!("; it is at least {} behind", counted(lag, "record"))
+        } else {
+            String::new()
+        };
+        return format!("Its lag is unknown in {unknown} of {} partitions{known}.", group.partitions.len());
+    }
     if lag == 0 {
         return "It has read everything.".to_owned();
     }
@@ -72,23 +95,28 @@ fn state(group: &Group) -> String {
     format!("{} behind, the oldest for {oldest}{trend}.", counted(lag, "record"))
 }
 
-fn removed(name: &str, group: &Group) -> Option<Cause> {
+fn removed(facts: &Facts, name: &str, group: &Group) -> Found {
     let hit: Vec<(&String, u64)> = group
         .partitions
         .iter()
         .map(|(at, reading)| (at, reading.removed))
         .filter(|(_, removed)| *removed > 0)
         .collect();
-    let (worst, _) = hit.iter().max_by_key(|(_, removed)| *removed)?;
+    let Some((worst, _)) = hit.iter().max_by_key(|(_, removed)| *removed) else { return Found::default() };
     let all: u64 = hit.iter().map(|(_, removed)| removed).sum();
     let topic = topic_of(worst);
     let text = format!("{} of {topic} were removed before {name} had read them", counted(all, "record"));
+    let is_old =
+        |reading: &Reading| reading.removed_ms.is_some_and(|ms| facts.time_ms - ms >= LOSS_RECENT_MS);
+    if group.partitions.values().all(|reading| reading.removed == 0 || is_old(reading)) {
+        return Found { lines: vec![format!("{text}, more than an hour ago.")], ..Found::default() };
+    }
     let effects = vec!["they are gone; the group goes on with the first record there is".to_owned()];
-    Some(
-        Cause::new(Code::RecordsRemoved, text)
-            .effects(effects)
-            .next(format!("altair-cli topic describe {}", word(topic))),
-    )
+    let next = format!("altair-cli topic describe {}", word(topic));
+    Found {
+        causes: vec![Cause::new(Code::RecordsRemoved, text).effects(effects).next(next)],
+        ..Found::default()
+    }
 }
 
 /// What its members, or others by its name, were refused.
@@ -112,15 +140,32 @@ fn recent<'a>(facts: &Facts, group: &'a Group) -> Vec<&'a Move> {
     group.moves.iter().filter(|one| facts.time_ms - one.time_ms <= MOVES_MS).collect()
 }
 
+/// Members can share a client id, and each gets a new member id when it returns. A client id therefore flaps only if it rejoined
+/// more often than one restart of each of its members explains.
 fn flapping(facts: &Facts, group: &Group) -> Option<Cause> {
-    let moves = recent(facts, group);
-    let mut by_client: BTreeMap<&str, usize> = BTreeMap::new();
-    moves.iter().for_each(|one| *by_client.entry(one.client.as_str()).or_default() += 1);
-    let (client, times) =
-        by_client.into_iter().max_by_key(|(_, times)| *times).filter(|(_, times)| *times >= MOVES_MAX)?;
-    let last = moves.iter().rev().find(|one| one.client == client)?;
-    let text = format!("{client} came or went {times} times lately; last: {}", last.text);
-    Some(Cause::new(Code::FlappingMember, text).since(moves.first().map(|one| one.time_ms)))
+    let mut by_client: BTreeMap<&str, Vec<&Move>> = BTreeMap::new();
+    for one in recent(facts, group) {
+        by_client.entry(one.client.as_str()).or_default().push(one);
+    }
+    let candidates = by_client.into_iter().filter_map(|(client, moves)| {
+        let mut members = group.members.iter().filter(|(member, _)| member == client).count().max(1);
+        let (mut absent, mut rejoins) = (0_usize, 0_usize);
+        for one in &moves {
+            // Saved facts have only the text to distinguish a departure from an arrival.
+            if one.text.ends_with(" left") {
+                absent += 1;
+                members = members.max(absent);
+            } else if absent > 0 {
+                absent -= 1;
+                rejoins += 1;
+            }
+        }
+        (rejoins > members).then_some((rejoins, members, client, moves))
+    });
+    let (_, members, client, moves) = candidates.max_by_key(|(rejoins, ..)| *rejoins)?;
+    let text = format!("{client} came or went {} times lately; last: {}", moves.len(), moves.last()?.text);
+    let certainty = if members == 1 { Certainty::Proven } else { Certainty::Likely };
+    Some(Cause::new(Code::FlappingMember, text).but(certainty).since(moves.first().map(|one| one.time_ms)))
 }
 
 fn steady(facts: &Facts, group: &Group) -> Option<String> {

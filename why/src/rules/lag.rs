@@ -92,9 +92,11 @@ impl Late<'_> {
     }
 
     fn uncommitted(&self) -> Option<Blame> {
-        let Reading { committed, committed_ms, .. } = self.reading;
+        let Reading { committed, owner, .. } = self.reading;
         let reader = self.reader()?;
-        let since = committed_ms.map(|ms| self.facts.time_ms - ms);
+        // A member may prefetch all its partitions and then process one at a time, so a commit on any of them counts.
+        let owned = self.group.partitions.values().filter(|other| other.owner == *owner);
+        let since = owned.filter_map(|other| other.committed_ms).max().map(|ms| self.facts.time_ms - ms);
         let is_ahead = reader.read > committed.unwrap_or(0);
         if !is_ahead || since.is_some_and(|since| since < COMMITS_STILL_MS) {
             return None;
@@ -165,6 +167,9 @@ impl Late<'_> {
         let (written, read) = (minute(&self.group.written), minute(&self.group.read));
         let busy = self.reader().map(|reader| reader.busy);
         let text = match (written, read) {
+            (Some(written), Some(read)) if read > 0 && read >= written => {
+                format!("{who} is working through a backlog: the group processes {}", rate_text(read))
+            }
             (Some(written), Some(read)) if read > 0 => {
                 format!(
                     "{who} is slower than records come: the group does {}, and {} come",

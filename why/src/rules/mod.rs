@@ -7,12 +7,13 @@ mod groups;
 mod lag;
 mod outage;
 mod queues;
+mod transactions;
 mod writes;
 
 use std::collections::BTreeSet;
 
 use crate::facts::{Facts, topic_of};
-use crate::{Kind, Subject, Weight};
+use crate::{Cause, Code, Kind, Subject, Weight};
 
 pub(crate) use found::Found;
 
@@ -63,7 +64,9 @@ fn cluster(facts: &Facts) -> Found {
     let mut found = outage::all(facts).with(brokers::all(facts)).with(writes::all(facts));
     // What stops one group does not stop the cluster.
     let of_one = |thing: String, one: Found| {
-        let first = one.causes.into_iter().min_by_key(|cause| cause.weight);
+        // An outage is reported once for the whole cluster.
+        let first =
+            one.causes.into_iter().filter(|cause| !outage::is_outage(cause)).min_by_key(|cause| cause.weight);
         first.map(|cause| {
             let weight = cause.weight.max(Weight::Slows);
             cause.weighs(weight).of(thing)
@@ -74,19 +77,40 @@ fn cluster(facts: &Facts) -> Found {
     let queues = facts.queues.keys();
     let queues = queues.filter_map(|name| of_one(format!("queue {name}"), queues::one(facts, name, LATE_MS)));
     found.causes.extend(groups.chain(queues));
+    let partitions = facts.partitions.keys().map(String::as_str);
+    found.causes.extend(transactions::causes(facts, partitions, LATE_MS, Weight::Slows));
     let known: BTreeSet<(String, String)> =
         found.causes.iter().map(|cause| (cause.code.clone(), cause.text.clone())).collect();
-    let of_clients = clients::all(facts).into_iter();
+    let of_clients = clients::all(facts).into_iter().map(confine_to_client);
     found
         .causes
         .extend(of_clients.filter(|cause| !known.contains(&(cause.code.clone(), cause.text.clone()))));
     found
 }
 
+/// A rejection stops the client that gets it, not the cluster or topic that others use.
+fn confine_to_client(cause: Cause) -> Cause {
+    if cause.weight != Weight::Stops {
+        return cause;
+    }
+    cause.weighs(Weight::Threatens).effects(vec!["only this client is affected".to_owned()])
+}
+
 /// A topic, or some of its partitions.
 fn topic(facts: &Facts, name: &str, partitions: &BTreeSet<&str>) -> Found {
     let mut found = outage::of(facts, partitions).with(writes::of(facts, partitions));
-    found.causes.extend(clients::about(facts, "topic", &BTreeSet::from([name])));
+    let rejections = clients::about(facts, "topic", &BTreeSet::from([name])).into_iter();
+    // The size limit is a setting of the topic, whereas a permission belongs to the client.
+    let is_denial = |cause: &Cause| cause.code == Code::MissingRight.name();
+    found
+        .causes
+        .extend(rejections.map(|cause| if is_denial(&cause) { confine_to_client(cause) } else { cause }));
+    found.causes.extend(transactions::causes(
+        facts,
+        partitions.iter().copied(),
+        ASKED_LATE_MS,
+        Weight::Slows,
+    ));
     // A broker matters to whoever has a leader or a replica there.
     let carriers: BTreeSet<u32> = partitions
         .iter()

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::found::Found;
 use crate::facts::{Facts, Partition, Presence, Standing};
 use crate::words::{brokers_are, clock_text, counted, listed};
-use crate::{Cause, Certainty, Code};
+use crate::{Cause, Certainty, Code, Weight};
 
 /// The whole cluster.
 pub(super) fn all(facts: &Facts) -> Found {
@@ -31,6 +31,34 @@ pub(super) fn of(facts: &Facts, partitions: &BTreeSet<&str>) -> Found {
         too_few: count(&[Standing::TooFew]),
     };
     found(facts, &down, &hit)
+}
+
+/// The outage that stops a group or queue which reads these partitions. An unknown
+/// lag always yields a cause, so that it is never reported as healthy.
+pub(super) fn for_reader(facts: &Facts, partitions: &BTreeSet<&str>, is_unknown: bool) -> Option<Cause> {
+    let outage = of(facts, partitions).causes.into_iter().find(|cause| cause.weight == Weight::Stops);
+    match (outage, is_unknown) {
+        // Too few replicas in sync stop producers, not readers.
+        (Some(cause), false) if cause.code == Code::TooFewInSync.name() && facts.undecided.is_none() => None,
+        (None, true) => {
+            let cause =
+                Cause::new(Code::LagUnknown, "the leader of at least one partition did not report the lag");
+            Some(cause.next("altair-cli cluster status"))
+        }
+        (outage, _) => outage,
+    }
+}
+
+/// True for the causes that [`for_reader`] returns.
+pub(super) fn is_outage(cause: &Cause) -> bool {
+    let codes = [Code::NoMajority, Code::TooFewInSync, Code::NoQuorum, Code::LagUnknown];
+    codes.iter().any(|code| code.name() == cause.code)
+}
+
+/// True if a partition has no leader or no majority.
+pub(super) fn is_unavailable(facts: &Facts, partition: &str) -> bool {
+    let standing = facts.partitions.get(partition).map(|one| one.standing);
+    matches!(standing, Some(Standing::NoMajority | Standing::Leaderless))
 }
 
 fn found(facts: &Facts, down: &[u32], hit: &Hit) -> Found {

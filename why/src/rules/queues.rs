@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use super::clients;
 use super::found::Found;
+use super::{clients, outage, transactions};
 use crate::facts::{Endpoint, Facts, Queue};
 use crate::words::{clock_text, counted, duration_text, percent, word};
-use crate::{Cause, Certainty, Code};
+use crate::{Cause, Certainty, Code, Weight};
 
 /// Part of the requests to an endpoint that fail before it counts as not taking them. Unit: percent.
 const FAILING: u64 = 50;
@@ -14,7 +14,10 @@ const FAILING: u64 = 50;
 /// A queue; it is late once its oldest open record waits for so long.
 pub(super) fn one(facts: &Facts, name: &str, late_ms: u64) -> Found {
     let Some(queue) = facts.queues.get(name) else { return Found::default() };
-    let mut found = Found { lines: vec![state(queue)], ..Found::default() };
+    let is_late = queue.open > 0 && queue.oldest_ms >= late_ms;
+    let mut found = of_partitions(facts, queue, late_ms, is_late);
+    // Workers cannot settle records of a partition without a majority.
+    let is_late = is_late && !found.causes.iter().any(|cause| cause.code == Code::NoMajority.name());
     let refused = clients::about(facts, "group", &BTreeSet::from([name]));
     let is_served = refused.iter().any(|cause| cause.code == Code::LeaseTooShort.name());
     found.causes.extend(refused);
@@ -27,7 +30,6 @@ pub(super) fn one(facts: &Facts, name: &str, late_ms: u64) -> Found {
             Cause::new(Code::RecordsRemoved, text).next(format!("altair-cli group describe {}", word(name))),
         );
     }
-    let is_late = queue.open > 0 && queue.oldest_ms >= late_ms;
     if queue.paused && queue.open > 0 {
         let text = format!("{name} is paused: it hands out nothing");
         found
@@ -73,9 +75,29 @@ pub(super) fn one(facts: &Facts, name: &str, late_ms: u64) -> Found {
     found
 }
 
-fn state(queue: &Queue) -> String {
-    if queue.open == 0 {
-        return "All its records are done.".to_owned();
+/// The backlog, and the outages and transactions that keep records from the queue.
+fn of_partitions(facts: &Facts, queue: &Queue, late_ms: u64, is_late: bool) -> Found {
+    let partitions = queue.topics.iter().flat_map(|topic| facts.of_topic(topic));
+    let partitions: BTreeSet<&str> = partitions.map(|(name, _)| name.as_str()).collect();
+    let blockers = transactions::blockers(facts, partitions.iter().copied());
+    let mut lines = vec![state(queue, !blockers.is_empty())];
+    lines.extend(blockers.first().map(|blocker| format!("Not counted yet: {}.", blocker.text())));
+    // With an old backlog, the workers have not reached the transaction yet.
+    let weight = if is_late { Weight::Threatens } else { Weight::Stops };
+    let mut causes = transactions::causes(facts, partitions.iter().copied(), late_ms, weight);
+    // A queue keeps its state in the partitions, so it works without a metadata quorum.
+    let outage = outage::for_reader(facts, &partitions, queue.error.is_some());
+    causes.extend(outage.filter(|cause| queue.error.is_some() || cause.code != Code::NoQuorum.name()));
+    Found { lines, causes, ..Found::default() }
+}
+
+fn state(queue: &Queue, is_blocked: bool) -> String {
+    match (&queue.error, queue.open) {
+        (Some(_), 0) => return "Its backlog is unknown.".to_owned(),
+        (Some(_), open) => return format!("Its backlog is unknown: at least {}.", counted(open, "record")),
+        (None, 0) if is_blocked => return "All its readable records are done.".to_owned(),
+        (None, 0) => return "All its records are done.".to_owned(),
+        (None, _) => {}
     }
     let oldest = duration_text(queue.oldest_ms / 1_000 * 1_000);
     let (leased, waiting) = (queue.leased, queue.waiting);

@@ -42,7 +42,8 @@ impl Api {
             self.group_facts(&image, subject, round()),
             self.queue_facts(&image, subject, round())
         );
-        let named = named(&image, subject);
+        let mut named = named(&image, subject);
+        named.extend(in_transactions(&image, subject, &queues, self.now_ms()));
         let late =
             groups.values().flat_map(|group| &group.partitions).filter(|(_, reading)| is_late(reading));
         let names: BTreeSet<String> =
@@ -58,6 +59,9 @@ impl Api {
         facts.unknown = silent(&words);
         let wanted = wanted(&groups, named, subject.kind == Kind::Cluster);
         (facts.groups, facts.queues) = (groups, queues);
+        if subject.kind == Kind::Group && !facts.knows(subject) {
+            facts.unknown.push(format!("{subject} could not be described"));
+        }
         let more = self.ask_facts(&image, &words, &wanted, round()).await;
         Facts::join([facts].into_iter().chain(more)).unwrap_or_else(|error| Facts {
             unknown: vec![format!("the brokers' answers do not fit together: {error}")],
@@ -163,7 +167,17 @@ impl Api {
         let context = RequestContext::of_broker("explain", deadline);
         let asked = futures::stream::iter(queues).map(|queue| {
             let asked = self.describe_queue(&context, queue.name.0.clone());
-            async move { Some((queue.name.0.clone(), self::queue(asked.await.ok()?, self.now_ms()))) }
+            let topics = image.covered_topics(&queue.settings.topics).into_iter();
+            let topics: Vec<String> = topics.map(|topic| topic.name.clone()).collect();
+            async move {
+                let facts = match asked.await {
+                    Ok(described) => self::queue(described, self.now_ms()),
+                    // The brokers' own queues are not described.
+                    Err(error) if !error.retriable() => return None,
+                    Err(error) => Queue { error: Some(error.message.clone()), ..Queue::default() },
+                };
+                Some((queue.name.0.clone(), Queue { topics, ..facts }))
+            }
         });
         asked.buffer_unordered(QUEUES_AT_ONCE).filter_map(std::future::ready).collect().await
     }
@@ -182,6 +196,30 @@ fn named(image: &MetadataImage, subject: &Subject) -> Vec<TopicPartition> {
     }
 }
 
+/// Partitions that a transaction may block: any of a queue that is asked about, or those of old transactions for the cluster. A
+/// group needs none, because its lag includes blocked records and its late partitions are examined anyway.
+fn in_transactions(
+    image: &MetadataImage,
+    subject: &Subject,
+    queues: &BTreeMap<String, Queue>,
+    now_ms: i64,
+) -> Vec<TopicPartition> {
+    let topics: BTreeSet<&String> = queues.values().flat_map(|queue| &queue.topics).collect();
+    let mut partitions = Vec::new();
+    for (_, one) in image.transactions.open().chain(image.transactions.ending()) {
+        let age_ms = now_ms.saturating_sub(one.state.began_ms().unwrap_or(one.changed_ms));
+        let is_old = u64::try_from(age_ms).is_ok_and(|age_ms| age_ms >= LATE_MS);
+        for at in one.state.partitions() {
+            let Some(topic) = image.topic_by_id(at.topic) else { continue };
+            let is_wanted = if subject.kind == Kind::Cluster { is_old } else { topics.contains(&topic.name) };
+            if is_wanted {
+                partitions.push(TopicPartition { topic: topic.name.clone(), partition: at.partition });
+            }
+        }
+    }
+    partitions
+}
+
 fn is_late(reading: &Reading) -> bool {
     reading.lag_ms >= LATE_MS || reading.error.is_some()
 }
@@ -197,7 +235,8 @@ fn wanted(groups: &BTreeMap<String, Group>, named: Vec<TopicPartition>, busiest:
         Some((of, reading.committed.or(Some(0))))
     });
     let mut partitions: Vec<_> = named.into_iter().map(|of| (of, None)).chain(late).collect();
-    partitions.sort();
+    // Of two entries for one partition, the one with a group's offset is kept.
+    partitions.sort_by(|a, b| (&a.0, a.1.is_none(), a.1).cmp(&(&b.0, b.1.is_none(), b.1)));
     partitions.dedup_by(|b, a| a.0 == b.0);
     partitions.truncate(LOOKED_INTO_MAX);
     Wanted { partitions, busiest }
@@ -222,8 +261,13 @@ fn group(described: GroupDescription) -> Group {
         match &partition.position {
             Some(Ok(position)) => {
                 reading.end = Some(position.high_watermark.0);
-                (reading.lag, reading.lag_ms) = (position.lag.records, position.lag.ms);
+                if position.has_unread {
+                    (reading.lag, reading.lag_ms) = (position.lag.records, position.lag.ms);
+                }
                 reading.removed = position.lag.lost;
+                let has_moved_on = committed.is_some_and(|committed| committed.offset >= position.log_start);
+                reading.removed_ms =
+                    (has_moved_on && position.lag.lost > 0).then_some(partition.loss.time_ms);
             }
             Some(Err(error)) => reading.error = Some(error.message.clone()),
             None => {}
@@ -292,5 +336,6 @@ fn queue(described: QueueDescription, now_ms: i64) -> Queue {
             .iter()
             .find_map(|one| one.result.as_ref().err())
             .map(|error| error.message.clone()),
+        ..Queue::default()
     }
 }

@@ -8,10 +8,11 @@ use disk::Reserve;
 use engine::metadata::image::MetadataImage;
 use engine::partition::{Isolation, Reader, Replica};
 use engine::raft::Doubt;
+use engine::transaction::ONCE;
 use futures::StreamExt as _;
 use futures::future::join_all;
 use tokio::time::{Instant, timeout_at};
-use why::{Broker, Disk, Facts, Key, Partition, Syncs, Writes};
+use why::{Broker, Disk, Facts, Key, Partition, Syncs, Transaction, Writes};
 use wire::ids::{BrokerId, Offset, RaftGroupId, TopicPartition};
 use wire::record::decode_records;
 
@@ -169,10 +170,27 @@ impl Api {
             written: Some(self.0.traffic.records(replica.group())),
             writes: (times.entries > 0).then_some(writes),
             cold_reads: replica.cold_reads(),
+            transaction: blocking_transaction(&self.parts().metadata.image(), replica),
             readers: replica.readers.all().iter().map(|one| reader(one, now)).collect(),
             ..Partition::default()
         }
     }
+}
+
+/// The open transaction that holds back the partition's last stable offset.
+fn blocking_transaction(image: &MetadataImage, replica: &Replica) -> Option<Transaction> {
+    let written = replica.open_transactions().into_iter().filter_map(|(_, open)| Some((open.first?, open)));
+    let (first, open) = written.min_by_key(|(first, _)| *first)?;
+    let mut unfinished = image.transactions.open().chain(image.transactions.ending());
+    let known = unfinished.find(|(_, one)| one.state.number() == Some(open.number));
+    Some(Transaction {
+        id: known.map(|(id, _)| id).filter(|id| !id.starts_with(ONCE)).cloned().unwrap_or_default(),
+        number: open.number,
+        since_ms: open.since_ms,
+        timeout_ms: known.map(|(_, one)| one.timeout_ms.into()),
+        first,
+        blocked: replica.readable_end(Isolation::Uncommitted).0.saturating_sub(first),
+    })
 }
 
 fn busiest(image: &MetadataImage, groups: &[RaftGroupId]) -> Vec<TopicPartition> {

@@ -166,6 +166,9 @@ impl Api {
             if !self.may_read(context, &topic_of(name)) {
                 partition.keys.iter_mut().for_each(|key| key.key.clear());
             }
+            let hidden =
+                partition.transaction.as_mut().filter(|one| !sees(ResourceKind::TransactionalId, &one.id));
+            hidden.into_iter().for_each(|transaction| transaction.id.clear());
         }
         facts.groups.retain(|name, _| sees(ResourceKind::Group, name));
         for group in facts.groups.values_mut() {
@@ -173,6 +176,7 @@ impl Api {
         }
         facts.queues.retain(|name, _| sees(ResourceKind::Group, name));
         for (name, queue) in &mut facts.queues {
+            queue.topics.retain(|topic| sees(ResourceKind::Topic, topic));
             // What an endpoint answers is for those who may see it; others hear of what kind it was.
             let endpoint = queue.endpoint.as_mut().filter(|_| !sees(ResourceKind::Subscription, name));
             endpoint.into_iter().for_each(|endpoint| endpoint.error = endpoint.fault.clone());
