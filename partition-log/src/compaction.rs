@@ -7,6 +7,8 @@
 //! - **Invariant:** a record goes only if a newer one of its key is below the same bound, or if it is a deletion that every replica has
 //!   carried out. The last record below the bound stays.
 //! - **Invariant:** what is left depends on the records and the bounds alone, not on segments or on earlier rounds.
+//! - **Invariant:** with time retention, segments are merged only within one roll interval. A segment expires with its newest record, so
+//!   merging old records with new ones would keep them for ever.
 //! - **Invariant:** replaced segments stay until no state on disk names them.
 
 use std::collections::BTreeMap;
@@ -39,7 +41,7 @@ const FILLER_MAX: u64 = 1 << 31;
 pub struct Bounds {
     /// Records below it go if their key has a newer one below it.
     pub upto: Offset,
-    /// Deletions below it go, too.
+    /// Deletions and abort markers below it go, too.
     pub tombstones: Offset,
 }
 
@@ -70,6 +72,8 @@ pub struct Compaction {
     /// By producer, ascending.
     aborted: BTreeMap<ProducerId, Vec<Range<u64>>>,
     segment_bytes: u64,
+    /// Longest time that the records of merged segments may span; `None` without time retention.
+    roll_interval_ms: Option<u64>,
     inputs: Vec<Arc<Segment>>,
     /// Number of the first record of each segment.
     firsts: Vec<u64>,
@@ -121,6 +125,7 @@ impl PartitionLog {
             bounds,
             aborted: of_producers,
             segment_bytes: self.config().segment_bytes,
+            roll_interval_ms: self.roll_interval_ms(),
             inputs: segments,
             firsts: Vec::new(),
             seen: 0,
@@ -189,8 +194,9 @@ impl Compaction {
             let mut of_batch = Vec::new();
             let mut number = self.seen;
             if header.is_control() || is_aborted(&self.aborted, &header) {
-                // The end of a commit is of no use any more. That of an abort stays: readers of stored batches wait for it.
-                let mut goes = !header.is_control();
+                // A commit marker is of no use any more. An abort marker stays as long as a tombstone does: a consumer that has read
+                // aborted batches, possibly from a slower replica, waits for it.
+                let mut goes = !header.is_control() || header.base_offset < self.bounds.tombstones.0;
                 let read =
                     keys(&batch, |record| goes |= record.key.is_some_and(|key| key.last() == Some(&1)));
                 let numbers = number..number + u64::from(header.record_count.cast_unsigned());
@@ -236,11 +242,17 @@ impl Compaction {
         let is_whole = |at: usize| superseded.count(records(at).start, records(at).end) == 0;
         if self.scan.is_none() {
             let is_large = |at: usize| self.inputs[at].len() >= self.segment_bytes / 2;
+            let is_too_late = |open: &mut Writer| {
+                open.inputs.first().is_some_and(|first| !may_merge(first, segment, self.roll_interval_ms))
+            };
+            if let Some(writer) = writer.take_if(is_too_late) {
+                self.freed += writer.finish()?;
+            }
             // Small ones are joined, unless there is nothing to join them with.
-            let joins_next = self
-                .inputs
-                .get(self.at + 1)
-                .is_some_and(|_| !(is_whole(self.at + 1) && is_large(self.at + 1)));
+            let joins_next = self.inputs.get(self.at + 1).is_some_and(|next| {
+                !(is_whole(self.at + 1) && is_large(self.at + 1))
+                    && may_merge(segment, next, self.roll_interval_ms)
+            });
             if is_whole(self.at) && (is_large(self.at) || writer.is_none() && !joins_next) {
                 if let Some(writer) = writer.take() {
                     self.freed += writer.finish()?;
@@ -290,6 +302,15 @@ impl Compaction {
         self.scan = Some(scan);
         Ok(Step::More { bytes })
     }
+}
+
+/// True if the records of two segments arrived within one roll interval, or if their age does not matter or is unknown.
+fn may_merge(older: &Segment, newer: &Segment, roll_interval_ms: Option<u64>) -> bool {
+    let (Some(interval_ms), Some(older), Some(newer)) = (roll_interval_ms, older.taken(), newer.taken())
+    else {
+        return true;
+    };
+    newer.last_ms <= older.first_ms.saturating_add_unsigned(interval_ms)
 }
 
 /// True if the batch belongs to a transaction that was aborted: it must not hide an older record of its key.

@@ -1,6 +1,6 @@
 //! The writer of a partition log.
 
-use std::ops::RangeInclusive;
+use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -170,6 +170,17 @@ impl PartitionLog {
     #[must_use]
     pub fn bytes_from(&self, offset: Offset) -> u64 {
         self.shared.view().segments.range(offset.0..).map(|(_, segment)| segment.len()).sum()
+    }
+
+    /// Estimated bytes of a range of offsets. A segment that is partly in the range counts by its share of the offsets.
+    #[must_use]
+    pub fn bytes_between(&self, offsets: Range<Offset>) -> u64 {
+        let share = |segment: &Arc<Segment>| {
+            let (base, next) = (segment.base(), segment.next());
+            let inside = next.min(offsets.end.0).saturating_sub(base.max(offsets.start.0));
+            segment.len().saturating_mul(inside).div_ceil((next - base).max(1))
+        };
+        self.shared.view().segments.values().map(share).sum()
     }
 
     /// Number of segments.
@@ -401,11 +412,14 @@ impl PartitionLog {
         Ok(segment)
     }
 
+    /// Longest time that the records of one segment may span; `None` without time retention.
+    pub(crate) fn roll_interval_ms(&self) -> Option<u64> {
+        self.config.retention_ms.map(|retention| (retention / ROLLS_PER_RETENTION).max(1))
+    }
+
     fn is_full(&self, active: &Segment, next: u64, len: u64, age_ms: i64) -> bool {
-        let old = self.config.retention_ms.is_some_and(|retention| {
-            let span = (retention / ROLLS_PER_RETENTION).max(1);
-            u64::try_from(age_ms).is_ok_and(|age| age >= span)
-        });
+        let old =
+            self.roll_interval_ms().is_some_and(|span| u64::try_from(age_ms).is_ok_and(|age| age >= span));
         let large = active.len().saturating_add(len) > self.config.segment_bytes.min(SEGMENT_BYTES_MAX);
         let many = next - active.base() > u64::from(u32::MAX);
         active.len() > 0 && (old || large || many)

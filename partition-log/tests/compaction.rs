@@ -11,9 +11,9 @@ use disk::Disk;
 use disk::faulty::FaultyDisk;
 use partition_log::{Bounds, LogConfig, PartitionLog, ReadOutcome, StateSnapshot, Step};
 use proptest::prelude::*;
-use wire::ids::{LeaderEpoch, Offset};
+use wire::ids::{LeaderEpoch, Offset, ProducerId};
 use wire::limits::INFLATED_BYTES_MAX;
-use wire::record::{Compression, RecordBatchBuilder, decode_records};
+use wire::record::{Compression, RecordBatchBuilder, decode_records, marker};
 
 /// Key and value of a record; neither has to be there.
 type Pair = (Option<u8>, Option<u16>);
@@ -181,4 +181,42 @@ fn a_log_of_few_keys_takes_little_room_once_no_state_names_the_rest() {
     (0..2).for_each(|_| _ = save(&mut log));
     assert_eq!(segments(), ["00000000000000004000.log", "compacted-1"]);
     assert_eq!(read(&log).len(), 2);
+}
+
+#[test]
+fn records_expire_on_time_however_often_their_segments_are_rewritten() {
+    let mut log = open(&FaultyDisk::new(1), 1 << 20, None);
+    log.configure(LogConfig { retention_ms: Some(8_000), ..config(1 << 20) });
+    // Each batch has a key of its own, and one that makes the next round rewrite its segment.
+    for step in 0..100_u8 {
+        let now_ms = i64::from(step) * 250;
+        let records = [(Some(step), Some(1)), (Some(255), Some(1))];
+        log.append(batch(&records, Compression::None), LeaderEpoch(0), now_ms).unwrap();
+        let upto = log.next_offset();
+        compact(&mut log, Bounds { upto, ..Bounds::default() });
+        if let Some(target) = log.retention_target(Some(now_ms)) {
+            log.set_log_start(target).unwrap();
+        }
+        let oldest = read(&log).into_values().find_map(|(key, _)| key).unwrap();
+        let age_ms = now_ms - i64::from(oldest) * 250;
+        assert!(
+            (now_ms.min(8_000)..=9_000).contains(&age_ms),
+            "the oldest record is {age_ms} ms old at {now_ms}"
+        );
+        assert!(log.segment_count() <= 10, "segments of one roll interval are still merged");
+    }
+}
+
+#[test]
+fn an_abort_marker_is_removed_with_the_tombstones_around_it() {
+    let mut log = open(&FaultyDisk::new(1), 1 << 20, None);
+    for _ in 0..2 {
+        log.append(marker(ProducerId(1), 0, false, 5).unwrap(), LeaderEpoch(0), 5).unwrap();
+    }
+    log.append(batch(&[(Some(1), Some(1))], Compression::None), LeaderEpoch(0), 5).unwrap();
+    let upto = log.next_offset();
+    for (tombstones, left) in [(0, &[0, 1, 2][..]), (1, &[1, 2]), (3, &[2])] {
+        compact(&mut log, Bounds { upto, tombstones: Offset(tombstones) });
+        assert_eq!(read(&log).into_keys().collect::<Vec<_>>(), left);
+    }
 }
