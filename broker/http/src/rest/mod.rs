@@ -20,6 +20,7 @@ mod left_out;
 mod lookup;
 mod member;
 mod messages;
+mod newest;
 mod openapi;
 mod operation;
 mod origin;

@@ -28,6 +28,7 @@ use wire::place::Place;
 use super::cursor::Cursor;
 use super::late::{Found, Late, at_times};
 use super::lookup;
+use super::newest::find_newest;
 use super::record::{Record, TopicMark};
 use super::span::{Span, Trouble};
 
@@ -44,9 +45,6 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(10);
 const PAUSE: Duration = Duration::from_millis(100);
 /// How soon after a look at the metadata the next change is looked at: some clusters change all the time.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// To find the newest messages of several partitions together, as many of each partition are read. This bounds the work, and the
-/// memory for it.
-const NEWEST_MAX: usize = 10_000;
 
 /// Messages of a partition that were removed before they were read.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
@@ -262,10 +260,9 @@ impl Reader {
     ) -> Result<(), ApiError> {
         let mut newest: BTreeMap<u64, Vec<u64>> = BTreeMap::new();
         for place in places {
-            if let Place::Before(count) = place
-                && of.len() > 1
-            {
-                newest.insert(*count, newest_of(&self.api, &self.context, of, bounds, *count).await?);
+            if let Place::Before(count) = place {
+                let logs: Vec<_> = bounds.iter().map(|bounds| bounds.first..bounds.end).collect();
+                newest.insert(*count, find_newest(&self.api, &self.context, of, &logs, *count).await?);
             }
         }
         for (number, (at, bounds)) in of.iter().zip(bounds).enumerate() {
@@ -275,10 +272,9 @@ impl Reader {
                     Place::Earliest => bounds.first,
                     Place::Latest => bounds.end,
                     Place::Offset(offset) => offset,
-                    Place::Before(count) => match newest.get(&count).and_then(|begins| begins.get(number)) {
-                        Some(begin) => *begin,
-                        None => bounds.end.saturating_sub(count),
-                    },
+                    Place::Before(count) => {
+                        *newest.get(&count).and_then(|begins| begins.get(number)).unwrap_or(&bounds.end)
+                    }
                     Place::Time(_) | Place::Ago(_) => times.next().unwrap_or(bounds.end),
                 };
                 wanted.clamp(bounds.first, bounds.end.max(bounds.first))
@@ -700,51 +696,6 @@ async fn bounds(
         }
     });
     Ok(bounds.collect())
-}
-
-/// Where the newest `count` messages of several partitions together begin in each of them.
-async fn newest_of(
-    api: &Api,
-    context: &RequestContext,
-    of: &[TopicPartition],
-    bounds: &[Bounds],
-    count: u64,
-) -> Result<Vec<u64>, ApiError> {
-    let begins = bounds.iter().map(|bounds| bounds.end.saturating_sub(count).max(bounds.first));
-    let begins: Vec<u64> = begins.collect();
-    let left: u64 = bounds.iter().zip(&begins).map(|(bounds, begin)| bounds.end.saturating_sub(*begin)).sum();
-    if left <= count {
-        return Ok(begins);
-    }
-    let count = usize::try_from(count).unwrap_or(usize::MAX);
-    if count > NEWEST_MAX {
-        let message = format!("at most the newest {NEWEST_MAX} messages of several partitions can be found");
-        return Err(ApiError::new(ErrorCode::InvalidRequest, message)
-            .hint("name a time, such as @-15m, or one partition"));
-    }
-    let mut look = Reader::new(api.clone(), context.clone());
-    for (at, (bounds, begin)) in of.iter().zip(bounds.iter().zip(begins)) {
-        look.add_part(at.clone(), begin..bounds.end);
-    }
-    let mut newest: Vec<(i64, TopicPartition, u64)> = Vec::new();
-    loop {
-        let records = match Box::pin(look.next(Instant::now())).await? {
-            Reading::Records(records) => records,
-            Reading::Missed(_) => continue,
-            Reading::CaughtUp | Reading::Idle | Reading::Done => break,
-        };
-        newest.extend(records.into_iter().map(|Record { topic, partition, record, .. }| {
-            let at = TopicPartition { topic: topic.to_string(), partition: partition.into() };
-            (record.timestamp_ms, at, record.offset.0)
-        }));
-        newest.sort_unstable_by(|a, b| b.cmp(a));
-        newest.truncate(count);
-    }
-    let begin = |(at, bounds): (&TopicPartition, &Bounds)| {
-        let kept = newest.iter().filter(|(_, of, _)| of == at).map(|(.., offset)| *offset).min();
-        kept.unwrap_or(bounds.end)
-    };
-    Ok(of.iter().zip(bounds).map(begin).collect())
 }
 
 fn request(of: &[(TopicPartition, u64)], wait: Duration, filter: Option<Arc<Filter>>) -> FetchRequest {

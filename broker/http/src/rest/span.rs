@@ -78,6 +78,11 @@ impl Span {
                 if record.offset.0 < self.next || self.is_done() {
                     continue;
                 }
+                if let Some(end) = self.end.filter(|end| record.offset.0 >= *end) {
+                    // The span ends in a gap: its last offsets are markers, aborted or compacted.
+                    self.next = end;
+                    continue;
+                }
                 self.next = record.offset.0 + 1;
                 let record = Record { topic: Arc::clone(&topic), mark, partition: at.partition.0, record };
                 *left = left.saturating_sub(record.bytes());

@@ -1,9 +1,11 @@
 //! Which part of which partition is read, as far as their leaders tell.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use client::{Client, ClientError, ConsumerConfig, Position, TopicPartition};
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use tokio::time::Instant;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::PartitionIndex;
@@ -17,8 +19,12 @@ use crate::output::first_of;
 
 /// Longest wait of one poll.
 pub(super) const POLL: Duration = Duration::from_millis(500);
+/// Longest wait of one poll during a search. It is short because a poll does not return when it only passes markers.
+const SEARCH_POLL: Duration = Duration::from_millis(20);
 /// Partitions that a message names.
 const NAMED_MAX: usize = 8;
+/// Partitions that are searched for their last records at the same time.
+const CONCURRENT_SEARCHES: usize = 16;
 
 /// The part of a partition that is read; `end` is not included.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -152,12 +158,26 @@ impl<'a> Bounds<'a> {
             Place::Offset(offset) => {
                 return self.map(|begin, end| clamp(offset, begin, end, self.begin.len()));
             }
-            Place::Before(n) => return self.map(|begin, end| Ok(end.saturating_sub(n).max(begin))),
+            Place::Before(n) => return self.before_end(n).await,
             Place::Time(ms) => ms,
             Place::Ago(ms) => brokers_time::ago(self.asking.0, ms).await?,
         };
         let of: Vec<TopicPartition> = self.begin.keys().cloned().collect();
         offsets(self.asking, &of, Position::Timestamp(at_time)).await
+    }
+
+    /// Where the last `count` records of each partition begin.
+    async fn before_end(&self, count: u64) -> Result<Offsets, Failure> {
+        let ends = self.map(|_, end| Ok(end))?;
+        let search = |(at, end): (TopicPartition, Result<u64, ApiError>)| async move {
+            let (Some(Ok(begin)), Ok(last)) = (self.begin.get(&at), &end) else { return Ok((at, end)) };
+            match find_last_records(self.asking, &at, *begin..*last, count).await {
+                Ok(offset) => Ok((at, Ok(offset))),
+                Err(error) if error.retriable() => Ok((at, Err(error))),
+                Err(error) => Err(Failure::Api(error)),
+            }
+        };
+        stream::iter(ends).map(search).buffer_unordered(CONCURRENT_SEARCHES).try_collect().await
     }
 
     fn map(&self, offset: impl Fn(u64, u64) -> Result<u64, Failure>) -> Result<Offsets, Failure> {
@@ -171,6 +191,46 @@ impl<'a> Bounds<'a> {
         };
         self.begin.iter().map(of).collect()
     }
+}
+
+/// Where the last `count` records among the offsets `unread` begin. Transaction markers, aborted batches and compacted records leave
+/// gaps between offsets, so the partition is read backwards, in windows of doubling size, until enough records are found.
+async fn find_last_records(
+    (client, timeout): (&Client, Duration),
+    at: &TopicPartition,
+    mut unread: std::ops::Range<u64>,
+    count: u64,
+) -> Result<u64, ApiError> {
+    let mut consumer = client.consumer(ConsumerConfig::default()).map_err(ClientError::into_api)?;
+    let (mut missing, mut window) = (count, count);
+    while missing > 0 {
+        if unread.end.saturating_sub(unread.start) <= missing {
+            return Ok(unread.start);
+        }
+        let start = unread.end.saturating_sub(window).max(unread.start);
+        consumer.assign([(at.topic.as_str(), at.partition.0)]).await.map_err(ClientError::into_api)?;
+        consumer.seek(&at.topic, at.partition.0, Position::Offset(start)).map_err(ClientError::into_api)?;
+        let (mut found, mut next, mut last_progress) = (VecDeque::new(), start, Instant::now());
+        while next < unread.end {
+            let records = consumer.poll(SEARCH_POLL).await.map_err(ClientError::into_api)?;
+            found.extend(records.iter().map(|record| record.offset).filter(|offset| *offset < unread.end));
+            found.drain(..found.len().saturating_sub(usize::try_from(missing).unwrap_or(usize::MAX)));
+            match consumer.positions().remove(at).flatten().filter(|position| *position > next) {
+                Some(position) => (next, last_progress) = (position, Instant::now()),
+                None if last_progress.elapsed() > timeout => {
+                    return Err(ApiError::new(
+                        ErrorCode::Timeout,
+                        format!("{at} returned no records in time"),
+                    ));
+                }
+                None => {}
+            }
+        }
+        missing -= found.len() as u64;
+        unread.end = found.front().copied().unwrap_or(start);
+        window = window.saturating_mul(2);
+    }
+    Ok(unread.end)
 }
 
 fn no_leader(at: &TopicPartition) -> ApiError {

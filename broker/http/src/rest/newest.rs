@@ -1,0 +1,97 @@
+//! Finds where the newest messages of some partitions begin.
+//!
+//! Offsets do not count messages: transaction markers, aborted batches and compacted records leave gaps. So each partition is read
+//! backwards, in windows of doubling size, until enough messages are found.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use api::{Api, RequestContext};
+use tokio::time::Instant;
+use wire::api_error::ApiError;
+use wire::error_code::ErrorCode;
+use wire::ids::TopicPartition;
+
+use super::reader::{Reader, Reading};
+use super::record::Record;
+
+/// To find the newest messages of several partitions together, as many of each partition are read. This bounds the work, and the
+/// memory for it.
+const NEWEST_MAX: usize = 10_000;
+
+/// The search in one partition.
+struct PartitionSearch {
+    /// Offsets that have not been read yet.
+    unread: Range<u64>,
+    /// Messages found so far.
+    found: usize,
+}
+
+/// Where the newest `count` messages of the partitions together begin in each of them. `logs` has the offsets of each partition.
+pub(super) async fn find_newest(
+    api: &Api,
+    context: &RequestContext,
+    of: &[TopicPartition],
+    logs: &[Range<u64>],
+    count: u64,
+) -> Result<Vec<u64>, ApiError> {
+    let lengths = || logs.iter().map(|log| log.end.saturating_sub(log.start));
+    let by_offsets = || logs.iter().map(|log| window_start(log, count)).collect();
+    if count == 0 || lengths().sum::<u64>() <= count {
+        return Ok(by_offsets());
+    }
+    // The order of one partition is that of its offsets, whatever the timestamps say.
+    let is_single = lengths().filter(|length| *length > 0).count() == 1;
+    let wanted = usize::try_from(count).unwrap_or(usize::MAX);
+    if wanted > NEWEST_MAX {
+        let message = format!("at most the newest {NEWEST_MAX} messages of several partitions can be found");
+        let error = ApiError::new(ErrorCode::InvalidRequest, message)
+            .hint("name a time, such as @-15m, or one partition");
+        return if is_single { Ok(by_offsets()) } else { Err(error) };
+    }
+    let searches = logs.iter().map(|log| PartitionSearch { unread: log.clone(), found: 0 });
+    let mut searches: BTreeMap<&TopicPartition, PartitionSearch> = of.iter().zip(searches).collect();
+    let mut newest: Vec<Reverse<(i64, TopicPartition, u64)>> = Vec::new();
+    let mut window = count;
+    while !searches.is_empty() {
+        let mut reader = Reader::new(api.clone(), context.clone());
+        for (at, search) in &mut searches {
+            let start = window_start(&search.unread, window);
+            reader.add_part((*at).clone(), start..search.unread.end);
+            search.unread.end = start;
+        }
+        while let Some(records) = next_records(&mut reader).await? {
+            for Record { topic, partition, record, .. } in records {
+                let at = TopicPartition { topic: topic.to_string(), partition: partition.into() };
+                if let Some(search) = searches.get_mut(&at) {
+                    search.found += 1;
+                }
+                newest.push(Reverse((if is_single { 0 } else { record.timestamp_ms }, at, record.offset.0)));
+            }
+            newest.sort_unstable();
+            newest.truncate(wanted);
+        }
+        searches.retain(|_, search| search.found < wanted && !search.unread.is_empty());
+        window = window.saturating_mul(2);
+    }
+    let begin = |(at, log): (&TopicPartition, &Range<u64>)| {
+        let kept = newest.iter().filter(|Reverse((_, of, _))| of == at);
+        kept.map(|Reverse((.., offset))| *offset).min().unwrap_or(log.end)
+    };
+    Ok(of.iter().zip(logs).map(begin).collect())
+}
+
+/// Start of the last `length` offsets of a range.
+fn window_start(offsets: &Range<u64>, length: u64) -> u64 {
+    offsets.end.saturating_sub(length).max(offsets.start)
+}
+
+/// The next records of a reader; `None` at its end.
+async fn next_records(reader: &mut Reader) -> Result<Option<Vec<Record>>, ApiError> {
+    Ok(match Box::pin(reader.next(Instant::now())).await? {
+        Reading::Records(records) => Some(records),
+        Reading::Missed(_) => Some(Vec::new()),
+        Reading::CaughtUp | Reading::Idle | Reading::Done => None,
+    })
+}
