@@ -1,5 +1,6 @@
 //! Readers of a partition log. They hold a lock only for lookups, never during disk access.
 
+use std::cmp::Reverse;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -173,7 +174,8 @@ impl LogReader {
     }
 
     /// The first record below `upto` with a timestamp of at least `timestamp_ms`, and its timestamp. Waits
-    /// for the disk, and decompresses the batch that contains the record.
+    /// for the disk, and decompresses the batch that contains the record. Transaction markers never match, nor do
+    /// batches for which `is_hidden` is true.
     ///
     /// # Errors
     /// [`LogError::Corrupt`] or [`LogError::Disk`].
@@ -181,6 +183,7 @@ impl LogReader {
         &self,
         timestamp_ms: i64,
         upto: Offset,
+        is_hidden: &dyn Fn(&BatchHeader) -> bool,
     ) -> Result<Option<(Offset, i64)>, LogError> {
         let view = self.shared.view();
         let log_start = Offset(view.log_start);
@@ -200,6 +203,9 @@ impl LogReader {
                 if header.max_timestamp < timestamp_ms || header.next_offset() <= log_start {
                     continue;
                 }
+                if header.is_control() || is_hidden(&header) {
+                    continue;
+                }
                 if let Some((offset, time)) = first_since(&header, &batch, timestamp_ms, log_start) {
                     return Ok((offset < upto).then_some((offset, time)));
                 }
@@ -209,41 +215,55 @@ impl LogReader {
     }
 
     /// The record below `upto` with the latest timestamp, the first if several have it, and that. Waits for the disk.
+    /// Skips the same batches as [`LogReader::offset_for_time`].
     ///
     /// # Errors
     /// [`LogError::Corrupt`] or [`LogError::Disk`].
-    pub fn newest_by_time(&self, upto: Offset) -> Result<Option<(Offset, i64)>, LogError> {
+    pub fn newest_by_time(
+        &self,
+        upto: Offset,
+        is_hidden: &dyn Fn(&BatchHeader) -> bool,
+    ) -> Result<Option<(Offset, i64)>, LogError> {
         let latest = {
             let view = self.shared.view();
             let segments = view.segments.values().filter(|segment| segment.base() < upto.0);
             segments.map(|segment| segment.max_timestamp()).max()
         };
         let Some(latest) = latest else { return Ok(None) };
-        match self.offset_for_time(latest, upto)? {
-            // The record that a segment remembers may lie below the log start, or not be readable yet.
-            None => self.newest_by_scan(upto),
+        match self.offset_for_time(latest, upto, is_hidden)? {
+            // The record that a segment remembers may lie below the log start, be skipped, or not be readable yet.
+            None => self.newest_by_scan(upto, is_hidden),
             found => Ok(found),
         }
     }
 
-    fn newest_by_scan(&self, upto: Offset) -> Result<Option<(Offset, i64)>, LogError> {
-        let (log_start, segments) = {
+    fn newest_by_scan(
+        &self,
+        upto: Offset,
+        is_hidden: &dyn Fn(&BatchHeader) -> bool,
+    ) -> Result<Option<(Offset, i64)>, LogError> {
+        let (log_start, mut segments) = {
             let view = self.shared.view();
             (Offset(view.log_start), view.segments.values().cloned().collect::<Vec<Arc<Segment>>>())
         };
         let mut latest: Option<i64> = None;
+        // In this order the first segment usually rules out all others.
+        segments.sort_by_cached_key(|segment| Reverse(segment.max_timestamp()));
         for segment in segments.iter().filter(|segment| segment.base() < upto.0) {
+            if latest >= Some(segment.max_timestamp()) {
+                continue;
+            }
             let Some(mut scan) = segment.scan_for_time(i64::MIN)? else { continue };
             while let Scanned::Batch((header, batch)) = scan.next()? {
                 if header.base_offset >= upto.0 {
                     break;
                 }
-                if header.next_offset() > log_start {
+                if header.next_offset() > log_start && !header.is_control() && !is_hidden(&header) {
                     latest = latest.max(latest_from(&header, &batch, log_start));
                 }
             }
         }
-        latest.map_or(Ok(None), |latest| self.offset_for_time(latest, upto))
+        latest.map_or(Ok(None), |latest| self.offset_for_time(latest, upto, is_hidden))
     }
 
     /// Raw bytes of the log file of a segment, by its first offset and its generation, for a replica that catches up and checks them itself.

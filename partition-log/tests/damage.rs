@@ -80,7 +80,7 @@ fn reopened_is_right(host: &Host, model: &Model) {
         let found = log.reader().read(Offset(from), log.next_offset(), 400, false).unwrap();
         assert_eq!(found, ReadOutcome::Data(model.read(from, model.next(), 400).unwrap().into()));
         let time = i64::try_from(from / 2).unwrap();
-        let since = log.reader().offset_for_time(time, log.next_offset()).unwrap();
+        let since = log.reader().offset_for_time(time, log.next_offset(), &|_| false).unwrap();
         assert_eq!(since.map(|(at, time)| (at.0, time)), model.since(time, model.next()));
     }
 }

@@ -106,7 +106,7 @@ impl Run {
             }
             Op::Time { timestamp, upto } => {
                 let upto = upto.index(usize::try_from(self.model.next()).unwrap() + 1) as u64;
-                let found = self.log.reader().offset_for_time(*timestamp, Offset(upto)).unwrap();
+                let found = self.log.reader().offset_for_time(*timestamp, Offset(upto), &|_| false).unwrap();
                 assert_eq!(found.map(|(at, time)| (at.0, time)), self.model.since(*timestamp, upto));
             }
         }

@@ -33,5 +33,8 @@ fn a_log_on_real_files_is_reopened_and_trimmed() {
     log.flush().unwrap();
     let files = disk.list(&dir).unwrap().iter().filter(|entry| entry.name.ends_with(".log")).count();
     assert_eq!(files, log.segment_count());
-    assert_eq!(log.reader().offset_for_time(55, log.next_offset()).unwrap(), Some((Offset(55), 55)));
+    assert_eq!(
+        log.reader().offset_for_time(55, log.next_offset(), &|_| false).unwrap(),
+        Some((Offset(55), 55))
+    );
 }

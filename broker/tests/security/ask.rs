@@ -240,9 +240,10 @@ async fn records(api: &Api, context: &RequestContext, operation: Operation) -> R
             let query = EpochQuery { topic, partition, epoch: 0.into(), known: None };
             api.epoch_end(context, query).await.map(drop)
         }
-        Operation::FindNewestRecord => {
-            api.newest_record(context, TopicPartition { topic, partition }).await.map(drop)
-        }
+        Operation::FindNewestRecord => api
+            .newest_record(context, TopicPartition { topic, partition }, Isolation::Committed)
+            .await
+            .map(drop),
         Operation::DescribeProducers => {
             api.describe_producers(context, &TopicPartition { topic, partition }).map(drop)
         }

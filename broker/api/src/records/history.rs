@@ -3,9 +3,10 @@
 
 use engine::metadata::error::MetaError;
 use engine::metadata::level;
-use engine::partition::ProducerDescription;
+use engine::partition::{Isolation, ProducerDescription};
 use futures::future::BoxFuture;
 use wire::api_error::ApiError;
+use wire::error_code::ErrorCode;
 use wire::ids::{LeaderEpoch, Offset, PartitionIndex, TopicId, TopicPartition};
 use wire::record::ProducerStamp;
 
@@ -65,19 +66,21 @@ impl Records {
         &self,
         context: &RequestContext,
         of: TopicPartition,
+        isolation: Isolation,
     ) -> BoxFuture<'_, Result<Option<(Offset, i64)>, ApiError>> {
         let deadline = context.deadline;
         self.serve(self.admit(context, Operation::FindNewestRecord, &[&of.topic]), async move {
             let image = self.parts().metadata.image();
             let replica = self.replica(&image, self.topic(&image, &of.topic)?, of.partition)?;
-            replica.newest_record(deadline).await
+            replica.newest_record(isolation, deadline).await
         })
     }
 
     /// Producers that number their batches, by their ids; those that were silent for long are forgotten.
     ///
     /// # Errors
-    /// `NotLeader` if this broker does not lead the partition.
+    /// `NotLeader` if this broker has no replica of the partition. Followers respond too, because `kafka-transactions.sh find-hanging`
+    /// asks a broker about all of its replicas.
     pub fn describe_producers(
         &self,
         context: &RequestContext,
@@ -86,7 +89,7 @@ impl Records {
         self.admit(context, Operation::DescribeProducers, &[&of.topic])?;
         let image = self.parts().metadata.image();
         let replica = self.replica(&image, self.topic(&image, &of.topic)?, of.partition)?;
-        if replica.is_leader() { Ok(replica.producers()) } else { Err(replica.not_leader()) }
+        Ok(replica.producers())
     }
 
     /// Lets a producer go on in the middle of its numbers where the partition knows nothing of it: because its topic was deleted and made
@@ -118,11 +121,12 @@ impl Records {
         })
     }
 
-    /// Removes the records of a partition below an offset, or all that can be read if there is none. Returns the first offset that is
+    /// Removes the records of a partition below an offset, or all of them if there is none. Returns the first offset that is
     /// stored then.
     ///
     /// # Errors
-    /// `NotLeader` if this broker does not lead the partition; `OffsetOutOfRange`; `TopicProtected`.
+    /// `NotLeader` if this broker does not lead the partition; `OffsetOutOfRange`; `TopicProtected` if the topic is
+    /// protected, or its cleanup policy does not include `delete`.
     ///
     /// # Cancel safety
     /// What was proposed may still take effect.
@@ -139,6 +143,12 @@ impl Records {
             let topic = self.topic(&image, &of.topic)?;
             if topic.marks.protected {
                 return Err(MetaError::TopicProtected { name: of.topic, keeps_less: true }.into());
+            }
+            if !topic.cleanup().deletes {
+                let message =
+                    format!("records of the compacted topic {:?} cannot be deleted by offset", of.topic);
+                return Err(ApiError::new(ErrorCode::TopicProtected, message)
+                    .hint("write tombstones for their keys, or set its cleanup_policy to compact,delete"));
             }
             let replica = self.replica(&image, topic, of.partition)?;
             if !replica.is_leader() {

@@ -298,7 +298,7 @@ pub(crate) fn offsets_out(request: &ListOffsetsRequest) -> pb::ListOffsetsReques
             OffsetSpec::Earliest => At::Earliest(true),
             // Only doors ask for the end that ask their own broker.
             OffsetSpec::Latest | OffsetSpec::End => At::Latest(true),
-            OffsetSpec::Timestamp(ms) => At::TimestampMs(ms),
+            OffsetSpec::Timestamp(ms) | OffsetSpec::UncommittedTimestamp(ms) => At::TimestampMs(ms),
         }),
     });
     pb::ListOffsetsRequest { partitions: partitions.collect(), linearizable: request.linearizable }

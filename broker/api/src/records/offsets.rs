@@ -122,7 +122,7 @@ impl Records {
             }
             // Takes a read index itself.
             (OffsetSpec::Latest | OffsetSpec::End, true) | (_, false) => {}
-            (OffsetSpec::Earliest | OffsetSpec::Timestamp(_), true) => {
+            (OffsetSpec::Earliest | OffsetSpec::Timestamp(_) | OffsetSpec::UncommittedTimestamp(_), true) => {
                 replica.read_index(deadline).await?;
             }
         }

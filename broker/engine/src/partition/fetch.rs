@@ -46,6 +46,8 @@ pub enum OffsetSpec {
     End,
     /// The first offset whose record has this timestamp or a later one, in ms since 1970.
     Timestamp(i64),
+    /// As [`OffsetSpec::Timestamp`], but also among the records of open and aborted transactions.
+    UncommittedTimestamp(i64),
 }
 
 /// The answer to an [`OffsetSpec`].

@@ -7,6 +7,7 @@ use wire::ids::{LeaderEpoch, Offset, ProducerId};
 use wire::record::ProducerStamp;
 
 use super::command::Command;
+use super::fetch::Isolation;
 use super::replica::Replica;
 
 /// An idempotent producer as the partition remembers it.
@@ -29,14 +30,13 @@ impl Replica {
     ///
     /// # Errors
     /// As [`Replica::read_index`]; [`ErrorCode::StorageFault`].
-    pub async fn newest_record(&self, deadline: Instant) -> Result<Option<(Offset, i64)>, ApiError> {
-        let (core, upto) = (self.core(), self.read_index(deadline).await?);
-        let reader = core.log.reader();
-        let asked = reader.clone();
-        match core.io.run(move || asked.newest_by_time(upto)).await {
-            Ok(found) => Ok(found),
-            Err(error) => Err(self.storage_fault(&reader, &error).await),
-        }
+    pub async fn newest_record(
+        &self,
+        isolation: Isolation,
+        deadline: Instant,
+    ) -> Result<Option<(Offset, i64)>, ApiError> {
+        self.read_index(deadline).await?;
+        self.find_by_time(None, isolation).await
     }
 
     /// The largest known epoch that is not above `epoch`, and the offset behind its last record. A new leader may still have to learn
@@ -94,12 +94,14 @@ impl Replica {
         Ok(())
     }
 
-    /// Moves the log start to an offset, or to the high watermark. Returns the log start, which may be higher already.
+    /// Moves the log start to an offset, or to the end of the log. As in Kafka, that may remove records of open transactions. Returns
+    /// the log start, which may be higher already.
     ///
     /// # Errors
     /// [`ErrorCode::OffsetOutOfRange`]; [`ErrorCode::OutcomeUnknown`] if a majority did not answer in time; as [`Replica::read_index`].
     pub async fn delete_before(&self, before: Option<Offset>, deadline: Instant) -> Result<Offset, ApiError> {
-        let (core, end) = (self.core(), self.read_index(deadline).await?);
+        self.read_index(deadline).await?;
+        let (core, end) = (self.core(), self.readable_end(Isolation::Uncommitted));
         let log_start = before.unwrap_or(end);
         if log_start > end {
             let message =

@@ -183,15 +183,43 @@ impl Replica {
                 self.read_index(deadline).await?;
                 Ok(found(Some(core.log.end.get()), None))
             }
-            OffsetSpec::Timestamp(at_ms) => {
-                let reader = core.log.reader();
-                let upto = core.log.high_watermark.get();
-                let asked = reader.clone();
-                match core.io.run(move || asked.offset_for_time(at_ms, upto)).await {
-                    Ok(hit) => Ok(found(hit.map(|(offset, _)| offset), hit.map(|(_, time_ms)| time_ms))),
-                    Err(error) => Err(self.storage_fault(&reader, &error).await),
-                }
+            OffsetSpec::Timestamp(at_ms) | OffsetSpec::UncommittedTimestamp(at_ms) => {
+                let is_committed = matches!(spec, OffsetSpec::Timestamp(_));
+                let isolation = if is_committed { Isolation::Committed } else { Isolation::Uncommitted };
+                let hit = self.find_by_time(Some(at_ms), isolation).await?;
+                Ok(found(hit.map(|(offset, _)| offset), hit.map(|(_, time_ms)| time_ms)))
             }
+        }
+    }
+
+    /// Offset and timestamp of the first record at or after `at_ms`, or of the record with the latest timestamp if that is `None`.
+    /// Only records that a consumer with this isolation processes can match.
+    pub(super) async fn find_by_time(
+        &self,
+        at_ms: Option<i64>,
+        isolation: Isolation,
+    ) -> Result<Option<(Offset, i64)>, ApiError> {
+        let core = self.core();
+        // In this order, so that the aborted transactions are complete up to `upto`.
+        let (upto, aborted) = (self.readable_end(isolation), core.log.aborted());
+        let reader = core.log.reader();
+        let searched = reader.clone();
+        let search = move || {
+            let is_hidden = |header: &BatchHeader| {
+                isolation != Isolation::Uncommitted
+                    && header.is_transactional()
+                    && aborted_between(&aborted, Offset(header.base_offset), header.next_offset())
+                        .iter()
+                        .any(|one| header.producer().is_some_and(|stamp| stamp.id == one.producer))
+            };
+            match at_ms {
+                Some(at_ms) => searched.offset_for_time(at_ms, upto, &is_hidden),
+                None => searched.newest_by_time(upto, &is_hidden),
+            }
+        };
+        match core.io.run(search).await {
+            Ok(found) => Ok(found),
+            Err(error) => Err(self.storage_fault(&reader, &error).await),
         }
     }
 

@@ -1,6 +1,6 @@
 //! First, last and by time: which offset is where.
 
-use api::{ListOffsetsRequest, OffsetQuery, OffsetSpec};
+use api::{Isolation, ListOffsetsRequest, OffsetQuery, OffsetSpec};
 use wire::api_error::ApiError;
 use wire::ids::{LeaderEpoch, Offset, TopicPartition};
 
@@ -47,22 +47,26 @@ const LATEST_TIERED: i64 = -5;
 
 pub(super) async fn handle(mut call: Call, request: Request) -> Response {
     call.context = call.within(millis(request.timeout_ms));
-    let latest = if request.isolation_level == 0 { OffsetSpec::End } else { OffsetSpec::Latest };
-    let answer = |topic, partition| answer(&call, topic, partition, latest);
+    let isolation = if request.isolation_level == 0 { Isolation::Uncommitted } else { Isolation::Stored };
+    let answer = |topic, partition| answer(&call, topic, partition, isolation);
     let topics = each_partition(request.topics, answer).await;
     Response { topics, ..Default::default() }
 }
 
-async fn answer(call: &Call, topic: String, partition: Partition, latest: OffsetSpec) -> PartitionResponse {
+async fn answer(call: &Call, topic: String, partition: Partition, isolation: Isolation) -> PartitionResponse {
     let Partition { partition_index, timestamp, .. } = partition;
     let mut answer = PartitionResponse { partition_index, ..Default::default() };
     let of = partition_of(topic, partition_index);
+    let (latest, at_time) = match isolation {
+        Isolation::Uncommitted => (OffsetSpec::End, OffsetSpec::UncommittedTimestamp(timestamp)),
+        Isolation::Committed | Isolation::Stored => (OffsetSpec::Latest, OffsetSpec::Timestamp(timestamp)),
+    };
     let found = match timestamp {
         LATEST => find(call, of, latest).await,
         EARLIEST | EARLIEST_LOCAL => find(call, of, OffsetSpec::Earliest).await,
-        MAX_TIMESTAMP => newest(call, of).await,
+        MAX_TIMESTAMP => newest(call, of, isolation).await,
         LATEST_TIERED => Ok(None),
-        time if time >= 0 => find(call, of, OffsetSpec::Timestamp(time)).await,
+        time if time >= 0 => find(call, of, at_time).await,
         _ => return PartitionResponse { error_code: INVALID_REQUEST, ..answer },
     };
     match found {
@@ -89,7 +93,8 @@ async fn find(call: &Call, of: TopicPartition, at: OffsetSpec) -> Result<Option<
     let Some(item) = call.api.list_offsets(&call.context, request).await?.pop() else { return Ok(None) };
     let found = item.result?;
     // No record is as new as that: there is an offset all the same, and no time.
-    let is_none = matches!(at, OffsetSpec::Timestamp(_)) && found.timestamp_ms.is_none();
+    let is_none = matches!(at, OffsetSpec::Timestamp(_) | OffsetSpec::UncommittedTimestamp(_))
+        && found.timestamp_ms.is_none();
     Ok((!is_none).then_some(Found {
         offset: found.offset,
         time_ms: found.timestamp_ms,
@@ -97,7 +102,7 @@ async fn find(call: &Call, of: TopicPartition, at: OffsetSpec) -> Result<Option<
     }))
 }
 
-async fn newest(call: &Call, of: TopicPartition) -> Result<Option<Found>, ApiError> {
-    let found = call.api.newest_record(&call.context, of).await?;
+async fn newest(call: &Call, of: TopicPartition, isolation: Isolation) -> Result<Option<Found>, ApiError> {
+    let found = call.api.newest_record(&call.context, of, isolation).await?;
     Ok(found.map(|(offset, time_ms)| Found { offset, time_ms: Some(time_ms), epoch: None }))
 }
