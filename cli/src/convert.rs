@@ -51,6 +51,9 @@ pub(crate) fn topic_setting(text: &str) -> Result<(String, String), String> {
     let unlimited = ["none", "-1", "unlimited"].contains(&value);
     let value = if unlimited {
         "none".to_owned()
+    } else if value.parse::<i64>().is_ok_and(i64::is_negative) && key.starts_with("local_retention_") {
+        // Kafka's -2 means "as the topic's retention".
+        value.to_owned()
     } else if key.ends_with("_ms") && value.parse::<u64>().is_err() {
         duration_ms(value)?.to_string()
     } else if key.ends_with("_bytes") {
@@ -155,6 +158,7 @@ mod tests {
             ("retention-bytes=1GiB", "retention_bytes", "1073741824"),
             ("retention_bytes=-1", "retention_bytes", "none"),
             ("min.insync.replicas=2", "min_insync_replicas", "2"),
+            ("local.retention.ms=-2", "local_retention_ms", "-2"),
             ("description=a=b", "description", "a=b"),
         ] {
             assert_eq!(topic_setting(text).unwrap(), (key.into(), value.into()), "{text}");

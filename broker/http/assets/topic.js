@@ -94,6 +94,12 @@ const SETTINGS = {
     hint: "Such as 1h; 0 compacts all",
     ...time,
   },
+  max_compaction_lag_ms: {
+    title: "Compact at the latest after",
+    hint: "Such as 7d: overwritten and deleted values are then removed; the word none sets no deadline",
+    none: "no deadline",
+    ...time,
+  },
   max_batch_bytes: { title: "Largest batch", hint: "What producers may send at once, such as 1MiB", ...volume },
   segment_bytes: { title: "Size of a log file", hint: "Old messages are removed a file at a time", ...volume },
 };

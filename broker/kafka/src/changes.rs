@@ -1,16 +1,12 @@
-//! What clients give to a topic: settings of ours, and those that are only [kept](crate::kept).
+//! What clients give to a topic: settings of ours, and those that are only [stored in labels](kafka).
 
 use std::collections::BTreeMap;
 
 use api::TopicDescription;
+use engine::metadata::topic_config::kafka::{self, LABEL};
 use wire::api_error::ApiError;
 
 use crate::configs::translated;
-use crate::kept::{self, LABEL};
-
-/// What a tool sets while it moves partitions, and takes back behind itself: lists of any length.
-const PASSING: [&str; 2] =
-    ["follower.replication.throttled.replicas", "leader.replication.throttled.replicas"];
 
 /// The setting of ours that counts as not set with the value that all topics have, and that value.
 const USUAL: (&str, &str) = ("message.timestamp.type", "CreateTime");
@@ -57,15 +53,15 @@ impl Changes {
                 value.filter(|value| *value == USUAL.1)
             }
         };
-        if !PASSING.contains(&name) {
-            self.labels.insert(format!("{LABEL}{name}"), kept.map(str::to_owned));
+        if let Some(label) = kafka::label(name) {
+            self.labels.insert(label, kept.map(str::to_owned));
         }
         Ok(())
     }
 
     /// Takes back all that the topic keeps and these changes do not name.
     pub(crate) fn forget_others(&mut self, topic: &TopicDescription) {
-        for (name, _) in kept::all(topic) {
+        for (name, _) in kafka::all(&topic.labels) {
             self.labels.entry(format!("{LABEL}{name}")).or_insert(None);
         }
     }

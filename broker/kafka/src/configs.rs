@@ -1,10 +1,10 @@
 //! Settings of topics under the names that Kafka's users know.
 
 use api::TopicDescription;
+use engine::metadata::cleanup::MAX_COMPACTION_LAG_MS;
+use engine::metadata::topic_config::kafka;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
-
-use crate::kept;
 
 // A setting as tools are shown it.
 messages! {
@@ -58,8 +58,8 @@ struct Setting {
 enum Means {
     /// A setting of ours, and what it takes.
     Ours(&'static str, &'static str),
-    /// The only value that there can be, and why.
-    Always(&'static str, &'static str),
+    /// The only value that there can be.
+    Always(&'static str),
 }
 
 const fn ours(
@@ -72,11 +72,11 @@ const fn ours(
 }
 
 const fn always(name: &'static str, kind: Kind, value: &'static str, about: &'static str) -> Setting {
-    Setting { name, kind, means: Means::Always(value, about), about }
+    Setting { name, kind, means: Means::Always(value), about }
 }
 
 /// All settings that tools are shown.
-const SETTINGS: [Setting; 13] = [
+const SETTINGS: [Setting; 14] = [
     ours(
         "cleanup.policy",
         Kind::List,
@@ -89,6 +89,12 @@ const SETTINGS: [Setting; 13] = [
         Kind::Long,
         ("delete_retention_ms", "milliseconds from 0 on"),
         "how long deletions stay in a compacted topic",
+    ),
+    ours(
+        kafka::MAX_COMPACTION_LAG,
+        Kind::Long,
+        (MAX_COMPACTION_LAG_MS, "milliseconds from 1 on"),
+        "age at which a record is compacted, whatever the dirty ratio",
     ),
     ours(
         "max.message.bytes",
@@ -153,6 +159,8 @@ const SHOWN: usize = 60;
 const NEAR: f64 = 0.7;
 /// No bound, as Kafka writes it.
 const NO_BOUND: &str = "-1";
+/// [`kafka::UNLIMITED_LAG_MS`] as text.
+const UNLIMITED_LAG: &str = "9223372036854775807";
 /// Our words and Kafka's.
 const WORDS: [(&str, &str); 3] = [("none", NO_BOUND), ("create", "CreateTime"), ("append", "LogAppendTime")];
 
@@ -164,23 +172,15 @@ pub(crate) fn translated(
     name: &str,
     value: Option<&str>,
 ) -> Result<Option<(String, Option<String>)>, ApiError> {
-    if kept::is_without_effect(name) {
-        return value.map_or(Ok(()), |value| kept::check(name, value)).map(|()| None);
+    if kafka::canonical_name(name) == Some(name) {
+        return value.map_or(Ok(()), |value| kafka::check(name, value)).map(|()| None);
     }
     match SETTINGS.iter().find(|setting| setting.name == name).map(|setting| setting.means) {
-        Some(Means::Always(only, why)) => match value {
-            Some(value) if !value.trim().eq_ignore_ascii_case(only) => {
-                let message = format!("{name} cannot be {value:?} here: {why}");
-                Err(ApiError::new(ErrorCode::InvalidConfig, message)
-                    .hint(format!("leave it out, or set {only}")))
-            }
-            _ => Ok(None),
-        },
         Some(Means::Ours(own, _)) => Ok(Some((
             own.to_owned(),
             value.map(|value| if value.trim() == NO_BOUND { "none" } else { value }.to_owned()),
         ))),
-        None => Err(unknown(name)),
+        Some(Means::Always(_)) | None => Err(unknown(name)),
     }
 }
 
@@ -223,7 +223,7 @@ pub(crate) fn is_list(name: &str) -> bool {
 /// The settings of a topic.
 pub(crate) fn shown(topic: &TopicDescription) -> Vec<Config> {
     let is_listed = |name: &str| SETTINGS.iter().any(|setting| setting.name == name);
-    let others = kept::all(topic).filter(|(name, _)| !is_listed(name)).map(|(name, value)| {
+    let others = kafka::all(&topic.labels).filter(|(name, _)| !is_listed(name)).map(|(name, value)| {
         config((name, Kind::String), value.to_owned(), (OF_TOPIC, false), "taken without effect")
     });
     SETTINGS.iter().map(|setting| in_force(setting, topic)).chain(others).collect()
@@ -231,11 +231,10 @@ pub(crate) fn shown(topic: &TopicDescription) -> Vec<Config> {
 
 fn in_force(setting: &Setting, topic: &TopicDescription) -> Config {
     let Setting { name, kind, means, about } = *setting;
-    let kept = kept::all(topic).find(|(kept, _)| *kept == name).map(|(_, value)| value);
+    let kept = kafka::all(&topic.labels).find(|(kept, _)| *kept == name).map(|(_, value)| value);
     let (value, is_own, read_only) = match means {
-        Means::Always(only, _) => {
-            (kept.filter(|_| kept::is_without_effect(name)).unwrap_or(only), kept.is_some(), kept.is_none())
-        }
+        Means::Always(only) => (kept.unwrap_or(only), kept.is_some(), kept.is_none()),
+        Means::Ours(MAX_COMPACTION_LAG_MS, _) => (kept.unwrap_or(UNLIMITED_LAG), kept.is_some(), false),
         Means::Ours(key, _) => {
             let value = topic.config.get(key).map_or(NO_BOUND, String::as_str);
             let value = WORDS.iter().find(|(own, _)| *own == value).map_or(value, |(_, word)| word);
@@ -285,6 +284,7 @@ mod tests {
         let told = |name: &str| (of(name).value.as_deref(), of(name).config_source);
         assert_eq!(told("retention.ms"), (Some("-1"), OF_TOPIC));
         assert_eq!(told("cleanup.policy"), (Some("delete"), DEFAULT));
+        assert_eq!(told("max.compaction.lag.ms"), (Some(i64::MAX.to_string().as_str()), DEFAULT));
         assert_eq!(shown.len(), SETTINGS.len(), "what has no effect is not told of topics without it");
     }
 

@@ -24,7 +24,6 @@ mod epochs;
 mod error;
 mod frames;
 mod header;
-mod kept;
 mod messages;
 mod of_brokers;
 mod order;

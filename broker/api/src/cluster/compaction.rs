@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use engine::metadata::image::{MetadataImage, Partition, Topic};
+use engine::metadata::topic_config::kafka::max_compaction_lag_ms;
 use engine::partition::{Bounds, Replica};
 use engine::runtime::Tasks;
 use futures::future::{BoxFuture, join_all};
@@ -46,9 +47,10 @@ impl Api {
 
     async fn keep_compacted(&self, topic: &Topic, told: &mut Told) {
         let led = self.led_here(topic);
+        let max_lag_ms = max_compaction_lag_ms(&topic.marks.labels);
         let mut ended = Vec::new();
         for (partition, replica) in &led {
-            match replica.compact(false).await {
+            match replica.compact(false, max_lag_ms).await {
                 Ok(true) => continue,
                 Err(error) => {
                     tracing::debug!(partition = %replica.name(), %error, "no round of compaction was ordered")
@@ -139,8 +141,9 @@ impl Api {
         let image: Arc<MetadataImage> = self.parts().metadata.image();
         let mut begun = 0;
         for index in partitions {
-            begun +=
-                usize::from(self.replica(&image, self.topic(&image, name)?, *index)?.compact(true).await?);
+            begun += usize::from(
+                self.replica(&image, self.topic(&image, name)?, *index)?.compact(true, None).await?,
+            );
         }
         Ok(count(begun))
     }

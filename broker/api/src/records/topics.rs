@@ -3,6 +3,7 @@
 pub(crate) mod data_loss;
 mod deleted;
 mod describe;
+mod label_settings;
 mod marks;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -132,7 +133,7 @@ impl Records {
     pub fn create_topic(
         &self,
         context: &RequestContext,
-        args: CreateTopicRequest,
+        mut args: CreateTopicRequest,
     ) -> BoxFuture<'_, Result<CreatedTopic, ApiError>> {
         let deadline = context.deadline;
         self.serve(self.admit(context, Operation::CreateTopic, &[&args.name]), async move {
@@ -147,6 +148,7 @@ impl Records {
                 self.wait_image(until, |image| is_settled(image).then_some(())).await;
             }
             let image = self.parts().metadata.image();
+            let mut warnings = label_settings::convert_create(&mut args)?;
             let mut create = self.plan_topic(&image, &args)?;
             let is_compacted = Cleanup::of(&create.overridden).compacts;
             let knows_cleanup = self.knows_cleanup(&create.overridden, is_compacted, deadline).await?;
@@ -160,14 +162,14 @@ impl Records {
             }
             let id = create.id;
             if args.dry_run {
-                return Ok(dry_run_of(&image, &create, marks));
+                return Ok(dry_run_of(&image, &create, marks, warnings));
             }
             let (partitions, rf, min_isr) =
                 (create.partitions, create.replication_factor, create.config.min_insync_replicas);
             let away = away(&image, rf);
             let command = marks::create(create, &marks)?;
             self.change(command, deadline).await?;
-            let mut warnings: Vec<String> = warnings_of(rf, min_isr).chain(away).collect();
+            warnings.extend(warnings_of(rf, min_isr).chain(away));
             warnings.extend((!knows_cleanup).then(|| NO_CLEANUP.to_owned()));
             let seen = self.wait_image(deadline, |image| image.topic_by_id(id).cloned()).await;
             let Some(mut topic) = seen else { return Err(lagging(&args.name)) };
@@ -308,6 +310,7 @@ impl Records {
                 .hint("finish the upgrade of the cluster"));
         }
         check_config(&config, rf)?;
+        label_settings::check_lags(&overridden, &args.labels)?;
         Ok(CreateTopic {
             id: TopicId(self.parts().seams.random.uuid()),
             name: args.name.clone(),
@@ -390,7 +393,7 @@ impl Records {
     pub fn update_topic(
         &self,
         context: &RequestContext,
-        args: UpdateTopicRequest,
+        mut args: UpdateTopicRequest,
     ) -> BoxFuture<'_, Result<CreatedTopic, ApiError>> {
         let deadline = context.deadline;
         self.serve(self.admit(context, Operation::UpdateTopic, &[&args.name]), async move {
@@ -399,6 +402,7 @@ impl Records {
             }
             let before = self.topic(&self.parts().metadata.image(), &args.name)?.clone();
             let id = before.id;
+            let mut warnings = label_settings::convert_update(&mut args, &before)?;
             let mut set = changed(&args)?;
             let reset = self.defaults_of(&before, &args.reset)?;
             let count = u32::try_from(before.partitions.len()).unwrap_or(u32::MAX);
@@ -410,7 +414,6 @@ impl Records {
                 return Err(ApiError::new(ErrorCode::InvalidPartitionCount, message)
                     .reason("partitions are only added: removing one would lose its records"));
             }
-            let mut warnings = Vec::new();
             if args.partitions > count {
                 warnings.push(
                     "keys go to other partitions from now on: order by key holds within each era only"
@@ -430,6 +433,7 @@ impl Records {
                 marks: MarksChange { labels: args.labels, protected: args.protected },
             };
             marks::check(&change)?;
+            label_settings::check_changed_lags(&before, &change)?;
             keeps_letters(&self.parts().metadata.image(), &before, &change)?;
             if !change.marks.is_empty() {
                 self.knows_level(level::MOVES, marks::LACKS, deadline).await?;
@@ -482,7 +486,12 @@ fn lagging(name: &str) -> ApiError {
     )
 }
 
-fn dry_run_of(image: &MetadataImage, create: &CreateTopic, marks: Marks) -> CreatedTopic {
+fn dry_run_of(
+    image: &MetadataImage,
+    create: &CreateTopic,
+    marks: Marks,
+    mut warnings: Vec<String>,
+) -> CreatedTopic {
     let planned = |index| PartitionDescription { index: PartitionIndex(index), ..Default::default() };
     let topic = TopicDescription {
         name: create.name.clone(),
@@ -493,10 +502,10 @@ fn dry_run_of(image: &MetadataImage, create: &CreateTopic, marks: Marks) -> Crea
         overridden: create.overridden.iter().map(|entry| name_of(entry).to_owned()).collect(),
         labels: marks.labels,
         protected: marks.protected,
-    };
-    let mut warnings: Vec<String> = warnings_of(create.replication_factor, create.config.min_insync_replicas)
-        .chain(away(image, create.replication_factor))
-        .collect();
+    }
+    .with_label_settings();
+    warnings.extend(warnings_of(create.replication_factor, create.config.min_insync_replicas));
+    warnings.extend(away(image, create.replication_factor));
     let all = image.partition_count() + topic.partitions.len();
     if all > MANY_PARTITIONS {
         warnings.push(format!("the cluster would have {all} partitions"));

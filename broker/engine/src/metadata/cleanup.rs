@@ -10,13 +10,19 @@ pub const DIRTY_RATIO: &str = "min_cleanable_dirty_ratio";
 pub const DELETE_RETENTION_MS: &str = "delete_retention_ms";
 /// How old records have to be before they are compacted.
 pub const COMPACTION_LAG_MS: &str = "min_compaction_lag_ms";
+/// Age at which a record makes a round of compaction due, whatever the dirty ratio. Stored in a label: see
+/// [`super::topic_config::kafka`].
+pub const MAX_COMPACTION_LAG_MS: &str = "max_compaction_lag_ms";
+/// Value of [`MAX_COMPACTION_LAG_MS`] that sets no deadline.
+pub const NO_MAX_LAG: &str = "none";
 
 /// What a topic has that nobody told otherwise.
-pub const DEFAULTS: [(&str, &str); 4] = [
+pub const DEFAULTS: [(&str, &str); 5] = [
     (CLEANUP_POLICY, "delete"),
     (DIRTY_RATIO, "0.5"),
     (DELETE_RETENTION_MS, "86400000"),
     (COMPACTION_LAG_MS, "0"),
+    (MAX_COMPACTION_LAG_MS, NO_MAX_LAG),
 ];
 
 /// A topic's rules for its old records.
@@ -37,7 +43,7 @@ pub struct Cleanup {
 impl Cleanup {
     /// The rules of a topic with these overridden settings.
     pub fn of(overridden: &BTreeSet<String>) -> Self {
-        let [policy, ratio, retention, lag] =
+        let [policy, ratio, retention, lag, _] =
             DEFAULTS.map(|(key, default)| value(overridden, key).unwrap_or(default));
         let number = |text: &str| text.parse().unwrap_or_default();
         Self {
@@ -77,6 +83,11 @@ pub(super) fn read(
         DIRTY_RATIO => {
             let is_share = text.parse().is_ok_and(|ratio: f64| (0.0..=1.0).contains(&ratio));
             is_share.then_some(text).ok_or("a number from 0 to 1")
+        }
+        MAX_COMPACTION_LAG_MS if text == NO_MAX_LAG || text == "-1" => Ok(NO_MAX_LAG.to_owned()),
+        MAX_COMPACTION_LAG_MS => {
+            let lag_ms = duration_ms(&text).filter(|ms| *ms > 0);
+            lag_ms.map(|ms| ms.to_string()).ok_or("milliseconds from 1 on, a duration as 7d or 12h, or none")
         }
         _ => duration_ms(&text).map(|ms| ms.to_string()).ok_or("milliseconds, or a duration as 7d or 12h"),
     }

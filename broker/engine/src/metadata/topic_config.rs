@@ -1,11 +1,15 @@
 //! Settings of a topic: their values, their names and how text becomes a value.
 
+pub mod kafka;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::cleanup::{self, CLEANUP_POLICY, COMPACTION_LAG_MS, DELETE_RETENTION_MS, DIRTY_RATIO};
+use super::cleanup::{
+    self, CLEANUP_POLICY, COMPACTION_LAG_MS, DELETE_RETENTION_MS, DIRTY_RATIO, MAX_COMPACTION_LAG_MS,
+};
 
 /// Smallest segment that a topic may ask for; below it a broker would spend its time on file headers.
 pub const SEGMENT_BYTES_MIN: u64 = 64 * 1024;
@@ -51,7 +55,7 @@ impl Default for TopicConfig {
 }
 
 /// Canonical names of the settings, in the order in which they are shown.
-pub const KEYS: [&str; 11] = [
+pub const KEYS: [&str; 12] = [
     "retention_ms",
     "retention_bytes",
     "segment_bytes",
@@ -62,6 +66,7 @@ pub const KEYS: [&str; 11] = [
     DIRTY_RATIO,
     DELETE_RETENTION_MS,
     COMPACTION_LAG_MS,
+    MAX_COMPACTION_LAG_MS,
     "description",
 ];
 
@@ -161,15 +166,15 @@ impl SettingError {
 /// # Errors
 /// [`SettingError::UnknownKey`] with the nearest known name.
 pub fn canonical_key(key: &str) -> Result<&'static str, SettingError> {
-    let wanted = key.trim().to_ascii_lowercase().replace('-', "_");
+    let wanted = key.trim().to_ascii_lowercase().replace(['-', '.'], "_");
     if let Some(known) = KEYS.iter().chain(&[RESTORING]).find(|known| **known == wanted) {
         return Ok(known);
     }
-    if let Some((_, known)) = ALIASES.iter().find(|(alias, _)| *alias == wanted) {
+    if let Some((_, known)) = ALIASES.iter().find(|(alias, _)| alias.replace('.', "_") == wanted) {
         return Ok(known);
     }
     // Comparing takes as long as the name is, and it may come from outside.
-    let folded = clip(&wanted.replace('.', "_"));
+    let folded = clip(&wanted);
     let nearest = KEYS
         .iter()
         .copied()
@@ -217,7 +222,7 @@ pub fn parse_setting(key: &str, value: &str) -> Result<TopicSetting, SettingErro
                 ));
             }
         },
-        CLEANUP_POLICY | DIRTY_RATIO | DELETE_RETENTION_MS | COMPACTION_LAG_MS => {
+        CLEANUP_POLICY | DIRTY_RATIO | DELETE_RETENTION_MS | COMPACTION_LAG_MS | MAX_COMPACTION_LAG_MS => {
             let value = cleanup::read(key, text, duration_ms).map_err(bad)?;
             TopicSetting::Cleanup(key.to_owned(), value)
         }
@@ -429,6 +434,8 @@ mod tests {
             ("min.insync.replicas", "2", TopicSetting::MinInsyncReplicas(2)),
             ("description", "orders of shops", TopicSetting::Description("orders of shops".into())),
             ("message.timestamp.type", "LogAppendTime", TopicSetting::TimestampType(true)),
+            ("message_timestamp_type", "append", TopicSetting::TimestampType(true)),
+            ("max.compaction.lag.ms", "2s", cleaned("max_compaction_lag_ms", "2000")),
             ("timestamp_type", "create", TopicSetting::TimestampType(false)),
             ("cleanup.policy", " Compact, delete", cleaned("cleanup_policy", "compact,delete")),
             ("delete.retention.ms", "2h", cleaned("delete_retention_ms", "7200000")),
@@ -459,6 +466,7 @@ mod tests {
             ("cleanup_policy", "compress"),
             ("min_cleanable_dirty_ratio", "1.5"),
             ("min_compaction_lag_ms", "-1"),
+            ("max_compaction_lag_ms", "0"),
             ("description", long.as_str()),
         ];
         for (key, value) in cases {

@@ -29,6 +29,10 @@ use crate::runtime::causes;
 const LOOK_EVERY: Duration = Duration::from_secs(10);
 /// A partition counts as at least so large: a few new records in a small one are no reason to write it anew.
 const SMALL_BYTES: u64 = 16 << 20;
+/// A partition that is above its dirty ratio only without `SMALL_BYTES` is compacted once its oldest new record has this age...
+const SMALL_DELAY_MS: u64 = 15_000;
+/// ...and at most once in this interval.
+const SMALL_INTERVAL: Duration = Duration::from_secs(60);
 /// Counts as so many bytes that a flush does not put them off.
 const DUE: usize = 1 << 40;
 /// Deadline for one proposal.
@@ -43,6 +47,28 @@ pub struct CompactionStatus {
     pub dirty_bytes: u64,
     /// What this broker did since it started.
     pub rounds: Rounds,
+}
+
+/// The records that a round could compact now, and that no earlier round has covered.
+#[derive(Debug, Clone, Copy)]
+struct Backlog {
+    bytes: u64,
+    /// Bytes that the round would read, including the part that is already compacted.
+    total_bytes: u64,
+    /// Age of the oldest of these records.
+    age_ms: u64,
+    /// Time since this replica finished a round; `None` if it has not since it was opened.
+    since_last_round: Option<Duration>,
+}
+
+impl Backlog {
+    fn is_due(self, dirty_ratio: f64, max_lag_ms: Option<u64>) -> bool {
+        let has_waited = self.age_ms >= SMALL_DELAY_MS
+            && self.since_last_round.is_none_or(|elapsed| elapsed >= SMALL_INTERVAL);
+        let total_bytes = if has_waited { self.total_bytes } else { self.total_bytes.max(SMALL_BYTES) };
+        let is_overdue = max_lag_ms.is_some_and(|max_lag_ms| self.age_ms >= max_lag_ms);
+        self.bytes > 0 && (is_overdue || share(self.bytes, total_bytes) >= dirty_ratio)
+    }
 }
 
 impl Replica {
@@ -63,11 +89,11 @@ impl Replica {
     }
 
     /// Orders a round of what is there now, as leader: if it is due and this replica has ended the last one, or else `at_once`. True if a
-    /// round follows, or already runs over all that there is.
+    /// round follows, or already runs over all that there is. A round is always due once a record has waited for `max_lag_ms`.
     ///
     /// # Errors
     /// As of writes: `NotLeader` is definite, with `OutcomeUnknown` it may still come.
-    pub async fn compact(&self, at_once: bool) -> Result<bool, ApiError> {
+    pub async fn compact(&self, at_once: bool, max_lag_ms: Option<u64>) -> Result<bool, ApiError> {
         let (core, cleanup) = (self.core(), self.cleanup());
         // While the time is in doubt, nothing goes because of its age.
         let now_ms = core.groups.peers().time().for_removal().unwrap_or(i64::MIN);
@@ -84,9 +110,17 @@ impl Replica {
                 0 => inner.stable(),
                 _ => first(state.wanted.upto..inner.stable(), is_young),
             };
-            let (dirty, all) = (inner.log.bytes_from(state.wanted.upto), inner.log.size_bytes());
-            let is_due = dirty > 0 && share(dirty, all.max(SMALL_BYTES)) >= cleanup.dirty_ratio
-                || tombstones > state.wanted.tombstones;
+            let log_start = inner.log.log_start();
+            let oldest = state.wanted.upto.max(log_start);
+            let backlog = Backlog {
+                bytes: inner.log.bytes_between(oldest..upto),
+                total_bytes: inner.log.bytes_between(log_start..upto),
+                // A record whose append time is unknown counts as old.
+                age_ms: age_ms(inner.log.taken(oldest).map_or(i64::MIN, |taken| taken.first_ms)),
+                since_last_round: inner.rounds.last.map(|last| last.elapsed()),
+            };
+            let is_due =
+                backlog.is_due(cleanup.dirty_ratio, max_lag_ms) || tombstones > state.wanted.tombstones;
             (state, Bounds { upto, tombstones }, is_due)
         };
         let is_running = state.done != state.wanted;
@@ -235,6 +269,27 @@ async fn round(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_small_partition_only_waits_longer_and_the_max_lag_overrides_the_ratio() {
+        let small = Backlog { bytes: 600, total_bytes: 1_000, age_ms: 0, since_last_round: None };
+        let waited = Backlog { age_ms: SMALL_DELAY_MS, ..small };
+        let after = |elapsed| Backlog { since_last_round: Some(elapsed), ..waited };
+        let cases = [
+            (small, 0.5, None, false),
+            (Backlog { bytes: SMALL_BYTES / 2, total_bytes: SMALL_BYTES / 2, ..small }, 0.5, None, true),
+            (waited, 0.5, None, true),
+            (waited, 0.7, None, false),
+            (after(SMALL_INTERVAL / 2), 0.5, None, false),
+            (after(SMALL_INTERVAL), 0.5, None, true),
+            (after(Duration::ZERO), 1.0, Some(SMALL_DELAY_MS), true),
+            (waited, 1.0, Some(SMALL_DELAY_MS + 1), false),
+            (Backlog { bytes: 0, ..waited }, 0.0, Some(1), false),
+        ];
+        for (backlog, ratio, max_lag_ms, is_due) in cases {
+            assert_eq!(backlog.is_due(ratio, max_lag_ms), is_due, "{backlog:?}, {ratio}, {max_lag_ms:?}");
+        }
+    }
 
     #[test]
     fn the_first_young_record_is_found() {

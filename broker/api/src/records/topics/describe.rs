@@ -94,6 +94,7 @@ impl From<&Topic> for TopicDescription {
             labels: topic.marks.labels.clone(),
             protected: topic.marks.protected,
         }
+        .with_label_settings()
     }
 }
 

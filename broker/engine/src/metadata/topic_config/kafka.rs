@@ -1,11 +1,23 @@
-//! Settings of topics that have no effect here. Their text is kept in labels of the topic, so that tools find again what they set.
+//! Kafka's topic settings that are stored in labels of the topic, so that tools find again what they set.
+//!
+//! Only [`MAX_COMPACTION_LAG`] has an effect. Every released broker stores it in its label, so it needs no feature level, and topics that
+//! already have it get their deadline.
 
-use api::TopicDescription;
+use std::collections::BTreeMap;
+
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
 /// What such labels begin with.
-pub(crate) const LABEL: &str = "kafka/";
+pub const LABEL: &str = "kafka/";
+/// Kafka's name of [`crate::metadata::cleanup::MAX_COMPACTION_LAG_MS`].
+pub const MAX_COMPACTION_LAG: &str = "max.compaction.lag.ms";
+/// Kafka's value of [`MAX_COMPACTION_LAG`] that sets no deadline.
+pub const UNLIMITED_LAG_MS: u64 = i64::MAX.unsigned_abs();
+
+/// Accepted but not stored: tools set these lists of any length while they move partitions, and remove them afterwards.
+const TRANSIENT: [&str; 2] =
+    ["follower.replication.throttled.replicas", "leader.replication.throttled.replicas"];
 
 /// What Kafka takes for a setting.
 #[derive(Debug, Clone, Copy)]
@@ -18,14 +30,16 @@ enum Takes {
     /// Replicas of partitions.
     Replicas,
     OneOf(&'static [&'static str]),
+    /// Only `false`, for this reason.
+    False(&'static str),
 }
 
 /// What Kafka calls kinds of compression.
 const COMPRESSIONS: [&str; 6] = ["uncompressed", "zstd", "lz4", "snappy", "gzip", "producer"];
 
 /// How Kafka's brokers tune their files, compress what came otherwise, and which times they refuse. Programs send them along, and nothing here is
-/// worse without them.
-const WITHOUT_EFFECT: [(&str, Takes); 21] = [
+/// worse without them. [`MAX_COMPACTION_LAG`] is the exception.
+const SETTINGS: [(&str, Takes); 23] = [
     ("compression.type", Takes::OneOf(&COMPRESSIONS)),
     ("file.delete.delay.ms", Takes::Long(0)),
     ("flush.messages", Takes::Long(1)),
@@ -35,7 +49,7 @@ const WITHOUT_EFFECT: [(&str, Takes); 21] = [
     ("leader.replication.throttled.replicas", Takes::Replicas),
     ("local.retention.bytes", Takes::Long(-2)),
     ("local.retention.ms", Takes::Long(-2)),
-    ("max.compaction.lag.ms", Takes::Long(1)),
+    (MAX_COMPACTION_LAG, Takes::Long(1)),
     ("message.downconversion.enable", Takes::Boolean),
     ("message.format.version", Takes::Version),
     ("message.timestamp.after.max.ms", Takes::Long(0)),
@@ -44,9 +58,11 @@ const WITHOUT_EFFECT: [(&str, Takes); 21] = [
     ("preallocate", Takes::Boolean),
     ("remote.log.copy.disable", Takes::Boolean),
     ("remote.log.delete.on.disable", Takes::Boolean),
+    ("remote.storage.enable", Takes::False("all records are on the brokers' own disks")),
     ("segment.index.bytes", Takes::Int(4)),
     ("segment.jitter.ms", Takes::Long(0)),
     ("segment.ms", Takes::Long(1)),
+    ("unclean.leader.election.enable", Takes::False("only a replica that has everything becomes leader")),
 ];
 
 impl Takes {
@@ -60,6 +76,7 @@ impl Takes {
             Self::Version => text.starts_with(|sign: char| sign.is_ascii_digit()) && text.contains('.'),
             Self::Replicas => text == "*" || text.is_empty() || text.split(',').all(is_replica),
             Self::OneOf(words) => words.contains(&text),
+            Self::False(_) => text.eq_ignore_ascii_case("false"),
         }
     }
 
@@ -72,6 +89,7 @@ impl Takes {
             Self::Version => "a version such as 3.0".to_owned(),
             Self::Replicas => "* or partitions with their brokers, such as 0:1,1:2".to_owned(),
             Self::OneOf(words) => words.join(", "),
+            Self::False(reason) => format!("leave it out, or set false: {reason}"),
         }
     }
 }
@@ -82,17 +100,23 @@ fn is_replica(text: &str) -> bool {
     text.trim().split_once(':').is_some_and(|(partition, broker)| is_number(partition) && is_number(broker))
 }
 
-/// True if a setting does nothing.
-pub(crate) fn is_without_effect(name: &str) -> bool {
-    WITHOUT_EFFECT.iter().any(|(known, _)| *known == name)
+/// Kafka's spelling of a setting that is stored in a label; `key` may have underscores or hyphens in place of the dots.
+pub fn canonical_name(key: &str) -> Option<&'static str> {
+    let dotted = key.trim().to_ascii_lowercase().replace(['_', '-'], ".");
+    SETTINGS.iter().map(|(name, _)| *name).find(|name| *name == dotted)
 }
 
-/// Fails for a value that Kafka does not take for a setting without effect.
+/// The label that stores a setting; `None` if the setting is not stored.
+pub fn label(name: &str) -> Option<String> {
+    (!TRANSIENT.contains(&name)).then(|| format!("{LABEL}{name}"))
+}
+
+/// Fails for a value that Kafka does not take for one of these settings.
 ///
 /// # Errors
 /// `InvalidConfig`, with what it takes.
-pub(crate) fn check(name: &str, value: &str) -> Result<(), ApiError> {
-    match WITHOUT_EFFECT.iter().find(|(known, _)| *known == name) {
+pub fn check(name: &str, value: &str) -> Result<(), ApiError> {
+    match SETTINGS.iter().find(|(known, _)| *known == name) {
         Some((_, takes)) if !takes.fits(value) => {
             let message = format!("{name} cannot be {value:?}");
             Err(ApiError::new(ErrorCode::InvalidConfig, message).hint(takes.told()))
@@ -102,8 +126,14 @@ pub(crate) fn check(name: &str, value: &str) -> Result<(), ApiError> {
 }
 
 /// What a topic keeps: names and values.
-pub(crate) fn all(topic: &TopicDescription) -> impl Iterator<Item = (&str, &str)> {
-    topic.labels.iter().filter_map(|(label, value)| Some((label.strip_prefix(LABEL)?, value.as_str())))
+pub fn all(labels: &BTreeMap<String, String>) -> impl Iterator<Item = (&str, &str)> {
+    labels.iter().filter_map(|(label, value)| Some((label.strip_prefix(LABEL)?, value.as_str())))
+}
+
+/// The compaction deadline of a topic with these labels; `None` if it has none.
+pub fn max_compaction_lag_ms(labels: &BTreeMap<String, String>) -> Option<u64> {
+    let (_, value) = all(labels).find(|(name, _)| *name == MAX_COMPACTION_LAG)?;
+    value.trim().parse().ok().filter(|lag_ms| (1..UNLIMITED_LAG_MS).contains(lag_ms))
 }
 
 #[cfg(test)]
@@ -138,6 +168,6 @@ mod tests {
             let refused = check(name, value).unwrap_err();
             assert!(refused.code == ErrorCode::InvalidConfig && refused.hint.contains(told), "{refused:?}");
         }
-        assert!(WITHOUT_EFFECT.iter().all(|(_, takes)| !takes.fits("soon") && !takes.told().is_empty()));
+        assert!(SETTINGS.iter().all(|(_, takes)| !takes.fits("soon") && !takes.told().is_empty()));
     }
 }

@@ -1,0 +1,102 @@
+//! Converts between topic settings and the labels that store some of them (see [`kafka`]), so that every protocol accepts the same settings.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use engine::metadata::cleanup::{self, COMPACTION_LAG_MS, Cleanup, MAX_COMPACTION_LAG_MS};
+use engine::metadata::command::ChangeTopic;
+use engine::metadata::image::Topic;
+use engine::metadata::state::topics::altered;
+use engine::metadata::topic_config::kafka::{self, MAX_COMPACTION_LAG, UNLIMITED_LAG_MS};
+use engine::metadata::topic_config::parse_setting;
+use wire::api_error::ApiError;
+use wire::error_code::ErrorCode;
+
+use super::{CreateTopicRequest, TopicDescription, UpdateTopicRequest, bad_setting};
+
+/// Moves settings of a new topic into its labels. Returns warnings.
+pub(super) fn convert_create(request: &mut CreateTopicRequest) -> Result<Vec<String>, ApiError> {
+    extract(&mut request.config, |label, value| _ = request.labels.insert(label, value))
+}
+
+/// Turns changes of settings into changes of labels. Returns warnings.
+pub(super) fn convert_update(
+    request: &mut UpdateTopicRequest,
+    topic: &Topic,
+) -> Result<Vec<String>, ApiError> {
+    request.reset.retain(|key| {
+        let Some(name) = kafka::canonical_name(key) else { return true };
+        if let Some(label) = kafka::label(name).filter(|label| topic.marks.labels.contains_key(label)) {
+            // A new value in the same request wins, as with other settings.
+            request.labels.entry(label).or_insert(None);
+        }
+        false
+    });
+    extract(&mut request.set, |label, value| _ = request.labels.insert(label, Some(value)))
+}
+
+/// Removes the settings that are stored in labels from `settings`, and passes each label with its value to `store`.
+fn extract(
+    settings: &mut BTreeMap<String, String>,
+    mut store: impl FnMut(String, String),
+) -> Result<Vec<String>, ApiError> {
+    let mut warnings = Vec::new();
+    for (key, value) in std::mem::take(settings) {
+        let Some(name) = kafka::canonical_name(&key) else {
+            settings.insert(key, value);
+            continue;
+        };
+        let value = if name == MAX_COMPACTION_LAG {
+            parse_max_lag_ms(&value)?.to_string()
+        } else {
+            warnings.push(format!("{name} is accepted for compatibility with Kafka and has no effect"));
+            // The CLI sends Kafka's -1 as "none".
+            if value == "none" && kafka::check(name, "-1").is_ok() { "-1".to_owned() } else { value }
+        };
+        kafka::check(name, &value)?;
+        if let Some(label) = kafka::label(name) {
+            store(label, value);
+        }
+    }
+    Ok(warnings)
+}
+
+fn parse_max_lag_ms(text: &str) -> Result<u64, ApiError> {
+    let mut parsed = BTreeSet::new();
+    parse_setting(MAX_COMPACTION_LAG_MS, text).map_err(bad_setting)?.note(&mut parsed);
+    let lag_ms = cleanup::value(&parsed, MAX_COMPACTION_LAG_MS).and_then(|value| value.parse().ok());
+    Ok(lag_ms.unwrap_or(UNLIMITED_LAG_MS).min(UNLIMITED_LAG_MS))
+}
+
+/// Rejects a minimum compaction lag above the maximum: the deadline could never be met.
+pub(super) fn check_lags(
+    overridden: &BTreeSet<String>,
+    labels: &BTreeMap<String, String>,
+) -> Result<(), ApiError> {
+    let min_ms = Cleanup::of(overridden).compaction_lag_ms;
+    let Some(max_ms) = kafka::max_compaction_lag_ms(labels).filter(|max_ms| min_ms > *max_ms) else {
+        return Ok(());
+    };
+    let message = format!("{COMPACTION_LAG_MS} ({min_ms}) is above {MAX_COMPACTION_LAG_MS} ({max_ms})");
+    Err(ApiError::new(ErrorCode::InvalidConfig, message).hint("lower the minimum, or raise the maximum"))
+}
+
+/// As [`check_lags`], for a change. Older brokers accepted such lags, so a topic that has them can still be changed in other ways, and
+/// restored from a backup.
+pub(super) fn check_changed_lags(topic: &Topic, change: &ChangeTopic) -> Result<(), ApiError> {
+    let (_, overridden, marks) = altered(topic, change)?;
+    let is_unchanged = Cleanup::of(&overridden).compaction_lag_ms == topic.cleanup().compaction_lag_ms
+        && kafka::max_compaction_lag_ms(&marks.labels) == kafka::max_compaction_lag_ms(&topic.marks.labels);
+    if is_unchanged || topic.is_restoring() { Ok(()) } else { check_lags(&overridden, &marks.labels) }
+}
+
+impl TopicDescription {
+    /// Adds the maximum compaction lag from the labels to the settings.
+    pub(super) fn with_label_settings(mut self) -> Self {
+        if let Some(lag_ms) = kafka::max_compaction_lag_ms(&self.labels) {
+            self.config.insert(MAX_COMPACTION_LAG_MS.to_owned(), lag_ms.to_string());
+            self.overridden.push(MAX_COMPACTION_LAG_MS.to_owned());
+            self.overridden.sort();
+        }
+        self
+    }
+}

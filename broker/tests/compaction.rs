@@ -1,0 +1,254 @@
+//! Compaction and transactions leave gaps between offsets: the settings that control it, and seeking and deleting in such logs.
+
+#![expect(
+    clippy::unwrap_used,
+    clippy::expect_used,
+    unreachable_pub,
+    reason = "helpers of tests fail the test that uses them"
+)]
+
+mod support;
+
+use std::process::{Command, Output};
+use std::time::Duration;
+
+use api::{Api, BeginProducerRequest, RequestContext, TransactionOutcome};
+use bytes::{Buf as _, BufMut as _};
+use support::kafka::{Client, text};
+use support::rest::{get, http};
+use support::{PATIENCE, TestBroker, start};
+use tokio::time::Instant;
+use wire::ids::{PartitionIndex, TopicPartition};
+use wire::record::{Compression, RecordBatchBuilder, set_transaction};
+
+const LIST_OFFSETS: i16 = 2;
+const DELETE_RECORDS: i16 = 21;
+const ALTER_CONFIGS: i16 = 33;
+
+fn context() -> RequestContext {
+    RequestContext::anonymous("test", Instant::now() + PATIENCE)
+}
+
+async fn run_cli(broker: &TestBroker, line: &str) -> Output {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_altair"));
+    command.args(["cli", "--addr", &broker.node.addresses().grpc.to_string()]).args(line.split(' '));
+    command.env_remove("ALTAIR_OUTPUT");
+    tokio::task::spawn_blocking(move || command.output().expect("altair runs")).await.unwrap()
+}
+
+/// Standard output and standard error of a command that must succeed.
+async fn cli(broker: &TestBroker, line: &str) -> (String, String) {
+    let output = run_cli(broker, line).await;
+    let errors = String::from_utf8(output.stderr).unwrap();
+    assert!(output.status.success(), "{line}: {errors}");
+    (String::from_utf8(output.stdout).unwrap(), errors)
+}
+
+/// Values of the messages of topic `t` that REST returns for a query, separated by spaces.
+async fn rest_values(broker: &TestBroker, query: &str) -> String {
+    let (status, page) = get(http(broker), &format!("/api/v1/topics/t/messages?{query}")).await;
+    assert_eq!(status, 200, "{page}");
+    let values = page["messages"].as_array().unwrap().iter().map(|one| one["value"].as_str().unwrap());
+    values.collect::<Vec<_>>().join(" ")
+}
+
+/// Writes a transaction to a partition of topic `t`, with one record for each timestamp; it stays open without an outcome.
+async fn transact(broker: &TestBroker, partition: u16, times: &[i64], outcome: Option<TransactionOutcome>) {
+    let api: &Api = broker.node.api();
+    let id = format!("writer-{}", times[0]);
+    let request = BeginProducerRequest { id: id.clone(), known: None, timeout_ms: 600_000 };
+    let by = api.begin_producer(&context(), request).await.unwrap();
+    let at = TopicPartition { topic: "t".to_owned(), partition: PartitionIndex(partition.into()) };
+    assert!(api.join_transaction(&context(), (id.clone(), by), vec![at]).await.unwrap().is_empty());
+    let mut builder = RecordBatchBuilder::new(Compression::None);
+    for time in times {
+        builder.push(*time, None, Some(format!("v{time}").as_bytes()), &[]);
+    }
+    let mut batch = Vec::from(builder.build().unwrap());
+    set_transaction(&mut batch, by.id, by.epoch, 0);
+    let mut body = text(&id);
+    body.put_i16(-1);
+    body.put_i32(10_000);
+    put_partition(&mut body, partition);
+    body.put_u32(u32::try_from(batch.len()).unwrap());
+    body.extend(batch);
+    let mut response = Client::of(broker).await.ask(support::kafka::PRODUCE, 3, &body).await;
+    response.advance(PARTITION_LEN);
+    assert_eq!(response.get_i16(), 0);
+    let base = response.get_i64();
+    if let Some(outcome) = outcome {
+        api.end_transaction(&context(), (id, by), (outcome, false)).await.unwrap();
+        let until = Instant::now() + PATIENCE;
+        while list_offset(broker, partition, true, -1).await <= base {
+            assert!(Instant::now() < until, "the marker is written");
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    }
+}
+
+/// Bytes that [`put_partition`] writes.
+const PARTITION_LEN: usize = 15;
+
+/// Starts a list with one partition of topic `t`.
+fn put_partition(body: &mut Vec<u8>, partition: u16) {
+    body.put_i32(1);
+    body.extend(text("t"));
+    body.put_i32(1);
+    body.put_i32(partition.into());
+}
+
+async fn list_offset(broker: &TestBroker, partition: u16, is_committed: bool, timestamp: i64) -> i64 {
+    let mut body = Vec::new();
+    body.put_i32(-1);
+    body.put_u8(is_committed.into());
+    put_partition(&mut body, partition);
+    body.put_i64(timestamp);
+    let mut response = Client::of(broker).await.ask(LIST_OFFSETS, 2, &body).await;
+    response.advance(4 + PARTITION_LEN);
+    assert_eq!(response.get_i16(), 0);
+    response.advance(8);
+    response.get_i64()
+}
+
+/// The new log start, and the error code.
+async fn delete_records(broker: &TestBroker, before: i64) -> (i64, i16) {
+    let mut body = Vec::new();
+    put_partition(&mut body, 0);
+    body.put_i64(before);
+    body.put_i32(10_000);
+    let mut response = Client::of(broker).await.ask(DELETE_RECORDS, 0, &body).await;
+    response.advance(4 + PARTITION_LEN);
+    (response.get_i64(), response.get_i16())
+}
+
+/// Replaces the settings of topic `t`; returns the error code.
+async fn alter_configs(broker: &TestBroker, settings: &[(&str, &str)]) -> i16 {
+    let mut body = Vec::new();
+    body.put_i32(1);
+    body.put_i8(2);
+    body.extend(text("t"));
+    body.put_u32(u32::try_from(settings.len()).unwrap());
+    body.extend(settings.iter().flat_map(|(name, value)| [text(name), text(value)].concat()));
+    body.put_u8(0);
+    let mut response = Client::of(broker).await.ask(ALTER_CONFIGS, 0, &body).await;
+    response.advance(8);
+    response.get_i16()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn seeking_counts_neither_markers_nor_aborted_records() {
+    let broker = start().await;
+    broker.topic("t", 2).await;
+    let (commit, abort) = (Some(TransactionOutcome::Commit), Some(TransactionOutcome::Abort));
+    transact(&broker, 0, &[1_000], commit).await;
+    transact(&broker, 0, &[9_000, 9_001, 9_002], abort).await;
+    transact(&broker, 0, &[2_000], commit).await;
+    transact(&broker, 0, &[3_000], commit).await;
+    transact(&broker, 0, &[9_500, 9_501], abort).await;
+    let cases = [
+        ("from", "-1", "v3000"),
+        ("from", "-2", "v2000 v3000"),
+        ("from", "-4", "v1000 v2000 v3000"),
+        ("to", "-1", "v1000 v2000"),
+        ("to", "3", "v1000"),
+        ("from", "@1970-01-01T00:00:02.500Z", "v3000"),
+        ("to", "@1970-01-01T00:00:02.500Z", "v1000 v2000"),
+    ];
+    for (side, position, expected) in cases {
+        let (printed, _) = cli(&broker, &format!("consume t --{side} {position} -o value")).await;
+        assert_eq!(printed.lines().collect::<Vec<_>>().join(" "), expected, "--{side} {position}");
+        assert_eq!(rest_values(&broker, &format!("{side}={position}")).await, expected, "{side}={position}");
+    }
+    transact(&broker, 1, &[1_500, 2_500], commit).await;
+    assert_eq!(rest_values(&broker, "from=-2").await, "v2500 v3000");
+    broker.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn lookups_by_time_and_deletion_reach_into_an_open_transaction() {
+    const MAX_TIMESTAMP: i64 = -3;
+    let broker = start().await;
+    broker.topic("t", 1).await;
+    transact(&broker, 0, &[1_000], Some(TransactionOutcome::Commit)).await;
+    transact(&broker, 0, &[2_000, 3_000], None).await;
+    for (timestamp, committed, uncommitted) in [(1_500, -1, 2), (3_001, -1, -1), (MAX_TIMESTAMP, 0, 3)] {
+        assert_eq!(list_offset(&broker, 0, true, timestamp).await, committed, "{timestamp}");
+        assert_eq!(list_offset(&broker, 0, false, timestamp).await, uncommitted, "{timestamp}");
+    }
+    assert_eq!(delete_records(&broker, 5).await, (-1, 1), "OFFSET_OUT_OF_RANGE");
+    assert_eq!(delete_records(&broker, 3).await, (3, 0));
+    assert_eq!(rest_values(&broker, "from=earliest").await, "", "the transaction is still open");
+    // A new producer with the same id aborts it.
+    let request = BeginProducerRequest { id: "writer-2000".to_owned(), known: None, timeout_ms: 600_000 };
+    broker.node.api().begin_producer(&context(), request).await.unwrap();
+    transact(&broker, 0, &[4_000], Some(TransactionOutcome::Commit)).await;
+    assert_eq!(rest_values(&broker, "from=earliest").await, "v4000");
+    broker.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_max_lag_compacts_a_small_partition_and_only_a_delete_policy_allows_delete_records() {
+    let broker = start().await;
+    cli(&broker, "topic create t -p 1 --cleanup compact").await;
+    for line in ["produce t --key anna secret", "produce t --key anna erased"] {
+        cli(&broker, line).await;
+    }
+    assert_eq!(delete_records(&broker, 1).await, (-1, 44), "POLICY_VIOLATION");
+    // After a first round, the dirty ratio of 1 is never reached again.
+    cli(&broker, "topic compact t").await;
+    cli(&broker, "produce t --key anna gone").await;
+    let settings = [
+        ("cleanup.policy", "compact,delete"),
+        ("min.cleanable.dirty.ratio", "1"),
+        ("max.compaction.lag.ms", "1"),
+    ];
+    assert_eq!(alter_configs(&broker, &settings).await, 0);
+    let until = Instant::now() + PATIENCE;
+    while rest_values(&broker, "from=earliest").await != "gone" {
+        assert!(Instant::now() < until, "the deadline makes a round due");
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+    assert_eq!(delete_records(&broker, -1).await, (3, 0));
+    broker.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_interface_accepts_and_rejects_the_same_topic_settings() {
+    let broker = start().await;
+    let described = async || get(http(&broker), "/api/v1/topics/t").await.1;
+    let (_, notes) = cli(&broker, "topic create t -p 1 -c segment.ms=1h -c max_compaction_lag_ms=1m").await;
+    assert!(notes.contains("segment.ms is accepted") && !notes.contains("lag"), "{notes}");
+    let (_, notes) = cli(&broker, "topic update t -c compression.type=zstd -c local.retention.ms=-1").await;
+    assert!(notes.contains("compression.type is accepted"), "{notes}");
+    let topic = described().await;
+    assert_eq!(topic["config"]["max_compaction_lag_ms"], "60000", "{topic}");
+    assert_eq!(topic["labels"]["kafka/segment.ms"], "3600000");
+    assert_eq!(topic["labels"]["kafka/local.retention.ms"], "-1");
+
+    for line in [
+        "topic update t -c compression.type=best",
+        "topic update t -c unclean.leader.election.enable=true",
+        "topic update t -c min_compaction_lag_ms=2m",
+        "topic create u -c min_compaction_lag_ms=2m -c max.compaction.lag.ms=1m",
+    ] {
+        let output = run_cli(&broker, line).await;
+        assert_eq!(output.status.code(), Some(2), "{line}: {}", String::from_utf8_lossy(&output.stderr));
+    }
+    cli(
+        &broker,
+        "topic update t --reset max_compaction_lag_ms --reset segment.ms -c min_compaction_lag_ms=2m",
+    )
+    .await;
+    let topic = described().await;
+    assert!(
+        topic["config"]["max_compaction_lag_ms"] == "none" && topic["labels"]["kafka/segment.ms"].is_null()
+    );
+
+    let lags = |max| [("min.compaction.lag.ms", "5"), ("max.compaction.lag.ms", max)];
+    assert_eq!(alter_configs(&broker, &lags("4")).await, 40, "INVALID_CONFIG");
+    for max in ["5", "6"] {
+        assert_eq!(alter_configs(&broker, &lags(max)).await, 0);
+        assert_eq!(described().await["config"]["max_compaction_lag_ms"], max);
+    }
+    broker.stop().await;
+}
