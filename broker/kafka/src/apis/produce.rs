@@ -9,7 +9,7 @@ use wire::record::{RecordError, split_batches, validate_batch, without_leftovers
 
 use super::Answer;
 use crate::brokers::{Leader, Leaders, Node};
-use crate::call::{ANSWER_WITHIN, Call, millis};
+use crate::call::{Call, millis};
 use crate::error::{self, INVALID_RECORD, INVALID_REQUIRED_ACKS, NONE, UNKNOWN_TOPIC_OR_PARTITION};
 use crate::messages::Topic;
 use crate::transactional::{
@@ -66,7 +66,7 @@ pub(super) async fn handle(call: Call, request: Request) -> Answer<Response> {
     let transaction = request.transactional_id.clone().map(|id| (id, call.version >= BEGINS));
     let (mut parts, produce) = Parts::of(request);
     // How long a client waits counts only for a majority's answer; others say 0.
-    let context = call.within(if within.is_zero() { ANSWER_WITHIN } else { within });
+    let context = call.within(within);
     let outcomes = if produce.items.is_empty() {
         Ok(Vec::new())
     } else {
