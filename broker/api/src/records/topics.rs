@@ -15,6 +15,7 @@ use engine::metadata::command::{ChangeTopic, Command, CreateTopic};
 use engine::metadata::error::MetaError;
 use engine::metadata::image::{MetadataImage, Topic};
 use engine::metadata::marks::{Marks, MarksChange};
+use engine::metadata::replica_limit::ReplicaCounts;
 use engine::metadata::state::topics::{altered, check_config};
 use engine::metadata::topic_config::{
     RESTORING, SettingError, TIMESTAMP_TYPE, TopicConfig, TopicSetting, canonical_key, name_of, parse_setting,
@@ -298,6 +299,10 @@ impl Records {
         };
         if args.dry_run && carriers::factor(image, rf) < rf {
             return Err(MetaError::not_enough(&args.name, rf, image).into());
+        }
+        if args.dry_run {
+            let eligible: Vec<_> = carriers::carriers(image, rf).iter().map(|broker| broker.id).collect();
+            ReplicaCounts::new(image).check_total(&eligible, partitions, rf)?;
         }
         let given = args.config.iter().map(|(key, value)| (key.as_str(), value.as_str()));
         let (config, overridden) = self.topic_defaults().overlaid(given).map_err(bad_setting)?;

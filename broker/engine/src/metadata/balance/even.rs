@@ -103,7 +103,7 @@ fn best_replica(
             && !planned.contains(&partition.group)
             && !planner.ordered.contains_key(&partition.group)
             && partition.replica_on(to).is_none()
-            && weights.has_room(partition.group, to)
+            && weights.can_add(partition.group, to)
             && planner.same_rack(to, &others) <= planner.same_rack(from, &others)
             && little.saturating_add(weights.on(partition.group, to)).saturating_add(spare) < much
     };

@@ -135,7 +135,7 @@ impl<'a> Planner<'a> {
         let missing = to.iter().find(|broker| !have.contains(broker)).copied();
         let spare = partition.replicas.iter().find(|replica| !to.contains(&replica.broker));
         match (missing, spare) {
-            (Some(to), _) if !self.takes(to) => {}
+            (Some(to), _) if !self.takes(to) || !self.weights.is_below_replica_limit(to) => {}
             (Some(to), Some(old)) => {
                 self.push(group, Command::ReplaceReplica { group, old: old.id, to }, Some(to));
             }
@@ -183,7 +183,7 @@ impl<'a> Planner<'a> {
             // One that goes is still there until the new one has caught up.
             partition.replica_on(broker.id).is_none()
                 && self.fits(broker.id)
-                && self.weights.has_room(partition.group, broker.id)
+                && self.weights.can_add(partition.group, broker.id)
         });
         // The best one is waited for: what goes to another now would have to move again.
         let best = candidates
@@ -238,7 +238,7 @@ impl<'a> Planner<'a> {
             racked
                 && !all.contains(&broker.id)
                 && self.takes(broker.id)
-                && self.weights.has_room(partition.group, broker.id)
+                && self.weights.can_add(partition.group, broker.id)
                 && self.same_rack(broker.id, &stay) == 0
         });
         better.then_some(*cramped)

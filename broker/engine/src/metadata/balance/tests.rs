@@ -238,6 +238,21 @@ fn a_broker_gets_no_more_than_it_has_room_for() {
 }
 
 #[test]
+fn balancer_and_reassignments_respect_the_replica_limit() {
+    let mut world = World::of(3);
+    world.topic(1, 12, 1);
+    world.cluster.fine(crate::metadata::replica_limit::tests::register_with_limit(2, 5));
+    world.order(Order::Drain { broker: BrokerId(1) }).unwrap();
+    world.settle();
+    assert_eq!(world.replicas().into_values().collect::<Vec<_>>(), [0, 5, 7]);
+    let mut partitions = world.image().live_topics().flat_map(|topic| &topic.partitions);
+    let group = partitions.find(|partition| partition.replica_on(BrokerId(3)).is_some()).unwrap().group;
+    drop(partitions);
+    let rejected = world.order(Order::Move { group, to: vec![BrokerId(2)] });
+    assert!(matches!(rejected, Err(MetaError::ReplicaLimit { hosted: 5, limit: 5, .. })), "{rejected:?}");
+}
+
+#[test]
 fn small_replicas_of_a_lost_disk_go_past_large_ones_that_wait_for_room() {
     let (mut world, broker) = (World::of(3), BrokerId(2));
     world.topic(1, 20, 3);

@@ -6,6 +6,7 @@ use wire::ids::{BrokerId, RaftGroupId, TopicId};
 
 use crate::metadata::image::{MetadataImage, Partition};
 use crate::metadata::loads::Loads;
+use crate::metadata::replica_limit::ReplicaCounts;
 
 /// Weight of a replica without any records: partitions cost memory and time, however small they are.
 const UNIT: u64 = 1_000;
@@ -19,6 +20,7 @@ const RATE_LEAST: u64 = 1 << 20;
 /// Weights of brokers and partitions.
 pub(super) struct Weights<'a> {
     loads: &'a Loads,
+    replica_counts: ReplicaCounts<'a>,
     /// Size and traffic of the average partition.
     mean: (u64, u64),
     /// Size of the average disk.
@@ -31,7 +33,7 @@ pub(super) struct Weights<'a> {
 }
 
 impl<'a> Weights<'a> {
-    pub(super) fn new(image: &MetadataImage, loads: &'a Loads) -> Self {
+    pub(super) fn new(image: &'a MetadataImage, loads: &'a Loads) -> Self {
         let mean = |of: fn(&crate::metadata::loads::PartitionLoad) -> u64, least: u64| {
             let all = loads.partitions.values().map(of).sum::<u64>();
             (all / (loads.partitions.len() as u64).max(1)).max(least)
@@ -39,6 +41,7 @@ impl<'a> Weights<'a> {
         let disks = loads.disks.values().filter(|bytes| **bytes > 0);
         let mut weights = Self {
             loads,
+            replica_counts: ReplicaCounts::new(image),
             mean: (mean(|load| load.bytes, BYTES_LEAST), mean(|load| load.rate, RATE_LEAST)),
             disk: disks.clone().sum::<u64>() / (disks.count() as u64).max(1),
             carried: image.brokers.keys().map(|broker| (*broker, 0)).collect(),
@@ -109,9 +112,20 @@ impl<'a> Weights<'a> {
         self.loads.room.get(&broker).is_none_or(|room| needed <= *room)
     }
 
+    /// True if a broker is below its replica limit, counting the replicas planned here.
+    pub(super) fn is_below_replica_limit(&self, broker: BrokerId) -> bool {
+        self.replica_counts.free(broker) > 0
+    }
+
+    /// True if a broker has both disk space and capacity for an additional replica.
+    pub(super) fn can_add(&self, group: RaftGroupId, broker: BrokerId) -> bool {
+        self.has_room(group, broker) && self.is_below_replica_limit(broker)
+    }
+
     /// A replica will go to a broker.
     pub(super) fn arrives(&mut self, (topic, group): (TopicId, RaftGroupId), to: BrokerId) {
         self.add(group, to);
+        self.replica_counts.add(to);
         *self.topics.entry((topic, to)).or_default() += 1;
         let (count, bytes) = self.arriving.entry(to).or_default();
         *count += 1;

@@ -11,6 +11,7 @@ use crate::metadata::command::CommandReply;
 use crate::metadata::error::MetaError;
 use crate::metadata::job::{Job, JobEnd, Order, Outcome, StartJob};
 use crate::metadata::level;
+use crate::metadata::replica_limit::ReplicaCounts;
 use crate::metadata::topic_config::REPLICATION_FACTOR_MAX;
 
 /// Jobs that have ended and are kept to be looked at.
@@ -109,7 +110,7 @@ impl MetadataState {
     }
 
     fn check_move(&self, group: RaftGroupId, to: &[BrokerId]) -> Result<(), MetaError> {
-        let (topic, _) = self.partition(group)?;
+        let (topic, partition) = self.partition(group)?;
         let conflict = |rule: String| Err(MetaError::ReplaceConflict { group, rule });
         if topic.deleted_ms.is_some() {
             return conflict("its topic is deleted".to_owned());
@@ -129,7 +130,9 @@ impl MetadataState {
             );
             return conflict(rule);
         }
-        Ok(())
+        let counts = ReplicaCounts::new(&self.image);
+        let mut added = to.iter().filter(|broker| partition.replica_on(**broker).is_none());
+        added.try_for_each(|broker| counts.check(*broker, 1))
     }
 
     fn set_replicas(&mut self, id: TopicId, factor: u32) -> Result<(), MetaError> {
@@ -142,9 +145,18 @@ impl MetadataState {
             return Err(MetaError::TopicState { name: topic.name.clone(), rule });
         }
         check_config(&topic.config, factor)?;
-        let eligible = self.image.brokers.values().filter(|broker| broker.is_eligible()).count();
-        if factor > topic.replication_factor && u32::try_from(eligible).unwrap_or(u32::MAX) < factor {
-            return Err(MetaError::not_enough(&topic.name, factor, &self.image));
+        if factor > topic.replication_factor {
+            let eligible = self.image.brokers.values().filter(|broker| broker.is_eligible());
+            let eligible: Vec<BrokerId> = eligible.map(|broker| broker.id).collect();
+            if u32::try_from(eligible.len()).unwrap_or(u32::MAX) < factor {
+                return Err(MetaError::not_enough(&topic.name, factor, &self.image));
+            }
+            let partitions = u32::try_from(topic.partitions.len()).unwrap_or(u32::MAX);
+            ReplicaCounts::new(&self.image).check_total(
+                &eligible,
+                partitions,
+                factor - topic.replication_factor,
+            )?;
         }
         if topic.replication_factor != factor {
             self.topic_mut(id)?.replication_factor = factor;
