@@ -6,10 +6,12 @@ mod folder;
 mod http;
 #[cfg(test)]
 mod mock;
+mod proxy;
 mod sign;
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
@@ -34,11 +36,11 @@ pub enum Place {
 
 impl Place {
     /// The store there. `endpoint` is the address of a server for buckets that is not Amazon's; without it the environment may name
-    /// one, which has the credentials as well.
+    /// one, which has the credentials as well. `timeout` limits each wait for a server that does not respond.
     ///
     /// # Errors
     /// `InvalidRequest` if the place makes no sense.
-    pub fn open(&self, endpoint: Option<&str>) -> Result<Arc<dyn Store>, ApiError> {
+    pub fn open(&self, endpoint: Option<&str>, timeout: Duration) -> Result<Arc<dyn Store>, ApiError> {
         match self {
             Self::Folder(_) if endpoint.is_some() => {
                 let message = "a folder has no endpoint";
@@ -48,7 +50,7 @@ impl Place {
             Self::Folder(path) => Ok(Arc::new(Folder::new(path.clone()))),
             Self::Bucket { bucket, folder } => {
                 let variable = |name: &str| std::env::var(name).ok();
-                Ok(Arc::new(Bucket::open((bucket, folder), endpoint, &variable)?))
+                Ok(Arc::new(Bucket::open((bucket, folder), endpoint, timeout, &variable)?))
             }
         }
     }
@@ -97,6 +99,6 @@ mod tests {
         for wrong in ["", "s3://", "s3:///a", "s3://a b", "s3://a/../b", "http://a", "file://a"] {
             assert!(wrong.parse::<Place>().is_err(), "{wrong}");
         }
-        assert!(Place::Folder("a".into()).open(Some("http://a")).is_err());
+        assert!(Place::Folder("a".into()).open(Some("http://a"), Duration::ZERO).is_err());
     }
 }

@@ -5,7 +5,7 @@
 
 use std::fmt;
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -15,12 +15,13 @@ use futures::future::BoxFuture;
 use http::uri::Scheme;
 use http::{Request, Response, StatusCode, Uri};
 use http_body_util::Full;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep};
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
 use super::credentials::Purse;
 use super::http::{Http, Trouble, element, parts, words};
+use super::proxy::Proxy;
 use super::sign::{Unsigned, encoded, headers};
 use crate::store::{Store, StoreError, Stored};
 
@@ -32,8 +33,6 @@ const FIRST_ATTEMPTS: u32 = 7;
 const PASSING: [&str; 4] = ["RequestTimeout", "SlowDown", "Throttling", "OperationAborted"];
 const PAUSE_MIN: Duration = Duration::from_millis(200);
 const PAUSE_MAX: Duration = Duration::from_secs(10);
-/// Time for one attempt: a whole file over a slow line.
-const ANSWERED_WITHIN: Duration = Duration::from_secs(300);
 const REGION: &str = "us-east-1";
 
 /// A bucket, and the folder in it.
@@ -49,8 +48,8 @@ pub(super) struct Bucket {
     /// Ends with a `/` unless it is empty.
     folder: String,
     http: Http,
-    /// The server has answered before.
-    has_answered: AtomicBool,
+    /// Number of responses from the server so far.
+    responses: AtomicU64,
     /// Whether the server takes checksums of objects, once it is known. Buckets with Object Lock want them, and some servers refuse
     /// whatever has one.
     takes_checksums: OnceLock<bool>,
@@ -70,6 +69,7 @@ impl Bucket {
     pub(super) fn open(
         (bucket, folder): (&str, &str),
         endpoint: Option<&str>,
+        timeout: Duration,
         variable: &dyn Fn(&str) -> Option<String>,
     ) -> Result<Self, ApiError> {
         let variable = |names: &[&str]| {
@@ -100,33 +100,59 @@ impl Bucket {
         let folder = folder.trim_matches('/');
         let folder = if folder.is_empty() { String::new() } else { format!("{folder}/") };
         let (scheme, host, name) = (scheme.clone(), host.to_string(), bucket.to_owned());
-        let (has_answered, takes_checksums) = (AtomicBool::new(false), OnceLock::new());
-        let http = Http::new()?;
-        Ok(Self { name, scheme, host, path, region, purse, folder, http, has_answered, takes_checksums })
+        let (responses, takes_checksums) = (AtomicU64::new(0), OnceLock::new());
+        let http = Http::new(Proxy::from_env(&variable)?, timeout)?;
+        Ok(Self { name, scheme, host, path, region, purse, folder, http, responses, takes_checksums })
     }
 
     /// Sends a request until it succeeds, or fails in a way that lasts. The body, or `None` where there is no such object.
     async fn call(&self, what: &str, ask: Ask<'_>) -> Result<Option<Bytes>, StoreError> {
         let mut pause = PAUSE_MIN;
+        let (mut responses, mut responded) = (self.responses.load(Ordering::Relaxed), Instant::now());
         for attempt in 1.. {
-            let trouble = match timeout(ANSWERED_WITHIN, self.attempt(&ask)).await {
-                Ok(Ok(answer)) => return Ok(answer),
-                Ok(Err(trouble)) => trouble,
-                Err(_) => Trouble::passes("it did not answer in time"),
+            let trouble = match self.attempt(&ask).await {
+                Ok(answer) => return Ok(answer),
+                Err(trouble) => trouble,
             };
-            let most = if self.has_answered.load(Ordering::Relaxed) { ATTEMPTS } else { FIRST_ATTEMPTS };
-            if !trouble.may_pass || attempt >= most {
+            // The timeout applies to a silent server. One that responds with a transient error gets all attempts.
+            let before = std::mem::replace(&mut responses, self.responses.load(Ordering::Relaxed));
+            if responses > before {
+                responded = Instant::now();
+            }
+            let most = if responses > 0 { ATTEMPTS } else { FIRST_ATTEMPTS };
+            if !trouble.may_pass || attempt >= most || responded.elapsed() >= self.http.timeout {
                 let what = format!("cannot {what} at {}", self.place());
                 return Err(StoreError::Failed { what, reason: trouble.reason });
             }
             tracing::debug!(what, reason = trouble.reason, "a request to the bucket is repeated");
-            sleep(pause).await;
+            sleep(pause.min(self.http.timeout)).await;
             pause = longer(pause);
         }
         Ok(None)
     }
 
+    /// Sends a request, and sends it again without its checksum if the server may have rejected that.
+    ///
+    /// Servers reject checksums in many ways. Checksums are turned off only once the same request has succeeded without one.
     async fn attempt(&self, ask: &Ask<'_>) -> Result<Option<Bytes>, Trouble> {
+        let known = self.takes_checksums.get().copied();
+        if ask.body.is_empty() || known.is_some() {
+            return self.send(ask, !ask.body.is_empty() && known == Some(true)).await;
+        }
+        let (result, has_checksum) = match self.send(ask, true).await {
+            Err(rejected) if !rejected.may_pass => {
+                let retried = self.send(ask, false).await;
+                (retried.map_err(|trouble| if trouble.may_pass { trouble } else { rejected }), false)
+            }
+            result => (result, true),
+        };
+        if matches!(result, Ok(Some(_))) {
+            self.takes_checksums.get_or_init(|| has_checksum);
+        }
+        result
+    }
+
+    async fn send(&self, ask: &Ask<'_>, has_checksum: bool) -> Result<Option<Bytes>, Trouble> {
         let path = match ask.key {
             // The bucket itself.
             "" => format!("{}/", self.path),
@@ -139,7 +165,7 @@ impl Bucket {
             query: &ask.query,
             body: &ask.body,
             region: &self.region,
-            has_checksum: !ask.body.is_empty() && self.takes_checksums.get() != Some(&false),
+            has_checksum,
             time_ms: Clock::system().now_ms(),
         };
         let sign = if ask.query.is_empty() { "" } else { "?" };
@@ -152,23 +178,15 @@ impl Bucket {
         let request =
             request.map_err(|_| Trouble::lasts("its address or the credentials make no request"))?;
         let answer = self.http.exchange(request).await?;
-        self.has_answered.store(true, Ordering::Relaxed);
+        self.responses.fetch_add(1, Ordering::Relaxed);
         if answer.status().is_success() {
-            if unsigned.has_checksum {
-                self.takes_checksums.get_or_init(|| true);
-            }
             return Ok(Some(answer.into_body()));
         }
         let (code, words) = words(answer.body());
         if answer.status() == StatusCode::NOT_FOUND && code != "NoSuchBucket" {
             return Ok(None);
         }
-        let mut trouble = self.trouble(&answer, code, words);
-        // Servers say in many ways that they know no checksums. So the first refusal may mean that.
-        if unsigned.has_checksum && !trouble.may_pass {
-            trouble.may_pass = !self.takes_checksums.get_or_init(|| false);
-        }
-        Err(trouble)
+        Err(self.trouble(&answer, code, words))
     }
 
     /// What an error says, in its own words where nobody has better ones.
@@ -324,7 +342,7 @@ mod tests {
         let variable = |name: &str| {
             variables.iter().find(|(known, _)| *known == name).map(|(_, value)| (*value).to_owned())
         };
-        Bucket::open(("backups", "/shop/"), endpoint, &variable)
+        Bucket::open(("backups", "/shop/"), endpoint, Duration::from_secs(40), &variable)
     }
 
     #[test]
@@ -370,7 +388,10 @@ mod tests {
         for (answers, has_checksum) in [
             (vec![busy.clone(), fine.clone(), full.clone()], vec![true, true, true]),
             (vec![error(400, "InvalidArgument"), fine.clone(), full.clone()], vec![true, false, false]),
-            (vec![error(501, "NotImplemented"), busy, fine, full], vec![true, false, false, false]),
+            (
+                vec![error(501, "NotImplemented"), busy, error(501, "NotImplemented"), fine, full],
+                vec![true, false, true, false, false],
+            ),
         ] {
             let (next, all) = (AtomicUsize::new(0), answers.clone());
             let (url, asked) = serve(move |_| all[next.fetch_add(1, Ordering::Relaxed)].clone());
@@ -382,6 +403,39 @@ mod tests {
             let found: Vec<bool> = asked.try_iter().map(|request| request.contains(sum)).collect();
             assert_eq!(found, has_checksum, "{answers:?}");
         }
+    }
+
+    #[tokio::test]
+    async fn an_unrelated_error_does_not_turn_checksums_off() {
+        let (url, requests) = serve(|request| match request.contains("/denied ") {
+            true => (403, "<Error><Code>AccessDenied</Code></Error>".to_owned()),
+            false => (200, String::new()),
+        });
+        let bucket = open(Some(&url), &[]).unwrap();
+        let error = bucket.put("denied".to_owned(), Bytes::from_static(b"abc")).await.unwrap_err();
+        assert!(error.to_string().contains("AccessDenied"), "{error}");
+        bucket.put("allowed".to_owned(), Bytes::from_static(b"abc")).await.unwrap();
+        assert!(requests.try_iter().last().unwrap().contains("x-amz-checksum-sha256: "));
+    }
+
+    #[tokio::test]
+    async fn https_goes_through_the_proxy() {
+        let (proxy, requests) = serve(|_| (403, String::new()));
+        let proxy = proxy.replace("://", "://user:p%40ss@");
+        let bucket = open(Some("https://s3.invalid"), &[("HTTPS_PROXY", &proxy)]).unwrap();
+        bucket.attempt(&Ask::object("GET", "a", Bytes::new())).await.unwrap_err();
+        let request = requests.try_recv().unwrap();
+        assert!(request.starts_with("CONNECT s3.invalid:443 "), "{request}");
+        assert!(request.contains("Basic dXNlcjpwQHNz"), "{request}");
+    }
+
+    #[tokio::test]
+    async fn a_silent_server_times_out() {
+        let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let url = format!("http://{}", silent.local_addr().unwrap());
+        let bucket = Bucket::open(("backups", ""), Some(&url), Duration::from_millis(50), &|_| None).unwrap();
+        let error = bucket.get("a".to_owned()).await.unwrap_err();
+        assert!(matches!(error, StoreError::Failed { .. }), "{error}");
     }
 
     #[test]

@@ -1,21 +1,30 @@
 //! Requests to the servers that backups need.
 
-use bytes::Bytes;
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
 use http::{Request, Response};
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::HttpConnector;
+use hyper_util::client::legacy::connect::proxy::Tunnel;
 use hyper_util::rt::TokioExecutor;
+use tokio::time::timeout;
 use tokio_rustls::rustls::crypto::aws_lc_rs::default_provider;
 use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
+use super::proxy::Proxy;
+
 /// Largest answer: a file of records, and the batch that made it full.
 const ANSWER_BYTES_MAX: usize = 256 << 20;
 /// What is shown of a server's own words.
 const WORDS_MAX: usize = 300;
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+/// The progress of an upload is not visible, so it gets extra time as if it ran at this rate.
+const UPLOAD_BYTES_PER_SECOND_MIN: u64 = 100_000;
 
 /// What was wrong with one attempt.
 #[derive(Debug)]
@@ -36,11 +45,18 @@ impl Trouble {
 
 /// Open connections.
 #[derive(Clone)]
-pub(super) struct Http(Client<HttpsConnector<HttpConnector>, Full<Bytes>>);
+pub(super) struct Http {
+    direct: HttpsClient<HttpConnector>,
+    proxied: Option<(Proxy, HttpsClient<Tunnel<HttpConnector>>)>,
+    /// Limits the wait for a response, and for each chunk of its body.
+    pub(super) timeout: Duration,
+}
+
+type HttpsClient<C> = Client<HttpsConnector<C>, Full<Bytes>>;
 
 impl Http {
     /// A client that trusts whom this machine trusts. Without any root certificates it still reaches servers without TLS.
-    pub(super) fn new() -> Result<Self, ApiError> {
+    pub(super) fn new(proxy: Option<Proxy>, timeout: Duration) -> Result<Self, ApiError> {
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
         let config = ClientConfig::builder_with_provider(default_provider().into())
@@ -48,18 +64,38 @@ impl Http {
             .map_err(|error| ApiError::new(ErrorCode::Internal, format!("TLS cannot be used: {error}")))?
             .with_root_certificates(roots)
             .with_no_client_auth();
-        let connector =
-            HttpsConnectorBuilder::new().with_tls_config(config).https_or_http().enable_http1().build();
-        Ok(Self(Client::builder(TokioExecutor::new()).build(connector)))
+        let tls =
+            || HttpsConnectorBuilder::new().with_tls_config(config.clone()).https_or_http().enable_http1();
+        let mut tcp = HttpConnector::new();
+        tcp.enforce_http(false);
+        tcp.set_connect_timeout(Some(CONNECT_TIMEOUT.min(timeout)));
+        let builder = Client::builder(TokioExecutor::new());
+        let proxied = proxy.map(|proxy| {
+            let tunnel = Tunnel::new(proxy.uri.clone(), tcp.clone());
+            let tunnel = proxy.authorization.iter().cloned().fold(tunnel, Tunnel::with_auth);
+            (proxy, builder.build(tls().wrap_connector(tunnel)))
+        });
+        Ok(Self { direct: builder.build(tls().wrap_connector(tcp)), proxied, timeout })
     }
 
     /// Sends a request, and reads the whole answer whatever its status.
     pub(super) async fn exchange(&self, request: Request<Full<Bytes>>) -> Result<Response<Bytes>, Trouble> {
-        let answer = self.0.request(request).await.map_err(|error| Trouble::passes(cause(&error)))?;
-        let (head, body) = answer.into_parts();
-        let body = Limited::new(body, ANSWER_BYTES_MAX).collect().await;
-        let body = body.map_err(|_| Trouble::passes("its answer broke off"))?.to_bytes();
-        Ok(Response::from_parts(head, body))
+        let timed_out = |_| Trouble::passes("it did not answer in time");
+        let length = request.headers().get("content-length").and_then(|length| length.to_str().ok());
+        let length: u64 = length.and_then(|length| length.parse().ok()).unwrap_or_default();
+        let upload = Duration::from_secs(length / UPLOAD_BYTES_PER_SECOND_MIN);
+        let pending = match &self.proxied {
+            Some((proxy, client)) if proxy.applies_to(request.uri()) => client.request(request),
+            _ => self.direct.request(request),
+        };
+        let response = timeout(self.timeout + upload, pending).await.map_err(timed_out)?;
+        let (head, body) = response.map_err(|error| Trouble::passes(cause(&error)))?.into_parts();
+        let (mut body, mut content) = (Limited::new(body, ANSWER_BYTES_MAX), BytesMut::new());
+        while let Some(frame) = timeout(self.timeout, body.frame()).await.map_err(timed_out)? {
+            let frame = frame.map_err(|_| Trouble::passes("its answer broke off"))?;
+            content.extend_from_slice(&frame.into_data().unwrap_or_default());
+        }
+        Ok(Response::from_parts(head, content.freeze()))
     }
 }
 

@@ -22,7 +22,11 @@ fn document(key: &str) -> String {
 }
 
 async fn key(purse: &Purse) -> String {
-    let credentials = purse.credentials(&Http::new().unwrap()).await.unwrap().unwrap();
+    let credentials = purse
+        .credentials(&Http::new(None, std::time::Duration::from_secs(40)).unwrap())
+        .await
+        .unwrap()
+        .unwrap();
     assert_eq!((credentials.secret.as_str(), credentials.token.as_deref()), ("s", Some("t")));
     credentials.key
 }
@@ -105,6 +109,7 @@ async fn a_machine_that_is_named_proves_itself_and_a_refusal_is_told() {
     assert_eq!(key(&machine).await, "machine");
     let (url, _asked) = serve(|_| (403, "<Error><Code>AccessDenied</Code></Error>".to_owned()));
     let refused = purse(&[("AWS_CONTAINER_CREDENTIALS_FULL_URI", &url)]).unwrap();
-    let trouble = refused.credentials(&Http::new().unwrap()).await.unwrap_err();
+    let trouble =
+        refused.credentials(&Http::new(None, std::time::Duration::from_secs(40)).unwrap()).await.unwrap_err();
     assert!(!trouble.may_pass && trouble.reason.contains("403 Forbidden AccessDenied"), "{trouble:?}");
 }
