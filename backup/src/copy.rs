@@ -4,12 +4,12 @@ use bytes::{Bytes, BytesMut};
 use tokio::time::Instant;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
-use wire::ids::LeaderEpoch;
-use wire::record::{BatchHeader, filler, split_batches, validate_batch};
+use wire::record::{BatchHeader, split_batches, validate_batch};
 
+use crate::cut::fillers;
 use crate::layout;
 use crate::manifest::{FileCopy, PartitionCopy};
-use crate::partition::{PATIENCE, Partition};
+use crate::partition::Partition;
 use crate::progress::Progress;
 use crate::store::Store;
 
@@ -29,9 +29,6 @@ pub(crate) struct Target<'a> {
     pub(crate) progress: &'a Progress,
 }
 
-/// Offsets that compaction left empty, in one batch.
-const FILLER_MAX: u64 = 1 << 31;
-
 /// Copies what lies between a chain of files and the end of a partition.
 pub(crate) async fn copy(
     target: Target<'_>,
@@ -44,10 +41,10 @@ pub(crate) async fn copy(
     let mut open = Open::default();
     let mut moved = Instant::now();
     while at < end {
-        if moved.elapsed() >= PATIENCE {
-            let message = format!("{} does not give the records from offset {at} on", partition.name());
-            return Err(ApiError::new(ErrorCode::NoLeader, message)
-                .reason("most of its replicas may be missing, so that they are not committed"));
+        if moved.elapsed() >= partition.timeout() {
+            return Err(partition
+                .stalled()
+                .reason(format!("its leader returns nothing from offset {at} on")));
         }
         let fetched = match partition.fetch(at, FETCH_BYTES).await {
             Ok(fetched) => fetched,
@@ -70,22 +67,22 @@ pub(crate) async fn copy(
             return Err(ApiError::new(ErrorCode::UnknownTopic, message));
         }
         for batch in split_batches(fetched.batches) {
-            moved = Instant::now();
-            let (_, batch) = batch?;
-            if at >= end {
-                break;
+            let (header, batch) = batch?;
+            validate_batch(&batch)?;
+            let before = at;
+            // A fetch omits markers, aborted records and compacted records. Fillers keep the offsets contiguous.
+            let is_empty = header.record_count == 0;
+            let gap_end = if is_empty { header.next_offset().0 } else { header.base_offset }.min(end);
+            for (header, filler) in fillers(at..gap_end)? {
+                at = open.add(&header, &filler, at).ok_or_else(|| gap(partition, at, &header))?;
             }
-            let header = validate_batch(&batch)?;
-            while at < header.base_offset {
-                // Compaction removed what was there. The copy goes on to the next record, so that readers come to its end.
-                let filler = filler(at..header.base_offset.min(at + FILLER_MAX), LeaderEpoch(0));
-                at = open
-                    .add(&BatchHeader::parse(&filler)?, &filler, at)
-                    .ok_or_else(|| gap(partition, at, &header))?;
+            if !is_empty && at < end {
+                at = open.add(&header, &batch, at).ok_or_else(|| gap(partition, at, &header))?;
             }
-            let next = open.add(&header, &batch, at).ok_or_else(|| gap(partition, at, &header))?;
-            target.progress.add(next - at, batch.len());
-            at = next;
+            if at > before {
+                target.progress.add(at - before, batch.len());
+                moved = Instant::now();
+            }
             if open.content.len() >= FILE_BYTES {
                 chain.extend(std::mem::take(&mut open).close(target).await?);
             }

@@ -11,6 +11,7 @@ use wire::topic_name;
 use wire::topic_pattern::TopicPattern;
 
 use crate::chain;
+use crate::cluster::Cluster;
 use crate::copy::{Target, copy};
 use crate::groups;
 use crate::layout;
@@ -53,17 +54,18 @@ pub struct Created {
 /// # Errors
 /// `UnknownTopic`, `BackupStore`, and whatever the cluster says.
 pub async fn create(
-    client: &Client,
+    cluster: &Cluster,
     store: &dyn Store,
     wish: &CreateWish,
     progress: &Progress,
 ) -> Result<Created, ApiError> {
+    let client = &cluster.client;
     let newest = runs::newest(store, &wish.name).await?;
     let topics = wanted(client, &wish.topics).await?;
     let names = topics.iter().map(|topic| topic.name.as_str()).collect();
     // Before the ends: no group may be behind the records that are copied.
     let (groups, queues) = (groups::groups(client, &names).await?, groups::queues(client, &names).await?);
-    let ends = ends(client, &topics).await?;
+    let ends = ends(cluster, &topics).await?;
     // Taken behind the ends: every record below them is older.
     let status =
         client.admin().cluster_status(pb::ClusterStatusRequest {}).await.map_err(ClientError::into_api)?;
@@ -84,7 +86,7 @@ pub async fn create(
                 let known = known.map(|copy| copy.files.as_slice()).unwrap_or_default();
                 let left = files.get(&index).map(Vec::as_slice).unwrap_or_default();
                 let end = ends.get(&(topic.name.as_str(), index)).copied().unwrap_or_default();
-                let mut partition = Partition::new(client, &topic.name, index);
+                let mut partition = Partition::new(cluster, &topic.name, index);
                 let start = partition.start().await?;
                 let range = (start, end.max(start));
                 let chain = match is_compacted(topic) {
@@ -172,14 +174,14 @@ async fn wanted(client: &Client, wanted: &[String]) -> Result<Vec<pb::TopicInfo>
 
 /// The ends of all partitions, as close together as they can be had.
 async fn ends<'a>(
-    client: &Client,
+    cluster: &Cluster,
     topics: &'a [pb::TopicInfo],
 ) -> Result<BTreeMap<(&'a str, u32), u64>, ApiError> {
     let each = topics
         .iter()
         .flat_map(|topic| topic.partitions.iter().map(|one| (topic.name.as_str(), one.partition)));
     let asked = each.map(|(topic, index)| async move {
-        Partition::new(client, topic, index).end().await.map(|end| ((topic, index), end))
+        Partition::new(cluster, topic, index).end().await.map(|end| ((topic, index), end))
     });
     stream::iter(asked).buffer_unordered(ASKED_AT_ONCE).try_collect().await
 }

@@ -7,31 +7,58 @@ use wire::ids::{LeaderEpoch, ProducerId};
 use wire::limits::INFLATED_BYTES_MAX;
 use wire::record::{
     BatchHeader, OwnedRecord, RecordBatchBuilder, RecordError, decode_records, filler, set_producer,
-    split_batches,
+    split_batches, stamp,
 };
 
 /// Sequences of producers have 31 bits.
 const SEQUENCES: u64 = 1 << 31;
+/// Maximum number of offsets in one filler.
+const FILLER_MAX: u64 = 1 << 31;
 
-/// Records of a batch with these offsets, in a batch of their own; the batch itself if all are meant.
-pub(crate) fn part(batch: Bytes, header: &BatchHeader, meant: Range<u64>) -> Result<Bytes, RecordError> {
-    if meant.start <= header.base_offset && header.next_offset().0 <= meant.end {
-        return Ok(batch);
+/// Batches with their headers, each starting where the previous one ends.
+pub(crate) type Batches = Vec<(BatchHeader, Bytes)>;
+
+/// Empty batches that cover `offsets`.
+pub(crate) fn fillers(offsets: Range<u64>) -> Result<Batches, RecordError> {
+    let (mut at, mut batches) = (offsets.start, Vec::new());
+    while at < offsets.end {
+        let end = offsets.end.min(at + FILLER_MAX);
+        let batch = filler(at..end, LeaderEpoch(0));
+        batches.push((BatchHeader::parse(&batch)?, batch));
+        at = end;
     }
-    if header.record_count == 0 {
-        let left = meant.start.max(header.base_offset)..meant.end.min(header.next_offset().0);
-        return Ok(filler(left, LeaderEpoch(0)));
+    Ok(batches)
+}
+
+/// Batches that cover exactly the offsets which `batch` has within `meant`. Records keep their offsets, also across gaps.
+pub(crate) fn part(batch: Bytes, header: &BatchHeader, meant: Range<u64>) -> Result<Batches, RecordError> {
+    let covered = header.base_offset..header.next_offset().0;
+    let meant = meant.start.max(covered.start)..meant.end.min(covered.end);
+    if meant.is_empty() || header.record_count == 0 {
+        return fillers(meant);
     }
-    let mut builder = RecordBatchBuilder::new(header.compression()?);
-    for record in
-        decode_records(&batch, INFLATED_BYTES_MAX)?.iter().filter(|record| meant.contains(&record.offset.0))
-    {
-        let OwnedRecord { timestamp_ms, key, value, headers, .. } = record;
-        let headers: Vec<(&str, &[u8])> =
-            headers.iter().map(|(name, value)| (name.as_str(), value.as_ref())).collect();
-        builder.push(*timestamp_ms, key.as_deref(), value.as_deref(), &headers);
+    if meant == covered {
+        return Ok(vec![(*header, batch)]);
     }
-    builder.build()
+    let mut records = decode_records(&batch, INFLATED_BYTES_MAX)?;
+    records.retain(|record| meant.contains(&record.offset.0));
+    let (mut at, mut batches) = (meant.start, Vec::new());
+    for run in records.chunk_by(|one, next| one.offset.0 + 1 == next.offset.0) {
+        batches.extend(fillers(at..run[0].offset.0)?);
+        let mut builder = RecordBatchBuilder::new(header.compression()?);
+        for OwnedRecord { timestamp_ms, key, value, headers, .. } in run {
+            let headers: Vec<(&str, &[u8])> =
+                headers.iter().map(|(name, value)| (name.as_str(), value.as_ref())).collect();
+            builder.push(*timestamp_ms, key.as_deref(), value.as_deref(), &headers);
+        }
+        let mut batch = Vec::from(builder.build()?);
+        stamp(&mut batch, run[0].offset, LeaderEpoch(0));
+        let header = BatchHeader::parse(&batch)?;
+        at = header.next_offset().0;
+        batches.push((header, batch.into()));
+    }
+    batches.extend(fillers(at..meant.end)?);
+    Ok(batches)
 }
 
 /// Offset of the first record among these batches that has this time or a later one.
@@ -65,7 +92,7 @@ pub(crate) fn adopt(batch: Bytes, base: u64, (producer, since): (ProducerId, u64
 
 #[cfg(test)]
 mod tests {
-    use wire::record::{Compression, stamp, validate_batch};
+    use wire::record::{Compression, thinned, validate_batch};
 
     use super::*;
 
@@ -85,7 +112,7 @@ mod tests {
         for compression in Compression::ALL {
             let whole = batch(compression);
             let header = BatchHeader::parse(&whole).unwrap();
-            assert_eq!(part(whole.clone(), &header, 90..110).unwrap(), whole);
+            assert_eq!(part(whole.clone(), &header, 90..110).unwrap(), [(header, whole.clone())]);
             let plain = |batch: &[u8]| {
                 let records = decode_records(batch, INFLATED_BYTES_MAX).unwrap();
                 records
@@ -94,7 +121,7 @@ mod tests {
                     .collect::<Vec<_>>()
             };
             for (meant, range) in [(90..104, 0..4), (103..200, 3..10), (102..108, 2..8)] {
-                let cut = part(whole.clone(), &header, meant).unwrap();
+                let (_, cut) = part(whole.clone(), &header, meant).unwrap().remove(0);
                 let cut_header = validate_batch(&cut).unwrap();
                 assert_eq!(
                     (cut_header.record_count, cut_header.producer()),
@@ -104,6 +131,18 @@ mod tests {
                 assert_eq!(plain(&cut), plain(&whole)[range]);
             }
         }
+    }
+
+    #[test]
+    fn a_part_of_a_compacted_batch_keeps_its_offsets() {
+        let keeps = [101, 103, 104, 107, 109];
+        let thin = thinned(&batch(Compression::Lz4), |offset| keeps.contains(&offset.0)).unwrap().unwrap();
+        let parts = part(thin.clone(), &BatchHeader::parse(&thin).unwrap(), 102..109).unwrap();
+        let shapes = parts.iter().map(|(one, _)| (one.base_offset, one.next_offset().0, one.record_count));
+        assert_eq!(
+            shapes.collect::<Vec<_>>(),
+            [(102, 103, 0), (103, 105, 2), (105, 107, 0), (107, 108, 1), (108, 109, 0)]
+        );
     }
 
     #[test]

@@ -14,6 +14,7 @@
 //! Everything goes through the public protocol: it needs no access to the brokers' disks.
 
 mod chain;
+mod cluster;
 mod copy;
 mod create;
 mod cut;
@@ -32,6 +33,7 @@ mod store;
 mod verify;
 mod write;
 
+pub use cluster::Cluster;
 pub use create::{CreateWish, Created, create};
 pub use manifest::{
     FileCopy, GroupCopy, OffsetCopy, PartitionCopy, ProgressCopy, PushCopy, QueueCopy, QueueSettingsCopy,

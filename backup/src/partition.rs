@@ -3,16 +3,16 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use client::{Client, ClientError, PinnedBroker};
-use tokio::time::{Instant, sleep};
+use client::{ClientError, PinnedBroker};
+use tokio::time::{Instant, sleep, timeout_at};
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::ProducerId;
 use wire::pb;
 use wire::pb::partition_offset_query::At;
 
-/// How long a partition may answer nothing useful before the work ends: longer than any election, and than the restart of a broker.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(120);
+use crate::cluster::Cluster;
+
 /// How long a broker waits for records that are not committed yet.
 const WAIT_MS: u32 = 500;
 const PAUSE_MIN: Duration = Duration::from_millis(50);
@@ -21,7 +21,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(2);
 /// A partition, and where its leader was last.
 #[derive(Debug)]
 pub(crate) struct Partition {
-    client: Client,
+    cluster: Cluster,
     topic: String,
     index: u32,
     leader: Option<String>,
@@ -35,13 +35,18 @@ pub(crate) struct Fetched {
 }
 
 impl Partition {
-    pub(crate) fn new(client: &Client, topic: &str, index: u32) -> Self {
-        Self { client: client.clone(), topic: topic.to_owned(), index, leader: None }
+    pub(crate) fn new(cluster: &Cluster, topic: &str, index: u32) -> Self {
+        Self { cluster: cluster.clone(), topic: topic.to_owned(), index, leader: None }
     }
 
     /// Its name for people.
     pub(crate) fn name(&self) -> String {
         format!("{}/{}", self.topic, self.index)
+    }
+
+    /// The limit of each wait without progress.
+    pub(crate) fn timeout(&self) -> Duration {
+        self.cluster.timeout
     }
 
     /// Whole batches from the one with this offset on.
@@ -55,6 +60,7 @@ impl Partition {
                 partitions: vec![item],
                 max_bytes,
                 max_wait_ms: WAIT_MS,
+                gaps: true,
                 ..Default::default()
             };
             let fetched = broker.fetch(request).await?.partitions.pop().ok_or_else(incomplete)?;
@@ -118,25 +124,36 @@ impl Partition {
         &mut self,
         ask: impl AsyncFn(PinnedBroker, String, u32) -> Result<T, ClientError>,
     ) -> Result<T, ApiError> {
-        let deadline = Instant::now() + PATIENCE;
+        let mut deadline = Instant::now() + self.timeout();
         let mut pause = PAUSE_MIN;
         loop {
-            let asked = match self.broker().await {
-                Ok(broker) => {
-                    ask(broker, self.topic.clone(), self.index).await.map_err(ClientError::into_api)
-                }
-                Err(error) => Err(error),
+            let attempt = async {
+                let broker = self.broker().await?;
+                ask(broker, self.topic.clone(), self.index).await.map_err(ClientError::into_api)
             };
-            let error = match asked {
-                Ok(answer) => return Ok(answer),
-                Err(error) => self.moved(error),
+            let error = match timeout_at(deadline, attempt).await {
+                Ok(Ok(answer)) => return Ok(answer),
+                Ok(Err(error)) => self.moved(error),
+                Err(_) => return Err(self.stalled()),
             };
-            if !error.retriable() || Instant::now() + pause >= deadline {
+            let backoff = pause.max(Duration::from_millis(u64::from(error.retry_after_ms)));
+            if error.code == ErrorCode::QuotaExceeded {
+                // Throttling is not an outage.
+                deadline += backoff;
+            }
+            if !error.retriable() || Instant::now() + backoff >= deadline {
                 return Err(error);
             }
-            sleep(pause.max(Duration::from_millis(u64::from(error.retry_after_ms)))).await;
+            sleep(backoff).await;
             pause = (pause * 2).min(PAUSE_MAX);
         }
+    }
+
+    /// The error after [`Partition::timeout`] without progress.
+    pub(crate) fn stalled(&self) -> ApiError {
+        let timeout = humantime::format_duration(self.timeout());
+        ApiError::new(ErrorCode::Timeout, format!("{} made no progress for {timeout}", self.name()))
+            .hint("run the command again to resume, or raise --timeout")
     }
 
     /// The broker that leads the partition, as far as it is known.
@@ -145,11 +162,11 @@ impl Partition {
             Some(address) => address.clone(),
             None => self.leader.insert(self.find_leader().await?).clone(),
         };
-        Ok(self.client.pinned(address))
+        Ok(self.cluster.bulk.pinned(address))
     }
 
     async fn find_leader(&self) -> Result<String, ApiError> {
-        let known = self.client.admin().metadata(vec![self.topic.clone()]).await;
+        let known = self.cluster.client.admin().metadata(vec![self.topic.clone()]).await;
         let known = known.map_err(ClientError::into_api)?;
         let topic = known.topics.into_iter().next();
         if let Some(error) = topic.as_ref().and_then(|topic| topic.error.clone()) {

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use client::{Client, ClientError};
+use client::ClientError;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
@@ -15,6 +15,7 @@ use wire::pb;
 use wire::place::time_text;
 use wire::topic_name;
 
+use crate::cluster::Cluster;
 use crate::layout;
 use crate::manifest::TopicCopy;
 use crate::partition::Partition;
@@ -72,7 +73,7 @@ pub struct Restored {
 /// # Errors
 /// `UnknownBackup`, `DamagedBackup`, `BackupStore`; `TopicExists` before anything was changed, and whatever else the cluster says.
 pub async fn restore(
-    client: &Client,
+    cluster: &Cluster,
     store: &dyn Store,
     wish: &RestoreWish,
     progress: &Progress,
@@ -97,7 +98,7 @@ pub async fn restore(
             let file = format!("{}/{unfit}", layout::topic(&wish.name, &picked.topic.id));
             return Err(runs::damaged(&file, "it is missing, or was cut short").hint(EARLIER));
         }
-        let topic = Topic { client, store, wish, progress, name, mark, picked };
+        let topic = Topic { cluster, store, wish, progress, name, mark, picked };
         let begun = topic.find().await?;
         topics.push((topic, begun));
     }
@@ -123,7 +124,7 @@ pub async fn restore(
 }
 
 struct Topic<'a> {
-    client: &'a Client,
+    cluster: &'a Cluster,
     store: &'a dyn Store,
     wish: &'a RestoreWish,
     progress: &'a Progress,
@@ -165,7 +166,8 @@ impl Topic<'_> {
     /// The topic that has the name now.
     async fn describe(&self) -> Result<Option<pb::TopicInfo>, ApiError> {
         let request = pb::DescribeTopicsRequest { names: vec![self.name.clone()] };
-        let known = self.client.admin().describe_topics(request).await.map_err(ClientError::into_api)?;
+        let known =
+            self.cluster.client.admin().describe_topics(request).await.map_err(ClientError::into_api)?;
         match known.topics.into_iter().next().map(|mut topic| (topic.error.take(), topic)) {
             None => Ok(None),
             Some((None, topic)) => Ok(Some(topic)),
@@ -191,7 +193,8 @@ impl Topic<'_> {
             wait_ms: if dry_run { 0 } else { LED_WITHIN_MS },
             ..pb::CreateTopicRequest::default()
         };
-        let created = self.client.admin().create_topic(request).await.map_err(ClientError::into_api)?;
+        let created =
+            self.cluster.client.admin().create_topic(request).await.map_err(ClientError::into_api)?;
         Ok(created.topic.unwrap_or_default())
     }
 
@@ -210,11 +213,11 @@ impl Topic<'_> {
             self.create(meanwhile, false).await?;
         }
         let folder = layout::topic(&self.wish.name, &copy.id);
-        let producer = Partition::new(self.client, &self.name, 0).producer().await?;
+        let producer = Partition::new(self.cluster, &self.name, 0).producer().await?;
         let each = (0..).zip(&copy.partitions).map(|(index, partition)| {
             let source = Source { store: self.store, folder: &folder, index, progress: self.progress };
             async move {
-                write(source, &mut Partition::new(self.client, &self.name, index), partition, producer).await
+                write(source, &mut Partition::new(self.cluster, &self.name, index), partition, producer).await
             }
         });
         stream::iter(each).buffer_unordered(AT_ONCE).try_collect().await
@@ -223,7 +226,7 @@ impl Topic<'_> {
     fn places(&self) -> Places<'_> {
         let TopicCopy { name, partitions, .. } = &self.picked.topic;
         let (run, has_groups) = (&self.picked.run, self.wish.groups || *name == self.name);
-        Places { client: self.client, run, was: name, is: &self.name, partitions, has_groups }
+        Places { client: &self.cluster.client, run, was: name, is: &self.name, partitions, has_groups }
     }
 
     /// Gives the topic its own settings, and lets everybody in.
@@ -262,7 +265,7 @@ impl Topic<'_> {
             protected: copy.protected.then_some(true),
             ..pb::UpdateTopicRequest::default()
         };
-        self.client.admin().update_topic(request).await.map_err(ClientError::into_api)?;
+        self.cluster.client.admin().update_topic(request).await.map_err(ClientError::into_api)?;
         Ok(notes)
     }
 
@@ -278,7 +281,7 @@ impl Topic<'_> {
             dry_run: true,
             ..Default::default()
         };
-        match self.client.admin().create_topic(request).await {
+        match self.cluster.client.admin().create_topic(request).await {
             Ok(planned) => Ok(planned.topic.unwrap_or_default().config),
             Err(error) if error.code() == ErrorCode::Denied => Ok(BTreeMap::new()),
             Err(error) => Err(error.into_api()),

@@ -19,8 +19,6 @@ use crate::store::{Store, StoreError};
 
 /// Sent at a time, unless a single batch is larger.
 const SEND_BYTES: usize = 4 << 20;
-/// How long a partition may take no records before the work ends.
-const PATIENCE: Duration = Duration::from_secs(120);
 const PAUSE: Duration = Duration::from_millis(200);
 
 /// Where records come from.
@@ -83,13 +81,9 @@ pub(crate) async fn write(
         let mut batches = Vec::new();
         for batch in split_batches(content) {
             let (header, batch) = batch?;
-            let next = header.next_offset().0;
-            if next <= copy.start || header.base_offset >= copy.end {
-                continue;
-            }
             // The partition may have begun within its first batch, and what lies before that was deleted.
-            let batch = part(batch, &header, copy.start..copy.end)?;
-            batches.push((header.base_offset.max(copy.start), next.min(copy.end), batch));
+            let parts = part(batch, &header, at..copy.end)?.into_iter();
+            batches.extend(parts.map(|(header, batch)| (header.base_offset, header.next_offset().0, batch)));
         }
         at = writer.write(batches, at, source.progress).await?;
     }
@@ -115,6 +109,7 @@ impl Writer<'_> {
     /// follow from offsets: whatever comes twice is recognised.
     async fn write(&mut self, batches: Batches, mut at: u64, progress: &Progress) -> Result<u64, ApiError> {
         let end = batches.last().map_or(at, |(_, next, _)| *next);
+        self.heard = Instant::now();
         while at < end {
             let from = batches.partition_point(|(base, ..)| *base < at);
             if batches.get(from).is_none_or(|(base, ..)| *base != at) {
@@ -129,11 +124,16 @@ impl Writer<'_> {
                 }
                 Ok(offset) => return Err(changed(self.partition, offset)),
                 Err(error) => {
+                    let backoff = PAUSE.max(Duration::from_millis(u64::from(error.retry_after_ms)));
+                    if error.code == ErrorCode::QuotaExceeded {
+                        // Throttling is not an outage.
+                        self.heard = Instant::now() + backoff;
+                    }
                     let may_help = error.retriable() || error.code == ErrorCode::OutOfOrderSequence;
-                    if !may_help || self.heard.elapsed() >= PATIENCE {
+                    if !may_help || self.heard.elapsed() >= self.partition.timeout() {
                         return Err(error);
                     }
-                    sleep(PAUSE.max(Duration::from_millis(u64::from(error.retry_after_ms)))).await;
+                    sleep(backoff).await;
                     let now = self.partition.end().await?;
                     if now < at || now > end {
                         return Err(changed(self.partition, now));

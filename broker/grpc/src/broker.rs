@@ -207,12 +207,7 @@ impl Reader {
             .into_iter()
             .zip(items)
             .map(|(fetched, asked)| {
-                let told = convert::fetch::fetched(fetched, asked.offset, (self.plain, self.gaps), &mut room);
-                // Without a filter clients go on behind what they got.
-                pb::PartitionFetched {
-                    next_offset: told.next_offset.filter(|_| self.filter.is_some()),
-                    ..told
-                }
+                convert::fetch::fetched(fetched, asked.offset, (self.plain, self.gaps), &mut room)
             })
             .collect();
         Ok((read, pb::FetchResponse { partitions }))

@@ -4,8 +4,7 @@ pub(crate) mod args;
 mod bar;
 mod shown;
 
-use backup::{CreateWish, Progress, RestoreWish};
-use client::{Client, ClientConfig};
+use backup::{Cluster, CreateWish, Progress, RestoreWish};
 
 use self::args::{Backup, BackupCreate, BackupRestore, Endpoint};
 use self::bar::with_bar;
@@ -16,8 +15,6 @@ use crate::convert::{counted, size_text};
 use crate::exit::{Failure, UNHEALTHY};
 use crate::output::View;
 
-/// Least time for one answer: requests are large, and nobody waits for a single one. Unit: ms.
-const ANSWER_MS: u32 = 30_000;
 const DRY: &str = "nothing was changed; run it without --dry-run to do it";
 
 pub(crate) async fn run(context: &Context, command: Backup) -> Result<(), Failure> {
@@ -38,18 +35,16 @@ pub(crate) async fn run(context: &Context, command: Backup) -> Result<(), Failur
     }
 }
 
-fn client(context: &Context) -> Result<Client, Failure> {
-    let config = context.config()?;
-    let request_timeout_ms = config.request_timeout_ms.max(ANSWER_MS);
-    Ok(Client::start(ClientConfig { request_timeout_ms, ..config })?)
+fn connect(context: &Context) -> Result<Cluster, Failure> {
+    Ok(Cluster::connect(context.config()?, context.timeout())?)
 }
 
 async fn create(context: &Context, args: BackupCreate) -> Result<(), Failure> {
     let endpoint = args.endpoint.endpoint;
-    let (client, store) = (client(context)?, args.to.open(endpoint.as_deref())?);
+    let (cluster, store) = (connect(context)?, args.to.open(endpoint.as_deref(), context.timeout())?);
     let progress = Progress::default();
     let wish = CreateWish { name: args.name, topics: args.topics, keep_ms: args.keep, dry_run: args.dry_run };
-    let work = backup::create(&client, store.as_ref(), &wish, &progress);
+    let work = backup::create(&cluster, store.as_ref(), &wish, &progress);
     let created = with_bar(context, &progress, !args.no_progress && !args.dry_run, work).await?;
     let run = &created.kept.run;
     let rows = run.topics.iter().map(|topic| shown::topic(&topic.name, topic, run.moment_ms)).collect();
@@ -80,7 +75,7 @@ async fn list(
     name: Option<String>,
     (from, endpoint): (backup::Place, Endpoint),
 ) -> Result<(), Failure> {
-    let store = from.open(endpoint.endpoint.as_deref())?;
+    let store = from.open(endpoint.endpoint.as_deref(), context.timeout())?;
     let Some(name) = name else {
         let listed = backup::list(store.as_ref()).await?;
         return context.out.show(View::list(&shown::BACKUPS, listed.iter().map(shown::backup).collect()));
@@ -96,7 +91,8 @@ async fn verify(
     (from, endpoint): (backup::Place, Endpoint),
     shows_bar: bool,
 ) -> Result<(), Failure> {
-    let (store, progress) = (from.open(endpoint.endpoint.as_deref())?, Progress::default());
+    let (store, progress) =
+        (from.open(endpoint.endpoint.as_deref(), context.timeout())?, Progress::default());
     let work = backup::verify(store.as_ref(), name, &progress);
     let verified = with_bar(context, &progress, shows_bar, work).await?;
     let read = format!(
@@ -114,9 +110,10 @@ async fn verify(
 }
 
 async fn restore(context: &Context, args: BackupRestore) -> Result<(), Failure> {
-    let (client, store) = (client(context)?, args.from.open(args.endpoint.endpoint.as_deref())?);
+    let (cluster, store) =
+        (connect(context)?, args.from.open(args.endpoint.endpoint.as_deref(), context.timeout())?);
     let progress = Progress::default();
-    let until_ms = brokers_time::of(&client, args.until).await?;
+    let until_ms = brokers_time::of(&cluster.client, args.until).await?;
     let wish = RestoreWish {
         name: args.name,
         topics: args.topics,
@@ -126,7 +123,7 @@ async fn restore(context: &Context, args: BackupRestore) -> Result<(), Failure> 
         replication_factor: args.rf,
         dry_run: args.dry_run,
     };
-    let work = backup::restore(&client, store.as_ref(), &wish, &progress);
+    let work = backup::restore(&cluster, store.as_ref(), &wish, &progress);
     let restored = with_bar(context, &progress, !args.no_progress && !args.dry_run, work).await?;
     let rows = restored.iter().map(|topic| shown::topic(&topic.name, &topic.from, topic.moment_ms)).collect();
     let mut view = View::list(&shown::TOPICS, rows);
