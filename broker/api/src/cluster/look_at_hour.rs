@@ -96,6 +96,9 @@ impl Api {
                 let known = before.get(&partition.group).copied();
                 let known = known.or_else(|| earlier.group(partition.group).is_none().then_some(0));
                 let written = known.map_or(0, |known| end.saturating_sub(known));
+                // Removed records are no lag.
+                let replica = self.parts().partitions.get(at.topic, at.partition);
+                let next = replica.map_or(next, |replica| next.max(replica.log_start().0));
                 sums.iter_mut()
                     .zip([written, read, end.saturating_sub(next)])
                     .for_each(|(sum, one)| *sum += one);

@@ -109,6 +109,7 @@ impl Replica {
             return Err(ApiError::new(ErrorCode::OffsetOutOfRange, message));
         }
         if log_start > core.log.log_start() {
+            self.report_lost_records(log_start).await;
             let body = Command::SetLogStart { time_ms: core.now_ms(), log_start }.encode();
             self.write_entry(&body, deadline).await?;
             tracing::info!(partition = %self.name(), log_start = %log_start, "old records removed, as ordered");
