@@ -26,7 +26,7 @@ use crate::convert;
 use crate::exit::Failure;
 use crate::output::{Row, View, kind};
 use crate::terminal;
-use row::{TOPICS, is_meant, labels_text, partition_json, topic_row};
+use row::{TOPICS, current_rows, is_meant, labels_text, partition_json, topic_row};
 
 const SECOND_MS: u64 = 1_000;
 
@@ -157,13 +157,12 @@ async fn list(context: &Context, filter: Option<&str>, labels: &[Selector]) -> R
     let mut topics = answer.topics;
     topics.retain(|topic| is_meant(topic, filter, labels));
     topics.sort_by(|a, b| a.name.cmp(&b.name));
-    context.out.show(View::list(&TOPICS, topics.iter().map(topic_row).collect()).if_empty(
-        if labels.is_empty() {
-            "no topics; next: altair-cli topic create orders --rf 3"
-        } else {
-            "no topic has this label; those that there are: altair-cli topic list -o wide"
-        },
-    ))
+    let rows = current_rows(context, &topics, answer.stale_ms.is_some()).await;
+    context.out.show(View::list(&TOPICS, rows).if_empty(if labels.is_empty() {
+        "no topics; next: altair-cli topic create orders --rf 3"
+    } else {
+        "no topic has this label; those that there are: altair-cli topic list -o wide"
+    }))
 }
 
 async fn describe(context: &Context, names: &[String]) -> Result<(), Failure> {

@@ -50,6 +50,8 @@ async fn a_cluster_without_a_quorum_is_unhealthy_and_names_who_is_missing() -> R
     let client = cluster.client().await?;
     cluster.topic(&client, "orders", 3, 3).await?;
     cluster.healthy(&client).await?;
+    let created = cli(&cluster, &[1], "group create mail --topic orders --mode queue").await?;
+    ensure!(created.status.success(), "{}", said(&created));
     cluster.brokers.kill(2).await?;
     cluster.brokers.kill(3).await?;
 
@@ -68,6 +70,13 @@ async fn a_cluster_without_a_quorum_is_unhealthy_and_names_who_is_missing() -> R
     }
     let listed = cli(&cluster, &[1], "topic list").await?;
     ensure!(listed.status.success() && said(&listed).contains("this is as of"), "{}", said(&listed));
+    ensure!(said(&listed).contains("3 unavailable"), "{}", said(&listed));
+    let queue = cli(&cluster, &[1], "explain queue mail").await?;
+    ensure!(
+        queue.status.code() == Some(UNHEALTHY) && said(&queue).contains("no-majority"),
+        "{}",
+        said(&queue)
+    );
     let denied = cli(&cluster, &[1], "topic describe nothing").await?;
     ensure!(denied.status.code() == Some(UNAVAILABLE), "nobody knows whether it is there: {}", said(&denied));
     // The broker may try for 10 s. Producers do not wait that long, and would never hear why they get no id.

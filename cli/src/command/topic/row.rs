@@ -5,6 +5,7 @@ use wire::pb;
 use wire::topic_label::Selector;
 
 use crate::command::shown::{retention, topic_status};
+use crate::context::Context;
 use crate::output::{Row, kind};
 
 kind! {
@@ -44,6 +45,39 @@ impl Row {
         if let Some(cell) = self.cells.get_mut(4) {
             *cell = status;
         }
+    }
+}
+
+/// The rows of `topic list`. Stale metadata still names the leaders from before the outage, so the status then comes from the
+/// brokers that respond now.
+pub(super) async fn current_rows(context: &Context, topics: &[pb::TopicInfo], is_stale: bool) -> Vec<Row> {
+    let mut rows: Vec<Row> = topics.iter().map(topic_row).collect();
+    if !is_stale {
+        return rows;
+    }
+    let request = context.call("Admin/ClusterStatus", pb::ClusterStatusRequest {});
+    let cluster = match context.client() {
+        Ok(client) => client.admin().cluster_status(request).await.ok(),
+        Err(_) => None,
+    };
+    for (row, topic) in rows.iter_mut().zip(topics) {
+        row.set_status(status_in_outage(topic, cluster.as_ref()));
+    }
+    rows
+}
+
+/// `cluster` is `None` if the caller may not see the cluster's status, or the request failed.
+fn status_in_outage(topic: &pb::TopicInfo, cluster: Option<&pb::ClusterStatusResponse>) -> String {
+    /// The broker cuts each list of partitions off at this length.
+    const LISTED_MAX: usize = 1_000;
+    let Some(cluster) = cluster else { return "unknown".to_owned() };
+    let lists = [&cluster.leaderless, &cluster.without_majority];
+    let is_complete = lists.iter().all(|list| list.len() < LISTED_MAX);
+    match (lists.into_iter().flatten().filter(|at| at.topic == topic.name).count(), is_complete) {
+        (0, true) => topic_status(topic),
+        (0, false) => "unknown".to_owned(),
+        (unavailable, true) => format!("{unavailable} unavailable"),
+        (unavailable, false) => format!("at least {unavailable} unavailable"),
     }
 }
 
