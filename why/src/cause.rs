@@ -57,6 +57,7 @@ causes! {
     MissingRight: "missing-right", Stops, "A client may not do what it tries.";
     CertificateExpired: "certificate-expired", Stops, "A certificate ran out, and connections fail.";
     RecordsTooLarge: "records-too-large", Stops, "Records are refused because they are larger than the topic takes.";
+    DelayedRecordRejected: "delayed-record-rejected", Stops, "A delayed record is overdue because its topic rejects it.";
     DeadEndpoint: "dead-endpoint", Stops, "The endpoint does not take what is sent to it.";
     NobodyReads: "nobody-reads", Stops, "No member reads the partition.";
     OpenTransaction: "open-transaction", Stops, "An open transaction blocks the records behind its first one.";

@@ -51,8 +51,20 @@ facts! {
         queues: BTreeMap<String, Queue>,
         /// What clients were refused during the last minutes.
         troubles: Vec<Trouble>,
+        /// Overdue delayed records that their topic rejects, by topic.
+        rejected_delayed: BTreeMap<String, RejectedRecords>,
         /// What could not be asked.
         unknown: Vec<String>,
+    }
+
+    /// A sample of the delayed records that a topic rejects.
+    RejectedRecords {
+        /// Number of records in the sample.
+        count: u64,
+        /// When the oldest was due, as Unix time in milliseconds.
+        due_ms: i64,
+        /// Why the oldest is rejected.
+        error: String,
     }
 
     /// A broker.
@@ -389,7 +401,9 @@ impl Facts {
             Kind::Broker => name.parse().is_ok_and(|id: u32| self.brokers.contains_key(&id)),
             Kind::Topic => {
                 let is_of = |trouble: &Trouble| trouble.kind == "topic" && trouble.about == *name;
-                self.of_topic(name).next().is_some() || self.troubles.iter().any(is_of)
+                self.of_topic(name).next().is_some()
+                    || self.rejected_delayed.contains_key(name)
+                    || self.troubles.iter().any(is_of)
             }
             Kind::Partition => self.partitions.contains_key(name),
             Kind::Group => self.groups.contains_key(name) || self.queues.contains_key(name),

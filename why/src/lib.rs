@@ -15,8 +15,8 @@ pub mod words;
 pub use answer::{Answer, State, Thing};
 pub use cause::{Cause, Certainty, Code, Weight};
 pub use facts::{
-    Broker, Disk, Endpoint, Facts, Group, Key, Move, Partition, Presence, Queue, Reader, Reading, Standing,
-    Syncs, Transaction, Trouble, Writes,
+    Broker, Disk, Endpoint, Facts, Group, Key, Move, Partition, Presence, Queue, Reader, Reading,
+    RejectedRecords, Standing, Syncs, Transaction, Trouble, Writes,
 };
 pub use subject::{Kind, Subject};
 

@@ -413,3 +413,15 @@
   says: ["5,000 records of orders were removed before billing had read them, more than an hour ago."]
   facts:
     groups: { billing: { partitions: { orders/0: { committed: 6000, removed: 5000, removed_ms: -3000000 } } } }
+
+- explain: topic table
+  expect: delayed-record-rejected
+  says: ["table rejects at least 2 overdue delayed records: a key is required"]
+  next: altair-cli schedule list --topic table
+  facts: &overdue
+    rejected_delayed: { table: { count: 2, due_ms: 990000, error: a key is required } }
+
+- explain: cluster
+  expect: delayed-record-rejected
+  state: slowed
+  facts: *overdue

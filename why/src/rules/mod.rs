@@ -2,6 +2,7 @@
 
 mod brokers;
 mod clients;
+mod delayed;
 mod found;
 mod groups;
 mod lag;
@@ -32,7 +33,9 @@ pub(crate) fn found(facts: &Facts, subject: &Subject) -> Found {
         },
         Kind::Topic => {
             let partitions: BTreeSet<&str> = facts.of_topic(name).map(|(name, _)| name.as_str()).collect();
-            topic(facts, name, &partitions)
+            let mut found = topic(facts, name, &partitions);
+            found.causes.extend(delayed::of_topic(facts, name));
+            found
         }
         Kind::Partition => topic(facts, topic_of(name), &BTreeSet::from([name])),
         Kind::Group if !facts.groups.contains_key(name) => queues::one(facts, name, ASKED_LATE_MS),
@@ -47,7 +50,8 @@ pub(crate) fn names(facts: &Facts, kind: Kind) -> Vec<String> {
         Kind::Cluster => vec![String::new()],
         Kind::Broker => facts.brokers.keys().map(u32::to_string).collect(),
         Kind::Topic => {
-            let topics: BTreeSet<&str> = facts.partitions.keys().map(|name| topic_of(name)).collect();
+            let mut topics: BTreeSet<&str> = facts.partitions.keys().map(|name| topic_of(name)).collect();
+            topics.extend(facts.rejected_delayed.keys().map(String::as_str));
             topics.into_iter().map(str::to_owned).collect()
         }
         Kind::Partition => facts.partitions.keys().cloned().collect(),
@@ -79,6 +83,8 @@ fn cluster(facts: &Facts) -> Found {
     found.causes.extend(groups.chain(queues));
     let partitions = facts.partitions.keys().map(String::as_str);
     found.causes.extend(transactions::causes(facts, partitions, LATE_MS, Weight::Slows));
+    let overdue = facts.rejected_delayed.keys().filter_map(|topic| delayed::of_topic(facts, topic));
+    found.causes.extend(overdue.map(|cause| cause.weighs(Weight::Slows)));
     let known: BTreeSet<(String, String)> =
         found.causes.iter().map(|cause| (cause.code.clone(), cause.text.clone())).collect();
     let of_clients = clients::all(facts).into_iter().map(confine_to_client);

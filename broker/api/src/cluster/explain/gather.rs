@@ -8,7 +8,7 @@ use engine::metadata::image::MetadataImage;
 use futures::StreamExt as _;
 use futures::future::join_all;
 use tokio::time::{Instant, timeout_at};
-use why::{Endpoint, Facts, Group, Kind, Move, Queue, Reading, Subject};
+use why::{Endpoint, Facts, Group, Kind, Move, Queue, Reading, RejectedRecords, Subject};
 use wire::ids::{BrokerId, GroupId, PartitionIndex, TopicPartition};
 
 use super::ground::{self, Words};
@@ -38,9 +38,10 @@ impl Api {
         let is_confirmed = quorum.lost_for.is_none() && metadata.refresh(round()).await.is_ok();
         let image = metadata.image();
         let words = self.statuses(&image, if is_confirmed { image.version } else { 0 }, round()).await;
-        let (groups, queues) = tokio::join!(
+        let (groups, queues, rejected_delayed) = tokio::join!(
             self.group_facts(&image, subject, round()),
-            self.queue_facts(&image, subject, round())
+            self.queue_facts(&image, subject, round()),
+            self.rejected_delayed_facts(subject, round())
         );
         let mut named = named(&image, subject);
         named.extend(in_transactions(&image, subject, &queues, self.now_ms()));
@@ -58,7 +59,7 @@ impl Api {
         self.add_silences(&mut facts);
         facts.unknown = silent(&words);
         let wanted = wanted(&groups, named, subject.kind == Kind::Cluster);
-        (facts.groups, facts.queues) = (groups, queues);
+        (facts.groups, facts.queues, facts.rejected_delayed) = (groups, queues, rejected_delayed);
         if subject.kind == Kind::Group && !facts.knows(subject) {
             facts.unknown.push(format!("{subject} could not be described"));
         }
@@ -150,6 +151,25 @@ impl Api {
             }
         }
         found
+    }
+
+    async fn rejected_delayed_facts(
+        &self,
+        subject: &Subject,
+        deadline: Instant,
+    ) -> BTreeMap<String, RejectedRecords> {
+        let mut by_topic = BTreeMap::new();
+        if !matches!(subject.kind, Kind::Cluster | Kind::Topic) {
+            return by_topic;
+        }
+        let mut records = self.refused_scheduled(deadline).await;
+        records.sort_by_key(|record| record.deliver_at_ms);
+        for record in records {
+            let error = record.error.as_ref().map(|error| error.message.clone()).unwrap_or_default();
+            let oldest = RejectedRecords { count: 0, due_ms: record.deliver_at_ms, error };
+            by_topic.entry(record.topic).or_insert(oldest).count += 1;
+        }
+        by_topic
     }
 
     async fn queue_facts(

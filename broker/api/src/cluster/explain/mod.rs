@@ -170,6 +170,7 @@ impl Api {
                 partition.transaction.as_mut().filter(|one| !sees(ResourceKind::TransactionalId, &one.id));
             hidden.into_iter().for_each(|transaction| transaction.id.clear());
         }
+        facts.rejected_delayed.retain(|topic, _| self.is_allowed(context, Operation::ListScheduled, topic));
         facts.groups.retain(|name, _| sees(ResourceKind::Group, name));
         for group in facts.groups.values_mut() {
             group.partitions.retain(|name, _| sees(ResourceKind::Topic, &topic_of(name)));
