@@ -77,6 +77,10 @@ pub struct Space {
     pub total: u64,
 }
 
+/// Operation names of the two kinds of sync in [`DiskError::Io`].
+const SYNC_FILE: &str = "fdatasync";
+const SYNC_DIRECTORY: &str = "fsync directory";
+
 /// What went wrong with a file.
 #[derive(Debug, thiserror::Error)]
 pub enum DiskError {
@@ -160,6 +164,12 @@ impl DiskError {
     #[must_use]
     pub fn is_shortage(&self) -> bool {
         matches!(self, Self::Full { .. } | Self::TooManyOpen { .. })
+    }
+
+    /// True if the sync of a file or directory failed. The broker must stop then, whichever file it was (I3).
+    #[must_use]
+    pub fn is_failed_sync(&self) -> bool {
+        matches!(self, Self::Io { operation: SYNC_FILE | SYNC_DIRECTORY, .. })
     }
 }
 

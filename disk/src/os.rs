@@ -70,7 +70,7 @@ impl Disk for OsDisk {
             // SMB, exFAT and shared folders of virtual machines cannot sync a directory: the durability of
             // names is up to the server.
             Err(error) if error.raw_os_error() == Some(Errno::INVAL.raw_os_error()) => Ok(()),
-            synced => synced.map_err(|error| failed_sync("fsync directory", path, error)),
+            synced => synced.map_err(|error| failed_sync(crate::SYNC_DIRECTORY, path, error)),
         }
     }
 
@@ -293,7 +293,7 @@ impl DiskFile for OsFile {
     }
 
     fn sync_data(&self) -> Result<()> {
-        self.file.sync_data().map_err(|error| failed_sync("fdatasync", &self.path, error))
+        self.file.sync_data().map_err(|error| failed_sync(crate::SYNC_FILE, &self.path, error))
     }
 
     fn start_writeback(&self, offset: u64, len: u64) -> Result<()> {

@@ -47,6 +47,25 @@ async fn a_failed_fsync_ends_the_wal_for_everybody() {
 }
 
 #[tokio::test]
+async fn failed_sync_of_a_spare_file_ends_the_wal() {
+    let disk = FaultyDisk::new(1);
+    let syncs = std::sync::atomic::AtomicU64::new(0);
+    disk.set_hook(move |op| {
+        let is_spare =
+            op.kind == disk::faulty::OpKind::Sync && op.path.to_string_lossy().contains("recycle-");
+        // The active file has a spare file's name until its header is synced.
+        match is_spare && syncs.fetch_add(1, std::sync::atomic::Ordering::SeqCst) == 1 {
+            true => disk::faulty::Verdict::Fail,
+            false => disk::faulty::Verdict::Proceed,
+        }
+    });
+    let (wal, _writer, _) = open(Arc::new(disk), root(), sim_config(), 1).unwrap();
+    let reason = wal.failed().borrow().clone().expect("the WAL has failed");
+    assert!(reason.contains("fdatasync") && reason.contains("recycle-"), "{reason}");
+    assert!(wal.create_group(spec(1)).await.is_err());
+}
+
+#[tokio::test]
 async fn an_own_committed_vote_comes_back_as_a_candidates() {
     let disk = FaultyDisk::new(1);
     let (wal, thread, _) = open_with_thread(Arc::new(disk.clone()), root(), small_config());

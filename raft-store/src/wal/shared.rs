@@ -132,7 +132,7 @@ impl Shared {
     }
 
     /// Creates ready files in the background until there are enough. Each call tries once: after a failure,
-    /// the next checkpoint tries again.
+    /// the next checkpoint tries again. A failed sync ends the WAL (I3).
     pub(crate) fn make_files(self: &Arc<Self>) {
         for _ in 0..files::READY_MIN {
             let Some(number) = self.files.want_file() else { break };
@@ -140,6 +140,7 @@ impl Shared {
             let made = self.io.run(move || {
                 let was_full = shared.files.counts().full;
                 match shared.files.make_file(number) {
+                    Err(error) if error.is_failed_sync() => drop(shared.fail(&error)),
                     // This is called every second, so log only the first failure.
                     Err(error) if !was_full => tracing::warn!(%error, "no new WAL file can be made"),
                     Err(_) | Ok(()) => {}

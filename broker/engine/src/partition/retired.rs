@@ -20,6 +20,7 @@ use crate::raft::GroupError;
 pub(crate) async fn retire(shared: &Shared, old: Retired) -> Result<(), GroupError> {
     let (disk, root) = (shared.seams.disk.clone(), shared.root.clone());
     if let Err(error) = shared.seams.io.run(move || write_note(disk.as_ref(), &root, old)).await {
+        shared.seams.fatal.stop_on_failed_sync(&error);
         // Continues even if the disk is too full for the note, because the deletion frees space.
         tracing::warn!(raft_group = %old.group, %error, "a restart would leave the files of a removed replica");
     }
@@ -38,6 +39,7 @@ pub(crate) async fn remove_files(shared: &Shared, image: &MetadataImage) {
         match shared.seams.io.run(move || remove(disk.as_ref(), &root, old)).await {
             Ok(()) => tracing::info!(raft_group = %old.group, replica = %old.replica, "replica removed"),
             Err(error) => {
+                shared.seams.fatal.stop_on_failed_sync(&error);
                 tracing::warn!(raft_group = %old.group, %error, "files of a removed replica stay until the next start");
             }
         }

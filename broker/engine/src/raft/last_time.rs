@@ -12,7 +12,7 @@ use raft_store::layout::last_time_file;
 use tokio_util::sync::CancellationToken;
 
 use super::agreed_time::AgreedTime;
-use crate::runtime::Seams;
+use crate::runtime::{Seams, causes};
 
 const MAGIC: [u8; 8] = *b"ALTRTIME";
 const VERSION: u16 = 1;
@@ -42,6 +42,7 @@ pub(crate) async fn keep(time: AgreedTime, seams: Seams, root: PathBuf, stop: Ca
                 move || write_framed(&*disk, &last_time_file(&root), MAGIC, VERSION, &ms.to_le_bytes());
             match seams.io.run(write).await {
                 Ok(()) => {}
+                Err(error) if error.is_failed_sync() => return seams.fatal.stop(causes(&error)),
                 // This only delays removals after the next start, so the broker need not stop.
                 Err(error) => tracing::warn!(error = %error, "the time was not noted"),
             }

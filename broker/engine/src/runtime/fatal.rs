@@ -36,6 +36,13 @@ impl Fatal {
         self.end(End { reason: reason.into(), again: false, answers: false });
     }
 
+    /// Stops the broker if `error` is a failed sync (I3). For callers that log or retry every other disk error.
+    pub fn stop_on_failed_sync(&self, error: &disk::DiskError) {
+        if error.is_failed_sync() {
+            self.stop(causes(error));
+        }
+    }
+
     /// Like [`Fatal::stop`], for a broker that can recover by a restart: its supervisor starts it again at
     /// once.
     pub fn start_again(&self, reason: impl Into<String>) {
