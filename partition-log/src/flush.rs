@@ -9,6 +9,7 @@ use disk::locked;
 
 use crate::LogError;
 use crate::paths::floor_file;
+use crate::recovery::read_floor;
 use crate::segment::Segment;
 use crate::shared::Shared;
 use crate::state::CutMark;
@@ -88,6 +89,8 @@ fn reap(shared: &Shared) -> Result<(), LogError> {
 fn remove(shared: &Shared, dead: &[Arc<Segment>]) -> Result<(), LogError> {
     let Some(floor) = dead.iter().map(|segment| segment.next()).max() else { return Ok(()) };
     let (disk, dir) = (&*shared.place.disk, &shared.place.dir);
+    // A reader may have held an older segment while newer ones were removed. The floor must still cover those.
+    let floor = floor.max(read_floor(disk, dir)?);
     write_framed(disk, &floor_file(dir), FLOOR_MAGIC, FLOOR_VERSION, &floor.to_le_bytes())?;
     dead.iter().try_for_each(|segment| segment.remove_files())?;
     Ok(disk.sync_dir(dir)?)

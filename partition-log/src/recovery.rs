@@ -111,7 +111,7 @@ pub(crate) fn open(
     Ok((log, report))
 }
 
-fn read_floor(disk: &dyn Disk, dir: &Path) -> Result<u64, LogError> {
+pub(crate) fn read_floor(disk: &dyn Disk, dir: &Path) -> Result<u64, LogError> {
     match read_framed(disk, &floor_file(dir), FLOOR_MAGIC) {
         Ok((_, payload)) => Ok(payload.first_chunk().map_or(0, |floor| u64::from_le_bytes(*floor))),
         Err(FrameError::Missing { .. }) => Ok(0),
