@@ -38,7 +38,7 @@ pub(crate) async fn replace_damaged(shared: &Shared, image: &MetadataImage, repl
         shared.note_failure(replica.group(), &reason);
         ask_for_replacement(shared, partition, replica.id()).await;
     } else {
-        let why = "too few other replicas are in sync to give this one up; it goes on and refuses what it cannot read";
+        let why = "too few other replicas are in sync to give this one up; it goes on and refuses what it cannot read, and replicas that need the corrupt segment cannot catch up: start a broker with an intact copy";
         shared.note_failure(replica.group(), &format!("{reason}; {why}"));
     }
 }

@@ -4,16 +4,22 @@
 //! lacks into `incoming/` next to its own, in ranges over the bulk connection, and checks the length and
 //! CRC-32C of each. An interrupted transfer continues where it stopped, because complete segments and written
 //! ranges are kept. Only a complete set is installed.
+//!
+//! A segment that fails its check on the leader too cannot be copied. The leader rejects requests for it, so
+//! that retries transfer nothing while no replica with an intact copy leads.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
-use disk::{Disk, DiskError, Io};
+use disk::{Disk, DiskError, Io, locked};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use partition_log::{LogError, LogReader, SegmentInfo, SegmentWriter, keep_collected};
+use tokio::time::Instant;
 use wire::ids::{BrokerId, Offset, ReplicaId};
 
 use super::copy_pace::CopyPace;
@@ -45,6 +51,10 @@ struct Range {
 
 /// No segment begins there.
 const NO_SEGMENT: Offset = Offset(u64::MAX);
+
+/// How long the leader rejects requests for a corrupt segment. Then it allows one more attempt, because the
+/// read error may have been transient or the segment may have been rewritten.
+const CORRUPT_SEGMENT_BACKOFF: Duration = Duration::from_secs(60 * 60);
 
 impl Range {
     fn encode(self) -> Bytes {
@@ -82,6 +92,8 @@ pub(crate) struct ReplicaSnapshots {
     metadata: Metadata,
     storage_wait: StorageWait,
     pace: Arc<CopyPace>,
+    /// Local segments that failed their check, by base offset, with the end of their backoff.
+    corrupt: Arc<Mutex<BTreeMap<Offset, Instant>>>,
 }
 
 impl ReplicaSnapshots {
@@ -92,7 +104,7 @@ impl ReplicaSnapshots {
         storage_wait: StorageWait,
         pace: Arc<CopyPace>,
     ) -> Self {
-        Self { log, io, metadata, storage_wait, pace }
+        Self { log, io, metadata, storage_wait, pace, corrupt: Arc::default() }
     }
 }
 
@@ -151,12 +163,16 @@ impl SnapshotExchange for ReplicaSnapshots {
     }
 
     fn read_range(&self, request: Bytes) -> BoxFuture<'static, io::Result<Bytes>> {
-        let (log, io) = (self.log.clone(), self.io.clone());
+        let (log, io, corrupt) = (self.log.clone(), self.io.clone(), self.corrupt.clone());
         async move {
             let range = Range::decode(&request)?;
             if range.base == NO_SEGMENT {
                 log.no_room.note(ReplicaId(range.position));
                 return Ok(Bytes::new());
+            }
+            if locked(&corrupt).get(&range.base).is_some_and(|until| Instant::now() < *until) {
+                let message = format!("segment {} is corrupt on the leader and cannot be copied", range.base);
+                return Err(io::Error::new(io::ErrorKind::InvalidData, message));
             }
             let length = usize::try_from(range.length).unwrap_or(RANGE_MAX).min(RANGE_MAX);
             let reader = log.reader();
@@ -170,6 +186,9 @@ impl SnapshotExchange for ReplicaSnapshots {
                 Err(error) => {
                     if !log.is_replaced(&reader).await {
                         log.damage.note(&error);
+                        if matches!(error, LogError::Corrupt { .. }) {
+                            locked(&corrupt).insert(range.base, Instant::now() + CORRUPT_SEGMENT_BACKOFF);
+                        }
                     }
                     Err(io::Error::other(error))
                 }
