@@ -2,9 +2,12 @@
 //!
 //! The pulled segments are collected in `incoming/`, and each is checked as a whole when it is complete, so
 //! that a pull can be interrupted and continued. Then they are moved into place and the log is opened with
-//! the peer's state. If the broker dies in between, the previous state may no longer be restorable; the
-//! replica then counts as damaged and is rebuilt. It never serves a mixture: [`PartitionLog::open`] checks
+//! the peer's state. If the broker dies in between, the previous state may no longer be restorable. With a
+//! journal the next start completes the installation; without one the replica counts as damaged
+//! and is rebuilt. It never serves a mixture: [`PartitionLog::open`] checks
 //! the files against the state that it is given.
+
+mod journal;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -12,6 +15,7 @@ use std::sync::Arc;
 use disk::{Disk, DiskError, DiskFile, OpenOptions};
 use wire::ids::Offset;
 
+use self::journal::{InstallJournal, JOURNAL};
 use crate::log_file::LogFile;
 use crate::paths::{SUFFIXES, base_of, extents_dir, home, incoming, segment_file};
 use crate::recovery::{self, OpenReport, reseal};
@@ -103,7 +107,7 @@ pub fn keep_collected(disk: &dyn Disk, dir: &Path, wanted: &[SegmentInfo]) -> Re
         let is_wanted = |base| wanted.binary_search_by_key(&base, |segment| segment.base.0).is_ok();
         if base_of(&file.name).is_some_and(is_wanted) {
             bytes += file.len;
-        } else {
+        } else if file.name != JOURNAL {
             disk.remove(&incoming.join(&file.name))?;
         }
     }
@@ -133,19 +137,50 @@ pub struct Installation {
     /// First offsets of the collected segments. Kept here because it cannot be determined any more once the
     /// first one was moved.
     collected: Option<Vec<Offset>>,
+    /// The snapshot to record in a journal before the first file is moved.
+    snapshot: Option<Vec<u8>>,
 }
 
 impl Installation {
     /// An installation of the segments that were collected for the log in `dir`, with the peer's state.
     #[must_use]
     pub fn new(disk: Arc<dyn Disk>, dir: &Path, config: LogConfig, state: StateSnapshot) -> Self {
-        Self { disk, dir: dir.to_path_buf(), config, state, collected: None }
+        Self { disk, dir: dir.to_path_buf(), config, state, collected: None, snapshot: None }
+    }
+
+    /// Makes the installation crash-safe: it writes a journal before it changes any file.
+    /// `snapshot` must let the caller rebuild the state after a restart.
+    #[must_use]
+    pub fn with_journal(self, snapshot: Vec<u8>) -> Self {
+        Self { snapshot: Some(snapshot), ..self }
+    }
+
+    /// The snapshot in the journal of the log in `dir`, if an installation has left one.
+    ///
+    /// # Errors
+    /// [`LogError::Unrestorable`] if the journal is corrupt; [`LogError::Disk`].
+    pub fn pending(disk: &dyn Disk, dir: &Path) -> Result<Option<Vec<u8>>, LogError> {
+        Ok(InstallJournal::read(disk, dir)?.map(|journal| journal.snapshot))
+    }
+
+    /// Completes an interrupted installation. The state must be that of the [pending](Self::pending) snapshot.
+    ///
+    /// # Errors
+    /// As [`Installation::pending`] and [`Installation::run`].
+    pub fn resume(mut self) -> Result<(PartitionLog, OpenReport), LogError> {
+        if let Some(journal) = InstallJournal::read(&*self.disk, &self.dir)? {
+            for segment in &mut self.state.segments {
+                segment.taken = journal.times.get(&segment.base.0).copied();
+            }
+            self.collected = Some(journal.collected);
+        }
+        self.run()
     }
 
     /// Moves the collected segments into place and opens the log with the peer's state. Nobody may write to
     /// the previous log any more. Segments that it already holds ([`crate::LogReader::holds`]) need not be
     /// collected. Everything that the state names is on disk afterwards, so the caller may discard its
-    /// source.
+    /// source. The caller calls [`discard_incoming`] once it has recorded the new state durably.
     ///
     /// # Errors
     /// [`LogError::Unrestorable`] if a segment of the state was neither collected nor held; nothing is
@@ -155,7 +190,7 @@ impl Installation {
     pub fn run(&mut self) -> Result<(PartitionLog, OpenReport), LogError> {
         let collected = match self.collected.take() {
             Some(collected) => collected,
-            None => self.find()?,
+            None => self.prepare()?,
         };
         let collected = self.collected.insert(collected);
         let (disk, dir) = (&self.disk, &self.dir);
@@ -165,6 +200,17 @@ impl Installation {
         // The state file does not contain the times, and the next flush may be a long time away.
         log.shared.record(&log.arrivals.with(log.times()))?;
         Ok((log, report))
+    }
+
+    /// Finds the collected segments and writes the journal, if one is wanted.
+    fn prepare(&self) -> Result<Vec<Offset>, LogError> {
+        let collected = self.find()?;
+        if let Some(snapshot) = self.snapshot.clone() {
+            let times =
+                self.state.segments.iter().filter_map(|info| Some((info.base.0, info.taken?))).collect();
+            InstallJournal { collected: collected.clone(), times, snapshot }.write(&*self.disk, &self.dir)?;
+        }
+        Ok(collected)
     }
 
     /// The segments that were collected. All others are already held; they are made durable here.
@@ -208,6 +254,5 @@ fn move_in(disk: &dyn Disk, dir: &Path, collected: &[Offset]) -> Result<(), LogE
     for base in collected {
         disk.remove_dir_all(&extents_dir(dir, base.0))?;
     }
-    disk.sync_dir(dir)?;
-    discard_incoming(disk, dir)
+    Ok(disk.sync_dir(dir)?)
 }

@@ -71,7 +71,9 @@ fn installation(to: &Host, state: &StateSnapshot) -> Installation {
 }
 
 fn install(to: &Host, state: &StateSnapshot) -> Result<(PartitionLog, OpenReport), LogError> {
-    installation(to, state).run()
+    let installed = installation(to, state).run()?;
+    discard_incoming(&to.disk, &to.dir)?;
+    Ok(installed)
 }
 
 #[test]
@@ -180,6 +182,47 @@ fn segments_with_extents_are_whole_until_those_of_a_peer_replace_them() {
     }
 }
 
+/// The peer has trimmed segments that the previous state names, and the other segments replace local ones with
+/// extents. The power fails at each operation in turn, and once more while the installation is resumed.
+#[test]
+fn power_cut_during_a_journaled_installation_leaves_the_old_or_the_new_log() {
+    let (_, mut leader, _) = leader();
+    leader.set_log_start(Offset(15)).unwrap();
+    let state = leader.state();
+    let mut resumed = 0;
+    for cut in 1.. {
+        let (follower, log) = with_extents(cut, LogConfig { index_interval_bytes: 4096, ..small(0) });
+        let before = read_all(&log).unwrap();
+        for info in state.segments.iter().filter(|info| !log.reader().holds(info)) {
+            pull(&leader, &follower, info, info.len).finish(info).unwrap();
+        }
+        drop(log);
+        follower.disk.power_off_at(cut);
+        let is_complete = installation(&follower, &state).with_journal(state.encode()).run().is_ok();
+        follower.disk.crash();
+        let Some(snapshot) = Installation::pending(&follower.disk, &follower.dir).unwrap() else {
+            assert_eq!(read_all(&follower.open().unwrap().0).unwrap(), before, "cut {cut}");
+            continue;
+        };
+        // The broker's encoding of a snapshot has no times.
+        let mut decoded = StateSnapshot::decode(&snapshot).unwrap();
+        decoded.segments.iter_mut().for_each(|info| info.taken = None);
+        let resume = || installation(&follower, &decoded).resume();
+        follower.disk.power_off_at(1 + cut % 7);
+        drop(resume());
+        follower.disk.crash();
+        let (log, _) = resume().unwrap();
+        assert_eq!(read_all(&log).unwrap(), read_all(&leader).unwrap(), "cut {cut}");
+        assert_eq!(log.times(), leader.times(), "cut {cut}");
+        resumed += 1;
+        if is_complete {
+            assert!(resumed > 10, "too few cuts fell after the journal was written");
+            assert!(matches!(follower.open(), Err(LogError::Unrestorable { .. })), "the old state is gone");
+            return;
+        }
+    }
+}
+
 /// Each operation of an installation meets a shortage once. The previous segments have extents: if any were
 /// left, they would hide the bytes of the peer.
 #[test]
@@ -202,7 +245,7 @@ fn an_installation_that_a_shortage_stopped_goes_on_where_it_stopped() {
                 let is_it = can_meet_it && count.fetch_add(1, Ordering::SeqCst) + 1 == at;
                 if is_it { shortage } else { Fate::Proceed }
             });
-            let mut begun = installation(&follower, &state);
+            let mut begun = installation(&follower, &state).with_journal(state.encode());
             let (installed, _) = match begun.run() {
                 Err(error) => {
                     assert!(error.is_shortage(), "{error:?} at operation {at}");
@@ -214,6 +257,7 @@ fn an_installation_that_a_shortage_stopped_goes_on_where_it_stopped() {
                 }
             };
             assert_eq!(read_all(&installed).unwrap(), read_all(&leader).unwrap(), "{shortage:?} at {at}");
+            discard_incoming(&follower.disk, &follower.dir).unwrap();
             let names = follower.disk.list(&follower.dir).unwrap();
             assert!(!names.iter().any(|entry| entry.is_dir), "something is left: {names:?}");
             drop(installed);
@@ -288,6 +332,27 @@ fn files_below_the_log_start_go_at_a_flush_and_stay_gone() {
     let (log, _) = host.open().unwrap();
     assert_eq!(log.next_offset(), Offset(40));
     assert!(read_all(&log).is_ok());
+}
+
+#[test]
+fn removing_an_older_segment_last_does_not_lower_the_floor() {
+    let host = host(1);
+    let (mut log, _) = host.open().unwrap();
+    write(&mut log, 0..2);
+    // A plan holds the first segment, as a slow reader would.
+    let holder = log.flush_plan().unwrap();
+    write(&mut log, 2..40);
+    log.flush().unwrap();
+    let state = log.state();
+    log.set_log_start(Offset(30)).unwrap();
+    log.flush().unwrap();
+    drop(holder);
+    log.flush().unwrap();
+    host.disk.crash();
+    let (disk, config) = (Arc::new(host.disk.clone()), host.config.clone());
+    let (restored, _) = PartitionLog::open(disk, &host.dir, config, Some(state), None).unwrap();
+    assert!(read_all(&restored).unwrap().len() >= 10);
+    assert_eq!(restored.next_offset(), Offset(40));
 }
 
 #[test]

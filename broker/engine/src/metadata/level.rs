@@ -33,6 +33,7 @@
 //! | 12 | leases name the offsets that were delivered with them |
 //! | 12 | the metadata refuses queues whose routes and dead-letter topics form a cycle |
 //! | 12 | consumer groups keep a total of the records that were removed before they committed them |
+//! | 12 | a replica writes a journal before it installs a snapshot |
 //!
 //! No build that anybody has knows a level between 1 and 10.
 
@@ -105,6 +106,8 @@ pub(crate) const REPLICA_ORDER: u32 = 12;
 pub const CONFIG_ACLS: u32 = 12;
 /// From this level on leaders propose [`crate::group::GroupCommand::RecordLoss`], and groups store the total.
 pub const GROUP_LOSSES: u32 = 12;
+/// From this level on a replica journals a snapshot installation, so that the next start can complete it.
+pub(crate) const INSTALL_JOURNAL: u32 = 12;
 
 /// What each level brings, as users know it.
 const BRINGS: &[(u32, &str)] = &[
@@ -141,6 +144,7 @@ const BRINGS: &[(u32, &str)] = &[
     (12, "a lease settles only the records delivered with it, also after a leader change"),
     (12, "routes that are created at the same time cannot form a cycle"),
     (GROUP_LOSSES, "consumer groups keep their count of lost records after they commit again"),
+    (12, "a replica that crashes while it installs a snapshot resumes instead of being rebuilt"),
 ];
 
 /// Released versions, each with the highest level that it knows. A release adds its own.

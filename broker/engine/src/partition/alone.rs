@@ -7,6 +7,7 @@
 use std::sync::Arc;
 
 use disk::locked;
+use partition_log::Installation;
 use raft_store::{BrokerRef, GroupReplica, LogPosition};
 use wire::ids::ReplicaId;
 
@@ -58,7 +59,7 @@ pub(super) async fn begin_after_another(
 }
 
 /// Closes a replica that is to be opened again where its files end now, not where they ended when the broker started. Returns the index of the last
-/// entry that they have.
+/// entry that they have, or `None` if the Raft log must not be changed yet.
 async fn close(shared: &Arc<Shared>, replica: &Arc<Replica>) -> Option<u64> {
     if let Err(reason) = flush::flush(shared, Extent::Dirty).await {
         shared.seams.fatal.stop(reason);
@@ -69,7 +70,10 @@ async fn close(shared: &Arc<Shared>, replica: &Arc<Replica>) -> Option<u64> {
     let found = shared.wal.found(group);
     let applied = found.as_ref().and_then(|found| found.mark).map_or(0, |mark| mark.applied.index);
     locked(&shared.recovered).extend(found.map(|found| (group, found)));
-    Some(applied)
+    // Closing may have interrupted a snapshot installation. The next open completes it, which moves `applied`.
+    let (disk, dir) = (shared.seams.disk.clone(), replica.core().log.seams.identity.dir.clone());
+    let pending = shared.seams.io.run(move || Installation::pending(disk.as_ref(), &dir)).await;
+    matches!(pending, Ok(None)).then_some(applied)
 }
 
 /// True if the group counts a replica that was given up, or knows of no members at all.

@@ -345,8 +345,9 @@ fn flush_one(log: &ReplicaLog) -> Result<Option<(Arc<Manifest>, GroupMark)>, sta
     if !mutant::on(Mutant::CheckpointBeforeSegmentSync) {
         plan.run().map_err(state_file::StateFileError::Segments)?;
     }
-    state_file::write(log, &manifest)?;
-    Ok(mark_of(log, &manifest).map(|mark| (manifest, mark)))
+    state_file::write(log.seams.disk.as_ref(), &log.seams.identity.dir, &manifest)
+        .map_err(state_file::StateFileError::Write)?;
+    Ok(mark_of(&log.seams.identity, &manifest).map(|mark| (manifest, mark)))
 }
 
 /// Lets Raft purge what the state on disk covers. While the WAL has space, a leader keeps entries that a

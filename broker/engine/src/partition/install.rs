@@ -3,20 +3,25 @@
 //! **Invariant (I7):** when this returns, the segments, the state file that names them, and the checkpoint
 //! that names the state file are on disk, written in that order. Only then may Raft drop the entries that the
 //! snapshot covers.
+//!
+//! Installing destroys the previous state before the checkpoint names the new one. A journal covers that gap:
+//! after a crash, [`resume`] completes the installation before the replica is opened.
 
 use std::io;
 use std::sync::Arc;
 
-use disk::Io;
 use disk::mutant::{self, Mutant};
-use partition_log::{Installation, LogError};
+use disk::{Disk, Io};
+use partition_log::{Installation, LogConfig, LogError, discard_incoming};
 use raft_store::{GroupMark, LogId, LogPosition, Wal, WalError};
+use wire::ids::Offset;
 
 use super::manifest::Manifest;
-use super::replica_log::{ReplicaLog, tell_stored};
+use super::replica_log::{Identity, ReplicaLog, tell_stored};
 use super::state_file::{self, StateFileError};
 use super::storage_gate::Shortage;
 use super::storage_wait::StorageWait;
+use crate::metadata::level;
 use crate::runtime::{ProbeEvent, causes};
 
 /// Installs completely pulled segments. Once the first file has been moved into place the installation must
@@ -42,6 +47,12 @@ pub(crate) async fn install(
     log.seams.probe.note(|of| ProbeEvent::Installing { of, upto });
     let mut waiting = None;
     let mut segments = installation(log, &manifest);
+    if log.seams.metadata.image().feature_level >= level::INSTALL_JOURNAL {
+        // The journal commits the replica to the snapshot. Raft's vote for its leader, and the truncation of
+        // entries that conflict with it, must be durable first.
+        wal.written().await?;
+        segments = segments.with_journal(manifest.encode());
+    }
     loop {
         let (owned, installed) = (log.clone(), manifest.clone());
         let (back, done) = io
@@ -77,8 +88,8 @@ fn check_history(log: &ReplicaLog, manifest: &Manifest) -> io::Result<()> {
     )))
 }
 
-/// Writes the state file that names the segments, and the checkpoint that names the state file. Returns the
-/// shortage if one prevented it.
+/// Writes the state file that names the segments, and the checkpoint that names the state file, then removes
+/// the journal. Returns the shortage if one prevented it.
 async fn name_files(
     log: &Arc<ReplicaLog>,
     wal: &Wal,
@@ -86,13 +97,44 @@ async fn name_files(
     manifest: &Arc<Manifest>,
 ) -> io::Result<Option<(Shortage, String)>> {
     let (owned, installed) = (log.clone(), manifest.clone());
-    let written = io.run(move || state_file::write(&owned, &installed)).await;
-    if let Some(short) = shortage(written, StateFileError::is_shortage)? {
+    let written = io
+        .run(move || state_file::write(owned.seams.disk.as_ref(), &owned.seams.identity.dir, &installed))
+        .await;
+    if let Some(short) = shortage(written.map_err(StateFileError::Write), StateFileError::is_shortage)? {
         return Ok(Some(short));
     }
-    let mark = mark_of(log, manifest).filter(|_| !mutant::on(Mutant::InstallWithoutCheckpoint));
-    let Some(mark) = mark else { return Ok(None) };
-    shortage(wal.checkpoint(vec![mark]).await, WalError::is_shortage)
+    let mark =
+        mark_of(&log.seams.identity, manifest).filter(|_| !mutant::on(Mutant::InstallWithoutCheckpoint));
+    if let Some(mark) = mark
+        && let Some(short) = shortage(wal.checkpoint(vec![mark]).await, WalError::is_shortage)?
+    {
+        return Ok(Some(short));
+    }
+    let (disk, dir) = (log.seams.disk.clone(), log.seams.identity.dir.clone());
+    shortage(io.run(move || discard_incoming(disk.as_ref(), &dir)).await, LogError::is_shortage)
+}
+
+/// Completes the files of an installation that a crash interrupted, if its snapshot is newer than `applied`,
+/// the position in the replica's checkpoint. Returns the mark for the next checkpoint; the journal must stay
+/// until that is written.
+pub(super) fn resume(
+    disk: &Arc<dyn Disk>,
+    identity: &Identity,
+    config: LogConfig,
+    applied: Option<LogPosition>,
+) -> Result<Option<GroupMark>, LogError> {
+    let Some(snapshot) = Installation::pending(disk.as_ref(), &identity.dir)? else { return Ok(None) };
+    let manifest = Manifest::decode(&snapshot).map_err(|_| LogError::Unrestorable {
+        segment: Offset(0),
+        what: "the snapshot of an interrupted installation cannot be decoded",
+    })?;
+    if manifest.position() <= applied {
+        return Ok(None);
+    }
+    Installation::new(disk.clone(), &identity.dir, config, manifest.state.clone()).resume()?;
+    state_file::write(disk.as_ref(), &identity.dir, &manifest)?;
+    tracing::info!(raft_group = %identity.group, "completed an interrupted snapshot installation");
+    Ok(mark_of(identity, &manifest))
 }
 
 /// The shortage, if nothing else caused the error.
@@ -147,10 +189,9 @@ fn install_segments(
 }
 
 /// The checkpoint's record of a replica whose state file and segments are on disk.
-pub(crate) fn mark_of(log: &ReplicaLog, manifest: &Manifest) -> Option<GroupMark> {
+pub(crate) fn mark_of(identity: &Identity, manifest: &Manifest) -> Option<GroupMark> {
     let applied = manifest.position()?;
     let cut = manifest.state.mark();
-    let identity = &log.seams.identity;
     Some(GroupMark {
         group: identity.group.0,
         replica: identity.replica.0,

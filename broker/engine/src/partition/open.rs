@@ -17,7 +17,6 @@ use wire::ids::{Offset, ReplicaId, TopicId};
 
 use super::compaction_state::Rounds;
 use super::core::Core;
-use super::damage;
 use super::manifest::Manifest;
 use super::proposer::Proposer;
 use super::queue::Queue;
@@ -30,9 +29,10 @@ use super::standing::Measured;
 use super::state_file::{self, StateFileError};
 use super::state_machine::PartitionMachine;
 use super::storage_wait::StorageWait;
+use super::{damage, install};
 use crate::metadata::image::{LocalReplica, Partition, Topic};
 use crate::raft::{Machine, OpenGroup, Profile};
-use crate::runtime::causes;
+use crate::runtime::{Fatal, causes};
 
 /// Maximum number of attempts at a new group's first election. The other replicas may open a moment later.
 const FIRST_ELECTIONS: u32 = 40;
@@ -78,7 +78,8 @@ pub(crate) async fn open(shared: &Arc<Shared>, local: &LocalReplica) -> Result<A
         let (dirty, damaged, compact) =
             (shared.dirty.clone(), shared.damaged.clone(), shared.compact.clone());
         let probe = shared.seams.probe.of_replica(group.0, id.0);
-        let seams = LogSeams { identity, disk, fatal, dirty, damaged, compact, probe };
+        let metadata = shared.metadata.clone();
+        let seams = LogSeams { identity, disk, fatal, metadata, dirty, damaged, compact, probe };
         shared.seams.io.run(move || open_log(seams, config, mark)).await?
     };
     let log = Arc::new(log);
@@ -178,7 +179,9 @@ async fn mark_of(shared: &Arc<Shared>, local: &LocalReplica) -> Result<Option<Gr
                 "the newest checkpoint was damaged, and by the older one the files end before the log begins";
             Err(OpenError::Damaged(reason.to_owned()))
         }
-        Some(found) if found.replica == id.0 => Ok(found.mark),
+        Some(found) if found.replica == id.0 => {
+            resume_install(shared, local, Identity { group, replica: id, dir }, found.mark).await
+        }
         Some(found) if found.replica > id.0 => Err(OpenError::Failed(format!(
             "a newer replica, {}, is here: the metadata is still behind",
             found.replica
@@ -205,6 +208,27 @@ async fn mark_of(shared: &Arc<Shared>, local: &LocalReplica) -> Result<Option<Gr
             }
         }
     }
+}
+
+/// Completes an interrupted snapshot installation, if there is one. Returns the mark to open the replica with.
+async fn resume_install(
+    shared: &Shared,
+    local: &LocalReplica,
+    identity: Identity,
+    mark: Option<GroupMark>,
+) -> Result<Option<GroupMark>, OpenError> {
+    let (disk, config) = (shared.seams.disk.clone(), log_config(&local.topic, shared.log_base()));
+    let applied = mark.map(|mark| mark.applied);
+    let resumed = shared.seams.io.run(move || install::resume(&disk, &identity, config, applied)).await;
+    let Some(installed) = resumed.map_err(|error| log_error(&shared.seams.fatal, &error))? else {
+        return Ok(mark);
+    };
+    shared.wal.checkpoint(vec![installed]).await.map_err(|error| OpenError::Failed(causes(&error)))?;
+    // Opening the log removes the journal, and a later step may still fail and be retried.
+    if let Some(found) = locked(&shared.recovered).get_mut(&installed.group) {
+        found.mark = Some(installed);
+    }
+    Ok(Some(installed))
 }
 
 /// Fails if the replica may have been here before: after a power cut the image may be older than the removal of what it lists. Its id
@@ -234,12 +258,12 @@ fn has_segments(disk: &dyn Disk, dir: &Path) -> Result<bool, DiskError> {
 
 fn open_log(seams: LogSeams, config: LogConfig, mark: Option<GroupMark>) -> Result<ReplicaLog, OpenError> {
     let (identity, disk) = (&seams.identity, &seams.disk);
-    let failed = |error: DiskError| OpenError::Failed(error.to_string());
+    let failed = |error: LogError| log_error(&seams.fatal, &error);
     // Syncs the parents up to the data directory, because the shard's directory and `groups` may be new as
     // well.
-    disk::create_dir_durably(disk.as_ref(), &identity.dir, 3).map_err(failed)?;
+    disk::create_dir_durably(disk.as_ref(), &identity.dir, 3).map_err(|error| failed(error.into()))?;
     // Pulled data from before a restart may exist only in the page cache if its sync failed (I3).
-    discard_incoming(disk.as_ref(), &identity.dir).map_err(log_error)?;
+    discard_incoming(disk.as_ref(), &identity.dir).map_err(failed)?;
     let restored = mark
         .filter(|mark| mark.state_index > 0)
         .map(|mark| restore(disk.as_ref(), &identity.dir, &mark))
@@ -247,7 +271,7 @@ fn open_log(seams: LogSeams, config: LogConfig, mark: Option<GroupMark>) -> Resu
     let (manifest, cut) = restored.unzip();
     let state = manifest.as_ref().map(|manifest: &Arc<Manifest>| manifest.state.clone());
     let (log, report) =
-        PartitionLog::open(disk.clone(), &identity.dir, config, state, cut).map_err(log_error)?;
+        PartitionLog::open(disk.clone(), &identity.dir, config, state, cut).map_err(failed)?;
     let end = manifest.as_ref().map_or(Offset(0), |manifest| manifest.state.next_offset);
     assert_eq!(log.next_offset(), end, "a log opens at its state, the write-ahead log has the rest");
     tracing::debug!(raft_group = %identity.group, ?report, "partition log opened");
@@ -281,10 +305,13 @@ fn restore(disk: &dyn Disk, dir: &Path, mark: &GroupMark) -> Result<(Arc<Manifes
     Ok((Arc::new(manifest), cut))
 }
 
-fn log_error(error: LogError) -> OpenError {
+fn log_error(fatal: &Fatal, error: &LogError) -> OpenError {
+    if let LogError::Disk(cause) = error {
+        fatal.stop_on_failed_sync(cause);
+    }
     match error {
         LogError::Unrestorable { .. } | LogError::Corrupt { .. } => OpenError::Damaged(error.to_string()),
-        other => OpenError::Failed(causes(&other)),
+        other => OpenError::Failed(causes(other)),
     }
 }
 

@@ -24,6 +24,7 @@ use super::manifest::Manifest;
 use super::no_room::NoRoom;
 use super::reply::BatchOutcome;
 use super::transactions::{Aborted, Transactions};
+use crate::metadata::Metadata;
 use crate::queue::Ledgers;
 use crate::runtime::{Fatal, ProbeEvent, ReplicaProbe};
 
@@ -181,6 +182,8 @@ pub(crate) struct LogSeams {
     pub disk: Arc<dyn Disk>,
     /// Stops the broker.
     pub fatal: Fatal,
+    /// Provides the cluster's feature level.
+    pub metadata: Metadata,
     /// Bytes applied since the last flush, for the whole broker.
     pub dirty: Arc<AtomicU64>,
     /// Notified when stored records turn out to be damaged.

@@ -64,11 +64,9 @@ fn parse(name: &str) -> Option<u64> {
 }
 
 /// Writes a manifest to its state file; durable when this returns.
-pub(crate) fn write(log: &ReplicaLog, manifest: &Manifest) -> Result<(), StateFileError> {
+pub(crate) fn write(disk: &dyn Disk, dir: &Path, manifest: &Manifest) -> Result<(), DiskError> {
     let index = manifest.last.map_or(0, |last| last.index);
-    let path = path_of(&log.seams.identity.dir, index);
-    write_framed(log.seams.disk.as_ref(), &path, MAGIC, VERSION, &manifest.encode())
-        .map_err(StateFileError::Write)
+    write_framed(disk, &path_of(dir, index), MAGIC, VERSION, &manifest.encode())
 }
 
 /// Reads the state file named by a checkpoint.

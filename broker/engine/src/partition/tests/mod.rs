@@ -8,6 +8,7 @@ mod lost_disk;
 mod lost_majority;
 mod old_copy;
 mod shortage;
+mod snapshot_faults;
 mod stale_answers;
 mod transactions;
 

@@ -1,0 +1,184 @@
+//! Snapshot transfers that meet a power cut or a corrupt source, and failed syncs outside the write path.
+
+use std::sync::atomic::AtomicU64;
+
+use disk::faulty::Op;
+use raft_store::{EntryData, layout};
+
+use super::*;
+use crate::metadata::level;
+use crate::partition::command::Command as PartitionCommand;
+
+const BATCHES: u32 = 12;
+const BATCH_RECORDS: u32 = 500;
+const END: u64 = (BATCHES * BATCH_RECORDS) as u64;
+
+/// A cluster whose third broker is down, with one flushed batch, and needs a snapshot to catch up.
+struct LaggingCluster {
+    plans: Vec<Plan>,
+    disks: Vec<FaultyDisk>,
+    running: Vec<Broker>,
+    lagging: usize,
+}
+
+impl LaggingCluster {
+    /// The leader's log starts at `log_start`.
+    async fn new(log_start: Offset) -> Self {
+        let mut plans = plans(|| Arc::new(FaultyDisk::quiet())).await;
+        let disks: Vec<FaultyDisk> = (1..=3).map(FaultyDisk::new).collect();
+        plans.iter_mut().zip(&disks).for_each(|(plan, disk)| plan.disk = Arc::new(disk.clone()));
+        let mut running = start_all(&plans).await;
+        until("the level allows journals", || {
+            running.iter().all(|broker| broker.metadata.image().feature_level >= level::INSTALL_JOURNAL)
+        })
+        .await;
+        running[0].create(1, 3, TopicConfig { segment_bytes: 64 << 10, ..TopicConfig::default() }).await;
+        produce_batch(&running, 0).await;
+        until("every replica has the first batch", || {
+            running.iter().all(|broker| broker.replica().is_some_and(|one| one.high_watermark() > Offset(0)))
+        })
+        .await;
+        let lagging = running.iter().position(|broker| !broker.leads()).unwrap();
+        running.remove(lagging).stop().await;
+        for number in 1..BATCHES {
+            produce_batch(&running, number).await;
+        }
+        let body = PartitionCommand::SetLogStart { time_ms: 0, log_start }.encode();
+        let replica = leader(&running).await.replica().unwrap();
+        replica.core().group.client_write(EntryData::new(body)).await.unwrap();
+        for broker in &running {
+            let replica = broker.replica().unwrap();
+            until("all is applied", || (replica.log_start(), replica.high_watermark().0) == (log_start, END))
+                .await;
+            let deadline = soon();
+            let is_flushed = || {
+                let durable = replica.core().log.durable();
+                durable.is_some_and(|on_disk| {
+                    (on_disk.state.log_start, on_disk.state.next_offset.0) == (log_start, END)
+                })
+            };
+            let purged = || broker.groups.status(replica.group()).and_then(|status| status.purged);
+            while !is_flushed() || purged() < Some(u64::from(BATCHES)) {
+                assert!(Instant::now() < deadline, "the entries were not purged");
+                broker.partitions.flush_now(true).await.unwrap();
+            }
+        }
+        Self { plans, disks, running, lagging }
+    }
+
+    async fn stop(self) {
+        for broker in self.running {
+            broker.kill().await;
+        }
+    }
+}
+
+async fn produce_batch(brokers: &[Broker], number: u32) {
+    let first = number * BATCH_RECORDS;
+    let batch = batch(first.into(), BATCH_RECORDS.into(), Some((7, first)));
+    produce_somewhere(&brokers.iter().collect::<Vec<_>>(), batch).await;
+}
+
+fn has_suffix(op: &Op<'_>, suffix: &str) -> bool {
+    op.path.to_string_lossy().ends_with(suffix)
+}
+
+fn is_pulled_segment(op: &Op<'_>) -> bool {
+    has_suffix(op, ".log") && op.path.parent().is_some_and(|dir| dir.ends_with("incoming"))
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn replica_completes_an_installation_that_a_power_cut_interrupted() {
+    let log_start = Offset(END - 100);
+    let mut cluster = LaggingCluster::new(log_start).await;
+    let (plan, disk) = (&cluster.plans[cluster.lagging], &cluster.disks[cluster.lagging]);
+    let image = cluster.running[0].metadata.image();
+    let replicas = &image.partition(TOPIC, wire::ids::PartitionIndex(0)).unwrap().replicas;
+    let id = replicas.iter().find(|replica| replica.broker == BrokerId(plan.id)).unwrap().id;
+    // The power fails after segment 0 was removed, and before a state file names the pulled segments.
+    let has_moved = AtomicBool::new(false);
+    disk.set_hook(move |op| {
+        has_moved.fetch_or(op.kind == OpKind::Rename && is_pulled_segment(op), Ordering::SeqCst);
+        let is_state = has_suffix(op, ".snap.tmp") && op.path.to_string_lossy().contains("/state-");
+        if is_state && has_moved.load(Ordering::SeqCst) { Verdict::PowerOff } else { Verdict::Proceed }
+    });
+    let interrupted = start(plan).await;
+    until("the power has failed", || interrupted.fatal.reason().is_some()).await;
+    interrupted.kill().await;
+    disk.clear_hook();
+    disk.crash();
+
+    // The second start shows that the completed installation is in a checkpoint.
+    for is_last in [false, true] {
+        let restarted = start(plan).await;
+        until("the replica is open", || restarted.replica().is_some()).await;
+        let replica = restarted.replica().unwrap();
+        assert_eq!(replica.id(), id, "the replica was not rebuilt");
+        assert_eq!(values(&read_all(&replica).await), expected(log_start.0..END));
+        if is_last {
+            cluster.running.push(restarted);
+        } else {
+            restarted.kill().await;
+            disk.crash();
+        }
+    }
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn corrupt_segment_of_the_only_source_is_transferred_once() {
+    let mut cluster = LaggingCluster::new(Offset(0)).await;
+    let intact = cluster.running.remove(1);
+    let intact_plan = usize::try_from(intact.metadata.me().0 - 1).unwrap();
+    intact.kill().await;
+    let source = &cluster.running[0];
+    let (at, replica) = (usize::try_from(source.metadata.me().0 - 1).unwrap(), source.replica().unwrap());
+    let dir = layout::group_dir(&cluster.plans[at].root, replica.group().0, replica.id().0);
+    assert!(cluster.disks[at].flip_bit(&dir.join(format!("{:020}.log", 0)), 30_000, 1));
+
+    // Each attempt opens the pulled file. A copy that fails its check is removed.
+    let [opens, removals] = [(); 2].map(|()| Arc::new(AtomicU64::new(0)));
+    let counters = [(OpKind::Open, opens.clone()), (OpKind::Remove, removals.clone())];
+    cluster.disks[cluster.lagging].set_hook(move |op| {
+        for (_, count) in counters.iter().filter(|(kind, _)| op.kind == *kind && is_pulled_segment(op)) {
+            count.fetch_add(1, Ordering::SeqCst);
+        }
+        Verdict::Proceed
+    });
+    let lagging = start(&cluster.plans[cluster.lagging]).await;
+    until("the source reports the corruption", || {
+        source
+            .partitions
+            .failures()
+            .get(&replica.group())
+            .is_some_and(|why| why.contains("segment 0 is damaged"))
+    })
+    .await;
+    let (attempts, copies) = (opens.load(Ordering::SeqCst), removals.load(Ordering::SeqCst));
+    until("the follower has retried", || opens.load(Ordering::SeqCst) >= attempts + 3).await;
+    assert_eq!(removals.load(Ordering::SeqCst), copies, "the corrupt segment was transferred again");
+
+    cluster.running.push(start(&cluster.plans[intact_plan]).await);
+    until("the follower has caught up from the intact copy", || {
+        lagging.replica().is_some_and(|replica| replica.high_watermark() == Offset(END))
+    })
+    .await;
+    assert_eq!(values(&read_all(&lagging.replica().unwrap()).await), expected(0..END));
+    cluster.running.push(lagging);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn failed_sync_while_a_replica_opens_stops_the_broker() {
+    let disk = FaultyDisk::new(1);
+    let broker = single(&disk).await;
+    // The first sync of the directory that holds all replicas is that of the first replica's creation.
+    disk.set_hook(|op| match op.kind == OpKind::SyncDir && op.path == layout::groups_dir("/data".as_ref()) {
+        true => Verdict::Fail,
+        false => Verdict::Proceed,
+    });
+    broker.create(1, 1, TopicConfig::default()).await;
+    until("the broker stops", || broker.fatal.reason().is_some_and(|why| why.contains("fsync directory")))
+        .await;
+    broker.kill().await;
+}
