@@ -10,6 +10,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use client::{Client, ClientError, GroupConfig, ProducerConfig, ProducerRecord, Rebalance, Transaction};
 use cluster_test::harness::{Member, TestCluster, Writer, altair, eventually};
+use engine::metadata::level::TRANSACTIONS;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use wire::error_code::ErrorCode;
@@ -80,6 +81,11 @@ async fn a_cluster_that_knows_queues_is_upgraded_and_learns_transactions() -> Re
     upgrade("30eb6ad", 10).await
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn transactions_commit_during_a_rolling_upgrade() -> Result<()> {
+    upgrade("83eea651", TRANSACTIONS).await
+}
+
 /// From a released version, which has this feature level.
 async fn upgrade(version: &str, level: u32) -> Result<()> {
     // This test is not about failures, so a busy machine must not cause any.
@@ -101,6 +107,7 @@ async fn upgrade(version: &str, level: u32) -> Result<()> {
     // is finalized.
     for (id, program) in [(3, &old), (3, &new), (1, &new), (2, &new)] {
         replace(&mut cluster, &client, id, program).await?;
+        commit_transfer_if_supported(&client, level).await?;
     }
     finalize(&client, level).await?;
     // From now on brokers store new data, which this one reads when it comes back.
@@ -114,10 +121,14 @@ async fn upgrade(version: &str, level: u32) -> Result<()> {
     check_member(member, &ledger.places().collect()).await
 }
 
-/// Ends the upgrade, which brings transactions.
+/// Finalizes the upgrade, and checks that transactions and push settings work afterwards.
 async fn finalize(client: &Client, level: u32) -> Result<()> {
-    let mut transfer = refused_transfer(client).await?;
-    ensure!(!takes_terms(client).await, "older brokers would forget them");
+    let mut transfer = new_transfer(client)?;
+    if level < TRANSACTIONS {
+        let early = transfer.commit().await.map_err(ClientError::into_api);
+        ensure!(early.is_err_and(|error| error.code == ErrorCode::NotSupported), "older brokers know none");
+        ensure!(!takes_terms(client).await, "older brokers would forget them");
+    }
     let finalized = eventually("the end of the upgrade", PATIENCE, || async {
         client.admin().finalize_upgrade(pb::FinalizeUpgradeRequest { dry_run: false }).await.ok()
     })
@@ -143,14 +154,19 @@ async fn takes_terms(client: &Client) -> bool {
     refused.is_none_or(|error| error.code != ErrorCode::NotSupported)
 }
 
-/// Records for a transaction, of which brokers know nothing until the upgrade is finalized.
-async fn refused_transfer(client: &Client) -> Result<Transaction> {
+async fn commit_transfer_if_supported(client: &Client, level: u32) -> Result<()> {
+    if level >= TRANSACTIONS {
+        new_transfer(client)?.commit().await?;
+    }
+    Ok(())
+}
+
+/// An uncommitted transaction with a record for each partition.
+fn new_transfer(client: &Client) -> Result<Transaction> {
     let mut transfer = client.producer(ProducerConfig::default())?.begin();
     for partition in 0..PARTITIONS {
         transfer.send(ProducerRecord::new("accounts", "10").partition(partition))?;
     }
-    let early = transfer.commit().await.map_err(ClientError::into_api);
-    ensure!(early.is_err_and(|error| error.code == ErrorCode::NotSupported), "older brokers know none");
     Ok(transfer)
 }
 
