@@ -79,7 +79,7 @@ section! {
         pub advertise: String as Text [Range::Any] = String::new();
         /// Time between two signs of life to each other broker.
         pub beat_ms: u64 as Millis [Range::Between(10, 10 * SECOND)] = 100;
-        /// Silence after which another broker counts as dead and its leaderships are taken over. At least three beats.
+        /// Time without a heartbeat after which another broker is declared dead and its partitions elect new leaders. At least three heartbeat intervals. Time during which this broker was stalled does not count. If a broker is declared dead by mistake, its timeout doubles for a minute, up to four times this value.
         pub dead_ms: u64 as Millis [Range::Between(50, 60 * SECOND)] = 700;
     }
 }
