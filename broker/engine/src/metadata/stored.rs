@@ -177,14 +177,15 @@ const MARKED_AT_ONCE: usize = 1_000;
 /// Groups whose fields share one part of a snapshot. With the largest tables of losses, a part can hold 80.
 const GROUP_FIELDS_PER_PART: usize = 64;
 
-/// Partitions and offsets of transactions that stand in one part of a snapshot, counting one more for each transaction.
+/// Partitions and offsets of transactions that stand in one part of a snapshot, counting one more for each transaction and for
+/// each 256 bytes of its id.
 const TRANSACTIONS_WEIGHT: usize = 20_000;
 
 fn append_transactions(transactions: &Transactions, bytes: &mut Vec<u8>) -> Result<(), CodecError> {
     let (mut part, mut weight) = (Vec::new(), 0);
     for (id, one) in transactions.iter() {
         part.push((id, &**one));
-        weight += 1 + one.weight();
+        weight += 1 + id.len() / 256 + one.weight();
         if weight >= TRANSACTIONS_WEIGHT {
             bytes.extend(codec::encode(codec::TRANSACTIONS, &std::mem::take(&mut part))?);
             weight = 0;
