@@ -150,6 +150,68 @@ test("a topic is labelled, protected, deleted and brought back", options, async 
   await page.getByRole("link", { name: "team=bakery" }).waitFor();
 });
 
+test("settings that delete messages need a unit and a confirmation", options, async () => {
+  await post("/topics", { name: "shrunk", partitions: 1 });
+  await post("/messages/batch", { topic: "shrunk", messages: [{ value: "a" }, { value: "b" }] });
+  const retention = async () =>
+    (await (await fetch(`${broker.address}/api/v1/topics/shrunk`)).json()).config.retention_ms;
+  const before = await retention();
+  const save = async (/** @type {string} */ text) => {
+    await page.getByLabel("Keep messages for").fill(text);
+    await page.getByRole("button", { name: "Save", exact: true }).click();
+  };
+  await page.goto(`${broker.address}/#/topics/shrunk`);
+  await page.getByText(/altair-cli partition list shrunk --addr 127\.0\.0\.1:\d+/).waitFor();
+  await page.getByRole("button", { name: "Change settings…" }).click();
+  await save("30");
+  await page.getByText(/needs a unit/).waitFor();
+  await save("30s");
+  const question = page.getByRole("dialog", { name: "Delete messages of shrunk?" });
+  await question.getByText(/2 of 2 records/).waitFor();
+  await question.getByRole("button", { name: "Cancel" }).click();
+  assert.equal(await retention(), before);
+  await save("30s");
+  await question.getByRole("button", { name: "Save and delete them" }).click();
+  await page.getByRole("dialog", { name: "Settings of shrunk" }).waitFor({ state: "detached" });
+  assert.equal(await retention(), "30000");
+});
+
+test("compacted topics and routes are described as such, and a comparison is an error", options, async () => {
+  await post("/topics", { name: "prices", partitions: 1, config: { cleanup_policy: "compact" } });
+  await post("/topics", { name: "routed", partitions: 1 });
+  await post("/subscriptions", { name: "route", topics: ["prices"], url: "topic:routed" });
+  await post("/messages", { topic: "prices", key: "tea", value: { total: 300 } });
+  await page.goto(`${broker.address}/#/topics?name=prices`);
+  await page.getByRole("cell", { name: "Compacted", exact: true }).waitFor();
+  await page.goto(`${broker.address}/#/push/route`);
+  await page.getByRole("cell", { name: "written", exact: true }).waitFor();
+  assert.equal(await page.locator("button", { hasText: /New secret|Send a test/ }).count(), 0);
+  await page.goto(`${broker.address}/#/messages?topic=prices&find=${encodeURIComponent("value.total > 290")}`);
+  await page.getByText(/supported operators are =, != and ~/).waitFor();
+  complaints = complaints.filter((text) => !text.includes("400"));
+});
+
+test("causes are merged only if they say the same, and identifiers keep their case", options, async () => {
+  await page.goto(broker.address);
+  const shown = await page.evaluate(async () => {
+    const [explain, parts] = await Promise.all(["explain", "parts"].map((name) => import(`/console/${name}.js`)));
+    const common = { code: "dead-endpoint", share: null, certainty: "proven", since_ms: 1, next: null, effects: [] };
+    const causes = ["x", "y", "x"].map((host, at) => ({
+      ...common,
+      about: `subscription s${at}`,
+      text: `http://${host} fails`,
+    }));
+    return {
+      causes: explain.merged(causes).map((/** @type {object} */ cause) => explain.drawn(cause).textContent),
+      sentences: ["billing-1 is slow", "retention_ms is wrong", "broker 2 is down"].map(parts.capital),
+    };
+  });
+  assert.equal(shown.causes.length, 2);
+  assert.match(shown.causes[0], /^http:\/\/x fails.*subscription s0, subscription s2$/);
+  assert.match(shown.causes[1], /^subscription s1: http:\/\/y fails/);
+  assert.deepEqual(shown.sentences, ["billing-1 is slow", "retention_ms is wrong", "Broker 2 is down"]);
+});
+
 test("a message that is no text is written again as it was", options, async () => {
   await post("/topics", { name: "bytes", partitions: 1 });
   const headers = [

@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
 import { test } from "node:test";
 
-import { cli, curl, reachedBy, word } from "../../broker/http/assets/command.js";
+import { cli, curl, reachedBy, withConnectionFlags, word } from "../../broker/http/assets/command.js";
 import { fieldsOf, messageOf } from "../../broker/http/assets/draft.js";
 import { exactSize, exactSpan, readSize, readSpan, size, span, visible } from "../../broker/http/assets/format.js";
 import { read, to } from "../../broker/http/assets/route.js";
@@ -49,11 +49,34 @@ test("a line for a secured cluster names who signs for it, and who asks", () => 
   assert.equal(curl("GET", url), `curl ${url}`);
 });
 
+test("a command for copying names the broker and its certificate authority", () => {
+  const flags = '--addr broker:7401 --tls --ca "$ALTAIR_CA"';
+  reachedBy({ address: "broker:7401", isEncrypted: true });
+  assert.deepEqual(
+    [
+      cli("produce", "orders", "it's -- altair-cli x"),
+      cli("produce", "orders", "-5"),
+      "altair-cli queue receive q | altair-cli queue ack q -",
+      "curl -d 'altair-cli x'",
+    ].map(withConnectionFlags),
+    [
+      `altair-cli produce orders 'it'\\''s -- altair-cli x' ${flags}`,
+      `altair-cli produce ${flags} -- orders -5`,
+      `altair-cli queue receive q ${flags} | altair-cli queue ack q - ${flags}`,
+      "curl -d 'altair-cli x'",
+    ],
+  );
+  reachedBy({ address: "127.0.0.1:7400", isEncrypted: false });
+  assert.equal(withConnectionFlags("altair-cli topic list"), "altair-cli topic list");
+});
+
 test("what is typed is a text, unless it names a field", () => {
   for (const text of ["4711", "two coffees", "value", "a = b", "keynote"])
     assert.deepEqual(wanted(` ${text} `), { text });
   for (const filter of ["value.order = 4711", "key=7", "not header.via ~ web*", "header.test", "(key = 7 or key = 8)"])
     assert.deepEqual(wanted(filter), { filter });
+  // The broker rejects these, which is better than a text search that finds nothing.
+  for (const filter of ["value.total > 290", "header.n>=5", "key <7"]) assert.deepEqual(wanted(filter), { filter });
   assert.deepEqual(["order = 4711", "customer:Ann B", "4711"].map(fieldIn), [
     "value.order = 4711",
     'value.customer = "Ann B"',

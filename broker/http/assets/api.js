@@ -64,6 +64,7 @@
  * @property {string} group_id
  * @property {string} state
  * @property {boolean} paused
+ * @property {boolean} [pausable] false while its members use the Kafka classic protocol
  * @property {number} member_count
  * @property {string[]} topics
  * @property {string} assignor

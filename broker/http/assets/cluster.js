@@ -1,6 +1,7 @@
 // The cluster as this page knows it: what works of it, and where its other brokers have their consoles.
 
 import { get } from "./api.js";
+import { reachedBy } from "./command.js";
 
 /** @typedef {import("./api.js").Cluster} Cluster */
 /** @typedef {import("./api.js").Topic} Topic */
@@ -17,6 +18,7 @@ export function cluster() {
   if (!shared || performance.now() - shared.at > SHARED_MS) {
     const answer = get(["cluster"]).then((/** @type {Cluster} */ found) => {
       remember(found);
+      reachedBy({ address: (found.brokers.find(isUp) ?? found.brokers[0])?.grpc_address ?? "" });
       return found;
     });
     shared = { at: performance.now(), answer };

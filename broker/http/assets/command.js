@@ -45,11 +45,25 @@ export function cli(verb, ...words) {
 }
 
 /** What `curl` needs beside an address, and the variables that the program reads. */
-const needs = { isEncrypted: false, isSecured: false };
+const needs = { isEncrypted: false, isSecured: false, address: "" };
 
 /** Says how this broker is reached, for all lines from now on. @param {Partial<typeof needs>} said */
 export function reachedBy(said) {
   Object.assign(needs, said);
+}
+
+const DEFAULT_ADDRESS = /^(?:127\.0\.0\.1|localhost):7400$/;
+/** One shell word, with the quoting that {@link word} produces. */
+const WORD = String.raw`(?:\$'(?:\\.|[^'\\])*'|'[^']*'|\\.|[^\s';])+`;
+/** An `altair-cli` command up to the end of its options, or any other word, so that quoted text is skipped. */
+const COMMAND = new RegExp(String.raw`(altair-cli(?: (?!(?:--|\||#|&&) )${WORD})+)|${WORD}`, "g");
+
+/** Adds the options that reach this cluster to each `altair-cli` command in a line. @param {string} line */
+export function withConnectionFlags(line) {
+  const address = needs.address && !DEFAULT_ADDRESS.test(needs.address) ? ` --addr ${word(needs.address)}` : "";
+  // With an empty ALTAIR_CA, --tls uses the certificate authorities of the machine.
+  const flags = address + (needs.isEncrypted ? ' --tls --ca "$ALTAIR_CA"' : "");
+  return line.replace(COMMAND, (text, command) => (command ? text + flags : text));
 }
 
 /** The variables with which the lines find a cluster, and are let in. @param {string} brokers */

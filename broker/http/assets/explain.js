@@ -3,7 +3,7 @@
 import { get, Problem } from "./api.js";
 import { h } from "./dom.js";
 import { clock } from "./format.js";
-import { capital, state, terminal } from "./parts.js";
+import { state, terminal } from "./parts.js";
 import { to } from "./route.js";
 
 /** @typedef {"topic" | "partition" | "broker" | "group" | "queue" | "subscription"} Kind */
@@ -168,7 +168,8 @@ export function merged(causes) {
   /** @type {Map<string, Cause & { at: string[] }>} */
   const all = new Map();
   for (const cause of causes) {
-    const key = cause.since_ms === null ? `${cause.code} ${cause.about}` : cause.code;
+    // The text names the endpoint, broker or client, so causes with the same code can still differ.
+    const key = `${cause.code} ${cause.text} ${cause.since_ms === null ? cause.about : ""}`;
     const known = all.get(key);
     if (known && cause.about) known.at.push(cause.about);
     else if (!known) all.set(key, { ...cause, at: cause.about ? [cause.about] : [] });
@@ -197,7 +198,7 @@ export function drawn({ code, text, share, certainty, since_ms: since, next, eff
     h(
       "div",
       null,
-      at.length === 1 ? [links, `: ${text}`] : h("strong", null, capital(text)),
+      at.length === 1 ? [links, `: ${text}`] : h("strong", null, text),
       h("small", null, [...known, ...effects].filter(Boolean).join(" · ")),
       at.length > 1 && h("small", null, links),
     ),

@@ -81,6 +81,11 @@ export function readSpan(text) {
   return Number(number) * (TIMES.find(([name]) => name === (unit ?? "ms"))?.[2] ?? 1);
 }
 
+/** Throws if a duration is a number without a unit, which brokers read as milliseconds. @param {string} label @param {string} text */
+export function requireUnit(label, text) {
+  if (Number(text) > 0) throw new Error(`"${label}" needs a unit, for example ${text}s, ${text}h or ${text}d`);
+}
+
 /** Bytes of "10GiB", "10G" or "1500"; undefined if it is no size. @param {string} text */
 export function readSize(text) {
   const [, number, unit] = /^\s*(\d+)\s*([KMGTP]?)(?:i?B)?\s*$/i.exec(text) ?? [];

@@ -147,6 +147,7 @@ function verdict({
 /** @param {Group} group @param {() => void} again */
 function about(group, again) {
   const members = group.members ?? [];
+  const pausable = group.pausable ?? true;
   const partitions = group.partitions ?? [];
   const most = Math.max(1, ...partitions.map((one) => one.lag_records ?? 0));
   const may = offers("group", group.group_id);
@@ -159,9 +160,12 @@ function about(group, again) {
         "p",
         { class: "actions" },
         may("read", "Move to another place…", () => reset(group, again)),
-        may("alter", group.paused ? "Resume…" : "Pause…", () => setPaused(group, again)),
+        may("alter", group.paused ? "Resume…" : "Pause…", () => pausable && setPaused(group, again), {
+          "aria-disabled": String(!pausable),
+        }),
         members.length === 0 && may("delete", "Delete…", () => forget(group), { class: "danger" }),
       ),
+      !pausable && h("p", { class: "quiet" }, "Groups that use the Kafka classic protocol cannot be paused."),
     ),
     h(
       "section",

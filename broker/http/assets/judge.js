@@ -31,10 +31,15 @@ export function ofGroup({ paused, state, lag_ms: ms, lag_records: records, membe
   return state === "empty" ? ["quiet", "No members"] : ["warn", capital(state)];
 }
 
+/** The topic that a route writes to; undefined for a webhook. @param {import("./api.js").Endpoint} endpoint */
+export function routeTarget({ url }) {
+  return /^topic:(.*)/.exec(url)?.[1];
+}
+
 /** A queue or a subscription. @param {import("./api.js").Queue} queue @returns {State} */
 export function ofQueue({ paused, endpoint, lag_ms: ms, lag_records: records }) {
   if (paused) return ["warn", "Paused"];
-  if (endpoint?.circuit === "open") return ["bad", "The endpoint fails"];
+  if (endpoint?.circuit === "open") return ["bad", routeTarget(endpoint) ? "Writes fail" : "The endpoint fails"];
   if (isLate(ms)) return ["warn", "Late"];
   if (records === null) return ["quiet", "Not known"];
   return ["good", endpoint ? "Sends" : "Hands out"];

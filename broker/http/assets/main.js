@@ -51,6 +51,7 @@ const LETTERS = {
 };
 /** Time for the second letter of `g t`. */
 const SECOND_MS = 1500;
+const CLUSTER_TIMEOUT_MS = 1000;
 /** So long a page may take to be as long as it was, when somebody comes back to it. */
 const BACK_MS = 5000;
 
@@ -216,14 +217,16 @@ async function start() {
     logIn();
     return;
   }
+  const loaded = cluster().then(
+    ({ cluster_name: name }) => show(/** @type {HTMLElement} */ (document.getElementById("cluster")), name),
+    () => {},
+  );
+  // The commands on the first page need a broker address, but an outage must not delay that page for long.
+  await Promise.race([loaded, new Promise((resolve) => setTimeout(resolve, CLUSTER_TIMEOUT_MS))]);
   document.addEventListener("keydown", pressed);
   window.addEventListener("hashchange", open);
   open();
   watchTrouble(/** @type {HTMLElement} */ (document.getElementById("alarm")));
-  cluster().then(
-    ({ cluster_name: name }) => show(/** @type {HTMLElement} */ (document.getElementById("cluster")), name),
-    () => {},
-  );
 }
 
 start();

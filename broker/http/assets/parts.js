@@ -1,6 +1,7 @@
 // What several pages are made of.
 
 import { Problem } from "./api.js";
+import { withConnectionFlags } from "./command.js";
 import { h, show } from "./dom.js";
 
 /** @typedef {import("./dom.js").Child} Child */
@@ -68,7 +69,9 @@ export function terminal(...lines) {
   return h(
     "div",
     { class: "terminal" },
-    lines.map((line) => h("div", null, h("code", null, line), copyButton(line, "Copy", `Copy: ${line.slice(0, 60)}`))),
+    lines
+      .map(withConnectionFlags)
+      .map((line) => h("div", null, h("code", null, line), copyButton(line, "Copy", `Copy: ${line.slice(0, 60)}`))),
   );
 }
 
@@ -154,9 +157,9 @@ export function failure(error, ...more) {
   );
 }
 
-/** @param {string} text */
+/** Capitalizes the first word, unless it is a URL, a setting or another identifier. @param {string} text */
 export function capital(text) {
-  return text.charAt(0).toUpperCase() + text.slice(1);
+  return /^[a-z']+[,:.]?(?: |$)/.test(text) ? text.charAt(0).toUpperCase() + text.slice(1) : text;
 }
 
 /** Begins with a capital and ends with a full stop. @param {string} text */

@@ -5,14 +5,14 @@ import { cli, curl } from "./command.js";
 import { h, show } from "./dom.js";
 import { explainAll, stateOf } from "./explain.js";
 import { ago, count, counted, late, moment, span } from "./format.js";
-import { ofQueue } from "./judge.js";
+import { ofQueue, routeTarget } from "./judge.js";
 import { kin } from "./kin.js";
 import { listPage } from "./list.js";
 import { offers } from "./offer.js";
 import { choice, copyButton, dialog, field, nothing, sentence, state, table, terminal } from "./parts.js";
 import { OPEN, one, partitions, settings, topicsField, verdict } from "./queues.js";
 import { to } from "./route.js";
-import { OF_SUBSCRIPTIONS, settingFields, topicsOf } from "./settings.js";
+import { OF_ROUTES, OF_SUBSCRIPTIONS, settingFields, topicsOf } from "./settings.js";
 import { move, pause, remove } from "./steer.js";
 
 /** @typedef {import("./api.js").Queue} Queue */
@@ -89,9 +89,16 @@ export function subscription(page) {
 }
 
 /** How the endpoint does, in a sentence. @param {Queue} queue @param {Endpoint} endpoint */
-function word({ paused, paused_reason: reason }, { circuit, open_since_ms: since, last_fault: fault, ...endpoint }) {
+function word({ paused, paused_reason: reason }, endpoint) {
+  const { circuit, open_since_ms: since, last_fault: fault } = endpoint;
   const { delivered, failed, pause_ms: pause, silent_since_ms: silent } = endpoint;
   if (paused) return sentence(`paused: ${reason ?? "nobody says why"}`);
+  const target = routeTarget(endpoint);
+  if (target) {
+    if (circuit === "open") return `Writes to topic ${target} fail${since ? ` since ${moment(since)}` : ""}.`;
+    if (delivered + failed === 0) return `Nothing was written to topic ${target} yet.`;
+    return `${counted(delivered, "write")} to topic ${target} succeeded${failed > 0 ? `, ${count(failed)} failed` : ""}.`;
+  }
   if (pause) return `The endpoint asked for a pause: nothing is sent for ${span(pause)}.`;
   const why = fault ? ` (${fault})` : "";
   if (circuit === "open") {
@@ -109,6 +116,7 @@ function word({ paused, paused_reason: reason }, { circuit, open_since_ms: since
 function about(queue, endpoint, again) {
   const { name, paused } = queue;
   const may = offers("group", queue.name);
+  const target = routeTarget(endpoint);
   return [
     h(
       "section",
@@ -117,10 +125,10 @@ function about(queue, endpoint, again) {
       h(
         "p",
         { class: "actions" },
-        offers("subscription", queue.name)("alter", "Send a test…", () => test(queue, again)),
+        !target && offers("subscription", queue.name)("alter", "Send a test…", () => test(queue, again)),
         may("alter", "Send again from…", () => replay(queue, again)),
         may("alter", paused ? "Resume…" : "Pause…", () => setPaused(queue, again)),
-        offers("subscription", queue.name)("alter", "New secret…", () => rotate(queue, again)),
+        !target && offers("subscription", queue.name)("alter", "New secret…", () => rotate(queue, again)),
         may("alter", "Change…", () => change(queue, endpoint, again)),
         may("delete", "Delete…", () => forget(queue), { class: "danger" }),
       ),
@@ -128,13 +136,17 @@ function about(queue, endpoint, again) {
     h(
       "dl",
       { class: "figures" },
-      facts(endpoint).map(([title, what]) => h("div", null, h("dt", null, title), h("dd", null, what))),
+      (target ? routeFacts(target, endpoint) : facts(endpoint)).map(([title, what]) =>
+        h("div", null, h("dt", null, title), h("dd", null, what)),
+      ),
     ),
     h(
       "section",
       null,
-      h("h2", null, "Last answers"),
-      endpoint.attempts.length === 0 ? h("p", { class: "quiet" }, "None yet.") : answers(endpoint.attempts),
+      h("h2", null, target ? "Last writes" : "Last answers"),
+      endpoint.attempts.length === 0
+        ? h("p", { class: "quiet" }, "None yet.")
+        : (target ? writes : answers)(endpoint.attempts),
     ),
     settings(queue),
     partitions(queue),
@@ -154,6 +166,30 @@ function facts({ url, headers, in_flight: open, window, rate, batch, old_secret_
     ["The old secret is valid for", until !== null && until > Date.now() && span(until - Date.now())],
   ];
   return all.filter(([, what]) => what);
+}
+
+/** @param {string} target @param {Endpoint} endpoint @returns {[string, import("./dom.js").Child][]} */
+function routeFacts(target, { in_flight: open }) {
+  return [
+    ["Target topic", h("a", { href: to(["topics", target]) }, target)],
+    ["In flight", counted(open, "write")],
+  ];
+}
+
+/** The recent writes of a route, which have no HTTP status. @param {Attempt[]} attempts */
+function writes(attempts) {
+  return table(
+    "Last writes",
+    [{ title: "Sent" }, { title: "Result", kind: "name" }, { title: "After", kind: "number" }],
+    attempts.map((attempt) => ({
+      key: `${attempt.webhook_id} ${attempt.time_ms}`,
+      cells: [
+        { text: ago(attempt.time_ms), title: moment(attempt.time_ms) },
+        attempt.error === null ? state("good", "written") : [state("bad", "failed"), said(attempt)],
+        `${count(attempt.took_ms)} ms`,
+      ],
+    })),
+  );
 }
 
 /** @param {Attempt[]} attempts */
@@ -377,6 +413,7 @@ export function create() {
       return lines("POST", url, body, same);
     },
     act: async (values) => {
+      more.validate(values);
       const made = await call("POST", url, { body: wanted(values) });
       tell(made, () => {
         location.hash = to(["push", made.name]);
@@ -388,9 +425,12 @@ export function create() {
 /** @param {Queue} queue @param {Endpoint} endpoint @param {() => void} again */
 function change(queue, endpoint, again) {
   const url = address(["subscriptions", queue.name]);
-  const more = settingFields(OF_SUBSCRIPTIONS, queue);
+  const target = routeTarget(endpoint);
+  const more = settingFields(target ? OF_ROUTES : OF_SUBSCRIPTIONS, queue);
+  const destination = (/** @type {Record<string, string>} */ values) =>
+    target ? `topic:${values.to?.trim()}` : values.url?.trim();
   const wanted = (/** @type {Record<string, string>} */ values) => ({
-    ...(values.url?.trim() === endpoint.url ? {} : { url: values.url?.trim() }),
+    ...(destination(values) === endpoint.url ? {} : { url: destination(values) }),
     ...(values.headers?.trim() ? { headers: headersOf(values.headers) } : {}),
     ...more.body(values),
   });
@@ -399,20 +439,25 @@ function change(queue, endpoint, again) {
     title: `Change ${queue.name}`,
     action: "Change",
     content: [
-      field("Endpoint", h("input", { name: "url", type: "url", value: endpoint.url, autocomplete: "off" })),
-      headersField(`One a line.${known} Empty = as before.`),
+      target
+        ? field("Target topic", h("input", { name: "to", value: target, spellcheck: "false", autocomplete: "off" }))
+        : [
+            field("Endpoint", h("input", { name: "url", type: "url", value: endpoint.url, autocomplete: "off" })),
+            headersField(`One a line.${known} Empty = as before.`),
+          ],
       more.fields,
     ],
     lines: (values) => {
       const body = wanted(values);
       const options = more.options(values);
       const own = /** @type {[string, string | undefined][]} */ ([
-        ["--url", body.url],
+        target ? ["--to", body.url && values.to?.trim()] : ["--url", body.url],
         ["--header", body.headers && "@FILE"],
       ]);
       return lines("PATCH", url, body, options && cli("sub update", queue.name, ...own, ...options));
     },
     act: async (values) => {
+      more.validate(values);
       await call("PATCH", url, { body: wanted(values) });
       again();
     },

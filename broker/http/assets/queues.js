@@ -364,6 +364,7 @@ export function create() {
       ];
     },
     act: async (values) => {
+      more.validate(values);
       const made = await call("POST", address(["queues"]), { body: wanted(values) });
       location.hash = to(["queues", made.name]);
     },
@@ -381,7 +382,7 @@ export function topicsField() {
 /** @param {Queue} queue @param {() => void} again */
 function change(queue, again) {
   const url = address(["queues", queue.name]);
-  const { fields, body, options } = settingFields(OF_QUEUES, queue);
+  const { fields, validate, body, options } = settingFields(OF_QUEUES, queue);
   dialog({
     title: `Change ${queue.name}`,
     action: "Change",
@@ -392,6 +393,7 @@ function change(queue, again) {
       return same ? [cli("group update", queue.name, ...same), line] : [line];
     },
     act: async (values) => {
+      validate(values);
       await call("PATCH", url, { body: body(values) });
       again();
     },

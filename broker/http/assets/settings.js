@@ -1,7 +1,7 @@
 // Settings of queues and subscriptions as fields of a form, as they are sent, and as options of the program.
 
 import { h } from "./dom.js";
-import { exactSpan } from "./format.js";
+import { exactSpan, requireUnit } from "./format.js";
 import { field } from "./parts.js";
 
 /** @typedef {import("./api.js").Queue} Queue */
@@ -127,8 +127,11 @@ const REQUESTS = [
   },
 ];
 
+const DURATIONS = ["lease", "backoff", "ttl", "timeout", "connect_timeout", "probe_every"];
+
 export const OF_QUEUES = [LEASE, ...RULES];
 export const OF_SUBSCRIPTIONS = [...RULES, ...REQUESTS];
+export const OF_ROUTES = [...RULES, ...REQUESTS.filter(({ name }) => name === "rate")];
 
 /**
  * The fields of a form. What nobody touched is not sent, and what was emptied goes back to what is usual.
@@ -149,6 +152,10 @@ export function settingFields(settings, queue) {
         hint,
       ),
     ),
+    /** Throws if a changed duration has no unit. @param {Record<string, string>} values */
+    validate: (values) => {
+      for (const { name, label, text } of changed(values)) if (DURATIONS.includes(name)) requireUnit(label, text);
+    },
     /** What is to be sent. @param {Record<string, string>} values */
     body: (values) =>
       Object.fromEntries(

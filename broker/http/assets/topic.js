@@ -5,16 +5,27 @@ import { cluster } from "./cluster.js";
 import { cli, curl } from "./command.js";
 import { h, show } from "./dom.js";
 import { why } from "./explain.js";
-import { brief, count, counted, exactSize, exactSpan, readSize, readSpan, size, UNKNOWN } from "./format.js";
+import {
+  brief,
+  count,
+  counted,
+  exactSize,
+  exactSpan,
+  readSize,
+  readSpan,
+  requireUnit,
+  size,
+  UNKNOWN,
+} from "./format.js";
 import { ofBroker, ofTopic } from "./judge.js";
 import { offers } from "./offer.js";
-import { dialog, field, nothing, state, table, terminal } from "./parts.js";
+import { dialog, field, nothing, sentence, state, table, terminal } from "./parts.js";
 import { watchHour } from "./past.js";
 import { readersOf } from "./readers.js";
 import { leftOut, newest } from "./reading.js";
 import { messageList } from "./record.js";
 import { to } from "./route.js";
-import { bytes, create, kept, labels, records, traffic } from "./topics.js";
+import { bytes, create, kept, labels, recordCount, traffic } from "./topics.js";
 import { WRITTEN, write } from "./write.js";
 
 /** @typedef {import("./api.js").Topic} Topic */
@@ -34,6 +45,8 @@ const NEWEST = 10;
 const PACE = 50;
 /** Partitions that are listed at first. */
 const FIRST = 24;
+/** Start of the broker's warnings about existing messages that an update deletes. */
+const DATA_LOSS = "data loss: ";
 
 const plain = { shown: (/** @type {string} */ value) => value, sent: (/** @type {string} */ text) => text };
 const time = {
@@ -238,9 +251,9 @@ function facts(topic, { stats, now }) {
   return [
     ["State", state(...ofTopic(topic, now))],
     ["Written a second", `${brief(rate?.records_per_second)} messages, ${size(rate?.bytes_per_second)}`],
-    ["Messages", count(records(topic))],
+    ["Messages", recordCount(topic)],
     ["Size", size(bytes(topic))],
-    ["Kept", kept(topic.config.retention_ms)],
+    ["Kept", kept(topic.config)],
     .../** @type {[string, import("./dom.js").Child][]} */ (
       Object.keys(topic.labels).length > 0 ? [["Labels", labels(topic)]] : []
     ),
@@ -272,7 +285,11 @@ function about(topic, now, again) {
             cells: [
               { text: known?.title ?? name, title: name },
               (value === "none" && known?.none) || known?.shown(value) || UNKNOWN,
-              topic.overridden.includes(name) ? "set for this topic" : { text: "default", kind: "quiet" },
+              name.startsWith("retention_") && topic.config.cleanup_policy === "compact"
+                ? { text: "no effect on a compacted topic", kind: "quiet" }
+                : topic.overridden.includes(name)
+                  ? "set for this topic"
+                  : { text: "default", kind: "quiet" },
             ],
           };
         }),
@@ -366,7 +383,7 @@ function change(topic, again) {
     };
   };
   const url = address(["topics", topic.name]);
-  dialog({
+  const { box } = dialog({
     title: `Settings of ${topic.name}`,
     action: "Save",
     content: [
@@ -412,10 +429,35 @@ function change(topic, again) {
       ];
     },
     act: async (values) => {
+      for (const [name, { title }] of changes(values))
+        if (name.endsWith("_ms")) requireUnit(title, values[name]?.trim() ?? "");
       const body = bodyOf(values);
-      if (Object.keys(body).length > 0) await call("PATCH", url, { body });
-      again();
+      const save = async () => {
+        if (Object.keys(body).length > 0) await call("PATCH", url, { body });
+        box.close();
+        again();
+      };
+      /** @type {{ warnings?: string[] }} */
+      const { warnings = [] } = body.config ? await call("PATCH", url, { body: { ...body, dry_run: true } }) : {};
+      const losses = warnings.filter((warning) => warning.startsWith(DATA_LOSS));
+      if (losses.length === 0) return save();
+      confirmDataLoss(topic, losses, save);
+      return false;
     },
+  });
+}
+
+/** Asks before settings that delete existing messages are saved. @param {Topic} topic @param {string[]} warnings @param {() => Promise<void>} save */
+function confirmDataLoss(topic, warnings, save) {
+  dialog({
+    title: `Delete messages of ${topic.name}?`,
+    action: "Save and delete them",
+    danger: true,
+    content: [
+      warnings.map((warning) => h("p", { class: "effect warn" }, sentence(warning.slice(DATA_LOSS.length)))),
+      h("p", null, "This cannot be undone."),
+    ],
+    act: save,
   });
 }
 
@@ -481,7 +523,7 @@ function remove(topic) {
       h(
         "p",
         null,
-        `Its ${count(records(topic))} messages are gone for everybody who reads them. For some time the topic can be brought back, unless a disk runs short of room.`,
+        `Its messages (${recordCount(topic)}) are gone for everybody who reads them. For some time the topic can be brought back, unless a disk runs short of room.`,
       ),
       field(
         "Type the name of the topic",

@@ -5,7 +5,7 @@ import { cluster } from "./cluster.js";
 import { cli, curl } from "./command.js";
 import { h, show } from "./dom.js";
 import { explainAll, stateOf } from "./explain.js";
-import { brief, counted, exactSpan, size, span, UNKNOWN } from "./format.js";
+import { brief, count, counted, exactSpan, size, span, UNKNOWN } from "./format.js";
 import { ofTopic } from "./judge.js";
 import { listPage } from "./list.js";
 import { offers } from "./offer.js";
@@ -123,7 +123,7 @@ function listed(topics, { stats, state: now, things }, by, signal) {
           text: `${topic.partition_count} × ${topic.replication_factor}`,
           title: `${counted(topic.partition_count, "partition")}, ${counted(topic.replication_factor, "replica")} of each`,
         },
-        kept(topic.config.retention_ms),
+        kept(topic.config),
       ],
     })),
   );
@@ -143,10 +143,16 @@ export function traffic(stats, name) {
 }
 
 /** Messages that are there; null if a leader did not answer. @param {Topic} topic */
-export function records(topic) {
+function records(topic) {
   return total(topic, ({ high_watermark: end, log_start_offset: start }) =>
     end === null || end === undefined ? null : end - (start ?? 0),
   );
+}
+
+/** The number of messages as text. Compaction leaves gaps between offsets, so it is then an upper bound. @param {Topic} topic */
+export function recordCount(topic) {
+  const number = records(topic);
+  return `${number && topic.config.cleanup_policy?.includes("compact") ? "up to " : ""}${count(number)}`;
 }
 
 /** @param {Topic} topic */
@@ -165,9 +171,11 @@ function total(topic, of) {
   }, 0);
 }
 
-/** @param {string | undefined} retention */
-export function kept(retention) {
+/** How long messages are kept. Retention does not apply to a topic that is only compacted. @param {Topic["config"]} config */
+export function kept({ retention_ms: retention, cleanup_policy: policy = "delete" }) {
   if (retention === undefined) return UNKNOWN;
+  if (policy.includes("compact"))
+    return policy.includes("delete") && retention !== "none" ? `Compacted, ${span(Number(retention))}` : "Compacted";
   return retention === "none" ? "for ever" : span(Number(retention));
 }
 

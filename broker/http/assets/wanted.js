@@ -1,7 +1,7 @@
 // What somebody looks for, as it is typed: a text, or conditions such as `value.order = 4711`.
 
 const FIELD = String.raw`(?:key|value(?:\.[^\s=~!()]+)?|headers?\.[^\s=~!()]+)`;
-const CONDITIONS = new RegExp(String.raw`^(?:not\s+|\(\s*)*(?:${FIELD}\s*(?:!?=|~)|(?:value|headers?)\.\S+$)`, "i");
+const CONDITIONS = new RegExp(String.raw`^(?:not\s+|\(\s*)*(?:${FIELD}\s*(?:!?=|[~<>])|(?:value|headers?)\.\S+$)`, "i");
 
 /**
  * As the broker wants to hear it.
