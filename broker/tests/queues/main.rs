@@ -14,6 +14,7 @@ mod backups;
 mod commands;
 mod engine;
 mod grpc;
+mod idempotency;
 mod push;
 mod rest;
 mod routes;

@@ -39,7 +39,7 @@ async fn take(address: SocketAddr, queue: &str, count: usize) -> Vec<Value> {
 }
 
 /// Asks until the answer is as it should be.
-async fn until(address: SocketAddr, path: &str, is_right: impl Fn(&Value) -> bool) -> Value {
+pub(crate) async fn until(address: SocketAddr, path: &str, is_right: impl Fn(&Value) -> bool) -> Value {
     let asking = async {
         loop {
             let (_, answer) = get(address, &format!("/api/v1/{path}")).await;

@@ -198,3 +198,17 @@ async fn a_dead_collector_harms_nothing() {
     let stopping = timeout(PATIENCE, broker.stop());
     stopping.await.expect("it stops");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_atomic_write_has_a_span() {
+    let collector = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let broker = start(&collector).await;
+    let (sender, mut spans) = mpsc::channel(10);
+    spawn(collect(collector, sender));
+    let headers = format!("content-type: application/json\r\ntraceparent: 00-{TRACE}-{PRODUCER}-01\r\n");
+    let body = json!({"topic": "orders", "atomic": true, "messages": [{"value": "a"}]}).to_string();
+    assert_eq!(call(http(&broker), "POST /api/v1/messages/batch", &headers, &body).await.0, 200);
+    let span = timeout(PATIENCE, spans.recv()).await.expect("a span").unwrap();
+    assert_eq!((span.name.as_str(), span.ids()[1].as_str()), ("write orders", PRODUCER));
+    broker.stop().await;
+}

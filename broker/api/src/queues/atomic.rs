@@ -5,17 +5,20 @@ use std::time::Duration;
 
 use engine::group::Committer;
 use engine::security::{Meter, ResourceKind, Right};
-use engine::transaction::{Identity, ONCE, Outcome as End, State, TransactionReply};
+use engine::transaction::{Identity, Outcome as End, State, TransactionReply};
 use futures::future::BoxFuture;
 use tokio::time::Instant;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::PartitionIndex;
 
+use crate::access::spans::{Begun, SpanFacts};
 use crate::groups::{PartitionCommit, committer_of, group_id, other_answer, partition_of};
+use crate::queues::keyed_transaction::KeyedTransaction;
+use crate::queues::produce::{trace_records, written};
 use crate::queues::{Queues, schedule};
 use crate::records::item::WriteOptions;
-use crate::records::keyed::IdempotencyKey;
+use crate::records::keyed::{IdempotencyKey, key_reused};
 use crate::records::produce::CheckedBatches;
 use crate::records::topics::check_is_users;
 use crate::{
@@ -60,7 +63,7 @@ impl Queues {
             commit.iter().try_for_each(may_commit)?;
             Ok(pass)
         });
-        let (deadline, principal) = (context.deadline, context.principal.clone());
+        let (begun, context) = (self.spans().begin(|| context.trace), context.clone());
         self.serve(admitted, async move {
             if schedule::is_wanted(&request.items) {
                 return Err(invalid(
@@ -71,31 +74,84 @@ impl Queues {
             if request.items.iter().any(|item| matches!(item.payload, ProducePayload::Batches(_))) {
                 return Err(invalid("only plain records are written all or none", "send no record batches"));
             }
-            let Some(key) = &request.idempotency_key else {
-                let id = self.own_ids.take(self.me.0);
-                let written = self
-                    .write_all_or_none(&principal, (&id, None, None), request.items, commit, deadline)
-                    .await;
-                let image = self.parts().metadata.image();
-                // Whoever took it next would wait for a partition that is none of theirs.
-                if image.transactions.get(&id).is_none_or(|one| one.state == State::Idle) {
-                    self.own_ids.put_back(id);
-                }
-                return written;
-            };
-            let checked = IdempotencyKey::check(key)?;
-            // Other records under the same key are another request: none of them may count as written.
-            let content = content(&request.items, commit.as_ref());
-            let id = format!("{ONCE}key/{}/{key}", principal.name());
-            self.write_all_or_none(
-                &principal,
-                (&id, Some(&checked), Some(content)),
-                request.items,
-                commit,
-                deadline,
-            )
-            .await
+            self.write_atomically(&context, begun, request, commit).await
         })
+    }
+
+    /// Writes a request that was authorized and validated, and ends its span.
+    pub(super) async fn write_atomically(
+        &self,
+        context: &RequestContext,
+        begun: Option<Begun>,
+        request: ProduceRequest,
+        commit: Option<CommitOffsetsRequest>,
+    ) -> Result<Vec<ProduceOutcome>, ApiError> {
+        let topic = request.items.first().map(|item| item.topic.clone()).unwrap_or_default();
+        let result = match request.idempotency_key.clone() {
+            Some(key) => self.write_with_key(context, &key, request, commit).await,
+            None => self.write_without_key(context, request, commit).await,
+        };
+        if let Some(begun) = begun {
+            let facts = match &result {
+                Ok(outcomes) => written(outcomes),
+                Err(error) => SpanFacts { topic, fault: error.code.to_string(), ..written(&[]) },
+            };
+            self.spans().end(begun, facts);
+        }
+        result
+    }
+
+    async fn write_without_key(
+        &self,
+        context: &RequestContext,
+        mut request: ProduceRequest,
+        commit: Option<CommitOffsetsRequest>,
+    ) -> Result<Vec<ProduceOutcome>, ApiError> {
+        trace_records(context, &mut request);
+        let id = self.own_ids.take(self.me.0);
+        let written = self
+            .write_all_or_none(&context.principal, (&id, None, None), request.items, commit, context.deadline)
+            .await;
+        let image = self.parts().metadata.image();
+        // Whoever took it next would wait for a partition that is none of theirs.
+        if image.transactions.get(&id).is_none_or(|one| one.state == State::Idle) {
+            self.own_ids.put_back(id);
+        }
+        written
+    }
+
+    async fn write_with_key(
+        &self,
+        context: &RequestContext,
+        key: &str,
+        mut request: ProduceRequest,
+        commit: Option<CommitOffsetsRequest>,
+    ) -> Result<Vec<ProduceOutcome>, ApiError> {
+        let (principal, deadline, metadata) = (&context.principal, context.deadline, &self.parts().metadata);
+        IdempotencyKey::check(key)?;
+        // A stale image could name a topic that has been replaced, or lack an earlier attempt.
+        metadata.refresh(deadline).await?;
+        let image = metadata.image();
+        let checked = IdempotencyKey::of(key, principal, &image)?;
+        // The checksum is taken first: each attempt can belong to another trace.
+        let keyed = KeyedTransaction::new(&image, (principal, key), &request.items, commit.as_ref());
+        trace_records(context, &mut request);
+        if !keyed.is_used {
+            let options = WriteOptions { acks: Acks::All, reach: Reach::Cluster, deadline };
+            let items: Vec<_> = request.items.iter().cloned().enumerate().collect();
+            let known = self.probe_key(&checked, &items, options).await?;
+            if known.contains(&true) {
+                // A plain request has used the key. Repeating it is safe only if that cannot write anything.
+                if known.contains(&false) || commit.is_some() {
+                    return Err(key_reused());
+                }
+                let outcomes = self.append(items, Some(&checked), options).await;
+                let error = outcomes.iter().find_map(|outcome| outcome.result.clone().err());
+                return error.map_or(Ok(outcomes), Err);
+            }
+        }
+        let identity = (keyed.id.as_str(), Some(&checked), Some(keyed.checksum));
+        self.write_all_or_none(principal, identity, request.items, commit, deadline).await
     }
 
     async fn write_all_or_none(
@@ -177,38 +233,6 @@ impl Queues {
         let refused = self.hold_offsets((id, by), (group, Some(member), true), offsets, deadline).await?;
         refused.into_iter().next().map_or(Ok(()), |refused| Err(refused.error))
     }
-}
-
-/// A checksum of what a request writes and commits, the same whenever it comes again. Times of records do not
-/// count, as with other idempotency keys.
-fn content(items: &[ProduceItem], commit: Option<&CommitOffsetsRequest>) -> u32 {
-    let mut sum = 0;
-    let mut add = |part: &[u8]| {
-        sum = crc32c::crc32c_append(sum, &part.len().to_le_bytes());
-        sum = crc32c::crc32c_append(sum, part);
-    };
-    for item in items {
-        add(item.topic.as_bytes());
-        add(&item.partition.map_or(u32::MAX, |partition| partition.0).to_le_bytes());
-        let ProducePayload::Records(records) = &item.payload else { continue };
-        for record in records {
-            for part in [&record.key, &record.value] {
-                add(&[u8::from(part.is_some())]);
-                add(part.as_deref().unwrap_or_default());
-            }
-            for (name, value) in &record.headers {
-                add(name.as_bytes());
-                add(value);
-            }
-        }
-    }
-    commit.iter().for_each(|commit| add(commit.group.as_bytes()));
-    for commit in commit.iter().flat_map(|commit| &commit.offsets) {
-        add(commit.of.topic.as_bytes());
-        add(&commit.of.partition.0.to_le_bytes());
-        add(&commit.offset.0.to_le_bytes());
-    }
-    sum
 }
 
 /// The outcome of records that an earlier attempt of the same request committed.

@@ -17,6 +17,7 @@ mod describe;
 mod endpoint;
 mod event;
 mod hub;
+mod keyed_transaction;
 mod lease;
 mod letters;
 pub(crate) mod messages;

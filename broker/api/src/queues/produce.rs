@@ -9,9 +9,10 @@ use wire::error_code::ErrorCode;
 use wire::topic_name;
 
 use crate::access::spans::{Deed, SpanFacts, TRACEPARENT, TRACESTATE, header};
+use crate::queues::keyed_transaction::KeyedTransaction;
 use crate::queues::{Queues, schedule};
 use crate::records::item::{ProduceItem, ProduceOutcome, ProducePayload, ProduceRequest, WriteOptions};
-use crate::records::keyed::IdempotencyKey;
+use crate::records::keyed::{IdempotencyKey, key_reused};
 use crate::records::topics::check_is_users;
 use crate::{Acks, CreateTopicRequest, Operation, Principal, Reach, RequestContext};
 
@@ -37,33 +38,34 @@ impl Queues {
         context: &RequestContext,
         mut request: ProduceRequest,
     ) -> BoxFuture<'_, Result<Vec<ProduceOutcome>, ApiError>> {
-        trace_records(context, &mut request);
+        let has_atomic_key = self.has_atomic_key(&context.principal, &request);
+        if !has_atomic_key {
+            trace_records(context, &mut request);
+        }
         let begun = self.spans().begin(|| context.trace);
         // Only who waits until the records are applied hears that they came before.
         let acks = if request.idempotency_key.is_some() { Acks::All } else { request.acks };
         let options = WriteOptions { acks, reach: context.reach, deadline: context.deadline };
         let (principal, asking) = (context.principal.clone(), context.clone());
-        let creator = self.parts().config.topics.auto_create.then(|| context.clone());
-        let is_own = |item: &ProduceItem| topic_name::is_own(&item.topic);
-        let may = |item: &ProduceItem| {
-            self.may(context, Operation::Produce, &item.topic)?;
-            if context.principal != Principal::Broker {
-                check_is_users(&item.topic)?;
-            }
-            self.draw(context, Meter::Produced, Some(&item.topic), item.payload.bytes())
-        };
         let admitted = self.admit(context, Operation::Produce, &[]);
-        let refused: Vec<Option<ApiError>> =
-            if admitted.is_err() || self.asks_nothing() && !request.items.iter().any(is_own) {
-                Vec::new()
-            } else {
-                request.items.iter().map(|item| may(item).err()).collect()
-            };
+        let refused =
+            if admitted.is_ok() { self.authorize_items(context, &request.items) } else { Vec::new() };
         self.serve(admitted, async move {
             let started = Instant::now();
             request.idempotency_key.as_deref().map(IdempotencyKey::check).transpose()?;
-            if let Some(context) = creator {
-                self.create_missing(&context, &request).await;
+            if has_atomic_key {
+                if let Some(error) = refused.into_iter().flatten().next() {
+                    return Err(error);
+                }
+                // No atomic request has delayed records, so this is a different one.
+                if schedule::is_wanted(&request.items) {
+                    return Err(key_reused());
+                }
+                // Boxed, so that this rare case does not enlarge the future of every produce.
+                return Box::pin(self.write_atomically(&asking, begun, request, None)).await;
+            }
+            if self.parts().config.topics.auto_create {
+                self.create_missing(&asking, &request, &refused).await;
             }
             if options.reach == Reach::Cluster {
                 let topics = request.items.iter().map(|item| item.topic.as_str()).collect();
@@ -101,6 +103,32 @@ impl Queues {
             }
             Ok(outcomes)
         })
+    }
+
+    /// For each item, why the caller must not write it now. Empty if nothing needs to be checked.
+    fn authorize_items(&self, context: &RequestContext, items: &[ProduceItem]) -> Vec<Option<ApiError>> {
+        if self.asks_nothing() && !items.iter().any(|item| topic_name::is_own(&item.topic)) {
+            return Vec::new();
+        }
+        let may = |item: &ProduceItem| {
+            self.may(context, Operation::Produce, &item.topic)?;
+            if context.principal != Principal::Broker {
+                check_is_users(&item.topic)?;
+            }
+            self.draw(context, Meter::Produced, Some(&item.topic), item.payload.bytes())
+        };
+        items.iter().map(|item| may(item).err()).collect()
+    }
+
+    /// True if an atomic request has used the idempotency key. The metadata then decides whether this one is a duplicate.
+    fn has_atomic_key(&self, principal: &Principal, request: &ProduceRequest) -> bool {
+        let Some(key) = &request.idempotency_key else { return false };
+        request.items.iter().all(|item| matches!(item.payload, ProducePayload::Records(_)))
+            && KeyedTransaction::is_key_used(
+                &self.parts().metadata.image(),
+                (principal, key.as_str()),
+                &request.items,
+            )
     }
 
     /// Appends items, and lets records wait whose time has not come.
@@ -153,9 +181,19 @@ impl Queues {
         unsure.map_or(Ok(key), Err)
     }
 
-    async fn create_missing(&self, context: &RequestContext, request: &ProduceRequest) {
+    async fn create_missing(
+        &self,
+        context: &RequestContext,
+        request: &ProduceRequest,
+        refused: &[Option<ApiError>],
+    ) {
         let image = self.parts().metadata.image();
-        let mut missing: Vec<&str> = request.items.iter().map(|item| item.topic.as_str()).collect();
+        let mut missing = Vec::new();
+        for (at, item) in request.items.iter().enumerate() {
+            if refused.get(at).is_none_or(Option::is_none) {
+                missing.push(item.topic.as_str());
+            }
+        }
         missing.sort_unstable();
         missing.dedup();
         missing.retain(|name| image.topic(name).is_none());
@@ -163,17 +201,23 @@ impl Queues {
             let wait = context.deadline.saturating_duration_since(Instant::now());
             let args = CreateTopicRequest { name: name.to_owned(), wait: Some(wait), ..Default::default() };
             // Another producer may have been faster; whatever else went wrong, the produce itself will say.
-            if let Err(error) = self.create_topic(context, args).await
-                && error.code != ErrorCode::TopicExists
-            {
-                tracing::warn!(topic = name, %error, "a topic could not be created for its first record");
+            let Err(error) = self.create_topic(context, args).await else { continue };
+            match error.code {
+                ErrorCode::TopicExists => {}
+                // A client can cause these with every request, and must not be able to flood the log.
+                ErrorCode::Denied | ErrorCode::InvalidTopicName => {
+                    tracing::debug!(topic = name, %error, "auto-creation of a topic was refused");
+                }
+                _ => {
+                    tracing::warn!(topic = name, %error, "a topic could not be created for its first record")
+                }
             }
         }
     }
 }
 
 /// Lets records that have no place in a trace take that of the request which brings them.
-fn trace_records(context: &RequestContext, request: &mut ProduceRequest) {
+pub(super) fn trace_records(context: &RequestContext, request: &mut ProduceRequest) {
     let Some(trace) = context.trace else { return };
     let parent = Bytes::from(trace.to_string());
     let state = Some(&context.trace_state).filter(|state| (1..=TRACE_STATE_MAX).contains(&state.len()));
@@ -189,7 +233,7 @@ fn trace_records(context: &RequestContext, request: &mut ProduceRequest) {
 }
 
 /// What is told of a write.
-fn written(outcomes: &[ProduceOutcome]) -> SpanFacts {
+pub(super) fn written(outcomes: &[ProduceOutcome]) -> SpanFacts {
     let one = if let [one] = outcomes { Some(one) } else { None };
     let count = |outcome: &ProduceOutcome| match &outcome.result {
         Ok(receipt) => usize::try_from(receipt.record_count).unwrap_or(usize::MAX),

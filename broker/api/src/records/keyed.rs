@@ -6,7 +6,10 @@
 //! 61,440 others write to the partition in the meantime.
 //!
 //! What a user sends again is compared with what was written: other records under a used key are refused, and not taken for written.
+//! The partition compares a checksum, which outlives the records. This module also compares the records that are still in the log,
+//! which is the only check for batches written below [`level::KEY_CHECKSUMS`].
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -18,16 +21,16 @@ use wire::error_code::ErrorCode;
 use wire::ids::{Offset, PartitionIndex, ProducerId};
 use wire::limits::INFLATED_BYTES_MAX;
 use wire::murmur2::partition_for_key;
-use wire::record::{Compression, OwnedRecord, RecordBatchBuilder, decode_records, is_null};
+use wire::record::{OwnedRecord, ProducerStamp, RecordBatchBuilder, decode_records, is_null};
 
 use crate::access::spans::{TRACEPARENT, TRACESTATE};
 use crate::invalid;
 use crate::records::Records;
-use crate::records::item::{DELIVER_AT, EXPIRES, TOPIC_ID_OF};
-use crate::{FetchItem, FetchRequest, Isolation, PlainRecord, Principal, Receipt};
+use crate::records::item::{DELIVER_AT, EXPIRES, TOPIC_ID_OF, WriteOptions};
+use crate::{
+    FetchItem, FetchRequest, Isolation, PlainRecord, Principal, ProduceItem, ProducePayload, Receipt,
+};
 
-/// Ids from here on belong to keys. Those that the cluster gives out count up from 1 and never come so far.
-const FIRST_ID: u64 = 1 << 62;
 /// Number of a record that no batch of a key comes near to.
 const NEVER_NEXT: u32 = 1 << 30;
 /// Longest key. Unit: bytes.
@@ -108,11 +111,24 @@ impl IdempotencyKey {
         partition_for_key(self.text.as_bytes(), partitions)
     }
 
-    /// A batch of the request's item at this place.
-    pub(crate) fn batch(&self, item: usize) -> RecordBatchBuilder {
-        // No partition writes a batch with this number: it refuses it in one way if it knows the producer, and in another if not.
-        let first = if self.asks { NEVER_NEXT } else { 0 };
-        RecordBatchBuilder::new(Compression::None).producer(self.producer(item), 0, first)
+    /// Sets the producer of a batch that holds `records`, which belong to the request's item at index `item`.
+    pub(crate) fn stamp<'a>(
+        &self,
+        batch: RecordBatchBuilder,
+        (item, again): (usize, Again),
+        records: impl Iterator<Item = &'a PlainRecord>,
+        feature_level: u32,
+    ) -> RecordBatchBuilder {
+        let (epoch, first) = match again {
+            // No partition writes a batch with this number: it refuses it in one way if it knows the producer, and in another if not.
+            Again::Asked => (0, NEVER_NEXT),
+            _ if feature_level < level::KEY_CHECKSUMS => (0, 0),
+            Again::ByContent { with_times } => {
+                (ProducerStamp::CHECKSUM_KEY_EPOCH, checksum(records, with_times))
+            }
+            Again::ByKey | Again::Never => (ProducerStamp::INTERNAL_KEY_EPOCH, 0),
+        };
+        batch.producer(self.producer(item), epoch, first)
     }
 
     /// FNV-1a of 128 bits over the user with a byte that no name has, the key, a byte that no key has, and the item's place. One key
@@ -128,11 +144,55 @@ impl IdempotencyKey {
             .to_be_bytes();
         let (halves, _) = hash.as_chunks();
         let folded = halves.iter().fold(0, |folded, half| folded ^ u64::from_be_bytes(*half));
-        ProducerId(FIRST_ID | folded >> 2)
+        ProducerId(ProducerStamp::FIRST_KEY_ID | folded >> 2)
     }
 }
 
 impl Records {
+    /// For each batch that `items` would be written as, whether its partition already knows the key. Writes nothing.
+    ///
+    /// # Errors
+    /// If a partition cannot be queried now.
+    pub(crate) async fn probe_key(
+        &self,
+        key: &IdempotencyKey,
+        items: &[(usize, ProduceItem)],
+        options: WriteOptions,
+    ) -> Result<Vec<bool>, ApiError> {
+        let image = self.parts().metadata.image();
+        let mut probes = Vec::new();
+        for (at, item) in items {
+            let (Some(topic), ProducePayload::Records(records)) = (image.topic(&item.topic), &item.payload)
+            else {
+                continue;
+            };
+            let count = u32::try_from(topic.partitions.len()).unwrap_or(u32::MAX).max(1);
+            let partition_of = |record: &PlainRecord| match (item.partition, &record.key) {
+                (Some(partition), _) => partition,
+                (None, Some(own)) => partition_for_key(own, count),
+                (None, None) => key.partition(count),
+            };
+            let partitions: BTreeSet<PartitionIndex> = records.iter().map(partition_of).collect();
+            for partition in partitions.into_iter().filter(|partition| partition.0 < count) {
+                // A compacted topic accepts only records with a key.
+                let record = PlainRecord { key: Some(Bytes::new()), ..PlainRecord::default() };
+                let payload = ProducePayload::Records(vec![record]);
+                probes.push((
+                    *at,
+                    ProduceItem { topic: item.topic.clone(), partition: Some(partition), payload },
+                ));
+            }
+        }
+        let outcomes = self.append(probes, Some(&key.asking()), options).await;
+        let known =
+            outcomes.into_iter().filter_map(|outcome| outcome.result.err()).map(|error| match error.code {
+                ErrorCode::OutOfOrderSequence => Ok(true),
+                _ if error.retriable() || !error.definite() => Err(error),
+                _ => Ok(false),
+            });
+        known.collect()
+    }
+
     /// What came of a batch that was sent under a key: a receipt only if the records that stand under it are these.
     pub(crate) async fn told_under_key(
         &self,
@@ -151,14 +211,20 @@ impl Records {
         {
             let stored = self.records_from((topic, partition, first), sent.len(), deadline).await?;
             let sent = decode_records(sent, INFLATED_BYTES_MAX)?;
-            if !sent.iter().zip(&stored).all(|(sent, stored)| is_same(sent, stored, with_times)) {
+            // Compaction and retention leave gaps, so records are paired by offset.
+            let differs = |stored: &OwnedRecord| {
+                let index =
+                    stored.offset.0.checked_sub(first.0).and_then(|index| usize::try_from(index).ok());
+                index.and_then(|index| sent.get(index)).is_some_and(|sent| !is_same(sent, stored, with_times))
+            };
+            if stored.iter().any(differs) {
                 return Err(key_reused());
             }
         }
         Ok(receipt)
     }
 
-    /// The records of the batch that begins at an offset; none if they are gone.
+    /// The records of the first batch at or after an offset; none if there is no such batch any more.
     ///
     /// # Errors
     /// `OutcomeUnknown` if nobody can read them now.
@@ -184,9 +250,7 @@ impl Records {
             let fetched = self.fetch_at_leaders(&request, Instant::now()).await.pop();
             match fetched.map(|item| item.result) {
                 Some(Ok(found)) if !found.batches.is_empty() => {
-                    let records = decode_records(&found.batches[0], INFLATED_BYTES_MAX)?;
-                    let is_there = records.first().is_some_and(|one| one.offset == first);
-                    return Ok(if is_there { records } else { Vec::new() });
+                    return Ok(decode_records(&found.batches[0], INFLATED_BYTES_MAX)?);
                 }
                 Some(Err(error)) if error.code == ErrorCode::OffsetOutOfRange => return Ok(Vec::new()),
                 // A leader that is new may not know yet how far it can be read.
@@ -202,19 +266,43 @@ impl Records {
     }
 }
 
-fn key_reused() -> ApiError {
+pub(crate) fn key_reused() -> ApiError {
     ApiError::new(ErrorCode::KeyReused, "the idempotency key was used for other records")
         .hint("take another key for each request")
 }
 
-/// Whether two records say the same. Times that count from when a request came differ each time that it comes.
-fn is_same(one: &OwnedRecord, other: &OwnedRecord, with_times: bool) -> bool {
+/// Whether a header must be equal in all attempts of a request. Times that count from a request's arrival are not.
+fn is_compared(name: &str, with_times: bool) -> bool {
     // Which topic is meant stands there by its name as well, and older brokers wrote nothing but that.
     // Each attempt may have another place in the client's trace.
     let aside = [EXPIRES, TOPIC_ID_OF, TRACEPARENT, TRACESTATE];
-    let counts = |name: &str| !aside.contains(&name) && (with_times || name != DELIVER_AT);
+    !aside.contains(&name) && (with_times || name != DELIVER_AT)
+}
+
+/// A checksum of everything that [`is_same`] compares, in the 31 bits of a sequence number. It is stored, so it must never change.
+fn checksum<'a>(records: impl Iterator<Item = &'a PlainRecord>, with_times: bool) -> u32 {
+    let mut sum = 0;
+    let mut add = |tag: u8, part: Option<&[u8]>| {
+        let length = part.map_or(u64::MAX, |part| part.len() as u64);
+        for bytes in [&[tag][..], &length.to_le_bytes()[..], part.unwrap_or_default()] {
+            sum = crc32c::crc32c_append(sum, bytes);
+        }
+    };
+    for record in records {
+        add(b'k', record.key.as_deref());
+        add(b'v', record.value.as_deref());
+        for (name, value) in record.headers.iter().filter(|(name, _)| is_compared(name, with_times)) {
+            add(b'h', Some(name.as_bytes()));
+            add(b'=', (!is_null(value)).then_some(&value[..]));
+        }
+    }
+    sum >> 1
+}
+
+/// Whether two records have the same key, value and compared headers.
+fn is_same(one: &OwnedRecord, other: &OwnedRecord, with_times: bool) -> bool {
     let headers = |record: &OwnedRecord| -> Vec<(String, bool, Bytes)> {
-        let headers = record.headers.iter().filter(|(name, _)| counts(name));
+        let headers = record.headers.iter().filter(|(name, _)| is_compared(name, with_times));
         headers.map(|(name, value)| (name.clone(), is_null(value), value.clone())).collect()
     };
     one.key == other.key && one.value == other.value && headers(one) == headers(other)

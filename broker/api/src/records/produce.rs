@@ -404,24 +404,26 @@ impl Records {
             Some((key, _)) => key.partition(count),
             None => PartitionIndex(self.turn.at(self.started.elapsed()) % count),
         };
-        let batch = || match key {
-            Some((key, item)) => key.batch(item),
-            None => RecordBatchBuilder::new(Compression::None),
-        };
+        let batch = || RecordBatchBuilder::new(Compression::None);
         let again = key.map_or(Again::Never, |(key, _)| key.again(&records));
         let now = self.now_ms();
         let mut builders: BTreeMap<PartitionIndex, (RecordBatchBuilder, Vec<usize>)> = BTreeMap::new();
-        for (place, record) in records.into_iter().enumerate() {
+        for (place, record) in records.iter().enumerate() {
             let at = partition.unwrap_or_else(|| match &record.key {
                 Some(key) => partition_for_key(key, count),
                 None => keyless,
             });
             let (builder, places) = builders.entry(at).or_insert_with(|| (batch(), Vec::new()));
-            push(builder, &record, now);
+            push(builder, record, now);
             places.push(place);
         }
         let mut ready = Vec::with_capacity(builders.len());
-        for (partition, (builder, places)) in builders {
+        for (partition, (mut builder, places)) in builders {
+            if let Some((key, item)) = key {
+                let batched = places.iter().filter_map(|place| records.get(*place));
+                builder =
+                    key.stamp(builder, (item, again), batched, self.parts().metadata.image().feature_level);
+            }
             let (batches, append_ms) = timed(topic, vec![admitted_own(topic, builder.build()?)?], now);
             ready.push(CheckedBatches {
                 topic: topic.name.clone(),

@@ -1,0 +1,126 @@
+//! Idempotency keys over REST, combined with compaction, recreated topics, atomic batches, routes and traces.
+
+use serde_json::{Value, json};
+
+use crate::commands::fine;
+use crate::rest::compact;
+use crate::support::rest::{call, get, http};
+use crate::support::{TestBroker, start};
+
+/// Posts a batch with extra headers. Returns `written`, `duplicate` or the error code.
+async fn post(broker: &TestBroker, headers: &str, batch: &Value) -> String {
+    let headers = format!("content-type: application/json\r\n{headers}");
+    let (status, _, body) =
+        call(http(broker), "POST /api/v1/messages/batch", &headers, &batch.to_string()).await;
+    let body: Value = serde_json::from_str(&body).unwrap();
+    match (status, body["results"][0]["duplicate"].as_bool()) {
+        (200, Some(true)) => "duplicate".to_owned(),
+        (200, Some(false)) => "written".to_owned(),
+        _ => body["code"].as_str().map_or_else(|| body.to_string(), str::to_owned),
+    }
+}
+
+/// Posts messages, given as `key=value` separated by spaces, under an idempotency key.
+async fn send(broker: &TestBroker, (topic, atomic): (&str, bool), key: &str, messages: &str) -> String {
+    let pairs = messages.split(' ').map(|pair| pair.split_once('=').unwrap());
+    let messages: Vec<Value> = pairs.map(|(key, value)| json!({"key": key, "value": value})).collect();
+    let batch = json!({"topic": topic, "atomic": atomic, "messages": messages});
+    post(broker, &format!("idempotency-key: {key}\r\n"), &batch).await
+}
+
+async fn stored(broker: &TestBroker, topic: &str) -> Vec<Value> {
+    let (_, page) = get(http(broker), &format!("/api/v1/topics/{topic}/messages?from=earliest")).await;
+    page["messages"].as_array().unwrap().clone()
+}
+
+const REUSED: &str = "ALT-3011";
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn compaction_does_not_change_what_a_key_recognises() {
+    let broker = start().await;
+    fine(&broker, "topic create c --partitions 1 --cleanup compact").await;
+    let plain = ("c", false);
+    let requests = [("gone", "z=1"), ("middle", "a=1 b=1 c=1"), ("front", "z=2 z=3 b=2")];
+    for (key, messages) in requests {
+        assert_eq!(send(&broker, plain, key, messages).await, "written");
+    }
+    compact(&broker, "c", 4).await;
+    for (key, messages) in requests {
+        assert_eq!(send(&broker, plain, key, messages).await, "duplicate", "{key}");
+    }
+    // Each differs only in a record that is no longer in the log.
+    for (key, messages) in [("gone", "new=1"), ("middle", "a=1 b=9 c=1"), ("front", "z=9 z=3 b=2")] {
+        assert_eq!(send(&broker, plain, key, messages).await, REUSED, "{key}");
+    }
+    assert_eq!(stored(&broker, "c").await.len(), 4);
+    broker.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_atomic_batch_is_written_again_to_a_recreated_topic() {
+    let broker = start().await;
+    broker.topic("other", 1).await;
+    for _ in 0..3 {
+        broker.topic("t", 1).await;
+        for (messages, expected) in [("a=1", "written"), ("a=1", "duplicate"), ("a=2", REUSED)] {
+            assert_eq!(send(&broker, ("t", true), "k", messages).await, expected);
+        }
+        assert_eq!(send(&broker, ("other", true), "k", "a=1").await, REUSED);
+        assert_eq!(stored(&broker, "t").await.len(), 1);
+        fine(&broker, "topic delete t --yes").await;
+    }
+    broker.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn atomic_and_plain_batches_share_their_keys() {
+    let broker = start().await;
+    broker.topic("t", 3).await;
+    for (key, atomic) in [("atomic-first", true), ("plain-first", false)] {
+        assert_eq!(send(&broker, ("t", atomic), key, "a=1 b=1 c=1").await, "written");
+        assert_eq!(send(&broker, ("t", !atomic), key, "a=1 b=1 c=1").await, "duplicate", "{key}");
+        assert_eq!(send(&broker, ("t", !atomic), key, "a=2 b=2 c=2").await, REUSED, "{key}");
+    }
+    broker.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn routed_records_are_marked_as_internal() {
+    let broker = start().await;
+    for topic in ["src", "dst"] {
+        broker.topic(topic, 1).await;
+    }
+    fine(&broker, "sub create r --topic src --to dst").await;
+    assert_eq!(send(&broker, ("dst", false), "k", "a=1").await, "written");
+    assert_eq!(send(&broker, ("src", false), "k", "a=2").await, "written");
+    crate::rest::until(http(&broker), "topics/dst/messages?from=earliest", |page| {
+        page["messages"][1].is_object()
+    })
+    .await;
+    let context =
+        api::RequestContext::anonymous("test", tokio::time::Instant::now() + crate::support::PATIENCE);
+    let of = wire::ids::TopicPartition { topic: "dst".to_owned(), partition: wire::ids::PartitionIndex(0) };
+    let producers = broker.node.api().describe_producers(&context, &of).unwrap();
+    let is_internal = |epoch: u16| epoch == wire::record::ProducerStamp::INTERNAL_KEY_EPOCH;
+    assert_eq!((producers.len(), producers.iter().filter(|one| is_internal(one.epoch)).count()), (2, 1));
+    broker.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn atomic_batches_keep_their_trace_context() {
+    let broker = start().await;
+    broker.topic("t", 1).await;
+    let batch = json!({"topic": "t", "atomic": true, "messages": [{"value": "a"}]});
+    let trace =
+        |id: u8| format!("traceparent: 00-{id:032}-{id:016}-ff\r\ntracestate: a=1\r\ntracestate: b=2\r\n");
+    let keyed = |id: u8| format!("idempotency-key: k\r\n{}", trace(id));
+    assert_eq!(post(&broker, &trace(1), &batch).await, "written");
+    assert_eq!(post(&broker, &keyed(1), &batch).await, "written");
+    assert_eq!(post(&broker, &keyed(2), &batch).await, "duplicate", "a retry can be in another trace");
+    let messages = stored(&broker, "t").await;
+    assert_eq!(messages.len(), 2);
+    for headers in messages.iter().map(|message| message["headers"].to_string()) {
+        assert!(headers.contains("0001-01\"") && headers.contains("a=1,b=2"), "{headers}");
+    }
+    broker.stop().await;
+}
