@@ -80,6 +80,8 @@ calls! {
     restore_records(RestoreRecordsRequest) -> RestoreRecordsResponse, backup.restore_records;
     /// Lets a partition of such a topic begin at an offset above 0, if it never had a record. Only its leader does.
     begin_partition(BeginPartitionRequest) -> BeginPartitionResponse, backup.begin_partition;
+    /// Reads a partition with its markers and open transactions, for a backup. Only its leader responds.
+    read_partition(ReadPartitionRequest) -> ReadPartitionResponse, backup.read_partition;
     /// Offsets as this broker knows them; with `linearizable` only a leader answers.
     list_offsets(ListOffsetsRequest) -> ListOffsetsResponse, broker.list_offsets;
     /// Brokers, topics, partitions and leaders as this broker sees them.

@@ -65,7 +65,7 @@ pub use header::{
     set_producer, set_transaction, settled, split_batches, stamp,
 };
 pub use leftovers::without_leftovers;
-pub use marker::marker;
+pub use marker::{CommitStamp, Marker, commit_marker, marker, read_marker};
 pub use null::{is_null, null};
 pub use thin::{KeyOf, dense, filler, keys, passed_over, thinned};
 pub use validate::validate_batch;

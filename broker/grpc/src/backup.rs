@@ -15,6 +15,7 @@ use api::{
 
 /// Time until records are on the disks of a majority.
 const WRITTEN_WITHIN: Duration = Duration::from_secs(30);
+const READ_TIMEOUT: Duration = Duration::from_secs(10);
 
 calls! {
     Backup, |api, context|
@@ -30,6 +31,13 @@ calls! {
         let begin = BeginPartitionRequest { of: place(topic, partition), at: Offset(offset) };
         api.begin_partition(&context, begin).await?;
         pb::BeginPartitionResponse {}
+    }
+    snapshot_transactions(pb::SnapshotTransactionsRequest { topics })
+        -> pb::SnapshotTransactionsResponse within METADATA_DEADLINE {
+        api.snapshot_transactions(&context, topics).await?
+    }
+    read_partition(pb::ReadPartitionRequest as request) -> pb::ReadPartitionResponse within READ_TIMEOUT {
+        api.read_partition(&context, request).await?
     }
     queue_progress(pb::QueueProgressRequest { name }) -> pb::QueueProgressResponse within METADATA_DEADLINE {
         progress_out(api.queue_progress(&context, name).await?)

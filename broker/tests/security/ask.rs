@@ -172,6 +172,13 @@ pub async fn ask(api: &Api, context: &RequestContext, operation: Operation) -> R
         Operation::BeginPartition => {
             api.begin_partition(context, BeginPartitionRequest { of: of(), at: Offset(0) }).await
         }
+        Operation::ReadPartition => {
+            let request = wire::pb::ReadPartitionRequest { topic: TOPIC.to_owned(), ..Default::default() };
+            api.read_partition(context, request).await.map(drop)
+        }
+        Operation::SnapshotTransactions => {
+            api.snapshot_transactions(context, vec![TOPIC.to_owned()]).await.map(drop)
+        }
         Operation::RestoreRecords => {
             let request = RestoreRecordsRequest { of: of(), batches: Default::default() };
             api.restore_records(context, request).await.map(drop)

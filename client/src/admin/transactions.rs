@@ -13,4 +13,6 @@ calls! {
     list_transactions(ListTransactionsRequest) -> ListTransactionsResponse, Always;
     /// Aborts an open transaction, and fences its producer.
     abort_transaction(AbortTransactionRequest) -> AbortTransactionResponse, IfDefinite;
+    /// Which transactions are decided, and the offsets of consumer groups at the same point, for a backup.
+    snapshot(SnapshotTransactionsRequest) -> SnapshotTransactionsResponse, Always, as backup.snapshot_transactions;
 }

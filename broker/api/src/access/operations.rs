@@ -238,6 +238,10 @@ operations! {
     BeginPartition: Alter Topic,
     /// Append records to a topic that is being restored.
     RestoreRecords: Write Topic,
+    /// Read a partition with its markers and open transactions, for a backup.
+    ReadPartition: Read Topic,
+    /// Read which transactions are decided, and the group offsets at the same point, for a backup.
+    SnapshotTransactions: Describe Topic,
     /// Look at which records are done for a queue.
     QueueProgress: Describe Group,
     /// Create a queue that waits until it is let go on.

@@ -17,6 +17,7 @@ pub(crate) mod messages;
 mod offsets;
 mod open_transactions;
 mod reset;
+mod snapshot;
 mod subscription;
 mod transactions;
 

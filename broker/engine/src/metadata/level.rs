@@ -26,6 +26,7 @@
 //! | 11 | how endpoints are reached: [`crate::queue::PushTerms`] |
 //! | 11 | filters of readers, which leaders apply |
 //! | 11 | queues that write to a topic |
+//! | 12 | commit markers identify their transaction, which keeps the time of its decision and dates its offsets with it |
 //! | 12 | brokers register a replica limit, which the state machine enforces |
 //! | 12 | a completed reassignment stores the requested order of the replicas |
 //! | 12 | ACLs for the settings of the cluster and of groups |
@@ -97,6 +98,8 @@ pub const PUSH_TERMS: u32 = 11;
 pub const FILTERED_READS: u32 = 11;
 /// From this level on a queue may write its records to a topic: older brokers take the topic for an address, and send nothing there.
 pub const ROUTES: u32 = 11;
+/// From this level on commit markers carry a [`wire::record::CommitStamp`], so that a backup can keep transactions atomic.
+pub const COMMIT_STAMPS: u32 = 12;
 /// From this level on brokers register their replica limit: older brokers would accept topics that exceed it.
 pub(crate) const REPLICA_LIMITS: u32 = 12;
 /// From this level on a completed reassignment stores the replicas in the requested order.
@@ -137,6 +140,7 @@ const BRINGS: &[(u32, &str)] = &[
     ),
     (11, "readers and consumer groups that get only the records that pass a filter"),
     (11, "routes, which write records of one topic to another"),
+    (12, "backups that contain each transaction completely or not at all"),
     (12, "partitions that exceed a broker's replica limit are rejected"),
     (12, "reassignments keep the requested order of the replicas"),
     (12, "Kafka ACLs that allow reading the settings of brokers"),

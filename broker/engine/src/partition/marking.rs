@@ -10,12 +10,14 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use wire::api_error::ApiError;
 use wire::ids::{RaftGroupId, TopicIdPartition};
+use wire::record::{CommitStamp, commit_marker};
 
 use super::replica::Replica;
 use super::shared::Shared;
 use super::transactions::TransactionEnd;
 use crate::metadata::command::Command;
 use crate::metadata::image::MetadataImage;
+use crate::metadata::level;
 use crate::transaction::{Identity, Outcome, State};
 
 /// How often it is looked for what failed, and for transactions that the metadata does not know.
@@ -71,19 +73,23 @@ pub(crate) async fn run(shared: Arc<Shared>, stop: CancellationToken) {
     }
 }
 
-type Ends = BTreeMap<RaftGroupId, (Arc<Replica>, Vec<(Identity, u64, Outcome)>)>;
+/// A marker to write: the producer, the number of its transaction, the outcome, and the stamp of a commit.
+type PendingMarker = (Identity, u64, Outcome, Option<CommitStamp>);
+type Ends = BTreeMap<RaftGroupId, (Arc<Replica>, Vec<PendingMarker>)>;
 
 /// What the partitions led here have not written down yet.
 fn to_write(shared: &Shared, image: &MetadataImage) -> Ends {
     let mut ends = Ends::new();
     for (_, one) in image.transactions.ending() {
         let State::Ending { number, outcome, producer, partitions } = &one.state else { continue };
+        let is_stamped = *outcome == Outcome::Commit && image.feature_level >= level::COMMIT_STAMPS;
+        let stamp = is_stamped.then_some(CommitStamp { number: *number, decided_ms: one.changed_ms });
         for at in partitions {
             if let Some(replica) =
                 shared.table.get(at.topic, at.partition).filter(|replica| replica.is_leader())
             {
                 let (_, ends) = ends.entry(replica.group()).or_insert_with(|| (replica, Vec::new()));
-                ends.push((*producer, *number, *outcome));
+                ends.push((*producer, *number, *outcome, stamp));
             }
         }
     }
@@ -114,7 +120,7 @@ async fn add_lost(shared: &Shared, image: &MetadataImage, ends: &mut Ends) {
         if !image.transactions.is_under_way(number) {
             tracing::warn!(partition = %replica.name(), producer = by.id.0, "a transaction that nobody knows is aborted");
             let (_, ends) = ends.entry(replica.group()).or_insert_with(|| (replica, Vec::new()));
-            ends.push((by, number, Outcome::Abort));
+            ends.push((by, number, Outcome::Abort, None));
         }
     }
 }
@@ -122,13 +128,19 @@ async fn add_lost(shared: &Shared, image: &MetadataImage, ends: &mut Ends) {
 async fn write(
     shared: &Shared,
     replica: Arc<Replica>,
-    ends: Vec<(Identity, u64, Outcome)>,
+    ends: Vec<PendingMarker>,
 ) -> (RaftGroupId, Result<(), ApiError>) {
     let written = async {
         let core = replica.core();
         let at = TopicIdPartition { topic: core.topic, partition: core.partition };
-        let marked: Vec<(u64, TopicIdPartition)> = ends.iter().map(|(_, number, _)| (*number, at)).collect();
-        let end = |(by, number, outcome)| TransactionEnd::new(by, number, outcome, core.now_ms());
+        let marked: Vec<(u64, TopicIdPartition)> = ends.iter().map(|(_, number, ..)| (*number, at)).collect();
+        let end = |(by, number, outcome, stamp): PendingMarker| match stamp {
+            Some(stamp) => {
+                let marker = commit_marker(by.id, by.epoch, stamp, core.now_ms())?.into();
+                Ok(TransactionEnd { by, number, outcome, marker })
+            }
+            None => TransactionEnd::new(by, number, outcome, core.now_ms()),
+        };
         let ends = ends.into_iter().map(end).collect::<Result<_, _>>()?;
         replica.end_transactions(ends, Instant::now() + WITHIN).await?;
         shared.metadata.propose(Command::MarkTransactions(marked), WITHIN).await.map(drop)

@@ -18,6 +18,12 @@ impl Replica {
         self.core().log.lock().transactions.is_open(by, number)
     }
 
+    /// True if a transaction has ever used this partition.
+    #[must_use]
+    pub fn has_transactions(&self) -> bool {
+        !self.core().log.lock().transactions.is_empty()
+    }
+
     /// The transactions that are open here, by producer.
     #[must_use]
     pub fn open_transactions(&self) -> Vec<(ProducerId, OpenHere)> {

@@ -6,7 +6,8 @@ use super::MetadataState;
 use crate::group::{CommitOffset, GroupCommand, GroupError, GroupReply, Refused};
 use crate::metadata::command::CommandReply;
 use crate::metadata::error::MetaError;
-use crate::transaction::TransactionCommand;
+use crate::metadata::level;
+use crate::transaction::{State, Transaction, TransactionCommand};
 
 impl MetadataState {
     pub(super) fn change_transaction(
@@ -15,12 +16,23 @@ impl MetadataState {
         command: &TransactionCommand,
     ) -> Result<CommandReply, MetaError> {
         let refused = self.refused_in_transaction(id, command)?;
+        let has_stamps = self.image.feature_level >= level::COMMIT_STAMPS;
+        let ending = self.image.transactions.get(id).filter(|one| matches!(one.state, State::Ending { .. }));
+        let decided_ms = ending.filter(|_| has_stamps).map(|one| one.changed_ms);
         let mut next = self.image.next_producer.0;
         let applied = self.image.transactions.apply(id, command, &refused, &mut next);
         let (reply, offsets) = applied.map_err(MetaError::Transaction)?;
         assert!(next >= self.image.next_producer.0, "a number is given out once");
         self.image.next_producer = ProducerId(next);
-        for (group, offsets) in offsets {
+        if let Some((changed_ms, one)) = decided_ms.zip(self.image.transactions.get(id)) {
+            // Every marker of a transaction must carry the same time, whatever its producer sends in the meantime.
+            let one = Transaction { changed_ms, ..Transaction::clone(one) };
+            self.image.transactions.put(id, one);
+        }
+        for (group, mut offsets) in offsets {
+            if has_stamps {
+                offsets.offsets.values_mut().for_each(|offset| offset.time_ms = command.time_ms());
+            }
             let mut groups = std::mem::take(&mut self.image.consumer_groups);
             groups.settle(&group, offsets.offsets, command.time_ms(), &self.image);
             self.image.consumer_groups = groups;

@@ -1,0 +1,155 @@
+//! The two reads from which a backup assembles a transactionally consistent snapshot.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use bytes::{Bytes, BytesMut};
+use engine::group::GroupEntry;
+use engine::metadata::image::MetadataImage;
+use engine::metadata::level;
+use engine::partition::{Fetched, Isolation};
+use engine::security::Meter;
+use futures::future::BoxFuture;
+use tokio::time::timeout_at;
+use wire::api_error::ApiError;
+use wire::error_code::ErrorCode;
+use wire::ids::{Offset, PartitionIndex, TopicId};
+use wire::pb;
+use wire::record::{BatchHeader, filler};
+
+use crate::groups::ConsumerGroups;
+use crate::records::restoring::not_while_restoring;
+use crate::{Operation, RequestContext};
+
+/// With one more batch, a response stays below the message limit.
+const READ_BYTES_MAX: u32 = 8 << 20;
+
+impl ConsumerGroups {
+    /// Returns which transactions are decided and the group offsets in `topics`, both from one metadata image. Waits until the decided
+    /// transactions have their markers in `topics`.
+    ///
+    /// # Errors
+    /// `NotSupported` below [`level::COMMIT_STAMPS`]; `UnknownTopic`; `NotReady` if a marker is not written in time.
+    pub fn snapshot_transactions(
+        &self,
+        context: &RequestContext,
+        topics: Vec<String>,
+    ) -> BoxFuture<'_, Result<pb::SnapshotTransactionsResponse, ApiError>> {
+        let names: Vec<&str> = topics.iter().map(String::as_str).collect();
+        let admitted = self.admit(context, Operation::SnapshotTransactions, &names);
+        let (deadline, context) = (context.deadline, context.clone());
+        self.serve(admitted, async move {
+            self.knows_level(
+                level::COMMIT_STAMPS,
+                "markers do not identify their transactions yet",
+                deadline,
+            )
+            .await?;
+            self.parts().metadata.refresh(deadline).await?;
+            let image = self.parts().metadata.image();
+            let mut by_id = BTreeMap::new();
+            for name in topics {
+                let id = self.topic(&image, &name)?.id;
+                by_id.insert(id, name);
+            }
+            let ending = unmarked(&image, &by_id);
+            let mut images = self.parts().metadata.watch();
+            let is_marked = |later: &Arc<MetadataImage>| unmarked(later, &by_id).is_disjoint(&ending);
+            if !matches!(timeout_at(deadline, images.wait_for(is_marked)).await, Ok(Ok(_))) {
+                let error = ApiError::new(ErrorCode::NotReady, "a transaction is still ending");
+                return Err(error.reason("some of its partitions have no leader"));
+            }
+            let groups = image.consumer_groups.all().iter();
+            let groups = groups.filter(|(id, _)| self.is_allowed(&context, Operation::FetchOffsets, &id.0));
+            let groups = groups.map(|(id, entry)| group_snapshot(&id.0, entry, &by_id));
+            Ok(pb::SnapshotTransactionsResponse {
+                next_number: image.next_producer.0,
+                open: image.transactions.open().filter_map(|(_, one)| one.state.number()).collect(),
+                groups: groups.filter(|group| !group.offsets.is_empty()).collect(),
+            })
+        })
+    }
+
+    /// Reads a partition up to the end of its log. Only its leader responds, after a quorum has confirmed it.
+    ///
+    /// # Errors
+    /// `UnknownTopic`, `UnknownPartition`, `NotLeader`, `OffsetOutOfRange`, `NotReady`.
+    pub fn read_partition(
+        &self,
+        context: &RequestContext,
+        request: pb::ReadPartitionRequest,
+    ) -> BoxFuture<'_, Result<pb::ReadPartitionResponse, ApiError>> {
+        let admitted = self.admit(context, Operation::ReadPartition, &[&request.topic]).and_then(|pass| {
+            self.draw(context, Meter::Fetched, Some(&request.topic), 0)?;
+            Ok(pass)
+        });
+        let context = context.clone();
+        self.serve(admitted, async move {
+            let image = self.parts().metadata.image();
+            let topic = self.topic(&image, &request.topic)?;
+            not_while_restoring(topic)?;
+            let replica = self.replica(&image, topic, PartitionIndex(request.partition))?;
+            let (offset, stable) = (Offset(request.offset), replica.read_index(context.deadline).await?);
+            let isolation = if offset < stable { Isolation::Stored } else { Isolation::Uncommitted };
+            let batches = match usize::try_from(request.max_bytes.min(READ_BYTES_MAX)).unwrap_or_default() {
+                0 => Bytes::new(),
+                max_bytes => without_aborted(&replica.fetch_as(offset, max_bytes, isolation).await?)?,
+            };
+            self.drawn(&context, Meter::Fetched, &request.topic, batches.len());
+            // Read before `has_transactions`, which must cover everything below it.
+            let end = replica.readable_end(Isolation::Uncommitted);
+            let compaction = replica.compaction().state;
+            Ok(pb::ReadPartitionResponse {
+                topic_id: topic.id.to_string(),
+                batches,
+                end_offset: end.0,
+                transactional: replica.has_transactions(),
+                compacted_offset: compaction.wanted.upto.0,
+                tombstones_offset: compaction.wanted.tombstones.0,
+                compacting: compaction.done != compaction.wanted,
+            })
+        })
+    }
+}
+
+/// Numbers of the decided transactions that still lack a marker in one of `topics`.
+fn unmarked(image: &MetadataImage, topics: &BTreeMap<TopicId, String>) -> BTreeSet<u64> {
+    let states = image.transactions.ending().map(|(_, one)| &one.state);
+    let states = states.filter(|state| state.partitions().any(|at| topics.contains_key(&at.topic)));
+    states.filter_map(|state| state.number()).collect()
+}
+
+fn group_snapshot(id: &str, entry: &GroupEntry, topics: &BTreeMap<TopicId, String>) -> pb::GroupSnapshot {
+    let named = entry.offsets.iter().filter_map(|(topic, offsets)| Some((topics.get(topic)?, offsets)));
+    let offsets = named.flat_map(|(topic, offsets)| {
+        offsets.iter().map(move |(partition, committed)| pb::CommittedOffset {
+            topic: topic.clone(),
+            partition: partition.0,
+            offset: Some(committed.offset.0),
+            metadata: committed.metadata.clone(),
+            time_ms: committed.time_ms,
+            ..Default::default()
+        })
+    });
+    pb::GroupSnapshot { group_id: id.to_owned(), paused: entry.group.paused, offsets: offsets.collect() }
+}
+
+/// Joins the batches, with a filler in place of each aborted one.
+fn without_aborted(fetched: &Fetched) -> Result<Bytes, ApiError> {
+    if fetched.aborted.is_empty() {
+        return Ok(fetched.batches.joined());
+    }
+    let mut joined = BytesMut::new();
+    for batch in &fetched.batches {
+        let header = BatchHeader::parse(batch)?;
+        let producer = header.producer().filter(|_| header.is_transactional()).map(|stamp| stamp.id);
+        let mut aborted = fetched.aborted.iter().filter(|one| Some(one.producer) == producer);
+        if aborted.any(|one| (one.first..one.last).contains(&header.base_offset)) {
+            joined
+                .extend_from_slice(&filler(header.base_offset..header.next_offset().0, fetched.leader_epoch));
+        } else {
+            joined.extend_from_slice(batch);
+        }
+    }
+    Ok(joined.freeze())
+}
