@@ -9,7 +9,7 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::record::split_batches;
 
-use crate::manifest::FileCopy;
+use crate::manifest::{Compaction, FileCopy, PartitionCopy};
 use crate::partition::Partition;
 
 /// Enough for the batch that is looked at: the first comes whatever its size.
@@ -20,7 +20,8 @@ const ONE_BATCH: u32 = 1;
 pub(crate) fn joined(known: &[FileCopy], there: &[FileCopy]) -> Vec<FileCopy> {
     // Another size under the same name: it was cut short, and is copied again.
     let is_cut = |file: &FileCopy| known.iter().any(|known| *known != *file && has_its_name(known, file));
-    let left: Vec<FileCopy> = there.iter().filter(|file| !is_cut(file)).copied().collect();
+    let left: Vec<FileCopy> =
+        there.iter().filter(|file| !file.is_provisional() && !is_cut(file)).copied().collect();
     let known: Vec<FileCopy> = known.iter().take_while(|file| left.contains(file)).copied().collect();
     let follow = |mut chain: Vec<FileCopy>| {
         while let Some(last) = chain.last()
@@ -37,6 +38,22 @@ pub(crate) fn joined(known: &[FileCopy], there: &[FileCopy]) -> Vec<FileCopy> {
     let begins = left.iter().filter(|file| left.iter().all(|before| before.end != file.first));
     let chains = begins.map(|first| follow(vec![*first]));
     chains.max_by_key(|chain| chain.last().map(|file| file.end)).unwrap_or_default()
+}
+
+/// Cuts a chain at the first file that compaction may have changed since it was written. Such a file can hold a key whose tombstone is
+/// gone. `known` is the partition in the newest run, and `start` its log start now.
+pub(crate) fn uncompacted(
+    mut chain: Vec<FileCopy>,
+    known: &PartitionCopy,
+    now: Compaction,
+    start: u64,
+) -> Vec<FileCopy> {
+    let is_unchanged = known.compaction == Some(now) && !now.running;
+    let is_current =
+        |file: &FileCopy| file.first.max(start) >= now.offset || is_unchanged && known.files.contains(file);
+    chain.retain(|file| file.end >= start);
+    chain.truncate(chain.iter().take_while(|file| is_current(file)).count());
+    chain
 }
 
 fn has_its_name(one: &FileCopy, other: &FileCopy) -> bool {
@@ -85,7 +102,7 @@ mod tests {
 
     #[test]
     fn what_was_left_is_used_where_it_goes_on() {
-        let file = |first, end| FileCopy { first, end, bytes: 1, crc: 0, tail: 0 };
+        let file = |first, end| FileCopy { first, end, bytes: 1, crc: 0, tail: 1 };
         let known = [file(0, 10), file(10, 20)];
         let left = [file(0, 10), file(10, 20), file(20, 25), file(20, 30), file(30, 31), file(40, 50)];
         let ends = |chain: Vec<FileCopy>| chain.into_iter().map(|file| file.end).collect::<Vec<_>>();
@@ -98,5 +115,7 @@ mod tests {
         assert_eq!(ends(joined(&[], &left)), [50]);
         assert_eq!(ends(joined(&[], &left[..4])), [10, 20, 30]);
         assert_eq!(ends(joined(&[], &[])), [0; 0]);
+        let provisional = [left[0], FileCopy { tail: FileCopy::PROVISIONAL, ..left[1] }];
+        assert_eq!(ends(joined(&provisional, &provisional)), [10]);
     }
 }

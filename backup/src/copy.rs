@@ -7,6 +7,7 @@ use wire::error_code::ErrorCode;
 use wire::record::{BatchHeader, split_batches, validate_batch};
 
 use crate::cut::fillers;
+use crate::exclusions::Exclusions;
 use crate::layout;
 use crate::manifest::{FileCopy, PartitionCopy};
 use crate::partition::Partition;
@@ -16,7 +17,7 @@ use crate::store::Store;
 /// A file is full from this size on. It is in memory while it is made, once for each partition that is copied at the same time.
 const FILE_BYTES: usize = 32 << 20;
 /// Asked for at a time.
-const FETCH_BYTES: u32 = 4 << 20;
+pub(crate) const FETCH_BYTES: u32 = 4 << 20;
 
 /// Where the files go.
 #[derive(Debug, Clone, Copy)]
@@ -27,6 +28,9 @@ pub(crate) struct Target<'a> {
     pub(crate) topic_id: &'a str,
     pub(crate) index: u32,
     pub(crate) progress: &'a Progress,
+    /// Files from this offset on are provisional.
+    pub(crate) stable: u64,
+    pub(crate) exclusions: &'a Exclusions,
 }
 
 /// Copies what lies between a chain of files and the end of a partition.
@@ -36,7 +40,7 @@ pub(crate) async fn copy(
     mut chain: Vec<FileCopy>,
     (start, end): (u64, u64),
 ) -> Result<PartitionCopy, ApiError> {
-    let mut copy = PartitionCopy { start, end, files: Vec::new() };
+    let mut copy = PartitionCopy { start, end, ..PartitionCopy::default() };
     let mut at = chain.last().map_or(start, |file| file.end);
     let mut open = Open::default();
     let mut moved = Instant::now();
@@ -66,29 +70,35 @@ pub(crate) async fn copy(
             let message = format!("the topic of {} was deleted while it was copied", partition.name());
             return Err(ApiError::new(ErrorCode::UnknownTopic, message));
         }
+        let limit = if at < target.stable { target.stable } else { end };
         for batch in split_batches(fetched.batches) {
             let (header, batch) = batch?;
             validate_batch(&batch)?;
+            // Only a committed-read fetch skips offsets: markers and aborted records. Fillers keep the offsets contiguous.
+            if partition.reads_stored && header.base_offset > at {
+                return Err(gap(partition, at, &header));
+            }
             let before = at;
-            // A fetch omits markers, aborted records and compacted records. Fillers keep the offsets contiguous.
-            let is_empty = header.record_count == 0;
-            let gap_end = if is_empty { header.next_offset().0 } else { header.base_offset }.min(end);
+            let is_empty = header.record_count == 0 || target.exclusions.contains(&header);
+            let gap_end = if is_empty { header.next_offset().0 } else { header.base_offset }.min(limit);
             for (header, filler) in fillers(at..gap_end)? {
                 at = open.add(&header, &filler, at).ok_or_else(|| gap(partition, at, &header))?;
             }
-            if !is_empty && at < end {
+            if !is_empty && at < limit {
                 at = open.add(&header, &batch, at).ok_or_else(|| gap(partition, at, &header))?;
             }
+            target.progress.add(at - before, batch.len());
+            if open.content.len() >= FILE_BYTES || at >= limit {
+                chain.extend(std::mem::take(&mut open).close(target).await?);
+            }
             if at > before {
-                target.progress.add(at - before, batch.len());
                 moved = Instant::now();
             }
-            if open.content.len() >= FILE_BYTES {
-                chain.extend(std::mem::take(&mut open).close(target).await?);
+            if at >= limit {
+                break;
             }
         }
     }
-    chain.extend(open.close(target).await?);
     copy.end = copy.end.max(at);
     copy.files = chain;
     Ok(copy)
@@ -128,7 +138,8 @@ impl Open {
         let Some((first, end)) = self.range else { return Ok(None) };
         let content = self.content.freeze();
         let bytes = u64::try_from(content.len()).unwrap_or(u64::MAX);
-        let file = FileCopy { first, end, bytes, crc: crc32c::crc32c(&content), tail: self.tail };
+        let tail = if end > target.stable { FileCopy::PROVISIONAL } else { self.tail };
+        let file = FileCopy { first, end, bytes, crc: crc32c::crc32c(&content), tail };
         let name = format!("{}/{}", target.folder, layout::records(target.index, &file));
         target.store.put(name, content).await?;
         Ok(Some(file))

@@ -13,19 +13,24 @@ use wire::topic_pattern::TopicPattern;
 use crate::chain;
 use crate::cluster::Cluster;
 use crate::copy::{Target, copy};
-use crate::groups;
+use crate::exclusions::Exclusions;
 use crate::layout;
-use crate::manifest::{FORMAT, FileCopy, PartitionCopy, Run, TopicCopy};
+use crate::manifest::{
+    Compaction, FORMAT, FORMAT_WITHOUT_TRANSACTIONS, FileCopy, PartitionCopy, Run, TopicCopy, is_compacted,
+};
 use crate::partition::Partition;
 use crate::progress::Progress;
 use crate::prune::prune;
 use crate::runs::{self, KeptRun};
+use crate::snapshot::{self, Snapshot};
 use crate::store::Store;
 
 /// Partitions that are copied at the same time: bounds the memory, and what the brokers are asked beside their other work.
 const AT_ONCE: usize = 4;
-/// Partitions that are asked for their ends at the same time.
-const ASKED_AT_ONCE: usize = 32;
+/// Attempts at a run that compaction overtakes. Each reuses the files that are still current.
+const ATTEMPTS: u32 = 3;
+const NOT_ATOMIC: &str =
+    "the cluster was below feature level 12, so this backup may contain only a part of a transaction";
 
 /// What is wanted of a backup.
 #[derive(Debug, Clone, Default)]
@@ -59,61 +64,21 @@ pub async fn create(
     wish: &CreateWish,
     progress: &Progress,
 ) -> Result<Created, ApiError> {
-    let client = &cluster.client;
-    let newest = runs::newest(store, &wish.name).await?;
-    let topics = wanted(client, &wish.topics).await?;
-    let names = topics.iter().map(|topic| topic.name.as_str()).collect();
-    // Before the ends: no group may be behind the records that are copied.
-    let (groups, queues) = (groups::groups(client, &names).await?, groups::queues(client, &names).await?);
-    let ends = ends(cluster, &topics).await?;
-    // Taken behind the ends: every record below them is older.
-    let status =
-        client.admin().cluster_status(pb::ClusterStatusRequest {}).await.map_err(ClientError::into_api)?;
-    let before = newest.as_ref().map(|kept| kept.run.topics.as_slice()).unwrap_or_default();
-    let mut copies = Vec::with_capacity(topics.len());
-    for topic in &topics {
-        let folder = layout::topic(&wish.name, &topic.topic_id);
-        let left = store.files(folder.clone()).await?;
-        let left = left.iter().filter_map(|file| layout::read_records(&file.name, file.bytes));
-        let mut files: BTreeMap<u32, Vec<FileCopy>> = BTreeMap::new();
-        left.for_each(|(partition, file)| files.entry(partition).or_default().push(file));
-        let known = before.iter().find(|copy| copy.id == topic.topic_id);
-        let known = known.map(|copy| copy.partitions.as_slice()).unwrap_or_default();
-        let each = topic.partitions.iter().map(|one| one.partition).map(|index| {
-            let (files, ends, folder) = (&files, &ends, folder.as_str());
-            async move {
-                let known = usize::try_from(index).ok().and_then(|at| known.get(at));
-                let known = known.map(|copy| copy.files.as_slice()).unwrap_or_default();
-                let left = files.get(&index).map(Vec::as_slice).unwrap_or_default();
-                let end = ends.get(&(topic.name.as_str(), index)).copied().unwrap_or_default();
-                let mut partition = Partition::new(cluster, &topic.name, index);
-                let start = partition.start().await?;
-                let range = (start, end.max(start));
-                let chain = match is_compacted(topic) {
-                    // Deletions may be over since the last run, and deleted keys would come back.
-                    true => Vec::new(),
-                    false => chain::confirmed(chain::joined(known, left), &mut partition, range).await?,
-                };
-                let at = chain.last().map_or(start, |file| file.end);
-                progress.want(range.1.saturating_sub(at));
-                if wish.dry_run {
-                    return Ok(PartitionCopy { start, end: range.1, files: chain });
-                }
-                let target = Target { store, folder, topic_id: &topic.topic_id, index, progress };
-                copy(target, &mut partition, chain, range).await
-            }
-        });
-        let partitions: Vec<PartitionCopy> = stream::iter(each).buffered(AT_ONCE).try_collect().await?;
-        copies.push(described(topic.clone(), partitions));
-    }
-    let run = Run {
-        format: FORMAT,
-        moment_ms: status.time_ms,
-        cluster_id: status.cluster_id,
-        cluster_name: status.cluster_name,
-        topics: copies,
-        groups,
-        queues,
+    let mut known = runs::newest(store, &wish.name).await?.map(|kept| kept.run).unwrap_or_default();
+    let mut attempts = 1..=ATTEMPTS;
+    let run = loop {
+        let (mut run, overtaken) = copy_run(cluster, store, wish, progress, &known).await?;
+        if overtaken.is_empty() {
+            break run;
+        }
+        if attempts.next() == Some(ATTEMPTS) {
+            run.warnings.push(format!(
+                "this backup may lack keys or parts of transactions: compaction kept changing {} during the copy; raise min_compaction_lag_ms",
+                overtaken.join(", ")
+            ));
+            break run;
+        }
+        known = Arc::new(run);
     };
     if wish.dry_run {
         return Ok(Created { kept: KeptRun { file: String::new(), run: Arc::new(run) }, removed: 0 });
@@ -126,8 +91,133 @@ pub async fn create(
     Ok(Created { kept, removed })
 }
 
-fn is_compacted(topic: &pb::TopicInfo) -> bool {
-    topic.config.get("cleanup_policy").is_some_and(|policy| policy.contains("compact"))
+/// Copies the files of a run. Also returns the partitions from which compaction may have removed records that the run needs.
+async fn copy_run(
+    cluster: &Cluster,
+    store: &dyn Store,
+    wish: &CreateWish,
+    progress: &Progress,
+    known: &Run,
+) -> Result<(Run, Vec<String>), ApiError> {
+    let topics = wanted(&cluster.client, &wish.topics).await?;
+    let snapshot = snapshot::take(cluster, &topics).await?;
+    // Taken behind the ends: every record below them is older.
+    let status = cluster
+        .client
+        .admin()
+        .cluster_status(pb::ClusterStatusRequest {})
+        .await
+        .map_err(ClientError::into_api)?;
+    let (mut copies, mut overtaken) = (Vec::with_capacity(topics.len()), Vec::new());
+    for topic in &topics {
+        let folder = layout::topic(&wish.name, &topic.topic_id);
+        let mut files: BTreeMap<u32, Vec<FileCopy>> = BTreeMap::new();
+        for (index, file) in store
+            .files(folder.clone())
+            .await?
+            .iter()
+            .filter_map(|file| layout::read_records(&file.name, file.bytes))
+        {
+            files.entry(index).or_default().push(file);
+        }
+        let known = known.topics.iter().find(|copy| copy.id == topic.topic_id);
+        let copier = TopicCopier {
+            cluster,
+            store,
+            progress,
+            snapshot: &snapshot,
+            topic,
+            known,
+            folder,
+            files,
+            dry_run: wish.dry_run,
+        };
+        let each = topic.partitions.iter().map(|one| copier.copy_partition(one.partition));
+        let copied: Vec<_> = stream::iter(each).buffered(AT_ONCE).try_collect().await?;
+        let (partitions, names): (Vec<_>, Vec<_>) = copied.into_iter().unzip();
+        overtaken.extend(names.into_iter().flatten());
+        copies.push(described(topic.clone(), partitions));
+    }
+    let has_transactions = copies.iter().flat_map(|topic| &topic.partitions).any(|one| one.transactional);
+    let run = Run {
+        format: if has_transactions { FORMAT } else { FORMAT_WITHOUT_TRANSACTIONS },
+        moment_ms: status.time_ms,
+        cluster_id: status.cluster_id,
+        cluster_name: status.cluster_name,
+        topics: copies,
+        groups: snapshot.groups,
+        queues: snapshot.queues,
+        warnings: snapshot.transactions.is_none().then(|| NOT_ATOMIC.to_owned()).into_iter().collect(),
+        transactions: snapshot.transactions,
+    };
+    Ok((run, overtaken))
+}
+
+/// Copies the partitions of one topic up to a snapshot.
+struct TopicCopier<'a> {
+    cluster: &'a Cluster,
+    store: &'a dyn Store,
+    progress: &'a Progress,
+    snapshot: &'a Snapshot<'a>,
+    topic: &'a pb::TopicInfo,
+    /// The topic in the newest run.
+    known: Option<&'a TopicCopy>,
+    folder: String,
+    /// The files in `folder`, by partition.
+    files: BTreeMap<u32, Vec<FileCopy>>,
+    dry_run: bool,
+}
+
+impl TopicCopier<'_> {
+    /// Returns the copy, and the name of the partition if compaction overtook the copy.
+    async fn copy_partition(&self, index: u32) -> Result<(PartitionCopy, Option<String>), ApiError> {
+        let Self { store, progress, topic, .. } = *self;
+        let mut partition = Partition::new(self.cluster, &topic.name, index);
+        partition.reads_stored = self.snapshot.transactions.is_some();
+        let start = partition.start().await?;
+        let (stable, end) =
+            self.snapshot.ends.get(&(topic.name.as_str(), index)).copied().unwrap_or_default();
+        let (stable, end) = (stable.max(start), end.max(start));
+        let before = if partition.reads_stored { Some(partition.state().await?.compaction) } else { None };
+        let chain =
+            chain::confirmed(self.reusable(index, before, start), &mut partition, (start, stable)).await?;
+        progress.want(end.saturating_sub(chain.last().map_or(start, |file| file.end)));
+        if self.dry_run {
+            return Ok((PartitionCopy { start, end, files: chain, ..PartitionCopy::default() }, None));
+        }
+        let exclusions = match &self.snapshot.transactions {
+            Some(decided) => snapshot::find_exclusions(&mut partition, decided, (stable, end)).await?,
+            None => Exclusions::default(),
+        };
+        let (folder, topic_id) = (self.folder.as_str(), topic.topic_id.as_str());
+        let target = Target { store, folder, topic_id, index, progress, stable, exclusions: &exclusions };
+        let copied = copy(target, &mut partition, chain, (start, end)).await?;
+        let Some(before) = before else { return Ok((copied, None)) };
+        let state = partition.state().await?;
+        let after = state.compaction;
+        // A record outside of the run may have superseded one in it, or a tombstone may be gone whose old value was copied.
+        let is_overtaken = after.offset > stable || after.tombstones != before.tombstones;
+        let compaction = Some(Compaction { running: before.running || before != after, ..after });
+        let copied = PartitionCopy { transactional: state.transactional, compaction, ..copied };
+        Ok((copied, is_overtaken.then(|| partition.name())))
+    }
+
+    /// The existing files of a partition that compaction has not changed.
+    fn reusable(&self, index: u32, compaction: Option<Compaction>, start: u64) -> Vec<FileCopy> {
+        let unknown = PartitionCopy::default();
+        let known = self
+            .known
+            .and_then(|known| known.partitions.get(usize::try_from(index).ok()?))
+            .unwrap_or(&unknown);
+        let chain =
+            chain::joined(&known.files, self.files.get(&index).map(Vec::as_slice).unwrap_or_default());
+        let was_compacted = self.known.is_some_and(|known| is_compacted(&known.config));
+        match compaction {
+            Some(compaction) => chain::uncompacted(chain, known, compaction, start),
+            None if was_compacted || is_compacted(&self.topic.config) => Vec::new(),
+            None => chain,
+        }
+    }
 }
 
 fn described(topic: pb::TopicInfo, partitions: Vec<PartitionCopy>) -> TopicCopy {
@@ -170,18 +260,4 @@ async fn wanted(client: &Client, wanted: &[String]) -> Result<Vec<pb::TopicInfo>
         topics.extend(all.map(|topic| (topic.name.clone(), topic)));
     }
     Ok(topics.into_values().collect())
-}
-
-/// The ends of all partitions, as close together as they can be had.
-async fn ends<'a>(
-    cluster: &Cluster,
-    topics: &'a [pb::TopicInfo],
-) -> Result<BTreeMap<(&'a str, u32), u64>, ApiError> {
-    let each = topics
-        .iter()
-        .flat_map(|topic| topic.partitions.iter().map(|one| (topic.name.as_str(), one.partition)));
-    let asked = each.map(|(topic, index)| async move {
-        Partition::new(cluster, topic, index).end().await.map(|end| ((topic, index), end))
-    });
-    stream::iter(asked).buffer_unordered(ASKED_AT_ONCE).try_collect().await
 }

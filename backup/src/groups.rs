@@ -41,14 +41,18 @@ pub(crate) async fn groups(client: &Client, topics: &BTreeSet<&str>) -> Result<V
             if let Some(error) = found.error {
                 return Err(error.into());
             }
-            let pb::CommittedOffset { topic, partition, offset, metadata, .. } = found;
-            offsets.extend(offset.map(|offset| OffsetCopy { topic, partition, offset, metadata }));
+            offsets.extend(offset_in(found));
         }
         if !offsets.is_empty() {
             copies.push(GroupCopy { name: group.group_id, paused: group.paused, offsets });
         }
     }
     Ok(copies)
+}
+
+pub(crate) fn offset_in(committed: pb::CommittedOffset) -> Option<OffsetCopy> {
+    let pb::CommittedOffset { topic, partition, offset, metadata, time_ms, .. } = committed;
+    Some(OffsetCopy { topic, partition, offset: offset?, metadata, committed_ms: time_ms })
 }
 
 /// All queues that read one of these topics.

@@ -18,6 +18,7 @@ mod cluster;
 mod copy;
 mod create;
 mod cut;
+mod exclusions;
 mod groups;
 mod layout;
 mod manifest;
@@ -25,10 +26,12 @@ mod partition;
 mod pick;
 mod place;
 mod places;
+mod point_in_time;
 mod progress;
 mod prune;
 mod restore;
 mod runs;
+mod snapshot;
 mod store;
 mod verify;
 mod write;
@@ -36,8 +39,8 @@ mod write;
 pub use cluster::Cluster;
 pub use create::{CreateWish, Created, create};
 pub use manifest::{
-    FileCopy, GroupCopy, OffsetCopy, PartitionCopy, ProgressCopy, PushCopy, QueueCopy, QueueSettingsCopy,
-    Run, TopicCopy,
+    Compaction, DecidedTransactions, FileCopy, GroupCopy, OffsetCopy, PartitionCopy, ProgressCopy, PushCopy,
+    QueueCopy, QueueSettingsCopy, Run, TopicCopy,
 };
 pub use place::Place;
 pub use progress::Progress;

@@ -1,11 +1,13 @@
 //! What a run says of itself. Fields are only added, each with a default: older and newer programs read each other's runs.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-/// Raised when older programs would restore something wrong.
-pub(crate) const FORMAT: u32 = 1;
+/// Raised when older programs would restore something wrong. Files of format 2 may contain transactional batches and markers.
+pub(crate) const FORMAT: u32 = 2;
+/// The format of a run without transactions, which older programs can restore.
+pub(crate) const FORMAT_WITHOUT_TRANSACTIONS: u32 = 1;
 
 /// One run of a backup: everything as it was at one moment.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -25,6 +27,26 @@ pub struct Run {
     pub groups: Vec<GroupCopy>,
     /// Queues that read them, those with an endpoint included.
     pub queues: Vec<QueueCopy>,
+    /// The transactions whose records and offsets are in the run; `None` if the cluster could not report them.
+    pub transactions: Option<DecidedTransactions>,
+    /// Ways in which the run may be incomplete. They are shown when it is created and when it is restored.
+    pub warnings: Vec<String>,
+}
+
+/// The transactions that were decided at one point of the metadata log.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct DecidedTransactions {
+    /// Transactions with this number or a higher one had not begun.
+    pub next_number: u64,
+    /// Numbers of the transactions that were open.
+    pub open: BTreeSet<u64>,
+}
+
+impl DecidedTransactions {
+    pub(crate) fn contains(&self, number: u64) -> bool {
+        number < self.next_number && !self.open.contains(&number)
+    }
 }
 
 /// A consumer group whose members share partitions.
@@ -52,6 +74,8 @@ pub struct OffsetCopy {
     /// The consumer's own text.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub metadata: String,
+    /// When it was committed, in Unix milliseconds; 0 in older backups.
+    pub committed_ms: i64,
 }
 
 /// A queue, without its secrets.
@@ -176,6 +200,34 @@ pub struct PartitionCopy {
     pub end: u64,
     /// Where its records stand; each file goes on where the one before ends.
     pub files: Vec<FileCopy>,
+    /// True if a transaction has ever used the partition.
+    pub transactional: bool,
+    /// How far it was compacted when the copy finished; `None` if the cluster could not report it.
+    pub compaction: Option<Compaction>,
+}
+
+impl PartitionCopy {
+    /// The offset below which the files contain every committed transaction.
+    pub(crate) fn stable(&self) -> u64 {
+        self.files.iter().find(|file| file.is_provisional()).map_or(self.end, |file| file.first)
+    }
+}
+
+/// How far a partition is compacted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Compaction {
+    /// Superseded records below this offset may be gone.
+    pub offset: u64,
+    /// Tombstones below this offset may be gone.
+    pub tombstones: u64,
+    /// True if a round was running, so that a copy may still contain records which the round removes.
+    pub running: bool,
+}
+
+/// True if these topic settings turn compaction on.
+pub(crate) fn is_compacted(config: &BTreeMap<String, String>) -> bool {
+    config.get("cleanup_policy").is_some_and(|policy| policy.contains("compact"))
 }
 
 /// A file of record batches as the brokers store them.
@@ -191,4 +243,14 @@ pub struct FileCopy {
     pub crc: u32,
     /// Checksum in the header of its last batch: tells whether a partition still has these records.
     pub tail: u32,
+}
+
+impl FileCopy {
+    /// The `tail` of a provisional file. It matches no batch, so older programs do not reuse the file either.
+    pub(crate) const PROVISIONAL: u32 = 0;
+
+    /// True if the file may lack transactions that committed after its run. Later runs must not reuse it.
+    pub(crate) fn is_provisional(&self) -> bool {
+        self.tail == Self::PROVISIONAL
+    }
 }

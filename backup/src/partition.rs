@@ -12,6 +12,7 @@ use wire::pb;
 use wire::pb::partition_offset_query::At;
 
 use crate::cluster::Cluster;
+use crate::manifest::Compaction;
 
 /// How long a broker waits for records that are not committed yet.
 const WAIT_MS: u32 = 500;
@@ -25,6 +26,17 @@ pub(crate) struct Partition {
     topic: String,
     index: u32,
     leader: Option<String>,
+    /// True if [`Partition::fetch`] returns the log as stored, with markers and open transactions. Needs feature level 12.
+    pub(crate) reads_stored: bool,
+}
+
+/// The state of a partition as its leader reports it.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct PartitionState {
+    /// The log end, including open transactions.
+    pub(crate) end: u64,
+    pub(crate) transactional: bool,
+    pub(crate) compaction: Compaction,
 }
 
 /// Records as they are stored.
@@ -36,7 +48,7 @@ pub(crate) struct Fetched {
 
 impl Partition {
     pub(crate) fn new(cluster: &Cluster, topic: &str, index: u32) -> Self {
-        Self { cluster: cluster.clone(), topic: topic.to_owned(), index, leader: None }
+        Self { cluster: cluster.clone(), topic: topic.to_owned(), index, leader: None, reads_stored: false }
     }
 
     /// Its name for people.
@@ -54,6 +66,10 @@ impl Partition {
     /// # Errors
     /// `OffsetOutOfRange` if the log begins later, or ends before.
     pub(crate) async fn fetch(&mut self, offset: u64, max_bytes: u32) -> Result<Fetched, ApiError> {
+        if self.reads_stored {
+            let response = self.read_stored(offset, max_bytes).await?;
+            return Ok(Fetched { batches: response.batches, topic_id: response.topic_id });
+        }
         self.patiently(async |broker, topic, partition| {
             let item = pb::PartitionFetch { topic, partition, offset, max_bytes, leader_epoch: 0 };
             let request = pb::FetchRequest {
@@ -68,6 +84,28 @@ impl Partition {
                 Some(error) => Err(refused(error)),
                 None => Ok(Fetched { batches: fetched.batches, topic_id: fetched.topic_id }),
             }
+        })
+        .await
+    }
+
+    /// Needs feature level 12.
+    pub(crate) async fn state(&mut self) -> Result<PartitionState, ApiError> {
+        let response = self.read_stored(0, 0).await?;
+        let compaction = Compaction {
+            offset: response.compacted_offset,
+            tombstones: response.tombstones_offset,
+            running: response.compacting,
+        };
+        Ok(PartitionState { end: response.end_offset, transactional: response.transactional, compaction })
+    }
+
+    async fn read_stored(
+        &mut self,
+        offset: u64,
+        max_bytes: u32,
+    ) -> Result<pb::ReadPartitionResponse, ApiError> {
+        self.patiently(async |broker, topic, partition| {
+            broker.read_partition(pb::ReadPartitionRequest { topic, partition, offset, max_bytes }).await
         })
         .await
     }

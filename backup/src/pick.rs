@@ -7,13 +7,12 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::place::time_text;
 
-use crate::cut::first_since;
-use crate::layout::{self, RunName};
-use crate::manifest::{PartitionCopy, Run, TopicCopy};
-use crate::progress::Progress;
+use crate::exclusions::Exclusions;
+use crate::layout::RunName;
+use crate::manifest::{Run, TopicCopy};
+use crate::point_in_time::Interval;
 use crate::runs;
 use crate::store::Store;
-use crate::write::Source;
 
 /// A topic as it is to be restored.
 #[derive(Debug, Clone)]
@@ -22,8 +21,12 @@ pub(crate) struct Picked {
     pub(crate) topic: TopicCopy,
     /// The run that has its settings.
     pub(crate) run: Arc<Run>,
-    /// The moment that was asked for, or that of the run. Unit: ms since 1970.
+    /// The time up to which the topic is complete, in Unix milliseconds.
     pub(crate) moment_ms: i64,
+    /// The batches in its files that are not restored, by partition.
+    pub(crate) exclusions: BTreeMap<u32, Exclusions>,
+    /// Why it is not complete up to the requested time.
+    pub(crate) warnings: Vec<String>,
 }
 
 /// Topics by name as they were at a moment; without names all that there were then. Without a moment, as they are in the newest run that
@@ -73,104 +76,88 @@ impl Search<'_> {
     /// Goes back from the newest run of the time until all topics are found. A run may be large, and is read once for all of them.
     async fn find(&self, topics: &[String]) -> Result<Vec<Picked>, ApiError> {
         let mut at = self.before - 1;
-        let mut run = self.run(at).await?;
+        let previous = self.run(at).await?;
         // The run behind a moment has what was written between the two.
-        let mut next = match self.until_ms {
-            Some(_) if self.before < self.names.len() => Some(self.run(self.before).await?),
+        let next = match self.until_ms {
+            Some(until_ms) if self.before < self.names.len() => {
+                Some((self.run(self.before).await?, until_ms))
+            }
             _ => None,
         };
-        let names = names_of(topics, &run);
-        let mut left: BTreeSet<&str> = names.iter().map(String::as_str).collect();
-        let mut found = BTreeMap::new();
+        let interval = next
+            .as_ref()
+            .map(|(next, until_ms)| Interval::new((self.store, self.backup), &previous, next, *until_ms));
+        let mut names = names_of(topics, &previous);
+        let mut left: BTreeSet<String> = names.iter().cloned().collect();
+        let (mut found, mut run) = (BTreeMap::new(), previous.clone());
         loop {
-            for topic in &run.topics {
-                if left.remove(topic.name.as_str()) {
-                    found.insert(topic.name.clone(), self.picked(topic, &run, next.as_deref()).await?);
+            for topic in run.topics.iter().filter(|topic| left.remove(&topic.name)) {
+                let picked = match interval.as_ref().filter(|_| at + 1 == self.before) {
+                    Some(interval) => interval.extend(topic).await?,
+                    None => None,
+                };
+                found.insert(topic.name.clone(), picked.unwrap_or_else(|| self.as_copied(topic, &run)));
+            }
+            if left.is_empty() || at == 0 {
+                break;
+            }
+            at -= 1;
+            run = self.run(at).await?;
+        }
+        // A topic that was created after the previous run may hold a part of a transaction.
+        if let Some(((next, _), interval)) = next.as_ref().zip(interval.as_ref()) {
+            for topic in &next.topics {
+                let is_wanted =
+                    left.contains(&topic.name) || topics.is_empty() && !found.contains_key(&topic.name);
+                if is_wanted && let Some(picked) = interval.cut_new(topic).await? {
+                    left.remove(&topic.name);
+                    names.push(topic.name.clone());
+                    found.insert(topic.name.clone(), picked);
                 }
             }
-            let Some(missing) = left.first() else { break };
-            at = at.checked_sub(1).ok_or_else(|| self.missing(missing))?;
-            next = Some(std::mem::replace(&mut run, self.run(at).await?));
+        }
+        if let Some(missing) = left.first() {
+            return Err(self.missing(missing));
         }
         Ok(names.iter().filter_map(|name| found.remove(name)).collect())
     }
 
-    /// A topic of a run, as it was at the moment. `next`: the run behind it.
-    async fn picked(
-        &self,
-        topic: &TopicCopy,
-        run: &Arc<Run>,
-        next: Option<&Run>,
-    ) -> Result<Picked, ApiError> {
-        let mut picked = Picked { topic: topic.clone(), run: run.clone(), moment_ms: run.moment_ms };
-        if let Some(until_ms) = self.until_ms {
-            let next = next.and_then(|next| next.topics.iter().find(|later| later.id == topic.id));
-            if let Some(next) = next {
-                picked.topic.partitions = self.extended(topic, next, until_ms).await?;
-            }
-            picked.moment_ms = until_ms;
+    /// A topic exactly as a run has it, because no later run continues it.
+    fn as_copied(&self, topic: &TopicCopy, run: &Arc<Run>) -> Picked {
+        let mut warnings = run.warnings.clone();
+        if self.until_ms.is_some_and(|until_ms| until_ms > run.moment_ms) {
+            let moment = time_text(run.moment_ms);
+            warnings.push(format!("{} is restored as of {moment}: no later backup continues it", topic.name));
         }
-        Ok(picked)
+        Picked {
+            topic: topic.clone(),
+            run: run.clone(),
+            moment_ms: run.moment_ms,
+            exclusions: BTreeMap::new(),
+            warnings,
+        }
     }
 
     /// A moment before the first run: the topics as far as they had records by then.
     async fn find_before_all(&self, topics: &[String]) -> Result<Vec<Picked>, ApiError> {
-        let run = self.run(0).await?;
-        let until_ms = self.until_ms.unwrap_or(run.moment_ms);
-        let mut picked = Vec::new();
+        let (nothing, run) = (Run { moment_ms: i64::MIN, ..Run::default() }, self.run(0).await?);
+        let interval =
+            Interval::new((self.store, self.backup), &nothing, &run, self.until_ms.unwrap_or(run.moment_ms));
+        let first = time_text(run.moment_ms);
+        let mut all = Vec::new();
         for name in names_of(topics, &run) {
             let topic = run.topics.iter().find(|topic| topic.name == name);
-            let topic = topic.ok_or_else(|| self.missing(&name))?;
-            let nothing = |copy: &PartitionCopy| PartitionCopy { end: copy.start, ..copy.clone() };
-            let empty =
-                TopicCopy { partitions: topic.partitions.iter().map(nothing).collect(), ..topic.clone() };
-            let partitions = self.extended(&empty, topic, until_ms).await?;
-            let topic = TopicCopy { partitions, ..empty };
-            if topic.records() == 0 {
-                let first = time_text(run.moment_ms);
-                return Err(
-                    self.unknown(&format!("topic {name:?} had no record then; the first run is of {first}"))
-                );
-            }
-            // Nobody knows where groups were by then.
-            picked.push(Picked { topic, run: Arc::default(), moment_ms: until_ms });
+            let problem = match interval.cut_new(topic.ok_or_else(|| self.missing(&name))?).await? {
+                Some(picked) if picked.moment_ms > nothing.moment_ms => {
+                    all.push(picked);
+                    continue;
+                }
+                Some(_) => "was compacted since then, so its keys of that time are lost",
+                None => "had no record then",
+            };
+            return Err(self.unknown(&format!("topic {name:?} {problem}; the first run is of {first}")));
         }
-        Ok(picked)
-    }
-
-    /// Adds what was written behind one run and before a moment, from the next run.
-    async fn extended(
-        &self,
-        topic: &TopicCopy,
-        next: &TopicCopy,
-        until_ms: i64,
-    ) -> Result<Vec<PartitionCopy>, ApiError> {
-        let (folder, progress) = (layout::topic(self.backup, &topic.id), Progress::default());
-        let mut partitions = topic.partitions.clone();
-        for ((index, copy), next) in (0..).zip(&mut partitions).zip(&next.partitions) {
-            let source = Source { store: self.store, folder: &folder, index, progress: &progress };
-            if copy.start == copy.end {
-                copy.files.clear();
-            }
-            for file in next.files.iter().filter(|file| file.end > copy.end).copied().collect::<Vec<_>>() {
-                // The first file of a log may begin before its start. Anything else does not go on from here: retention was
-                // faster than the next run.
-                let goes_on = file.first == copy.end || copy.files.is_empty() && file.first < copy.end;
-                if !goes_on {
-                    break;
-                }
-                // A later record may have an earlier time: what lies before the first late one was there at the moment.
-                let late = first_since(source.read(&file).await?, copy.end, until_ms)?;
-                if late != Some(copy.end) {
-                    copy.files.push(file);
-                }
-                copy.end = late.unwrap_or(file.end);
-                if late.is_some() {
-                    break;
-                }
-            }
-        }
-        Ok(partitions)
+        Ok(all)
     }
 }
 
@@ -205,6 +192,7 @@ mod tests {
             (wanted(&[]), None, vec![("a", 3_000), ("b", 3_000), ("c", 3_000)], 1),
             (wanted(&["old", "c", "c"]), None, vec![("old", 1_000), ("c", 3_000)], 3),
             (wanted(&[]), Some(2_500), vec![("a", 2_500), ("b", 2_500), ("c", 2_500)], 2),
+            (wanted(&["a"]), Some(9_000), vec![("a", 3_000)], 1),
         ] {
             let before = store.count("get");
             let picked = pick(&store, "nightly", &topics, until_ms).await.unwrap();

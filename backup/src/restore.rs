@@ -16,6 +16,7 @@ use wire::place::time_text;
 use wire::topic_name;
 
 use crate::cluster::Cluster;
+use crate::exclusions::Exclusions;
 use crate::layout;
 use crate::manifest::TopicCopy;
 use crate::partition::Partition;
@@ -65,6 +66,8 @@ pub struct Restored {
     pub moment_ms: i64,
     /// What its owner should know.
     pub notes: Vec<String>,
+    /// Why it may be incomplete, or older than requested.
+    pub warnings: Vec<String>,
 }
 
 /// Creates topics anew, with the records, offsets and settings that they had. Whoever drops the future, or fails, restores again with the
@@ -117,8 +120,8 @@ pub async fn restore(
         }
     }
     let told = topics.into_iter().zip(notes).map(|((topic, _), notes)| {
-        let Picked { topic: from, moment_ms, .. } = topic.picked;
-        Restored { name: topic.name, from, moment_ms, notes }
+        let Picked { topic: from, moment_ms, warnings, .. } = topic.picked;
+        Restored { name: topic.name, from, moment_ms, notes, warnings }
     });
     Ok(told.collect())
 }
@@ -214,7 +217,9 @@ impl Topic<'_> {
         }
         let folder = layout::topic(&self.wish.name, &copy.id);
         let producer = Partition::new(self.cluster, &self.name, 0).producer().await?;
+        let none = Exclusions::default();
         let each = (0..).zip(&copy.partitions).map(|(index, partition)| {
+            let partition = (partition, self.picked.exclusions.get(&index).unwrap_or(&none));
             let source = Source { store: self.store, folder: &folder, index, progress: self.progress };
             async move {
                 write(source, &mut Partition::new(self.cluster, &self.name, index), partition, producer).await

@@ -179,7 +179,7 @@ mod tests {
         let file = FileCopy { first: 0, end: 1, bytes: 4, crc: 0, tail: 0 };
         let name = format!("{}/{}", layout::topic("nightly", topic), layout::records(0, &file));
         store.put(name, Bytes::from_static(b"file")).await.unwrap();
-        let partition = PartitionCopy { start: 0, end: 1, files: vec![file] };
+        let partition = PartitionCopy { start: 0, end: 1, files: vec![file], ..PartitionCopy::default() };
         let (name, id) = (topic.to_owned(), topic.to_owned());
         let topics = vec![TopicCopy { name, id, partitions: vec![partition], ..TopicCopy::default() }];
         Run { moment_ms, topics, ..Run::default() }

@@ -1,5 +1,6 @@
 //! Writes the records of one partition into the cluster, at the offsets that they had.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -7,9 +8,10 @@ use tokio::time::{Instant, sleep};
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::ProducerId;
-use wire::record::split_batches;
+use wire::record::{BatchHeader, settled, split_batches};
 
-use crate::cut::{adopt, part};
+use crate::cut::{self, adopt, fillers, part};
+use crate::exclusions::Exclusions;
 use crate::layout;
 use crate::manifest::{FileCopy, PartitionCopy};
 use crate::partition::Partition;
@@ -60,7 +62,7 @@ impl Source<'_> {
 pub(crate) async fn write(
     source: Source<'_>,
     partition: &mut Partition,
-    copy: &PartitionCopy,
+    (copy, exclusions): (&PartitionCopy, &Exclusions),
     producer: ProducerId,
 ) -> Result<(), ApiError> {
     let mut at = partition.end().await?;
@@ -82,13 +84,33 @@ pub(crate) async fn write(
         for batch in split_batches(content) {
             let (header, batch) = batch?;
             // The partition may have begun within its first batch, and what lies before that was deleted.
-            let parts = part(batch, &header, at..copy.end)?.into_iter();
+            let parts = restorable(batch, &header, at..copy.end, exclusions)?.into_iter();
             batches.extend(parts.map(|(header, batch)| (header.base_offset, header.next_offset().0, batch)));
         }
         at = writer.write(batches, at, source.progress).await?;
     }
     let end = writer.partition.end().await?;
     if at == copy.end && end == copy.end { Ok(()) } else { Err(changed(partition, end)) }
+}
+
+/// The part of a batch within `offsets`, as plain batches. Fillers replace markers and excluded records.
+fn restorable(
+    batch: Bytes,
+    header: &BatchHeader,
+    offsets: Range<u64>,
+    exclusions: &Exclusions,
+) -> Result<cut::Batches, ApiError> {
+    let (start, end) = (offsets.start.max(header.base_offset), offsets.end.min(header.next_offset().0));
+    let (batch, kept_end) = if header.is_control() || exclusions.contains(header) {
+        (batch, start)
+    } else if header.is_transactional() {
+        (settled(&batch), end)
+    } else {
+        (batch, exclusions.plain_end.map_or(end, |plain_end| plain_end.min(end)))
+    };
+    let mut batches = part(batch, header, start..kept_end)?;
+    batches.extend(fillers(kept_end.max(start)..end)?);
+    Ok(batches)
 }
 
 /// Batches with the offsets of their first record and of the one behind their last.

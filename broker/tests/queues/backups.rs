@@ -1,13 +1,19 @@
 //! `altair cli backup` against a broker: what comes back is what was there.
 
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use api::TransactionOutcome::{Abort, Commit};
 use api::{
-    Acks, BeginProducerRequest, Identity, ProduceItem, ProducePayload, ProduceRequest, RequestContext,
-    TransactionOutcome,
+    Acks, BeginProducerRequest, FetchOffsetsRequest, Identity, KafkaCommitRequest, PartitionCommit,
+    ProduceItem, ProducePayload, ProduceRequest, RequestContext, TransactionOutcome,
 };
 use serde_json::Value;
-use tokio::time::Instant;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
 use wire::ids::{Offset, PartitionIndex, TopicPartition};
 use wire::pb;
+use wire::place::time_text;
 use wire::record::{Compression, RecordBatchBuilder, set_transaction};
 
 use super::commands::{fine, run};
@@ -18,7 +24,9 @@ async fn records(broker: &TestBroker, topic: &str) -> Vec<(u64, String)> {
     let lines = fine(broker, &format!("consume {topic} --from earliest -o json")).await;
     let records = lines.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
     records
-        .map(|record| (record["offset"].as_u64().unwrap(), record["value"].as_str().unwrap().to_owned()))
+        .map(|record| {
+            (record["offset"].as_u64().unwrap(), record["value"].as_str().unwrap_or_default().to_owned())
+        })
         .collect()
 }
 
@@ -34,14 +42,14 @@ fn partition(topic: &str) -> TopicPartition {
 struct Producer<'a> {
     broker: &'a TestBroker,
     id: (String, Identity),
-    sequences: std::collections::BTreeMap<String, u32>,
+    sequences: BTreeMap<String, u32>,
 }
 
 impl<'a> Producer<'a> {
     async fn new(broker: &'a TestBroker, id: &str) -> Self {
         let request = BeginProducerRequest { id: id.to_owned(), known: None, timeout_ms: 600_000 };
         let by = broker.node.api().begin_producer(&context(), request).await.unwrap();
-        Self { broker, id: (id.to_owned(), by), sequences: std::collections::BTreeMap::new() }
+        Self { broker, id: (id.to_owned(), by), sequences: BTreeMap::new() }
     }
 
     async fn send(&mut self, topic: &str, value: &str) {
@@ -63,6 +71,16 @@ impl<'a> Producer<'a> {
         api.produce(&context(), request).await.unwrap().pop().unwrap().result.unwrap();
     }
 
+    /// Adds an offset in the topic `in` to the open transaction. The group has the producer's name.
+    async fn send_offset(&self, offset: u64) {
+        let (of, offset) = (partition("in"), Offset(offset));
+        let offsets = vec![PartitionCommit { of, offset, leader_epoch: None, metadata: String::new() }];
+        let request = KafkaCommitRequest { group: self.id.0.clone(), by: None, offsets };
+        let refused =
+            self.broker.node.api().commit_in_transaction(&context(), self.id.clone(), request).await;
+        assert_eq!(refused, Ok(vec![]));
+    }
+
     async fn end(&self, outcome: TransactionOutcome) {
         let api = self.broker.node.api();
         api.end_transaction(&context(), self.id.clone(), (outcome, false)).await.unwrap();
@@ -71,7 +89,6 @@ impl<'a> Producer<'a> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn partitions_that_end_with_a_transaction_keep_their_offsets() {
-    use TransactionOutcome::{Abort, Commit};
     let (broker, place) = (start().await, tempfile::tempdir().unwrap());
     let cases = [
         ("commit", vec![Some(Abort), Some(Commit)], vec![2]),
@@ -106,6 +123,260 @@ async fn partitions_that_end_with_a_transaction_keep_their_offsets() {
         assert_eq!(fetched.next_offset, Some(4), "a client without `gaps` can skip the markers");
     }
     broker.stop().await;
+}
+
+/// A broker and a directory for its backup.
+struct Site {
+    broker: TestBroker,
+    directory: tempfile::TempDir,
+    restores: std::cell::Cell<u32>,
+}
+
+/// A topic that was restored under another name.
+#[derive(Debug)]
+struct Restored {
+    name: String,
+    values: Vec<String>,
+    moment_ms: i64,
+    stderr: String,
+}
+
+impl Site {
+    async fn new(topics: &[&str]) -> Self {
+        let broker = start().await;
+        for topic in topics {
+            broker.topic(topic, 1).await;
+        }
+        Self { broker, directory: tempfile::tempdir().unwrap(), restores: 0.into() }
+    }
+
+    /// Returns the moment of the new backup.
+    async fn backup(&self) -> i64 {
+        let line = format!("backup create n --to {} -o ndjson", self.directory.path().display());
+        moment_ms(&fine(&self.broker, &line).await)
+    }
+
+    async fn restore(&self, topic: &str, until_ms: Option<i64>) -> Restored {
+        let name = format!("{topic}-{}", self.restores.replace(self.restores.get() + 1));
+        let until = until_ms.map(|ms| format!(" --until {}", time_text(ms))).unwrap_or_default();
+        let place = self.directory.path().display();
+        let line =
+            format!("backup restore n --from {place} --topic {topic} --as {name} --groups -o ndjson{until}");
+        let output = run(&self.broker, &line, "").await;
+        let stderr = String::from_utf8(output.stderr).unwrap();
+        assert!(output.status.success(), "{line}: {stderr}");
+        let moment_ms = moment_ms(&String::from_utf8(output.stdout).unwrap());
+        Restored { values: self.values(&name).await, name, moment_ms, stderr }
+    }
+
+    async fn values(&self, topic: &str) -> Vec<String> {
+        records(&self.broker, topic).await.into_iter().map(|(_, value)| value).collect()
+    }
+
+    async fn offset(&self, group: &str, topic: &str) -> Option<u64> {
+        let request = FetchOffsetsRequest {
+            group: group.to_owned(),
+            partitions: vec![partition(topic)],
+            ..Default::default()
+        };
+        let mut offsets = self.broker.node.api().fetch_offsets(&context(), request).await.unwrap();
+        offsets.remove(0).result.unwrap().map(|committed| committed.offset.0)
+    }
+
+    /// A time after everything so far, and before everything that follows.
+    async fn instant(&self) -> i64 {
+        let api = self.broker.node.api();
+        let instant = api.now_ms() + 2;
+        while api.now_ms() <= instant + 1 {
+            sleep(Duration::from_millis(1)).await;
+        }
+        instant
+    }
+
+    async fn produce(&self, topic: &str, key: &str, value: &str) {
+        fine(&self.broker, &format!("produce {topic} --key {key} {value}")).await;
+    }
+
+    /// Compacts a topic, and waits until `superseded` is gone.
+    async fn compact(&self, topic: &str, superseded: &str) {
+        fine(&self.broker, &format!("topic compact {topic}")).await;
+        let deadline = Instant::now() + PATIENCE;
+        while self.values(topic).await.iter().any(|value| value == superseded) {
+            assert!(Instant::now() < deadline, "{topic} is not compacted");
+        }
+    }
+}
+
+fn moment_ms(rows: &str) -> i64 {
+    serde_json::from_str::<Value>(rows.lines().next().unwrap()).unwrap()["moment_ms"].as_i64().unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_transaction_behind_an_open_one_is_backed_up_completely() {
+    let site = Site::new(&["in", "x", "y"]).await;
+    site.produce("in", "k", "order").await;
+    let mut slow = Producer::new(&site.broker, "slow").await;
+    let mut fast = Producer::new(&site.broker, "fast").await;
+    slow.send("x", "pending").await;
+    fast.send("x", "aborted").await;
+    fast.end(Abort).await;
+    fast.send("x", "debit").await;
+    fast.send("y", "credit").await;
+    fast.send_offset(1).await;
+    fast.end(Commit).await;
+    site.backup().await;
+    assert_eq!(site.restore("x", None).await.values, ["debit"]);
+    assert_eq!(site.restore("y", None).await.values, ["credit"]);
+    assert_eq!(site.offset("fast", &site.restore("in", None).await.name).await, Some(1));
+
+    let before_commit = site.instant().await;
+    slow.end(Commit).await;
+    let after_commit = site.instant().await;
+    site.backup().await;
+    assert_eq!(site.restore("x", Some(before_commit)).await.values, ["debit"]);
+    for until_ms in [Some(after_commit), None] {
+        assert_eq!(site.restore("x", until_ms).await.values, ["pending", "debit"]);
+    }
+    site.broker.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn until_cuts_between_transactions_or_reports_an_earlier_time() {
+    let site = Site::new(&["in", "x"]).await;
+    let mut producer = Producer::new(&site.broker, "app").await;
+    producer.send("x", "1").await;
+    producer.end(Commit).await;
+    producer.send("x", "2a").await;
+    site.produce("x", "k", "early").await;
+    let within = site.instant().await;
+    site.produce("x", "k", "late").await;
+    producer.send("x", "2b").await;
+    producer.end(Commit).await;
+    site.backup().await;
+    let restored = site.restore("x", Some(within)).await;
+    assert_eq!((restored.values, restored.moment_ms), (vec!["1".into(), "early".into()], within));
+
+    // No backup has the offset that the group had between these two transactions.
+    let mut instants = Vec::new();
+    for offset in [3, 4] {
+        producer.send("x", &offset.to_string()).await;
+        producer.send_offset(offset).await;
+        producer.end(Commit).await;
+        instants.push(site.instant().await);
+    }
+    site.backup().await;
+    let restored = site.restore("x", Some(instants[0])).await;
+    assert_eq!(restored.values, ["1", "2a", "early", "late", "2b"]);
+    assert!(restored.moment_ms < instants[0] && restored.stderr.contains("group offsets"), "{restored:?}");
+    let restored = site.restore("x", Some(instants[1])).await;
+    assert_eq!((restored.values.len(), restored.moment_ms), (7, instants[1]));
+    site.broker.stop().await;
+}
+
+/// Runs transactions 1, 2, ... that write `name:n` to `x` and `y`, until `commits` is `None`. Every third one is aborted.
+async fn transfer(broker: &TestBroker, name: &str, with_offsets: bool, commits: &watch::Sender<Option<u64>>) {
+    let mut producer = Producer::new(broker, name).await;
+    for n in 1.. {
+        producer.send("x", &format!("{name}:{n}")).await;
+        producer.send("y", &format!("{name}:{n}")).await;
+        if with_offsets {
+            producer.send_offset(n).await;
+        }
+        producer.end(if n % 3 == 0 { Abort } else { Commit }).await;
+        commits.send_modify(|count| *count = count.map(|count| count + u64::from(n % 3 != 0)));
+        if commits.borrow().is_none() {
+            return;
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn backups_under_transactional_load_have_complete_transactions() {
+    for with_offsets in [true, false] {
+        let site = Site::new(&["in", "x", "y"]).await;
+        // A restore limits group offsets to the end of their topic.
+        assert!(run(&site.broker, "produce in", &"i\n".repeat(10_000)).await.status.success());
+        let (commits, mut progress) = watch::channel(Some(0));
+        let backups = async {
+            let mut times = Vec::new();
+            for _ in 0..2 {
+                let wanted = progress.borrow().map(|count| count + 6);
+                drop(progress.wait_for(|count| *count >= wanted).await.unwrap());
+                times.push((site.instant().await, site.backup().await));
+            }
+            commits.send_replace(None);
+            times
+        };
+        let load = |name| transfer(&site.broker, name, with_offsets, &commits);
+        let (times, ..) = tokio::join!(backups, load("a"), load("b"), load("c"));
+        let mut counts = Vec::new();
+        for until_ms in [Some(times[0].1), Some(times[1].0), None] {
+            let (x, y) = (site.restore("x", until_ms).await, site.restore("y", until_ms).await);
+            let values = BTreeSet::from_iter(x.values);
+            assert_eq!(values, BTreeSet::from_iter(y.values), "until {until_ms:?}");
+            let input = if with_offsets { Some(site.restore("in", until_ms).await.name) } else { None };
+            for name in ["a", "b", "c"] {
+                let numbers = values.iter().filter_map(|value| value.strip_prefix(&format!("{name}:")));
+                let numbers: BTreeSet<u64> = numbers.map(|number| number.parse().unwrap()).collect();
+                let last = numbers.last().copied();
+                assert_eq!(numbers, (1..=last.unwrap_or(0)).filter(|n| n % 3 != 0).collect());
+                if let Some(input) = &input {
+                    assert_eq!(site.offset(name, input).await, last, "{name} until {until_ms:?}");
+                }
+            }
+            counts.push(values.len());
+        }
+        assert!(counts.is_sorted() && counts[0] >= 6 && counts[2] > counts[0], "{counts:?}");
+        assert!(with_offsets || counts[1] > counts[0], "without offsets the time is exact: {counts:?}");
+        site.broker.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn until_on_a_compacted_topic_is_exact_or_reports_an_earlier_time() {
+    let site = Site::new(&[]).await;
+    fine(&site.broker, "topic create c --partitions 1 --cleanup compact").await;
+    site.produce("c", "a", "a1").await;
+    site.backup().await;
+    site.produce("c", "b", "b1").await;
+    let uncompacted = site.instant().await;
+    site.produce("c", "c", "c1").await;
+    site.backup().await;
+    let restored = site.restore("c", Some(uncompacted)).await;
+    assert_eq!((restored.values, restored.moment_ms), (vec!["a1".into(), "b1".into()], uncompacted));
+
+    site.produce("c", "d", "d1").await;
+    site.produce("c", "a", "a2").await;
+    let superseded = site.instant().await;
+    site.produce("c", "a", "a3").await;
+    site.compact("c", "a2").await;
+    let after_compaction = site.instant().await;
+    site.produce("c", "e", "e1").await;
+    site.backup().await;
+    let restored = site.restore("c", Some(superseded)).await;
+    assert_eq!(restored.values, ["a1", "b1", "c1", "d1"]);
+    assert!(restored.moment_ms < superseded && restored.stderr.contains("compaction"), "{restored:?}");
+    let restored = site.restore("c", Some(after_compaction)).await;
+    assert_eq!(restored.values, ["b1", "c1", "d1", "a3"]);
+    assert_eq!(restored.moment_ms, after_compaction);
+    site.broker.stop().await;
+}
+
+/// The topic has the policy `delete` at both backups, so only the history of the partition shows the compaction.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn files_are_not_reused_after_compaction() {
+    let site = Site::new(&["c"]).await;
+    site.produce("c", "gone", "secret").await;
+    site.produce("c", "stays", "1").await;
+    site.backup().await;
+    fine(&site.broker, "topic update c --cleanup compact --yes").await;
+    let tombstone = r#"{"key":"gone","value":null}"#;
+    assert!(run(&site.broker, "produce c --format json", tombstone).await.status.success());
+    site.compact("c", "secret").await;
+    fine(&site.broker, "topic update c --cleanup delete --yes").await;
+    site.backup().await;
+    assert_eq!(site.restore("c", None).await.values, ["1", ""]);
+    site.broker.stop().await;
 }
 
 /// Goal: a partition that begins within a batch, as after a client of Kafka deleted records, comes back as it was. A trial under another

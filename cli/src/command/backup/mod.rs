@@ -4,6 +4,8 @@ pub(crate) mod args;
 mod bar;
 mod shown;
 
+use std::collections::BTreeSet;
+
 use backup::{Cluster, CreateWish, Progress, RestoreWish};
 
 use self::args::{Backup, BackupCreate, BackupRestore, Endpoint};
@@ -14,6 +16,7 @@ use crate::context::Context;
 use crate::convert::{counted, size_text};
 use crate::exit::{Failure, UNHEALTHY};
 use crate::output::View;
+use crate::terminal;
 
 const DRY: &str = "nothing was changed; run it without --dry-run to do it";
 
@@ -49,6 +52,7 @@ async fn create(context: &Context, args: BackupCreate) -> Result<(), Failure> {
     let run = &created.kept.run;
     let rows = run.topics.iter().map(|topic| shown::topic(&topic.name, topic, run.moment_ms)).collect();
     let mut view = View::list(&shown::TOPICS, rows);
+    terminal::warn(&run.warnings);
     if args.dry_run {
         let records = counted(progress.wanted(), "record");
         return context.out.show(view.note(format!("{records} would be copied")).note(DRY));
@@ -127,6 +131,8 @@ async fn restore(context: &Context, args: BackupRestore) -> Result<(), Failure> 
     let restored = with_bar(context, &progress, !args.no_progress && !args.dry_run, work).await?;
     let rows = restored.iter().map(|topic| shown::topic(&topic.name, &topic.from, topic.moment_ms)).collect();
     let mut view = View::list(&shown::TOPICS, rows);
+    let warnings: BTreeSet<String> = restored.iter().flat_map(|topic| topic.warnings.clone()).collect();
+    terminal::warn(&Vec::from_iter(warnings));
     for note in restored.iter().flat_map(|topic| &topic.notes) {
         view = view.note(note.clone());
     }

@@ -1,0 +1,46 @@
+//! The batches of a partition that a backup or a restore leaves out.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use wire::record::BatchHeader;
+
+/// Finds the batches of excluded transactions, from the batches and markers of a partition in offset order.
+///
+/// A transaction is excluded until a marker includes it. Consecutive excluded transactions of a producer share one entry.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Exclusions {
+    /// By producer: from its first batch after its last included marker, to its last excluded marker.
+    pending: BTreeMap<i64, Range<u64>>,
+    /// The end of each excluded range that an included transaction follows, by producer and first offset.
+    closed: BTreeMap<(i64, u64), u64>,
+    /// Records outside of transactions are excluded from this offset on.
+    pub(crate) plain_end: Option<u64>,
+}
+
+impl Exclusions {
+    pub(crate) fn add_batch(&mut self, batch: &BatchHeader) {
+        self.pending.entry(batch.producer_id).or_insert(batch.base_offset..batch.base_offset);
+    }
+
+    pub(crate) fn add_marker(&mut self, marker: &BatchHeader, is_included: bool) {
+        let Some(mut excluded) = self.pending.remove(&marker.producer_id) else { return };
+        if !is_included {
+            excluded.end = marker.base_offset;
+            self.pending.insert(marker.producer_id, excluded);
+        } else if !excluded.is_empty() {
+            self.closed.insert((marker.producer_id, excluded.start), excluded.end);
+        }
+    }
+
+    /// True for a batch of an excluded transaction; false for its marker.
+    pub(crate) fn contains(&self, batch: &BatchHeader) -> bool {
+        if !batch.is_transactional() || batch.is_control() {
+            return false;
+        }
+        let (producer, offset) = (batch.producer_id, batch.base_offset);
+        let closed = self.closed.range((producer, 0)..=(producer, offset)).next_back();
+        closed.is_some_and(|(_, end)| offset < *end)
+            || self.pending.get(&producer).is_some_and(|pending| offset >= pending.start)
+    }
+}

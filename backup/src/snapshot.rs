@@ -1,0 +1,127 @@
+//! Chooses what a run contains, so that it has each transaction completely or not at all.
+//!
+//! 1. Read the last stable offset of each partition. Every transaction with a record below it is decided.
+//! 2. Read the decided transactions and the group offsets from one metadata image. This defines the run.
+//! 3. Read the log end of each partition. Every decided transaction has its marker below it.
+//!
+//! Between the offsets of steps 1 and 3, the number in a commit marker shows whether the run has the transaction. Fillers replace the
+//! batches of all others, as if they were aborted. The files of that range are provisional: the next run copies it again.
+//!
+//! Below feature level 12 markers have no number, and each partition ends at the offset of step 1.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use wire::api_error::ApiError;
+use wire::error_code::ErrorCode;
+use wire::pb;
+use wire::record::{Marker, read_marker, split_batches};
+
+use crate::cluster::Cluster;
+use crate::copy::FETCH_BYTES;
+use crate::exclusions::Exclusions;
+use crate::groups;
+use crate::manifest::{DecidedTransactions, GroupCopy, QueueCopy};
+use crate::partition::Partition;
+
+/// Partitions whose offsets are requested at the same time.
+const CONCURRENT_REQUESTS: usize = 32;
+
+/// The state of the cluster that a run copies.
+#[derive(Debug)]
+pub(crate) struct Snapshot<'a> {
+    pub(crate) transactions: Option<DecidedTransactions>,
+    pub(crate) groups: Vec<GroupCopy>,
+    pub(crate) queues: Vec<QueueCopy>,
+    /// The offsets of steps 1 and 3, by topic and partition.
+    pub(crate) ends: BTreeMap<(&'a str, u32), (u64, u64)>,
+}
+
+pub(crate) async fn take<'a>(
+    cluster: &Cluster,
+    topics: &'a [pb::TopicInfo],
+) -> Result<Snapshot<'a>, ApiError> {
+    let client = &cluster.client;
+    let names: BTreeSet<&str> = topics.iter().map(|topic| topic.name.as_str()).collect();
+    // Positions are read before the ends, so that none is beyond the copied records.
+    let queues = groups::queues(client, &names).await?;
+    let stable = each_partition(cluster, topics, async |mut partition| partition.end().await).await?;
+    let request =
+        pb::SnapshotTransactionsRequest { topics: names.iter().map(|name| (*name).to_owned()).collect() };
+    let response = match client.transactions().snapshot(request).await {
+        Ok(response) => response,
+        Err(error) if [ErrorCode::NotSupported, ErrorCode::UnsupportedVersion].contains(&error.code()) => {
+            let groups = groups::groups(client, &names).await?;
+            let ends = each_partition(cluster, topics, async |mut partition| partition.end().await).await?;
+            let ends = ends.into_iter().map(|(key, end)| (key, (end, end))).collect();
+            return Ok(Snapshot { transactions: None, groups, queues, ends });
+        }
+        Err(error) => return Err(error.into_api()),
+    };
+    let states = each_partition(cluster, topics, async |mut partition| partition.state().await).await?;
+    let ends = states.into_iter().zip(stable.into_values()).map(|((key, state), stable)| {
+        (key, (if state.transactional { stable.min(state.end) } else { state.end }, state.end))
+    });
+    let open = response.open.into_iter().collect();
+    let groups = response.groups.into_iter().map(|group| GroupCopy {
+        name: group.group_id,
+        paused: group.paused,
+        offsets: group.offsets.into_iter().filter_map(groups::offset_in).collect(),
+    });
+    Ok(Snapshot {
+        transactions: Some(DecidedTransactions { next_number: response.next_number, open }),
+        groups: groups.collect(),
+        queues,
+        ends: ends.collect(),
+    })
+}
+
+async fn each_partition<'a, T>(
+    cluster: &Cluster,
+    topics: &'a [pb::TopicInfo],
+    request: impl AsyncFn(Partition) -> Result<T, ApiError>,
+) -> Result<BTreeMap<(&'a str, u32), T>, ApiError> {
+    let keys = topics
+        .iter()
+        .flat_map(|topic| topic.partitions.iter().map(|one| (topic.name.as_str(), one.partition)));
+    let request = &request;
+    let requests = keys.map(|(topic, index)| async move {
+        request(Partition::new(cluster, topic, index)).await.map(|response| ((topic, index), response))
+    });
+    stream::iter(requests).buffer_unordered(CONCURRENT_REQUESTS).try_collect().await
+}
+
+/// Finds the batches between `stable` and `end` that were aborted, or whose transactions are not among `decided`.
+pub(crate) async fn find_exclusions(
+    partition: &mut Partition,
+    decided: &DecidedTransactions,
+    (stable, end): (u64, u64),
+) -> Result<Exclusions, ApiError> {
+    let (mut exclusions, mut at) = (Exclusions::default(), stable);
+    while at < end {
+        let from = at;
+        match partition.fetch(at, FETCH_BYTES).await {
+            Ok(fetched) => {
+                for batch in split_batches(fetched.batches) {
+                    let (header, batch) = batch?;
+                    if header.is_control() {
+                        // A marker without a stamp predates the feature level, and so the snapshot.
+                        let is_included = matches!(read_marker(&batch)?, Marker::Commit(stamp)
+                            if stamp.is_none_or(|stamp| decided.contains(stamp.number)));
+                        exclusions.add_marker(&header, is_included);
+                    } else if header.is_transactional() {
+                        exclusions.add_batch(&header);
+                    }
+                    at = header.next_offset().0;
+                }
+            }
+            Err(error) if error.code == ErrorCode::OffsetOutOfRange => at = partition.start().await?,
+            Err(error) => return Err(error),
+        }
+        if at <= from {
+            let message = format!("{} no longer has offset {from}", partition.name());
+            return Err(ApiError::new(ErrorCode::Conflict, message).hint("run the command again"));
+        }
+    }
+    Ok(exclusions)
+}
