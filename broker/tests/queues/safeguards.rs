@@ -122,6 +122,7 @@ async fn deleting_a_topic_on_a_full_disk_offers_no_undo() {
 async fn comparisons_are_rejected_in_new_filters_while_stored_filters_keep_working() {
     let broker = start().await;
     broker.topic("t", 1).await;
+    run(&broker, "produce t --key-separator :", "a:skipped\na->b:delivered\n").await;
     for line in
         ["group create q --topic t --mode queue --filter header.n>=5", "consume t --filter header.n<5"]
     {
@@ -135,7 +136,6 @@ async fn comparisons_are_rejected_in_new_filters_while_stored_filters_keep_worki
         fine(&broker, line).await;
     }
     assert!(stderr(&broker, "group update q --filter key=a->c", "").await.contains("=, != and ~"));
-    run(&broker, "produce t --key-separator :", "a:skipped\na->b:delivered\n").await;
     let received = fine(&broker, "queue receive q -n 2 -o json").await;
     assert!(received.contains("delivered") && !received.contains("skipped"), "{received}");
     broker.stop().await;
