@@ -9,7 +9,7 @@ use engine::runtime::Tasks;
 use serde::Deserialize;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use crate::web::{NoAnswer, Web};
+use crate::web::{NoAnswer, Web, redact};
 
 /// Issuers show new keys long before they sign with them.
 const FETCH_EVERY: Duration = Duration::from_secs(15 * 60);
@@ -21,7 +21,7 @@ const AGAIN_AFTER: Duration = Duration::from_secs(5);
 enum NoKeys {
     #[error(transparent)]
     NoAnswer(#[from] NoAnswer),
-    #[error("{address} answered something else: {source}")]
+    #[error("{} answered something else: {source}", redact(.address))]
     Strange { address: String, source: serde_json::Error },
     #[error(
         "the issuer calls itself {0:?}, and so do its tokens: set security.oidc.issuer to that, and security.oidc.jwks_url if it cannot be reached there"
