@@ -1,6 +1,7 @@
 //! `altair cli backup` against a broker: what comes back is what was there.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use api::TransactionOutcome::{Abort, Commit};
@@ -17,7 +18,7 @@ use wire::place::time_text;
 use wire::record::{Compression, RecordBatchBuilder, set_transaction};
 
 use super::commands::{fine, run};
-use crate::support::{PATIENCE, TestBroker, start};
+use crate::support::{PATIENCE, TestBroker, config, start, start_on};
 
 /// Offsets and values of a topic with one partition.
 async fn records(broker: &TestBroker, topic: &str) -> Vec<(u64, String)> {
@@ -122,6 +123,24 @@ async fn partitions_that_end_with_a_transaction_keep_their_offsets() {
         let fetched = broker.broker().await.fetch(request).await.unwrap().into_inner().partitions.remove(0);
         assert_eq!(fetched.next_offset, Some(4), "a client without `gaps` can skip the markers");
     }
+    broker.stop().await;
+}
+
+/// The restart matters: from the disk, unlike from memory, a log skips the filler that replaced the last marker.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restored_topic_that_ended_with_a_marker_can_be_read_to_its_end() {
+    let (disk, place) = (Arc::new(disk::faulty::FaultyDisk::quiet()), tempfile::tempdir().unwrap());
+    let (broker, place) = (start_on(config(), disk.clone()).await.unwrap(), place.path().display());
+    broker.topic("t", 1).await;
+    fine(&broker, "produce t --atomic v").await;
+    fine(&broker, &format!("backup create n --to {place}")).await;
+    fine(&broker, &format!("backup restore n --from {place} --as r")).await;
+    broker.stop().await;
+
+    let broker = start_on(config(), disk).await.unwrap();
+    fine(&broker, &format!("backup create n --to {place} --topic r --timeout 40s")).await;
+    fine(&broker, &format!("backup restore n --from {place} --as again")).await;
+    assert_eq!(records(&broker, "again").await, [(0, "v".to_owned())]);
     broker.stop().await;
 }
 

@@ -338,13 +338,20 @@ impl Replica {
             return Ok(ReadBatches::default());
         }
         let reader = self.core().log.reader();
-        match reader.read(from, upto, max_bytes, true) {
-            Ok(ReadOutcome::Data(batches)) => return Ok(batches),
-            Ok(ReadOutcome::WouldBlock) => self.core().cold_reads.add([1], 0),
-            Err(error) => return Err(self.read_error(&reader, &error).await),
-        }
-        let asked = reader.clone();
-        match self.core().io.run(move || read_blocking(&asked, from, upto, max_bytes)).await {
+        let read = match reader.read(from, upto, max_bytes, true) {
+            Ok(ReadOutcome::Data(batches)) => Ok(batches),
+            Ok(ReadOutcome::WouldBlock) => {
+                self.core().cold_reads.add([1], 0);
+                let asked = reader.clone();
+                self.core().io.run(move || read_blocking(&asked, from, upto, max_bytes)).await
+            }
+            Err(error) => Err(error),
+        };
+        match read {
+            // The log skips fillers. A restored partition can end with one, and consumers must still reach its end.
+            Ok(batches) if batches.is_empty() && upto <= reader.next_offset() => {
+                Ok(vec![passed_over(from.0..upto.0, self.core().epoch())].into())
+            }
             Ok(batches) => Ok(batches),
             Err(error) => Err(self.read_error(&reader, &error).await),
         }
