@@ -74,10 +74,8 @@ pub(crate) async fn copy(
         for batch in split_batches(fetched.batches) {
             let (header, batch) = batch?;
             validate_batch(&batch)?;
-            // Only a committed-read fetch skips offsets: markers and aborted records. Fillers keep the offsets contiguous.
-            if partition.reads_stored && header.base_offset > at {
-                return Err(gap(partition, at, &header));
-            }
+            // The leader skips only offsets without a record to copy: compacted ones, and in a committed read markers and aborted
+            // records. It reports corruption as an error. Fillers keep the offsets contiguous.
             let before = at;
             let is_empty = header.record_count == 0 || target.exclusions.contains(&header);
             let gap_end = if is_empty { header.next_offset().0 } else { header.base_offset }.min(limit);

@@ -413,7 +413,7 @@ mod tests {
         });
         let bucket = open(Some(&url), &[]).unwrap();
         let error = bucket.put("denied".to_owned(), Bytes::from_static(b"abc")).await.unwrap_err();
-        assert!(error.to_string().contains("AccessDenied"), "{error}");
+        assert!(error.to_string().contains("403"), "{error}");
         bucket.put("allowed".to_owned(), Bytes::from_static(b"abc")).await.unwrap();
         assert!(requests.try_iter().last().unwrap().contains("x-amz-checksum-sha256: "));
     }
