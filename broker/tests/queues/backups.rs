@@ -132,7 +132,7 @@ async fn a_restored_topic_that_ended_with_a_marker_can_be_read_to_its_end() {
     let (disk, place) = (Arc::new(disk::faulty::FaultyDisk::quiet()), tempfile::tempdir().unwrap());
     let (broker, place) = (start_on(config(), disk.clone()).await.unwrap(), place.path().display());
     broker.topic("t", 1).await;
-    fine(&broker, "produce t --atomic v").await;
+    assert!(run(&broker, "produce t --atomic", "v\n").await.status.success());
     fine(&broker, &format!("backup create n --to {place}")).await;
     fine(&broker, &format!("backup restore n --from {place} --as r")).await;
     broker.stop().await;
