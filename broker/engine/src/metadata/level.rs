@@ -264,7 +264,7 @@ mod tests {
     #[test]
     fn every_level_says_what_it_brings() {
         let told: BTreeSet<u32> = gains(FIRST, NEWEST).map(|(level, _)| level).collect();
-        assert_eq!(told, BTreeSet::from([SECOND, NEWEST]));
+        assert_eq!(told, (SECOND..=NEWEST).collect::<BTreeSet<_>>());
         assert!(
             gains(FIRST, SECOND).all(|(level, _)| level == SECOND) && gains(NEWEST, NEWEST).next().is_none()
         );
