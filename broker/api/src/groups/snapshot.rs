@@ -153,3 +153,45 @@ fn without_aborted(fetched: &Fetched) -> Result<Bytes, ApiError> {
     }
     Ok(joined.freeze())
 }
+
+#[cfg(test)]
+mod tests {
+    use engine::metadata::command::{Command, CommandReply};
+    use engine::metadata::state::testing::{Cluster, create};
+    use engine::transaction::{Outcome, TransactionCommand, TransactionReply};
+    use wire::ids::TopicIdPartition;
+
+    use super::*;
+
+    #[test]
+    fn an_ending_transaction_keeps_its_decision_time_once_markers_carry_it() {
+        for (level, changed_ms) in [(level::TRANSACTIONS, 9), (level::COMMIT_STAMPS, 5)] {
+            let mut cluster = Cluster::of(1);
+            cluster.fine(Command::RaiseLevel { level });
+            cluster.fine(Command::CreateTopic(create(1, "orders", 1, 1)));
+            let topic = cluster.state.image().topic("orders").unwrap().id;
+            let mut apply =
+                |command| cluster.apply(Command::Transaction { id: "pay".to_owned(), command }).unwrap();
+            let begin =
+                TransactionCommand::Begin { known: None, timeout_ms: 60_000, time_ms: 0, request: None };
+            let CommandReply::Transaction(TransactionReply::Begun(by)) = apply(begin) else {
+                panic!("not begun")
+            };
+            let partitions = vec![TopicIdPartition { topic, partition: PartitionIndex(0) }];
+            apply(TransactionCommand::Join { by, after: 0, partitions, time_ms: 1 });
+            for time_ms in [5, 9] {
+                apply(TransactionCommand::End {
+                    by,
+                    after: 0,
+                    outcome: Outcome::Commit,
+                    renews: false,
+                    time_ms,
+                });
+            }
+            let image = cluster.state.image();
+            assert_eq!(image.transactions.get("pay").unwrap().changed_ms, changed_ms);
+            assert_eq!(unmarked(image, &[(topic, "orders".to_owned())].into()).len(), 1);
+            assert!(unmarked(image, &BTreeMap::new()).is_empty());
+        }
+    }
+}
