@@ -578,6 +578,27 @@ mod tests {
     }
 
     #[test]
+    fn a_timeout_is_proposed_in_the_form_that_the_feature_level_allows() {
+        let mut cluster = Cluster::of(1);
+        cluster.fine(Command::RaiseLevel { level: level::TRANSACTIONS });
+        let with_id = |command| Command::Transaction { id: "pay".to_owned(), command };
+        let begin = TransactionCommand::Begin { known: None, timeout_ms: 1, time_ms: 0, request: None };
+        cluster.fine(with_id(begin));
+        let by = cluster.state.image().transactions.get("pay").unwrap().producer;
+        cluster.fine(with_id(TransactionCommand::Join { by, after: 0, partitions: Vec::new(), time_ms: 0 }));
+        let number = cluster.state.image().transactions.get("pay").unwrap().state.number().unwrap();
+        for (level, expected) in [
+            (level::TRANSACTIONS, TransactionCommand::TimeOut { number, time_ms: 1_000 }),
+            (level::TRANSACTION_EXPIRY, TransactionCommand::Expire { number, time_ms: 1_000 }),
+        ] {
+            cluster.fine(Command::RaiseLevel { level });
+            let mut commands = Vec::new();
+            time_out(&view(cluster.state.image()), &mut commands);
+            assert_eq!(commands, [with_id(expected)]);
+        }
+    }
+
+    #[test]
     fn voter_that_leaves_stays_until_the_others_can_decide_without_it() {
         let mut cluster = Cluster::of(3);
         cluster.fine(Command::RaiseLevel { level: level::NEWEST });
