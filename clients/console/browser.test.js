@@ -184,7 +184,7 @@ test("compacted topics and routes are described as such, and a comparison is an 
   await page.goto(`${broker.address}/#/topics?name=prices`);
   await page.getByRole("cell", { name: "Compacted", exact: true }).waitFor();
   await page.goto(`${broker.address}/#/push/route`);
-  await page.getByRole("cell", { name: "written", exact: true }).waitFor();
+  await page.getByRole("table", { name: "Last writes" }).getByText("written", { exact: true }).waitFor();
   assert.equal(await page.locator("button", { hasText: /New secret|Send a test/ }).count(), 0);
   await page.goto(`${broker.address}/#/messages?topic=prices&find=${encodeURIComponent("value.total > 290")}`);
   await page.getByText(/supported operators are =, != and ~/).waitFor();
