@@ -7,27 +7,11 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::place::time_text;
 
-use crate::exclusions::Exclusions;
 use crate::layout::RunName;
 use crate::manifest::{Run, TopicCopy};
-use crate::point_in_time::Interval;
+use crate::point_in_time::{Interval, Picked};
 use crate::runs;
 use crate::store::Store;
-
-/// A topic as it is to be restored.
-#[derive(Debug, Clone)]
-pub(crate) struct Picked {
-    /// What it was, cut to the moment.
-    pub(crate) topic: TopicCopy,
-    /// The run that has its settings.
-    pub(crate) run: Arc<Run>,
-    /// The time up to which the topic is complete, in Unix milliseconds.
-    pub(crate) moment_ms: i64,
-    /// The batches in its files that are not restored, by partition.
-    pub(crate) exclusions: BTreeMap<u32, Exclusions>,
-    /// Why it is not complete up to the requested time.
-    pub(crate) warnings: Vec<String>,
-}
 
 /// Topics by name as they were at a moment; without names all that there were then. Without a moment, as they are in the newest run that
 /// has them.

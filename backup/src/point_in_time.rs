@@ -18,7 +18,6 @@ use crate::cut::first_since;
 use crate::exclusions::Exclusions;
 use crate::layout;
 use crate::manifest::{OffsetCopy, PartitionCopy, Run, TopicCopy, is_compacted};
-use crate::pick::Picked;
 use crate::progress::Progress;
 use crate::store::Store;
 use crate::write::Source;
@@ -28,6 +27,21 @@ const EXPIRED: &str = "later records were deleted before the next backup";
 const OFFSETS_UNKNOWN: &str = "later transactions may have committed group offsets that no backup has";
 const RECORDS_MISSING: &str =
     "later transactions may have records that were compacted or deleted before the next backup";
+
+/// A topic as it is to be restored.
+#[derive(Debug, Clone)]
+pub(crate) struct Picked {
+    /// What it was, cut to the moment.
+    pub(crate) topic: TopicCopy,
+    /// The run that has its settings.
+    pub(crate) run: Arc<Run>,
+    /// The time up to which the topic is complete, in Unix milliseconds.
+    pub(crate) moment_ms: i64,
+    /// The batches in its files that are not restored, by partition.
+    pub(crate) exclusions: BTreeMap<u32, Exclusions>,
+    /// Why it is not complete up to the requested time.
+    pub(crate) warnings: Vec<String>,
+}
 
 /// A time before the requested one, and why nothing later can be restored.
 type Shortfall = (i64, &'static str);
