@@ -242,10 +242,8 @@ impl Compaction {
         let is_whole = |at: usize| superseded.count(records(at).start, records(at).end) == 0;
         if self.scan.is_none() {
             let is_large = |at: usize| self.inputs[at].len() >= self.segment_bytes / 2;
-            let is_too_late = |open: &mut Writer| {
-                open.inputs.first().is_some_and(|first| !may_merge(first, segment, self.roll_interval_ms))
-            };
-            if let Some(writer) = writer.take_if(is_too_late) {
+            let fits = |first: &Arc<Segment>| may_merge(first, segment, self.roll_interval_ms);
+            if let Some(writer) = writer.take_if(|open| !open.inputs.first().is_none_or(fits)) {
                 self.freed += writer.finish()?;
             }
             // Small ones are joined, unless there is nothing to join them with.
