@@ -97,6 +97,27 @@ fn names_without_a_directory_sync_may_go_or_stay() {
 }
 
 #[test]
+fn durably_removed_directory_frees_its_files_and_they_never_return() {
+    for seed in 0..20 {
+        let disk = disk(seed);
+        let (parent, directory) = (Path::new("/d"), Path::new("/d/sub"));
+        disk.create_dir_all(directory).unwrap();
+        open(&disk, "sub/synced").write_at(&[1; 5000], 0).unwrap();
+        disk.sync_dir(directory).unwrap();
+        disk.sync_dir(parent).unwrap();
+        open(&disk, "sub/unsynced").write_at(&[2; 5000], 0).unwrap();
+        disk.remove_dir_all(directory).unwrap();
+        assert!(disk.bytes_used() > 0, "a crash may still undo the removal");
+        disk.sync_dir(parent).unwrap();
+        assert_eq!(disk.bytes_used(), 0);
+        disk.create_dir_all(directory).unwrap();
+        disk.sync_dir(parent).unwrap();
+        disk.crash();
+        assert!(disk.list(directory).unwrap().is_empty(), "seed {seed}");
+    }
+}
+
+#[test]
 fn the_same_seed_gives_the_same_crash() {
     let run = |seed| {
         let disk = disk(seed);

@@ -1,6 +1,6 @@
 //! The simulated directory tree: what is visible, and what would survive a power cut.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use super::seed::Seed;
@@ -123,6 +123,31 @@ impl Names {
             change.apply(&mut self.durable);
         }
         self.pending = rest;
+        let removed = done.iter().filter_map(|change| match change {
+            Change::Unlink(path) if !self.live.contains_key(path) => Some(path.as_path()),
+            _ => None,
+        });
+        let removed: BTreeSet<&Path> = removed.collect();
+        if !removed.is_empty() {
+            self.forget_below(&removed);
+        }
+    }
+
+    /// Forgets the contents of directories whose removal is durable. No crash can bring them back, and no sync
+    /// of these directories will ever apply their pending changes.
+    fn forget_below(&mut self, removed: &BTreeSet<&Path>) {
+        let is_below = |path: &Path| path.ancestors().skip(1).any(|parent| removed.contains(parent));
+        self.pending.retain(|change| match change {
+            Change::Link(path, _) | Change::Unlink(path) => !is_below(path),
+            Change::Rename { from, to, .. } => !(is_below(from) && is_below(to)),
+        });
+        for directory in removed {
+            let names = self.durable.range(directory.to_path_buf()..).map(|(name, _)| name);
+            let below: Vec<PathBuf> = names.take_while(|name| name.starts_with(directory)).cloned().collect();
+            for name in below {
+                self.durable.remove(&name);
+            }
+        }
     }
 
     /// True if a durable or pending name may still lead to the file after a crash.
