@@ -161,7 +161,7 @@ impl QueueTask {
                 desk.into_iter().for_each(|desk| desk.set_aside(lease.first, lease.number, topic));
             }
             Ask::Resume(topics) => {
-                let now_ms = self.api.now_ms();
+                let now_ms = self.now_ms();
                 for desk in self.places.values_mut().filter_map(|place| place.desk.as_mut()) {
                     topics.iter().for_each(|topic| desk.resume(*topic, now_ms));
                 }
@@ -203,8 +203,8 @@ impl QueueTask {
     fn change(&mut self, queue: Arc<Queue>) {
         // It was understood when the queue was created.
         self.filter = queue.settings.filter.as_deref().and_then(|text| Filter::parse(text).ok());
+        let now_ms = self.now_ms();
         let desks = self.places.values_mut().filter_map(|place| place.desk.as_mut());
-        let now_ms = self.api.now_ms();
         for desk in desks {
             desk.set_max_attempts(queue.settings.max_attempts);
             if is_mended(&self.queue, &queue) {
@@ -233,7 +233,7 @@ impl QueueTask {
 
     fn settle(&mut self, settlements: Vec<(Lease, Settlement)>, reply: Reply) {
         let answers = Answers::new(settlements.len(), reply);
-        let now_ms = self.api.now_ms();
+        let now_ms = self.now_ms();
         let mut settlements: Vec<_> = settlements.into_iter().enumerate().collect();
         // What became of a record counts for those of its key behind it.
         settlements.sort_by_key(|(_, (lease, _))| lease.first);
@@ -297,7 +297,7 @@ impl QueueTask {
             Event::Began(at, round, ledger) => {
                 let (terms, queue) = (terms(&self.queue), self.queue.clone());
                 self.chance = next_chance(self.chance);
-                let (now_ms, chance) = (self.api.now_ms(), self.chance);
+                let (now_ms, chance) = (self.now_ms(), self.chance);
                 let Some(place) = self.place(at, round) else { return };
                 place.busy.begins = false;
                 match ledger {
@@ -330,7 +330,7 @@ impl QueueTask {
             }
             Event::Written(at, round, written, result) => self.written(at, round, written, &result),
             Event::Delivered(unheard) => {
-                let now_ms = self.api.now_ms();
+                let now_ms = self.now_ms();
                 for Unheard { at, round, records, why } in unheard {
                     let Some(place) = self.place(at, round) else { continue };
                     match (why, &mut place.desk) {
@@ -386,7 +386,7 @@ impl QueueTask {
     fn written(&mut self, at: TopicIdPartition, round: u64, written: Written, result: &Result<(), ApiError>) {
         self.writing.remove(&at);
         written.told.into_iter().for_each(|told| told.end(result.clone()));
-        let now_ms = self.api.now_ms();
+        let now_ms = self.now_ms();
         let Some(place) = self.place(at, round) else { return };
         match result {
             Ok(()) => {
@@ -405,7 +405,7 @@ impl QueueTask {
     }
 
     fn take_in(&mut self, at: TopicIdPartition, round: u64, chunk: Result<Chunk, ApiError>) {
-        let now_ms = self.api.now_ms();
+        let now_ms = self.now_ms();
         let (queue, read_ahead) = (self.queue.clone(), self.read_ahead.clone());
         let filter = self.filter.take();
         if let Some(place) = self.place(at, round) {
@@ -421,7 +421,7 @@ impl QueueTask {
 
     /// Begins whatever can be begun now.
     fn go_on(&mut self) {
-        let now_ms = self.api.now_ms();
+        let now_ms = self.now_ms();
         for place in self.places.values_mut() {
             if let Some(desk) = &mut place.desk {
                 desk.cut(place.replica.log_start().0, now_ms);
@@ -531,10 +531,17 @@ impl QueueTask {
         handed
     }
 
+    /// The cluster time for this queue. A delayed record cannot be taken back once it is written to its topic,
+    /// so the schedule uses the earlier time if the brokers' clocks disagree.
+    fn now_ms(&self) -> i64 {
+        let time = self.api.parts().groups.peers().time();
+        if self.queue.id == schedule::ID { time.for_release() } else { time.now_ms() }
+    }
+
     /// When to look again if nothing happens.
     fn next_alarm(&self) -> Option<Instant> {
         let now = Instant::now();
-        let now_ms = self.api.now_ms();
+        let now_ms = self.now_ms();
         let desks = self.places.values().filter_map(|place| place.desk.as_ref());
         let event = desks.filter_map(Desk::next_event_ms).min();
         let event =

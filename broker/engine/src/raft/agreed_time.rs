@@ -212,6 +212,16 @@ struct Reading {
     doubt: Option<Doubt>,
 }
 
+impl Reading {
+    fn release_ms(self) -> i64 {
+        match self.doubt {
+            // All clocks agree on a jump, as after a long outage. Overdue records must not wait another hour.
+            Some(Doubt::New(_)) => self.median.later,
+            None | Some(Doubt::Apart(_) | Doubt::Divided) => self.median.earlier,
+        }
+    }
+}
+
 impl AgreedTime {
     pub(crate) fn new(clock: Clock) -> Self {
         Self { clock, table: Arc::default() }
@@ -235,6 +245,13 @@ impl AgreedTime {
     pub fn for_removal(&self) -> Result<i64, Doubt> {
         let reading = self.reading();
         reading.doubt.map_or(Ok(reading.median.earlier), Err)
+    }
+
+    /// The time that decides whether a delayed record is due, as Unix time in milliseconds. Of two candidate
+    /// times it is the earlier one, so that one fast clock among several releases nothing early.
+    #[must_use]
+    pub fn for_release(&self) -> i64 {
+        self.reading().release_ms()
     }
 
     /// Times that this broker may have recorded wrongly for new data, because its clock was set only shortly
@@ -426,6 +443,21 @@ mod tests {
             one.tell(2, 2 * T + 8 * DAY - own, Right);
             assert_eq!(one.reading(own).1, Err(Doubt::Divided));
         }
+    }
+
+    #[test]
+    fn one_fast_clock_releases_no_delayed_record_early() {
+        let release_ms = |view: &mut View, own| view.table.reading(own, view.now).release_ms();
+        for fast in [T + 1_000, T + 60_000, T + 8 * DAY] {
+            // The third broker has been down since this one started.
+            for (own, peer) in [(T, fast), (fast, T)] {
+                let mut view = View::new(Some(T));
+                view.tell(2, peer, Right);
+                assert_eq!(release_ms(&mut view, own), T, "own clock {own}, peer's {peer}");
+            }
+        }
+        let mut after_outage = View::new(Some(T - DAY));
+        assert_eq!(release_ms(&mut after_outage, T), T, "overdue records are released at once");
     }
 
     #[test]
