@@ -8,6 +8,9 @@ use super::{Answer, Nemesis, StrikeResult, Undo};
 
 /// Jumps of a wall clock, up to eight days, which is longer than any retention. Unit: ms.
 const JUMPS_MS: [i64; 8] = [-691_200_000, -3_600_000, -60_000, -1_000, 1_000, 60_000, 3_600_000, 691_200_000];
+/// Delayed records follow the median of the brokers' clocks, so their timing is only defined while most clocks
+/// are about right. In runs that check it, only the victim's clock jumps by more than this many milliseconds.
+const SMALL_JUMP_MS: i64 = 1_000;
 
 impl Nemesis {
     pub(super) fn down(&mut self, world: &mut World, how: Crash) -> StrikeResult {
@@ -64,6 +67,8 @@ impl Nemesis {
     pub(super) fn clock_jump(&mut self, world: &mut World) -> StrikeResult {
         let machine: Arc<Machine> = self.any(world)?;
         let at = usize::try_from(self.random.range(0..JUMPS_MS.len() as u64)).unwrap_or(0);
+        let is_limited = world.plan.load.delays && JUMPS_MS[at].abs() > SMALL_JUMP_MS;
+        let machine = if is_limited { world.machine(self.plan.victim) } else { machine };
         machine.set_skew(JUMPS_MS[at]);
         Ok(Answer::installed(&machine.name, format!("{} ms", JUMPS_MS[at])))
     }
