@@ -167,6 +167,10 @@ async fn producer_ids_without_a_transactional_id_belong_to_their_user() {
     let api = broker.node.api();
     let producer = Identity { id: api.init_producer(&by(named("anna"))).await.unwrap(), epoch: 0 };
     assert_eq!(write(api, "eve", stamped(producer, 0, false)).await, Err(ErrorCode::Denied));
+    let stamp =
+        wire::record::ProducerStamp { id: producer.id, epoch: 0, first_sequence: 5, last_sequence: 5 };
+    let adopted = api.adopt_producer(&by(named("eve")), partition(), stamp).await;
+    assert!(adopted.is_err_and(|error| api::is_producer_denial(&error)));
     assert_eq!(write(api, "anna", stamped(producer, 0, false)).await, Ok(false));
     assert_eq!(write(api, "anna", stamped(producer, 0, false)).await, Ok(true));
     let unissued = Identity { id: ProducerId(producer.id.0 + 1_000_000), epoch: 0 };

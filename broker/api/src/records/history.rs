@@ -106,12 +106,13 @@ impl Records {
         of: TopicPartition,
         first: ProducerStamp,
     ) -> BoxFuture<'_, Result<(), ApiError>> {
-        let deadline = context.deadline;
-        self.serve(self.admit(context, Operation::AdoptProducer, &[&of.topic]), async move {
+        let (deadline, context) = (context.deadline, context.clone());
+        self.serve(self.admit(&context, Operation::AdoptProducer, &[&of.topic]), async move {
             check_is_users(&of.topic)?;
             self.knows_level(level::ADOPTED, "partitions adopt no producers yet", deadline).await?;
             let image = self.parts().metadata.image();
             self.known_producer(&image, first.id, deadline).await?;
+            self.authorize_producer(&context, first.id, false)?;
             let replica = self.replica(&image, self.topic(&image, &of.topic)?, of.partition)?;
             if replica.is_leader() {
                 replica.adopt_producer(&first, deadline).await

@@ -45,13 +45,17 @@ impl Records {
         })
     }
 
+    fn is_exempt_from_acls(&self, context: &RequestContext) -> bool {
+        !self.is_secured() || context.principal == Principal::Broker
+    }
+
     /// Authorizes the producer id of each batch. Waits only if this broker does not know an id yet.
     pub(crate) async fn authorize_producers(
         &self,
         context: &RequestContext,
         batches: &Bytes,
     ) -> Result<(), ApiError> {
-        if !self.is_secured() || context.principal == Principal::Broker {
+        if self.is_exempt_from_acls(context) {
             return Ok(());
         }
         let mut previous = None;
@@ -68,12 +72,16 @@ impl Records {
         Ok(())
     }
 
-    fn authorize_producer(
+    /// Authorizes the use of a producer id that this broker knows.
+    pub(super) fn authorize_producer(
         &self,
         context: &RequestContext,
         producer: ProducerId,
         is_transactional: bool,
     ) -> Result<(), ApiError> {
+        if self.is_exempt_from_acls(context) {
+            return Ok(());
+        }
         let image = self.parts().metadata.image();
         let user = context.principal.name();
         let is_allowed = match image.transactions.transactional_id(producer) {
