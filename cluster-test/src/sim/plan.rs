@@ -124,6 +124,8 @@ impl Settings {
         storage.write_once_bytes = self.write_once_bytes;
         storage.reject_free_bytes = 8 * MIB;
         config.limits.tail_cache_bytes = 4 * MIB;
+        // The default depends on the host, and would enter the metadata log.
+        config.limits.replicas = Some(10_000);
         config.replica.lag_max_ms = u64::try_from(LAG_MAX.as_millis()).unwrap_or(u64::MAX);
         config.topics.default_partitions = 3;
         config.topics.default_rf = 3;

@@ -257,6 +257,11 @@ impl Metadata {
         self.core.saying(|broker| broker.short_of_room)
     }
 
+    /// The maximum number of replicas on this broker, as determined at startup.
+    pub fn replica_limit(&self) -> u32 {
+        self.core.config.replica_limit
+    }
+
     /// The brokers that get no replicas: they lack room, or refuse records for another reason.
     pub fn full(&self) -> BTreeSet<BrokerId> {
         self.core.full()

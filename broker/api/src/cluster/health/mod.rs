@@ -279,7 +279,7 @@ impl Api {
     /// A warning if this broker hosts nearly as many replicas as its limit allows, or more.
     pub(super) fn replica_limit_warning(&self) -> Option<String> {
         let hosted = self.parts().metadata.image().local_replicas(self.me).len() as u64;
-        let limit = u64::from(self.parts().config.limits.replica_limit());
+        let limit = u64::from(self.parts().metadata.replica_limit());
         (hosted * 100 >= limit * REPLICA_LIMIT_WARNING_PERCENT)
             .then(|| format!("{hosted} replicas are hosted here, and the limit is {limit} (limits.replicas)"))
     }
@@ -311,7 +311,7 @@ impl Api {
         let near_limit = self.replica_limit_warning();
         let details = json!({
             "logs": logs,
-            "replica_limit": self.parts().config.limits.replica_limit(),
+            "replica_limit": self.parts().metadata.replica_limit(),
             "not_open": missing,
             "size_bytes": bytes,
             "wal_bytes": self.parts().partitions.wal_bytes(),
