@@ -165,12 +165,7 @@ async fn first_unread(
         }
         for batch in &fetched.batches {
             let header = BatchHeader::parse(batch)?;
-            let is_aborted = header.is_transactional()
-                && fetched.aborted.iter().any(|one| {
-                    header.producer().is_some_and(|stamp| stamp.id == one.producer)
-                        && (one.first..one.last).contains(&header.base_offset)
-                });
-            let has_records = !header.is_control() && !is_aborted && header.record_count > 0;
+            let has_records = !header.is_control() && !fetched.is_aborted(&header) && header.record_count > 0;
             if has_records || read == SKIP_READS_MAX {
                 return Ok((offset < end).then_some((offset, header)));
             }

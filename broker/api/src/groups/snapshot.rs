@@ -142,9 +142,7 @@ fn without_aborted(fetched: &Fetched) -> Result<Bytes, ApiError> {
     let mut joined = BytesMut::new();
     for batch in &fetched.batches {
         let header = BatchHeader::parse(batch)?;
-        let producer = header.producer().filter(|_| header.is_transactional()).map(|stamp| stamp.id);
-        let mut aborted = fetched.aborted.iter().filter(|one| Some(one.producer) == producer);
-        if aborted.any(|one| (one.first..one.last).contains(&header.base_offset)) {
+        if fetched.is_aborted(&header) {
             joined
                 .extend_from_slice(&filler(header.base_offset..header.next_offset().0, fetched.leader_epoch));
         } else {

@@ -2,6 +2,7 @@
 
 use partition_log::ReadBatches;
 use wire::ids::{LeaderEpoch, Offset};
+use wire::record::BatchHeader;
 
 use super::transactions::Aborted;
 
@@ -32,6 +33,18 @@ pub struct Fetched {
     pub log_start: Offset,
     /// Epoch of the leader that the replica follows.
     pub leader_epoch: LeaderEpoch,
+}
+
+impl Fetched {
+    /// True if a batch of this response belongs to an aborted transaction. Only reads with [`Isolation::Stored`] report those.
+    #[must_use]
+    pub fn is_aborted(&self, header: &BatchHeader) -> bool {
+        let producer = header.producer().filter(|_| header.is_transactional()).map(|stamp| stamp.id);
+        let contains = |one: &Aborted| {
+            Some(one.producer) == producer && (one.first..one.last).contains(&header.base_offset)
+        };
+        self.aborted.iter().any(contains)
+    }
 }
 
 /// The requested offset.
