@@ -1,5 +1,7 @@
 //! AlterReplicaLogDirs. A broker has one log directory, so a move to that directory is a no-op. Reassignment plans name it.
 
+use std::collections::BTreeMap;
+
 use super::describe_log_dirs::DIRECTORY;
 use crate::call::Call;
 use crate::error::{self, NONE, UNKNOWN_TOPIC_OR_PARTITION};
@@ -30,10 +32,15 @@ const LOG_DIR_NOT_FOUND: i16 = 57;
 
 pub(super) async fn handle(call: Call, request: Request) -> Response {
     let mut results = Vec::new();
+    // Describing a topic is costly, and a request can name the same one many times.
+    let mut counts = BTreeMap::new();
     for Directory { path, topics } in request.dirs {
         for topic in topics {
-            let count =
-                if path == DIRECTORY { count_partitions(&call, &topic.name) } else { Err(LOG_DIR_NOT_FOUND) };
+            let count = if path == DIRECTORY {
+                *counts.entry(topic.name.clone()).or_insert_with(|| count_partitions(&call, &topic.name))
+            } else {
+                Err(LOG_DIR_NOT_FOUND)
+            };
             results.push(topic.map(|partition_index| {
                 let error_code = match count {
                     Ok(count) if usize::try_from(partition_index).is_ok_and(|index| index < count) => NONE,
