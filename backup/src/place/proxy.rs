@@ -28,12 +28,13 @@ impl Proxy {
             ApiError::new(ErrorCode::InvalidRequest, "HTTPS_PROXY is not a valid proxy address")
                 .hint("an address such as http://proxy.example:3128")
         };
-        let address = address.trim().trim_start_matches("http://");
+        let address = match address.trim().split_once("://") {
+            Some((scheme, rest)) if scheme.eq_ignore_ascii_case("http") => rest,
+            Some(_) => return Err(invalid()),
+            None => address.trim(),
+        };
         let (user, host) =
             address.rsplit_once('@').map_or((None, address), |(user, host)| (Some(user), host));
-        if address.contains("://") {
-            return Err(invalid());
-        }
         let uri = format!("http://{host}").parse().map_err(|_| invalid())?;
         let authorization =
             user.map(|user| format!("Basic {}", BASE64_STANDARD.encode(percent_decode(user))));
@@ -106,6 +107,11 @@ mod tests {
         ] {
             assert_eq!(proxy.applies_to(&uri.parse().unwrap()), applies, "{uri}");
         }
+    }
+
+    #[test]
+    fn the_scheme_is_case_insensitive() {
+        assert_eq!(proxy("HTTP://proxy.test:3128", "").unwrap().unwrap().uri.host(), Some("proxy.test"));
     }
 
     #[test]
