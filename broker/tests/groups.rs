@@ -417,6 +417,7 @@ async fn markers_and_aborted_records_are_no_lag_time_but_an_open_transaction_is_
         if hour.series.iter().any(|series| series.name == "lag" && series.counts.last() == Some(&Some(6))) {
             break;
         }
+        assert!(Instant::now() < context.deadline, "the chart never showed the lag: {:?}", hour.series);
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
     broker.stop().await;
