@@ -31,7 +31,7 @@ const RECORDS_MISSING: &str =
 /// A topic as it is to be restored.
 #[derive(Debug, Clone)]
 pub(crate) struct Picked {
-    /// What it was, cut to the moment.
+    /// The topic, truncated at `moment_ms`.
     pub(crate) topic: TopicCopy,
     /// The run that has its settings.
     pub(crate) run: Arc<Run>,
@@ -168,7 +168,7 @@ impl Scan<'_> {
     async fn run(&mut self, source: Source<'_>, later: &PartitionCopy) -> Result<PartitionCopy, ApiError> {
         let mut copy = self.earlier.clone();
         if !continues(&copy, later) {
-            self.go_back((i64::MIN, EXPIRED));
+            self.record_shortfall((i64::MIN, EXPIRED));
             return Ok(copy);
         }
         let stable = copy.stable();
@@ -190,7 +190,7 @@ impl Scan<'_> {
             hole => {
                 if let Some((end, reached_ms)) = hole {
                     self.end = end;
-                    self.go_back((reached_ms, COMPACTED));
+                    self.record_shortfall((reached_ms, COMPACTED));
                 }
                 // The next run has the transactions that the provisional files lack.
                 let from = if self.interval.obstacle.is_none() { stable } else { copy.end };
@@ -217,7 +217,7 @@ impl Scan<'_> {
                 self.exclusions.add_batch(header);
             }
         } else if is_before_cut && is_new && header.record_count > 0 {
-            // A later record may have an earlier time: what lies before the first late one was there at the moment.
+            // Timestamps need not ascend, so the cut is at the first record at or after `moment_ms`.
             self.exclusions.plain_end = first_since(batch, self.earlier.end, self.moment_ms)?;
             if self.exclusions.plain_end != Some(header.base_offset) {
                 self.end = self.exclusions.plain_end.unwrap_or(header.next_offset().0);
@@ -241,7 +241,7 @@ impl Scan<'_> {
         let decided_ms = stamp.map_or(header.max_timestamp, |stamp| stamp.decided_ms);
         match obstacle {
             Some(_) if is_in_previous => {}
-            Some(reason) => self.go_back((decided_ms, reason)),
+            Some(reason) => self.record_shortfall((decided_ms, reason)),
             None => {
                 let is_included = is_in_previous || decided_ms < until_ms;
                 self.exclusions.add_marker(header, is_included);
@@ -253,7 +253,7 @@ impl Scan<'_> {
         Ok(())
     }
 
-    fn go_back(&mut self, shortfall: Shortfall) {
+    fn record_shortfall(&mut self, shortfall: Shortfall) {
         self.shortfall = Some(self.shortfall.map_or(shortfall, |known| known.min(shortfall)));
     }
 }

@@ -113,7 +113,7 @@ impl Queues {
             .write_all_or_none(&context.principal, (&id, None, None), request.items, commit, context.deadline)
             .await;
         let image = self.parts().metadata.image();
-        // Whoever took it next would wait for a partition that is none of theirs.
+        // An id whose transaction is unfinished is not reused: the next request would wait for unrelated partitions.
         if image.transactions.get(&id).is_none_or(|one| one.state == State::Idle) {
             self.own_ids.put_back(id);
         }

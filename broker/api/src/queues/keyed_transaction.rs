@@ -33,7 +33,7 @@ impl KeyedTransaction {
             Self { id, checksum, is_used }
         };
         let id = transactional_id(principal, key);
-        let (known, by_name) = (image.transactions.get(&id), content(items, commit, None));
+        let (known, by_name) = (image.transactions.get(&id), request_checksum(items, commit, None));
         if image.feature_level < level::KEY_CHECKSUMS
             || known.is_some_and(|known| known.request == Some(by_name))
         {
@@ -42,8 +42,8 @@ impl KeyedTransaction {
         let topics = items.iter().filter_map(|item| image.topic(&item.topic));
         let created_ms: BTreeMap<TopicId, i64> = topics.map(|topic| (topic.id, topic.created_ms)).collect();
         let topic_ids = created_ms.keys().fold(0, |sum, id| crc32c::crc32c_append(sum, id.0.as_bytes()));
-        let checksum = content(items, commit, Some(topic_ids));
-        // The key is free again if all topics are newer than its last use. If only some are, the request is refused, because it would
+        let checksum = request_checksum(items, commit, Some(topic_ids));
+        // The key is free again if all topics are newer than its last use. If only some are, the request is rejected, because it would
         // write to the others twice. A retry is recognised by its checksum alone, so clock skew cannot cause a duplicate.
         let is_free_again = known.is_some_and(|known| {
             is_used(known)
@@ -79,7 +79,11 @@ fn is_used(transaction: &Transaction) -> bool {
 ///
 /// Without `topic_ids` it is the checksum used below [`level::KEY_CHECKSUMS`]. With them, it does not depend on how a frontend split the
 /// records into items.
-fn content(items: &[ProduceItem], commit: Option<&CommitOffsetsRequest>, topic_ids: Option<u32>) -> u32 {
+fn request_checksum(
+    items: &[ProduceItem],
+    commit: Option<&CommitOffsetsRequest>,
+    topic_ids: Option<u32>,
+) -> u32 {
     let mut sum = topic_ids.unwrap_or(0);
     let mut add = |part: &[u8]| {
         sum = crc32c::crc32c_append(sum, &part.len().to_le_bytes());

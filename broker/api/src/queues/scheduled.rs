@@ -128,7 +128,7 @@ impl Queues {
     }
 
     /// Some of the overdue records that their topics reject, for `explain`.
-    pub(crate) async fn refused_scheduled(&self, deadline: Instant) -> Vec<ScheduledRecord> {
+    pub(crate) async fn rejected_scheduled(&self, deadline: Instant) -> Vec<ScheduledRecord> {
         let image = self.parts().metadata.image();
         let Some(queue) = queue(&image) else { return Vec::new() };
         let asked = self.leaders_of_queue(&image, &queue).into_iter().map(|leader| async move {

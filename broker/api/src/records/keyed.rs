@@ -120,7 +120,7 @@ impl IdempotencyKey {
         feature_level: u32,
     ) -> RecordBatchBuilder {
         let (epoch, first) = match again {
-            // No partition writes a batch with this number: it refuses it in one way if it knows the producer, and in another if not.
+            // A probe. The partition always rejects this sequence number, and the error shows whether it knows the producer.
             Again::Asked => (0, NEVER_NEXT),
             _ if feature_level < level::KEY_CHECKSUMS => (0, 0),
             Again::ByContent { with_times } => {

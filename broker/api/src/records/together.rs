@@ -167,7 +167,7 @@ impl Records {
             let (records, replies): (Vec<_>, Vec<_>) =
                 waiting.into_iter().map(|waiting| (waiting.record, waiting.reply)).unzip();
             let Ok((result, append_ms)) = self.write_gathered(line, records.clone(), deadline).await else {
-                // The topic's settings have changed, perhaps, and it still takes some of the records.
+                // The topic's settings may have changed, and it may still accept some of the records.
                 for (record, reply) in records.into_iter().zip(replies) {
                     let written = self.write_gathered(line, vec![record], deadline).await;
                     drop(reply.send(written.unwrap_or_else(|error| {
@@ -178,7 +178,7 @@ impl Records {
                 }
                 continue;
             };
-            // Who is gone does not mind any answer.
+            // Sending fails only if the caller has cancelled.
             for (place, reply) in (0..).zip(replies) {
                 let own = result.clone().map(|whole| Receipt {
                     base_offset: whole.base_offset.map(|base| Offset(base.0 + place)),

@@ -112,8 +112,8 @@ impl Applied {
         }
         let of_groups: Vec<(Vec<u8>, &Fields)> =
             image.group_fields.iter().map(|(id, fields)| (group_key(id), fields)).collect();
-        for some in of_groups.chunks(GROUP_FIELDS_PER_PART) {
-            bytes.extend(codec::encode(codec::GAINED, &some)?);
+        for chunk in of_groups.chunks(GROUP_FIELDS_PER_PART) {
+            bytes.extend(codec::encode(codec::GAINED, &chunk)?);
         }
         for queue in image.queues.values() {
             bytes.extend(codec::encode(codec::QUEUE, &stored_queue(queue)?)?);
@@ -177,7 +177,7 @@ const MARKED_AT_ONCE: usize = 1_000;
 /// Groups whose fields share one part of a snapshot. With the largest tables of losses, a part can hold 80.
 const GROUP_FIELDS_PER_PART: usize = 64;
 
-/// Partitions and offsets of transactions that stand in one part of a snapshot, counting one more for each transaction and for
+/// Partitions and offsets of transactions in one part of a snapshot, counting one more for each transaction and for
 /// each 256 bytes of its id.
 const TRANSACTIONS_WEIGHT: usize = 20_000;
 

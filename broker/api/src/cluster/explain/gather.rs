@@ -162,7 +162,7 @@ impl Api {
         if !matches!(subject.kind, Kind::Cluster | Kind::Topic) {
             return by_topic;
         }
-        let mut records = self.refused_scheduled(deadline).await;
+        let mut records = self.rejected_scheduled(deadline).await;
         records.sort_by_key(|record| record.deliver_at_ms);
         for record in records {
             let error = record.error.as_ref().map(|error| error.message.clone()).unwrap_or_default();

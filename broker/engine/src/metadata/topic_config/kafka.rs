@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
-/// What such labels begin with.
+/// Prefix of the labels that store these settings.
 pub const LABEL: &str = "kafka/";
 /// Kafka's name of [`crate::metadata::cleanup::MAX_COMPACTION_LAG_MS`].
 pub const MAX_COMPACTION_LAG: &str = "max.compaction.lag.ms";
@@ -19,73 +19,73 @@ pub const UNLIMITED_LAG_MS: u64 = i64::MAX.unsigned_abs();
 const TRANSIENT: [&str; 2] =
     ["follower.replication.throttled.replicas", "leader.replication.throttled.replicas"];
 
-/// What Kafka takes for a setting.
+/// The values that Kafka accepts for a setting.
 #[derive(Debug, Clone, Copy)]
-enum Takes {
+enum ValueType {
     Boolean,
-    /// A whole number from this one on, of 32 or 64 bits.
+    /// A 32-bit integer with this minimum.
     Int(i32),
+    /// A 64-bit integer with this minimum.
     Long(i64),
     Version,
-    /// Replicas of partitions.
+    /// A list of `partition:broker` pairs, or `*`.
     Replicas,
     OneOf(&'static [&'static str]),
     /// Only `false`, for this reason.
     False(&'static str),
 }
 
-/// What Kafka calls kinds of compression.
+/// Values of `compression.type`.
 const COMPRESSIONS: [&str; 6] = ["uncompressed", "zstd", "lz4", "snappy", "gzip", "producer"];
 
-/// How Kafka's brokers tune their files, compress what came otherwise, and which times they refuse. Programs send them along, and nothing here is
-/// worse without them. [`MAX_COMPACTION_LAG`] is the exception.
-const SETTINGS: [(&str, Takes); 23] = [
-    ("compression.type", Takes::OneOf(&COMPRESSIONS)),
-    ("file.delete.delay.ms", Takes::Long(0)),
-    ("flush.messages", Takes::Long(1)),
-    ("flush.ms", Takes::Long(0)),
-    ("follower.replication.throttled.replicas", Takes::Replicas),
-    ("index.interval.bytes", Takes::Int(0)),
-    ("leader.replication.throttled.replicas", Takes::Replicas),
-    ("local.retention.bytes", Takes::Long(-2)),
-    ("local.retention.ms", Takes::Long(-2)),
-    (MAX_COMPACTION_LAG, Takes::Long(1)),
-    ("message.downconversion.enable", Takes::Boolean),
-    ("message.format.version", Takes::Version),
-    ("message.timestamp.after.max.ms", Takes::Long(0)),
-    ("message.timestamp.before.max.ms", Takes::Long(0)),
-    ("message.timestamp.difference.max.ms", Takes::Long(0)),
-    ("preallocate", Takes::Boolean),
-    ("remote.log.copy.disable", Takes::Boolean),
-    ("remote.log.delete.on.disable", Takes::Boolean),
-    ("remote.storage.enable", Takes::False("all records are on the brokers' own disks")),
-    ("segment.index.bytes", Takes::Int(4)),
-    ("segment.jitter.ms", Takes::Long(0)),
-    ("segment.ms", Takes::Long(1)),
-    ("unclean.leader.election.enable", Takes::False("only a replica that has everything becomes leader")),
+/// Settings that Kafka tools send routinely. They are validated as Kafka does, and only [`MAX_COMPACTION_LAG`] has an effect.
+const SETTINGS: [(&str, ValueType); 23] = [
+    ("compression.type", ValueType::OneOf(&COMPRESSIONS)),
+    ("file.delete.delay.ms", ValueType::Long(0)),
+    ("flush.messages", ValueType::Long(1)),
+    ("flush.ms", ValueType::Long(0)),
+    ("follower.replication.throttled.replicas", ValueType::Replicas),
+    ("index.interval.bytes", ValueType::Int(0)),
+    ("leader.replication.throttled.replicas", ValueType::Replicas),
+    ("local.retention.bytes", ValueType::Long(-2)),
+    ("local.retention.ms", ValueType::Long(-2)),
+    (MAX_COMPACTION_LAG, ValueType::Long(1)),
+    ("message.downconversion.enable", ValueType::Boolean),
+    ("message.format.version", ValueType::Version),
+    ("message.timestamp.after.max.ms", ValueType::Long(0)),
+    ("message.timestamp.before.max.ms", ValueType::Long(0)),
+    ("message.timestamp.difference.max.ms", ValueType::Long(0)),
+    ("preallocate", ValueType::Boolean),
+    ("remote.log.copy.disable", ValueType::Boolean),
+    ("remote.log.delete.on.disable", ValueType::Boolean),
+    ("remote.storage.enable", ValueType::False("all records are on the brokers' own disks")),
+    ("segment.index.bytes", ValueType::Int(4)),
+    ("segment.jitter.ms", ValueType::Long(0)),
+    ("segment.ms", ValueType::Long(1)),
+    ("unclean.leader.election.enable", ValueType::False("only a replica that has everything becomes leader")),
 ];
 
-impl Takes {
-    /// True for what Kafka takes as well.
-    fn fits(self, text: &str) -> bool {
+impl ValueType {
+    /// True if Kafka accepts this value.
+    fn accepts(self, text: &str) -> bool {
         let text = text.trim();
         match self {
             Self::Boolean => ["true", "false"].iter().any(|word| text.eq_ignore_ascii_case(word)),
-            Self::Int(least) => text.parse().is_ok_and(|number: i32| number >= least),
-            Self::Long(least) => text.parse().is_ok_and(|number: i64| number >= least),
-            Self::Version => text.starts_with(|sign: char| sign.is_ascii_digit()) && text.contains('.'),
+            Self::Int(min) => text.parse().is_ok_and(|number: i32| number >= min),
+            Self::Long(min) => text.parse().is_ok_and(|number: i64| number >= min),
+            Self::Version => text.starts_with(|first: char| first.is_ascii_digit()) && text.contains('.'),
             Self::Replicas => text == "*" || text.is_empty() || text.split(',').all(is_replica),
             Self::OneOf(words) => words.contains(&text),
             Self::False(_) => text.eq_ignore_ascii_case("false"),
         }
     }
 
-    /// The same for people.
-    fn told(self) -> String {
+    /// Describes the valid values, for an error hint.
+    fn hint(self) -> String {
         match self {
             Self::Boolean => "true or false".to_owned(),
-            Self::Int(least) => format!("a whole number from {least} to {}", i32::MAX),
-            Self::Long(least) => format!("a whole number from {least} on"),
+            Self::Int(min) => format!("a whole number from {min} to {}", i32::MAX),
+            Self::Long(min) => format!("a whole number from {min} on"),
             Self::Version => "a version such as 3.0".to_owned(),
             Self::Replicas => "* or partitions with their brokers, such as 0:1,1:2".to_owned(),
             Self::OneOf(words) => words.join(", "),
@@ -94,7 +94,7 @@ impl Takes {
     }
 }
 
-/// A partition and a broker.
+/// True for a `partition:broker` pair.
 fn is_replica(text: &str) -> bool {
     let is_number = |text: &str| text.parse::<u32>().is_ok();
     text.trim().split_once(':').is_some_and(|(partition, broker)| is_number(partition) && is_number(broker))
@@ -111,21 +111,21 @@ pub fn label(name: &str) -> Option<String> {
     (!TRANSIENT.contains(&name)).then(|| format!("{LABEL}{name}"))
 }
 
-/// Fails for a value that Kafka does not take for one of these settings.
+/// Validates the value of one of these settings. Other names are ignored.
 ///
 /// # Errors
-/// `InvalidConfig`, with what it takes.
+/// `InvalidConfig`, with the valid values as its hint.
 pub fn check(name: &str, value: &str) -> Result<(), ApiError> {
     match SETTINGS.iter().find(|(known, _)| *known == name) {
-        Some((_, takes)) if !takes.fits(value) => {
+        Some((_, value_type)) if !value_type.accepts(value) => {
             let message = format!("{name} cannot be {value:?}");
-            Err(ApiError::new(ErrorCode::InvalidConfig, message).hint(takes.told()))
+            Err(ApiError::new(ErrorCode::InvalidConfig, message).hint(value_type.hint()))
         }
         _ => Ok(()),
     }
 }
 
-/// What a topic keeps: names and values.
+/// The names and values of the settings that are stored in these labels.
 pub fn all(labels: &BTreeMap<String, String>) -> impl Iterator<Item = (&str, &str)> {
     labels.iter().filter_map(|(label, value)| Some((label.strip_prefix(LABEL)?, value.as_str())))
 }
@@ -141,7 +141,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_setting_without_effect_takes_what_kafka_takes() {
+    fn values_are_validated_as_in_kafka() {
         let good = [
             ("segment.ms", "604800000"),
             ("segment.ms", " 1 "),
@@ -164,10 +164,14 @@ mod tests {
             ("compression.type", "best", "zstd"),
             ("follower.replication.throttled.replicas", "0:1,x", "0:1"),
         ];
-        for (name, value, told) in bad {
-            let refused = check(name, value).unwrap_err();
-            assert!(refused.code == ErrorCode::InvalidConfig && refused.hint.contains(told), "{refused:?}");
+        for (name, value, hint) in bad {
+            let error = check(name, value).unwrap_err();
+            assert!(error.code == ErrorCode::InvalidConfig && error.hint.contains(hint), "{error:?}");
         }
-        assert!(SETTINGS.iter().all(|(_, takes)| !takes.fits("soon") && !takes.told().is_empty()));
+        assert!(
+            SETTINGS
+                .iter()
+                .all(|(_, value_type)| !value_type.accepts("soon") && !value_type.hint().is_empty())
+        );
     }
 }
