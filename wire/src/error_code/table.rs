@@ -190,8 +190,8 @@ errors! {
         "choose a name such as orders.eu-1";
     InvalidPartitionCount: "ALT-2103", "invalid_partition_count", INVALID_ARGUMENT, http 400, kafka 37, retriable false, definite true,
         "the number of partitions is not allowed",
-        "Partitions cannot become fewer, or records would lose their place.",
-        "choose a number from 1 to 10,000 that is not below what the topic has";
+        "The partition count of a topic cannot decrease, and no broker can host more replicas than its limit (limits.replicas).",
+        "choose a number from 1 to 10,000 that is not below what the topic has; at the replica limit, delete unused topics or add brokers";
     InvalidReplicationFactor: "ALT-2104", "invalid_replication_factor", INVALID_ARGUMENT, http 400, kafka 38, retriable false, definite true,
         "the replication factor is not allowed",
         "A partition has 1 to 7 replicas. Odd numbers are sensible: 3 survive the loss of one broker and 5 of two, but 4 no more than 3.",
