@@ -79,6 +79,7 @@ causes! {
     LagUnknown: "lag-unknown", Threatens, "The leader of a partition did not report the lag of a group or queue.";
     WrongClock: "wrong-clock", Threatens, "The clock of a broker is wrong: it removes nothing by age.";
     DiskLow: "disk-low", Threatens, "The disk of a broker is nearly full.";
+    ReplicaLimit: "replica-limit", Threatens, "A broker hosts at least 90% of the replicas that its limit allows.";
 }
 
 /// How sure a cause is.

@@ -95,6 +95,8 @@ facts! {
         certificate_ends_ms: Option<i64>,
         /// Bytes that were written to it during the last minute.
         bytes_in: Option<u64>,
+        /// The replicas that it hosts and its limit, if it is near that limit or above it.
+        replicas_near_limit: Option<(u64, u64)>,
     }
 
     /// The disk of a broker.

@@ -159,7 +159,30 @@
 
 - explain: queue mail
   expect: records-removed
+  state: threatened
   facts: { queues: { mail: { removed: 5000 } } }
+
+- explain: queue mail
+  expect: records-removed
+  state: stopped
+  facts: { queues: { mail: { removed: 5000, open: 900, leased: 3, oldest_ms: 90000 } } }
+
+- explain: group billing
+  expect: records-removed
+  state: threatened
+  facts: &resumed
+    groups: { billing: { partitions: { orders/0: { committed: 6000, removed: 5000, removed_ms: 990000 } } } }
+
+- explain: cluster
+  expect: records-removed
+  state: threatened
+  facts: *resumed
+
+- explain: cluster
+  expect: replica-limit
+  state: threatened
+  says: ["broker 1 hosts 9 replicas, and its limit is 10"]
+  facts: { brokers: { 1: { replicas_near_limit: [9, 10] } } }
 
 - explain: queue mail
   expect: nobody-reads

@@ -51,6 +51,7 @@ pub(super) fn some(facts: &Facts, ids: &BTreeSet<u32>) -> Found {
             wrong_clock(*id, broker),
             certificate(facts, *id, broker),
             busy(facts, *id, broker),
+            replica_limit(*id, broker),
         ];
         found.causes.extend(causes.into_iter().flatten());
     }
@@ -161,6 +162,16 @@ fn far_away(facts: &Facts, id: u32, broker: &Broker) -> Option<Cause> {
 
 fn nearest(broker: &Broker) -> Option<u64> {
     broker.round_trips_us.values().min().copied()
+}
+
+fn replica_limit(id: u32, broker: &Broker) -> Option<Cause> {
+    let (hosted, limit) = broker.replicas_near_limit?;
+    let text = format!(
+        "broker {id} hosts {}, and its limit is {limit} (limits.replicas)",
+        counted(hosted, "replica")
+    );
+    let effects = vec!["topics and partitions beyond the limit cannot be created".to_owned()];
+    Some(Cause::new(Code::ReplicaLimit, text).effects(effects).next("altair-cli topic list"))
 }
 
 fn wrong_clock(id: u32, broker: &Broker) -> Option<Cause> {

@@ -113,8 +113,12 @@ fn removed(facts: &Facts, name: &str, group: &Group) -> Found {
     }
     let effects = vec!["they are gone; the group goes on with the first record there is".to_owned()];
     let next = format!("altair-cli topic describe {}", word(topic));
+    // A group that has committed past every gap works again, but its retention may still be too short.
+    let has_resumed =
+        group.partitions.values().all(|reading| reading.removed == 0 || reading.removed_ms.is_some());
+    let weight = if has_resumed { Weight::Threatens } else { Weight::Stops };
     Found {
-        causes: vec![Cause::new(Code::RecordsRemoved, text).effects(effects).next(next)],
+        causes: vec![Cause::new(Code::RecordsRemoved, text).weighs(weight).effects(effects).next(next)],
         ..Found::default()
     }
 }

@@ -26,8 +26,11 @@ pub(super) fn one(facts: &Facts, name: &str, late_ms: u64) -> Found {
             "{} were removed before {name} had done them, during the last hour",
             counted(queue.removed, "record")
         );
+        let weight = if is_late { Weight::Stops } else { Weight::Threatens };
         found.causes.push(
-            Cause::new(Code::RecordsRemoved, text).next(format!("altair-cli group describe {}", word(name))),
+            Cause::new(Code::RecordsRemoved, text)
+                .weighs(weight)
+                .next(format!("altair-cli group describe {}", word(name))),
         );
     }
     if queue.paused && queue.open > 0 {

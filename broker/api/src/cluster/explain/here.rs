@@ -102,6 +102,7 @@ impl Api {
             round_trips_us,
             certificate_ends_ms: parts.tls.as_ref().map(|tls| tls.ends_ms()),
             bytes_in: Some(self.0.traffic.minute_in()),
+            replicas_near_limit: self.replicas_near_limit(),
             ..Broker::default()
         }
     }

@@ -276,12 +276,17 @@ impl Api {
         text
     }
 
-    /// A warning if this broker hosts nearly as many replicas as its limit allows, or more.
-    pub(super) fn replica_limit_warning(&self) -> Option<String> {
+    /// The replicas that this broker hosts and its limit, if it is near that limit or above it.
+    pub(super) fn replicas_near_limit(&self) -> Option<(u64, u64)> {
         let hosted = self.parts().metadata.image().local_replicas(self.me).len() as u64;
         let limit = u64::from(self.parts().metadata.replica_limit());
-        (hosted * 100 >= limit * REPLICA_LIMIT_WARNING_PERCENT)
-            .then(|| format!("{hosted} replicas are hosted here, and the limit is {limit} (limits.replicas)"))
+        (hosted * 100 >= limit * REPLICA_LIMIT_WARNING_PERCENT).then_some((hosted, limit))
+    }
+
+    /// The health warning for [`Api::replicas_near_limit`].
+    pub(super) fn replica_limit_warning(&self) -> Option<String> {
+        let (hosted, limit) = self.replicas_near_limit()?;
+        Some(format!("{hosted} replicas are hosted here, and the limit is {limit} (limits.replicas)"))
     }
 
     fn partition_logs(&self) -> ComponentHealth {
