@@ -136,11 +136,20 @@ impl Global {
     /// The flags that another command needs to reach the same cluster as the same user, each with a leading space. Values that are in
     /// the environment are left out.
     pub(crate) fn connection_flags(&self, env: impl Fn(&str) -> Option<String>) -> String {
+        self.flags_for(self.user.as_deref(), env)
+    }
+
+    /// The connection flags without `--user`, for a command that an administrator has to run.
+    pub(crate) fn admin_flags(&self, env: impl Fn(&str) -> Option<String>) -> String {
+        self.flags_for(None, env)
+    }
+
+    fn flags_for(&self, user: Option<&str>, env: impl Fn(&str) -> Option<String>) -> String {
         let mut flags = String::new();
         for (flag, variable, value) in [
             ("--addr", ADDRESSES, self.addr.join(",")),
             ("--ca", "ALTAIR_CA", self.ca.clone().unwrap_or_default()),
-            ("--user", "ALTAIR_USER", self.user.clone().unwrap_or_default()),
+            ("--user", "ALTAIR_USER", user.unwrap_or_default().to_owned()),
         ] {
             if value.is_empty() || env(variable).as_ref() == Some(&value) {
                 continue;

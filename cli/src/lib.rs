@@ -67,7 +67,8 @@ fn run_line(args: Vec<OsString>, broker: Option<SocketAddr>) -> ExitCode {
         Err(error) => return usage(&suggestions::improve(error, &args)),
     };
     let program = if is_part_of_altair { PART_OF_ALTAIR } else { "altair-cli" };
-    terminal::propose(program, &cli.global.connection_flags(|name| std::env::var(name).ok()));
+    let env = |name: &str| std::env::var(name).ok();
+    terminal::propose(program, &cli.global.connection_flags(env), &cli.global.admin_flags(env));
     let named = Named::by(&cli);
     if cli.global.addr.is_empty() {
         cli.global.addr = dev_cluster::addresses(broker.map(|address| address.to_string()));

@@ -7,24 +7,30 @@ use std::sync::OnceLock;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 use wire::api_error::ApiError;
+use wire::error_code::ErrorCode;
 
 use crate::exit::Failure;
 use crate::visible;
 
 /// How this program is called, with the brokers that it was told to ask, if that is not `altair-cli` alone.
 static PROGRAM: OnceLock<String> = OnceLock::new();
+/// [`PROGRAM`] without `--user`, for commands that an administrator has to run.
+static ADMIN_PROGRAM: OnceLock<String> = OnceLock::new();
 
 /// Makes proposed commands begin like the user's own. Otherwise they would ask other brokers, or would not be found where
 /// only the server's binary is installed.
-pub(crate) fn propose(program: &str, connection_flags: &str) {
+pub(crate) fn propose(program: &str, connection_flags: &str, admin_flags: &str) {
     // A second call in one process changes nothing.
     let _ = PROGRAM.set(format!("{program}{connection_flags} "));
+    let _ = ADMIN_PROGRAM.set(format!("{program}{admin_flags} "));
 }
 
 /// Prints an error: what happened, why, what to do, and the command for it if there is one.
 pub(crate) fn print_error(error: &ApiError, command: Option<String>) {
     let command = command.map(|command| format!("\n  run: {command}")).unwrap_or_default();
-    let text = said(&format!("{error}{command}"));
+    // The user who was denied cannot grant the permission.
+    let program = if error.code == ErrorCode::Denied { &ADMIN_PROGRAM } else { &PROGRAM };
+    let text = sanitize(with_program(&format!("{error}{command}"), program));
     let mut err = io::stderr().lock();
     // Nothing can be done if even standard error is closed.
     let _ = match text.split_once(": ") {
@@ -45,12 +51,19 @@ pub(crate) fn warn(warnings: &[String]) {
 
 /// Rewrites the commands in a text so that they reach the same cluster as the user's own.
 pub(crate) fn with_connection_flags(text: &str) -> String {
-    text.replace("altair-cli ", PROGRAM.get().map_or("altair-cli ", String::as_str))
+    with_program(text, &PROGRAM)
+}
+
+fn with_program(text: &str, program: &OnceLock<String>) -> String {
+    text.replace("altair-cli ", program.get().map_or("altair-cli ", String::as_str))
 }
 
 /// Text as standard error takes it: what came from others must not steer a terminal.
 fn said(text: &str) -> String {
-    let text = with_connection_flags(text);
+    sanitize(with_connection_flags(text))
+}
+
+fn sanitize(text: String) -> String {
     if io::stderr().is_terminal() { visible::text(&text).into_owned() } else { text }
 }
 

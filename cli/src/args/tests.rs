@@ -116,6 +116,7 @@ fn suggested_commands_repeat_the_connection_flags() {
     assert_eq!(global.connection_flags(|_| None), " --addr a:1,b:2 --ca 'my ca.crt' --user ann --tls");
     let env = |name: &str| (name == "ALTAIR_CA").then(|| "my ca.crt".to_owned());
     assert_eq!(global.connection_flags(env), " --addr a:1,b:2 --user ann --tls");
+    assert_eq!(global.admin_flags(env), " --addr a:1,b:2 --tls");
 }
 
 #[test]
