@@ -139,7 +139,10 @@ impl Search<'_> {
                 Some(_) => "was compacted since then, so its keys of that time are lost",
                 None => "had no record then",
             };
-            return Err(self.unknown(&format!("topic {name:?} {problem}; the first run is of {first}")));
+            let error = self.unknown(&format!("topic {name:?} {problem}; the first run is of {first}"));
+            return Err(
+                error.hint(format!("choose a later time, such as {first}, or restore without a time"))
+            );
         }
         Ok(all)
     }

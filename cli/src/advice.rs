@@ -103,6 +103,10 @@ impl Named {
         if error.code == ErrorCode::Denied {
             return missing_right(&error.message, self.topic_right);
         }
+        // The topic is unsuitable for dead letters, so creating it does not help.
+        if error.code == ErrorCode::NoDeadLetterTopic && error.next_step().contains("another topic") {
+            return None;
+        }
         let after_doubt = self.after_doubt.filter(|_| error.code == ErrorCode::OutcomeUnknown);
         let known = after_doubt.or_else(|| error.code.command());
         let mut command = self.of_undelete(error.code).or_else(|| known.map(str::to_owned))?;
@@ -325,6 +329,13 @@ mod tests {
             let command = format!("altair-cli acl add --principal alice --allow {right} --topic orders");
             assert_eq!(advised(line, ErrorCode::Denied, refused), Some(command));
         }
+    }
+
+    #[test]
+    fn an_unsuitable_dead_letter_topic_is_not_suggested_for_creation() {
+        let named = Named { topics: vec!["jobs".into()], ..Named::default() };
+        let error = ApiError::new(ErrorCode::NoDeadLetterTopic, "the queue reads \"jobs\" itself");
+        assert_eq!(named.command_for(&error.hint("name another topic")), None);
     }
 
     #[test]

@@ -68,7 +68,11 @@ async fn check_topic(client: &Client, args: &Produce) -> Result<u32, Failure> {
     let partitions = client.partitions_to_write(&args.topic).await?;
     match args.partition {
         Some(partition) if partition >= partitions => {
-            let message = format!("topic {:?} has {partitions} partitions, numbered from 0", args.topic);
+            let message = format!(
+                "topic {:?} has {}, numbered from 0",
+                args.topic,
+                crate::convert::counted(partitions.into(), "partition")
+            );
             Err(Failure::new(ErrorCode::UnknownPartition, message))
         }
         _ => Ok(partitions),

@@ -190,11 +190,11 @@ kind! {
 /// Scripts read the broker's numbers, `people` what they may type.
 fn described(topic: &pb::TopicInfo, people: bool) -> String {
     let mut text = format!(
-        "topic {}   {}\nid {}   {} partitions   replication factor {}",
+        "topic {}   {}\nid {}   {}   replication factor {}",
         topic.name,
         topic_status(topic),
         topic.topic_id,
-        topic.partitions.len(),
+        convert::counted(topic.partitions.len() as u64, "partition"),
         topic.replication_factor
     );
     // Writing to a String cannot fail.

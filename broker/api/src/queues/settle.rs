@@ -118,7 +118,7 @@ fn refused(lease: &Lease, fault: LeaseFault) -> ApiError {
         LeaseFault::Done => ApiError::new(ErrorCode::LeaseLost, format!("{lease} is done already")),
         LeaseFault::RanOut => {
             ApiError::new(ErrorCode::LeaseLost, format!("the lease {lease} holds no longer")).reason(
-                "it ran out, or ended when the queue was moved or a leader took it up anew: the record is handed out again",
+                "it ran out, ended with a seek or a leader change, or names offsets that were not delivered with it: unfinished records are delivered again",
             )
         }
         LeaseFault::Behind => {

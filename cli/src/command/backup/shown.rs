@@ -12,7 +12,7 @@ kind! {
     name: "string", "the topic; after a restore, its name in the cluster" = name;
     topic_id: "string", "id of the topic that was copied" = copy.id;
     partition_count: "number", "how many partitions it has" = copy.partitions.len();
-    records: "number", "records in the backup" = copy.records();
+    records: "number", "offsets in the backup, including transaction markers" = copy.records();
     size_bytes: "number", "size of the files that the topic needs" = copy.bytes();
     moment_ms: "number", "the topic is as it was then, ms since the Unix epoch" = moment_ms;
 }

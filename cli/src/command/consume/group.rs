@@ -225,7 +225,10 @@ fn stuck(waited: Duration, member: &GroupConsumer, group: &str) -> Failure {
     let reason = match (member.member(), member.assignment().len()) {
         (None, _) => "this consumer is not a member of the group yet".to_owned(),
         (_, 0) => "the group has assigned no partition to this consumer".to_owned(),
-        (_, count) => format!("{} could not be read to the end", counted(count as u64, "partition")),
+        (_, count) => format!(
+            "{} could not be read to the end; a partition is also withheld while an open transaction has pending offsets for it",
+            counted(count as u64, "partition")
+        ),
     };
     Failure::Api(ApiError::new(ErrorCode::Timeout, message).reason(reason).hint(format!(
         "--follow waits without a limit; to see who has the partitions: altair-cli group describe {}",

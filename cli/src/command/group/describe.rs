@@ -112,7 +112,12 @@ fn page(group: &pb::GroupDescription) -> String {
     let _ = match &group.last_rebalance {
         Some(last) => {
             let when = time(last.time_ms).map(|ms| format!(" at {}", time_text(ms))).unwrap_or_default();
-            write!(page, "\nlast rebalance{when}: {}; {} partitions moved", last.reason, last.moved)
+            write!(
+                page,
+                "\nlast rebalance{when}: {}; {} moved",
+                last.reason,
+                counted(last.moved.into(), "partition")
+            )
         }
         None if summary.generation == 0 => write!(page, "\nno rebalance yet"),
         // Kafka's clients share out partitions by themselves, and do not say why.

@@ -9,10 +9,13 @@ use crate::candidates;
 #[derive(Debug, Subcommand)]
 pub(crate) enum Quota {
     /// Limit what a user, a client or a topic uses at each broker. Limits that are not named stay as they are
-    #[command(after_help = "Examples:\n  \
+    #[command(
+        after_help = "Each limit falls back to that of '*' separately: a user with only --fetch keeps the --produce limit of '*'.\n\n\
+        Examples:\n  \
         altair-cli quota set --principal alice --produce 10MiB --fetch 50MiB\n  \
         altair-cli quota set --principal '*' --connections 100\n  \
-        altair-cli quota set --topic orders --produce none")]
+        altair-cli quota set --topic orders --produce none"
+    )]
     Set {
         #[command(flatten)]
         whose: Whose,
@@ -57,7 +60,7 @@ fn count(text: &str) -> Result<Limit, String> {
 #[derive(Debug, Clone, Default, Args)]
 #[group(required = true, multiple = false)]
 pub(crate) struct Whose {
-    /// A user, or '*' for each without a quota of its own
+    /// A user, or '*' for the default of each user
     #[arg(long = "principal", value_name = "NAME")]
     pub(crate) user: Option<String>,
     /// What a client calls itself, or '*'

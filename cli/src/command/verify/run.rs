@@ -22,7 +22,7 @@ use super::topic::{self, removal};
 use super::verdict::{judge, show, unbelievable, verdict};
 use super::{live, transfers};
 use crate::context::Context;
-use crate::convert::duration_text;
+use crate::convert::{counted, duration_text};
 use crate::exit::{ERROR, Failure};
 use crate::interrupt::Interrupts;
 use crate::terminal;
@@ -94,10 +94,10 @@ impl Run<'_> {
     async fn to_the_verdict(&self) -> Result<(), Failure> {
         let duration = self.duration();
         self.say(&format!(
-            "topic {}: {} partitions, {} replicas; {} writers and {} readers for {}",
+            "topic {}: {}, {}; {} writers and {} readers for {}",
             self.name,
-            self.args.partitions,
-            self.rf,
+            counted(self.args.partitions.into(), "partition"),
+            counted(self.rf.into(), "replica"),
             self.args.writers,
             self.args.readers,
             duration_text(u64::try_from(duration.as_millis()).unwrap_or(u64::MAX))

@@ -16,6 +16,7 @@ use engine::metadata::level;
 use engine::metadata::loads::Loads;
 use futures::future::BoxFuture;
 use tokio::time::Instant;
+use why::words::counted;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::BrokerId;
@@ -179,10 +180,17 @@ fn order_of(image: &MetadataImage, order: &JobOrder) -> Result<Order, ApiError> 
                 return Err(invalid("a broker is named twice", "name another broker for each replica"));
             }
             if u32::try_from(to.len()) != Ok(topic.replication_factor) {
-                let message = format!("{} brokers are named, and topic {:?} has", to.len(), topic.name);
+                let message = format!(
+                    "the request names {}, and topic {:?} has",
+                    counted(to.len() as u64, "broker"),
+                    topic.name
+                );
                 return Err(ApiError::new(
                     ErrorCode::InvalidRequest,
-                    format!("{message} {} replicas of each partition", topic.replication_factor),
+                    format!(
+                        "{message} {} of each partition",
+                        counted(topic.replication_factor.into(), "replica")
+                    ),
                 )
                 .hint("name as many brokers, or give the topic another number of replicas"));
             }
