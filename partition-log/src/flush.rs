@@ -4,20 +4,14 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use disk::frame::write_framed;
 use disk::locked;
 
 use crate::LogError;
-use crate::paths::floor_file;
-use crate::recovery::read_floor;
+use crate::floor::raise_floor;
 use crate::segment::Segment;
 use crate::shared::Shared;
 use crate::state::CutMark;
 use crate::taken::SegmentTimes;
-
-/// Magic of the floor file; its payload is the floor as u64, little endian.
-pub(crate) const FLOOR_MAGIC: [u8; 8] = *b"ALTRFLOR";
-pub(crate) const FLOOR_VERSION: u16 = 1;
 
 /// Work of one flush, made by [`crate::PartitionLog::flush_plan`].
 #[derive(Debug)]
@@ -89,9 +83,7 @@ fn reap(shared: &Shared) -> Result<(), LogError> {
 fn remove(shared: &Shared, dead: &[Arc<Segment>]) -> Result<(), LogError> {
     let Some(floor) = dead.iter().map(|segment| segment.next()).max() else { return Ok(()) };
     let (disk, dir) = (&*shared.place.disk, &shared.place.dir);
-    // A reader may have held an older segment while newer ones were removed. The floor must still cover those.
-    let floor = floor.max(read_floor(disk, dir)?);
-    write_framed(disk, &floor_file(dir), FLOOR_MAGIC, FLOOR_VERSION, &floor.to_le_bytes())?;
+    raise_floor(disk, dir, floor)?;
     dead.iter().try_for_each(|segment| segment.remove_files())?;
     Ok(disk.sync_dir(dir)?)
 }

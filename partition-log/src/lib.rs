@@ -39,6 +39,7 @@ mod batches;
 mod compaction;
 mod config;
 mod error;
+mod floor;
 mod flush;
 mod footer;
 mod index;

@@ -4,12 +4,11 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
-use disk::frame::{FrameError, read_framed};
 use disk::{Disk, DiskError, DiskFile};
 use wire::ids::Offset;
 
 use crate::arrivals::Arrivals;
-use crate::flush::FLOOR_MAGIC;
+use crate::floor::read_floor;
 use crate::log::PartitionLog;
 use crate::log_file::LogFile;
 use crate::paths::{COMPACTING, base_of, floor_file, generation_of, segment_file};
@@ -109,19 +108,6 @@ pub(crate) fn open(
         arrivals,
     };
     Ok((log, report))
-}
-
-pub(crate) fn read_floor(disk: &dyn Disk, dir: &Path) -> Result<u64, LogError> {
-    match read_framed(disk, &floor_file(dir), FLOOR_MAGIC) {
-        Ok((_, payload)) => Ok(payload.first_chunk().map_or(0, |floor| u64::from_le_bytes(*floor))),
-        Err(FrameError::Missing { .. }) => Ok(0),
-        // Without a floor, a missing segment counts as lost, which is the safe side.
-        Err(FrameError::Damaged { path, what }) => {
-            tracing::warn!(path = %path.display(), what, "the floor of the log start is damaged");
-            Ok(0)
-        }
-        Err(FrameError::Disk(error)) => Err(error.into()),
-    }
 }
 
 /// Removes the floor of a log that starts again empty.

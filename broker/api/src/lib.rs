@@ -61,10 +61,11 @@ pub use doors::{BoundDoor, Client, Door, DoorError, OpenDoor, Safety, Serve};
 pub use groups::{
     AssignedPartition, BeginProducerRequest, CommitOffsetsRequest, CommittedOffset, ConsumerGroups,
     DeleteGroupRequest, DeleteOffsetsRequest, DescribeGroupsRequest, FetchOffsetsRequest, GroupDescription,
-    GroupDescriptions, GroupMember, GroupPartition, GroupPosition, GroupSummary, HeartbeatReply,
-    HeartbeatRequest, JoinGroupRequest, JoinedGroup, Lag, LeaveGroupRequest, MemberAssignment,
-    MemberIdentity, NamedGroup, PartitionCommit, PauseGroupRequest, RefusedCommit, ResetOffset,
-    ResetOffsetsRequest, ResetScope, ResetTarget, TransactionDescription, WantedTopics,
+    GroupDescriptions, GroupMember, GroupPartition, GroupPosition, GroupSnapshot, GroupSummary,
+    HeartbeatReply, HeartbeatRequest, JoinGroupRequest, JoinedGroup, Lag, LeaveGroupRequest,
+    MemberAssignment, MemberIdentity, NamedGroup, PartitionChunk, PartitionCommit, PauseGroupRequest,
+    ReadPartitionRequest, RefusedCommit, ResetOffset, ResetOffsetsRequest, ResetScope, ResetTarget,
+    TransactionDescription, TransactionSnapshot, WantedTopics,
 };
 pub use metrics::ApiMetrics;
 pub use queues::{

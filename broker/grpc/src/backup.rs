@@ -3,14 +3,15 @@
 use std::time::Duration;
 
 use wire::api_error::ApiError;
-use wire::ids::Offset;
+use wire::ids::{Offset, PartitionIndex};
 use wire::pb;
 use wire::pb::backup_server::Backup;
 
 use super::calls::calls;
 use super::convert::{invalid, place, queues};
 use api::{
-    BeginPartitionRequest, METADATA_DEADLINE, PartitionProgress, RestoreRecordsRequest, SetProgressRequest,
+    BeginPartitionRequest, GroupSnapshot, METADATA_DEADLINE, PartitionChunk, PartitionProgress,
+    ReadPartitionRequest, RestoreRecordsRequest, SetProgressRequest, TransactionSnapshot,
 };
 
 /// Time until records are on the disks of a majority.
@@ -34,10 +35,13 @@ calls! {
     }
     snapshot_transactions(pb::SnapshotTransactionsRequest { topics })
         -> pb::SnapshotTransactionsResponse within METADATA_DEADLINE {
-        api.snapshot_transactions(&context, topics).await?
+        snapshot_out(api.snapshot_transactions(&context, topics).await?)
     }
-    read_partition(pb::ReadPartitionRequest as request) -> pb::ReadPartitionResponse within READ_TIMEOUT {
-        api.read_partition(&context, request).await?
+    read_partition(pb::ReadPartitionRequest { topic, partition, offset, max_bytes })
+        -> pb::ReadPartitionResponse within READ_TIMEOUT {
+        let (partition, offset) = (PartitionIndex(partition), Offset(offset));
+        let request = ReadPartitionRequest { topic, partition, offset, max_bytes };
+        chunk_out(api.read_partition(&context, request).await?)
     }
     queue_progress(pb::QueueProgressRequest { name }) -> pb::QueueProgressResponse within METADATA_DEADLINE {
         progress_out(api.queue_progress(&context, name).await?)
@@ -55,6 +59,34 @@ calls! {
 }
 
 /// Which records are done for a queue.
+fn snapshot_out(snapshot: TransactionSnapshot) -> pb::SnapshotTransactionsResponse {
+    let group = |GroupSnapshot { group_id, paused, offsets }| {
+        let offsets = offsets.into_iter().map(|(at, committed)| pb::CommittedOffset {
+            topic: at.topic,
+            partition: at.partition.0,
+            offset: Some(committed.offset.0),
+            metadata: committed.metadata,
+            time_ms: committed.time_ms,
+            ..Default::default()
+        });
+        pb::GroupSnapshot { group_id, paused, offsets: offsets.collect() }
+    };
+    let TransactionSnapshot { next_number, open, groups } = snapshot;
+    pb::SnapshotTransactionsResponse { next_number, open, groups: groups.into_iter().map(group).collect() }
+}
+
+fn chunk_out(chunk: PartitionChunk) -> pb::ReadPartitionResponse {
+    pb::ReadPartitionResponse {
+        topic_id: chunk.topic_id.to_string(),
+        batches: chunk.batches,
+        end_offset: chunk.end_offset.0,
+        transactional: chunk.transactional,
+        compacted_offset: chunk.compacted_offset.0,
+        tombstones_offset: chunk.tombstones_offset.0,
+        compacting: chunk.compacting,
+    }
+}
+
 fn progress_out(partitions: Vec<PartitionProgress>) -> pb::QueueProgressResponse {
     let one = |PartitionProgress { of, floor, done }| pb::PartitionProgress {
         topic: of.topic,

@@ -173,7 +173,7 @@ pub async fn ask(api: &Api, context: &RequestContext, operation: Operation) -> R
             api.begin_partition(context, BeginPartitionRequest { of: of(), at: Offset(0) }).await
         }
         Operation::ReadPartition => {
-            let request = wire::pb::ReadPartitionRequest { topic: TOPIC.to_owned(), ..Default::default() };
+            let request = api::ReadPartitionRequest { topic: TOPIC.to_owned(), ..Default::default() };
             api.read_partition(context, request).await.map(drop)
         }
         Operation::SnapshotTransactions => {

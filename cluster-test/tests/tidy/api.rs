@@ -54,6 +54,7 @@ const NO_REQUESTS: &[&str] = &[
     "is_open_in_partition",
     "is_transaction_coordinator",
     "split_limit",
+    "check_caller",
     "authorize_transactional_id",
     "level_with_transactions",
 ];

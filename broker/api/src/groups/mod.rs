@@ -57,6 +57,7 @@ pub use open_transactions::TransactionDescription;
 pub(crate) use open_transactions::stuck;
 pub(crate) use reset::moved;
 pub use reset::{ResetOffset, ResetOffsetsRequest, ResetScope, ResetTarget};
+pub use snapshot::{GroupSnapshot, PartitionChunk, ReadPartitionRequest, TransactionSnapshot};
 pub use subscription::WantedTopics;
 pub use transactions::BeginProducerRequest;
 pub(crate) use transactions::other_answer;

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use engine::group::GroupEntry;
+use engine::group::{Committed, GroupEntry};
 use engine::metadata::image::MetadataImage;
 use engine::metadata::level;
 use engine::partition::{Fetched, Isolation};
@@ -13,8 +13,7 @@ use futures::future::BoxFuture;
 use tokio::time::timeout_at;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
-use wire::ids::{Offset, PartitionIndex, TopicId};
-use wire::pb;
+use wire::ids::{Offset, PartitionIndex, TopicId, TopicPartition};
 use wire::record::{BatchHeader, filler};
 
 use crate::groups::ConsumerGroups;
@@ -23,6 +22,60 @@ use crate::{Operation, RequestContext};
 
 /// With one more batch, a response stays below the message limit.
 const READ_BYTES_MAX: u32 = 8 << 20;
+
+/// The transactions that were decided, and the group offsets, at one point of the metadata log.
+#[derive(Debug, Clone)]
+pub struct TransactionSnapshot {
+    /// Transactions with this number or a higher one had not begun.
+    pub next_number: u64,
+    /// Numbers of the transactions that were open.
+    pub open: Vec<u64>,
+    /// The groups with offsets in the requested topics.
+    pub groups: Vec<GroupSnapshot>,
+}
+
+/// A consumer group in a [`TransactionSnapshot`].
+#[derive(Debug, Clone)]
+pub struct GroupSnapshot {
+    /// The group's id.
+    pub group_id: String,
+    /// True if the group is paused.
+    pub paused: bool,
+    /// Its committed offsets.
+    pub offsets: Vec<(TopicPartition, Committed)>,
+}
+
+/// Arguments of [`ConsumerGroups::read_partition`].
+#[derive(Debug, Clone, Default)]
+pub struct ReadPartitionRequest {
+    /// The topic.
+    pub topic: String,
+    /// The partition.
+    pub partition: PartitionIndex,
+    /// The first offset to read.
+    pub offset: Offset,
+    /// The first batch is returned even if it is larger. With 0, only the state of the partition is returned.
+    pub max_bytes: u32,
+}
+
+/// Batches of a partition, with the state of its log.
+#[derive(Debug, Clone)]
+pub struct PartitionChunk {
+    /// The id of the topic that has the requested name now.
+    pub topic_id: TopicId,
+    /// Contiguous batches as stored. Below the last stable offset, empty batches replace the aborted ones.
+    pub batches: Bytes,
+    /// The offset after the last record, including open transactions.
+    pub end_offset: Offset,
+    /// True if a transaction has ever used the partition.
+    pub transactional: bool,
+    /// Compaction may have removed superseded records below this offset.
+    pub compacted_offset: Offset,
+    /// Compaction may have removed tombstones below this offset.
+    pub tombstones_offset: Offset,
+    /// True while this replica has not finished compacting up to these offsets.
+    pub compacting: bool,
+}
 
 impl ConsumerGroups {
     /// Returns which transactions are decided and the group offsets in `topics`, both from one metadata image. Waits until the decided
@@ -34,7 +87,7 @@ impl ConsumerGroups {
         &self,
         context: &RequestContext,
         topics: Vec<String>,
-    ) -> BoxFuture<'_, Result<pb::SnapshotTransactionsResponse, ApiError>> {
+    ) -> BoxFuture<'_, Result<TransactionSnapshot, ApiError>> {
         let names: Vec<&str> = topics.iter().map(String::as_str).collect();
         let admitted = self.admit(context, Operation::SnapshotTransactions, &names);
         let (deadline, context) = (context.deadline, context.clone());
@@ -62,7 +115,7 @@ impl ConsumerGroups {
             let groups = image.consumer_groups.all().iter();
             let groups = groups.filter(|(id, _)| self.is_allowed(&context, Operation::FetchOffsets, &id.0));
             let groups = groups.map(|(id, entry)| group_snapshot(&id.0, entry, &by_id));
-            Ok(pb::SnapshotTransactionsResponse {
+            Ok(TransactionSnapshot {
                 next_number: image.next_producer.0,
                 open: image.transactions.open().filter_map(|(_, one)| one.state.number()).collect(),
                 groups: groups.filter(|group| !group.offsets.is_empty()).collect(),
@@ -77,8 +130,8 @@ impl ConsumerGroups {
     pub fn read_partition(
         &self,
         context: &RequestContext,
-        request: pb::ReadPartitionRequest,
-    ) -> BoxFuture<'_, Result<pb::ReadPartitionResponse, ApiError>> {
+        request: ReadPartitionRequest,
+    ) -> BoxFuture<'_, Result<PartitionChunk, ApiError>> {
         let admitted = self.admit(context, Operation::ReadPartition, &[&request.topic]).and_then(|pass| {
             self.draw(context, Meter::Fetched, Some(&request.topic), 0)?;
             Ok(pass)
@@ -88,8 +141,8 @@ impl ConsumerGroups {
             let image = self.parts().metadata.image();
             let topic = self.topic(&image, &request.topic)?;
             not_while_restoring(topic)?;
-            let replica = self.replica(&image, topic, PartitionIndex(request.partition))?;
-            let (offset, stable) = (Offset(request.offset), replica.read_index(context.deadline).await?);
+            let replica = self.replica(&image, topic, request.partition)?;
+            let (offset, stable) = (request.offset, replica.read_index(context.deadline).await?);
             let isolation = if offset < stable { Isolation::Stored } else { Isolation::Uncommitted };
             let batches = match usize::try_from(request.max_bytes.min(READ_BYTES_MAX)).unwrap_or_default() {
                 0 => Bytes::new(),
@@ -99,13 +152,13 @@ impl ConsumerGroups {
             // Read before `has_transactions`, which must cover everything below it.
             let end = replica.readable_end(Isolation::Uncommitted);
             let compaction = replica.compaction().state;
-            Ok(pb::ReadPartitionResponse {
-                topic_id: topic.id.to_string(),
+            Ok(PartitionChunk {
+                topic_id: topic.id,
                 batches,
-                end_offset: end.0,
+                end_offset: end,
                 transactional: replica.has_transactions(),
-                compacted_offset: compaction.wanted.upto.0,
-                tombstones_offset: compaction.wanted.tombstones.0,
+                compacted_offset: compaction.wanted.upto,
+                tombstones_offset: compaction.wanted.tombstones,
                 compacting: compaction.done != compaction.wanted,
             })
         })
@@ -119,19 +172,14 @@ fn unmarked(image: &MetadataImage, topics: &BTreeMap<TopicId, String>) -> BTreeS
     states.filter_map(|state| state.number()).collect()
 }
 
-fn group_snapshot(id: &str, entry: &GroupEntry, topics: &BTreeMap<TopicId, String>) -> pb::GroupSnapshot {
+fn group_snapshot(id: &str, entry: &GroupEntry, topics: &BTreeMap<TopicId, String>) -> GroupSnapshot {
     let named = entry.offsets.iter().filter_map(|(topic, offsets)| Some((topics.get(topic)?, offsets)));
     let offsets = named.flat_map(|(topic, offsets)| {
-        offsets.iter().map(move |(partition, committed)| pb::CommittedOffset {
-            topic: topic.clone(),
-            partition: partition.0,
-            offset: Some(committed.offset.0),
-            metadata: committed.metadata.clone(),
-            time_ms: committed.time_ms,
-            ..Default::default()
+        offsets.iter().map(move |(partition, committed)| {
+            (TopicPartition { topic: topic.clone(), partition: *partition }, Committed::clone(committed))
         })
     });
-    pb::GroupSnapshot { group_id: id.to_owned(), paused: entry.group.paused, offsets: offsets.collect() }
+    GroupSnapshot { group_id: id.to_owned(), paused: entry.group.paused, offsets: offsets.collect() }
 }
 
 /// Joins the batches, with a filler in place of each aborted one.

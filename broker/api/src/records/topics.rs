@@ -149,7 +149,7 @@ impl Records {
                 self.wait_image(until, |image| is_settled(image).then_some(())).await;
             }
             let image = self.parts().metadata.image();
-            let mut warnings = label_settings::convert_create(&mut args)?;
+            let mut warnings = label_settings::convert_create(&mut args.config, &mut args.labels)?;
             let mut create = self.plan_topic(&image, &args)?;
             let is_compacted = Cleanup::of(&create.overridden).compacts;
             let knows_cleanup = self.knows_cleanup(&create.overridden, is_compacted, deadline).await?;
@@ -407,7 +407,8 @@ impl Records {
             }
             let before = self.topic(&self.parts().metadata.image(), &args.name)?.clone();
             let id = before.id;
-            let mut warnings = label_settings::convert_update(&mut args, &before)?;
+            let mut warnings =
+                label_settings::convert_update(&mut args.set, &mut args.reset, &mut args.labels, &before)?;
             let mut set = changed(&args)?;
             let reset = self.defaults_of(&before, &args.reset)?;
             let count = u32::try_from(before.partitions.len()).unwrap_or(u32::MAX);

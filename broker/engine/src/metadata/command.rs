@@ -10,7 +10,7 @@ use raft_store::codec::CodecError;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 use wire::ids::{
-    BrokerId, GroupId, LeaderEpoch, ProducerId, RaftGroupId, ReplicaId, TopicId, TopicIdPartition,
+    BrokerId, GroupId, LeaderEpoch, Offset, ProducerId, RaftGroupId, ReplicaId, TopicId, TopicIdPartition,
 };
 
 use super::codec::{self, DecodeError};
@@ -480,6 +480,11 @@ pub fn decode_commands(body: &[u8]) -> Result<Vec<Command>, DecodeError> {
 }
 
 impl Command {
+    /// Adds the records below `log_start` that a consumer group has not committed to its total of lost records.
+    pub(crate) fn record_loss(id: GroupId, at: TopicIdPartition, log_start: Offset, time_ms: i64) -> Self {
+        Self::Group { id, command: GroupCommand::RecordLoss { at, log_start, time_ms } }
+    }
+
     /// True if proposing the command a second time, after an attempt of unknown outcome, ends in the same state.
     ///
     /// A setting is not such a command: somebody else may have changed it between the two attempts.

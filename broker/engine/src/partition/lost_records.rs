@@ -6,7 +6,6 @@ use futures::future::join_all;
 use wire::ids::{GroupId, Offset};
 
 use super::replica::Replica;
-use crate::group::GroupCommand;
 use crate::metadata::command::Command;
 use crate::metadata::level;
 
@@ -30,10 +29,9 @@ impl Replica {
             .filter(|(_, entry)| entry.committed(at).is_some_and(|committed| committed.offset < log_start))
             .map(|(id, _)| id.clone())
             .collect();
-        let reports = behind.into_iter().map(|id| {
-            let command = GroupCommand::RecordLoss { at, log_start, time_ms };
-            metadata.propose(Command::Group { id, command }, REPORT_TIMEOUT)
-        });
+        let reports = behind
+            .into_iter()
+            .map(|id| metadata.propose(Command::record_loss(id, at, log_start, time_ms), REPORT_TIMEOUT));
         if let Some(error) = join_all(reports).await.into_iter().find_map(Result::err) {
             tracing::warn!(partition = %self.name(), %error, "lost records may be missing from a group's total");
         }

@@ -7,18 +7,20 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use api::{Api, RequestContext};
-use tokio::time::Instant;
+use futures::TryStreamExt as _;
+use futures::stream::BoxStream;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::TopicPartition;
 
-use super::reader::{Reader, Reading};
 use super::record::Record;
 
 /// To find the newest messages of several partitions together, as many of each partition are read. This bounds the work, and the
 /// memory for it.
 const NEWEST_MAX: usize = 10_000;
+
+/// The records of some offset ranges, in chunks.
+pub(super) type RecordStream = BoxStream<'static, Result<Vec<Record>, ApiError>>;
 
 /// The search in one partition.
 struct PartitionSearch {
@@ -30,8 +32,7 @@ struct PartitionSearch {
 
 /// Where the newest `count` messages of the partitions together begin in each of them. `logs` has the offsets of each partition.
 pub(super) async fn find_newest(
-    api: &Api,
-    context: &RequestContext,
+    read: impl Fn(Vec<(TopicPartition, Range<u64>)>) -> RecordStream,
     of: &[TopicPartition],
     logs: &[Range<u64>],
     count: u64,
@@ -55,13 +56,14 @@ pub(super) async fn find_newest(
     let mut newest: Vec<Reverse<(i64, TopicPartition, u64)>> = Vec::new();
     let mut window = count;
     while !searches.is_empty() {
-        let mut reader = Reader::new(api.clone(), context.clone());
+        let mut ranges = Vec::new();
         for (at, search) in &mut searches {
             let start = window_start(&search.unread, window);
-            reader.add_part((*at).clone(), start..search.unread.end);
+            ranges.push(((*at).clone(), start..search.unread.end));
             search.unread.end = start;
         }
-        while let Some(records) = next_records(&mut reader).await? {
+        let mut chunks = read(ranges);
+        while let Some(records) = chunks.try_next().await? {
             for Record { topic, partition, record, .. } in records {
                 let at = TopicPartition { topic: topic.to_string(), partition: partition.into() };
                 if let Some(search) = searches.get_mut(&at) {
@@ -85,13 +87,4 @@ pub(super) async fn find_newest(
 /// Start of the last `length` offsets of a range.
 fn window_start(offsets: &Range<u64>, length: u64) -> u64 {
     offsets.end.saturating_sub(length).max(offsets.start)
-}
-
-/// The next records of a reader; `None` at its end.
-async fn next_records(reader: &mut Reader) -> Result<Option<Vec<Record>>, ApiError> {
-    Ok(match Box::pin(reader.next(Instant::now())).await? {
-        Reading::Records(records) => Some(records),
-        Reading::Missed(_) => Some(Vec::new()),
-        Reading::CaughtUp | Reading::Idle | Reading::Done => None,
-    })
 }

@@ -28,7 +28,7 @@ use wire::place::Place;
 use super::cursor::Cursor;
 use super::late::{Found, Late, at_times};
 use super::lookup;
-use super::newest::find_newest;
+use super::newest::{RecordStream, find_newest};
 use super::record::{Record, TopicMark};
 use super::span::{Span, Trouble};
 
@@ -177,6 +177,20 @@ impl Reader {
         self.spans.insert(at, Span::new(offsets.start, Some(offsets.end)));
     }
 
+    /// Reads offset ranges to their ends, and skips records that were removed meanwhile.
+    fn into_stream(mut self, ranges: Vec<(TopicPartition, Range<u64>)>) -> RecordStream {
+        for (at, offsets) in ranges {
+            self.add_part(at, offsets);
+        }
+        Box::pin(futures::stream::try_unfold(self, |mut reader| async move {
+            Ok(match reader.next(Instant::now()).await? {
+                Reading::Records(records) => Some((records, reader)),
+                Reading::Missed(_) => Some((Vec::new(), reader)),
+                Reading::CaughtUp | Reading::Idle | Reading::Done => None,
+            })
+        }))
+    }
+
     /// What is left of the partitions that are read up to an end.
     pub(super) fn parts(&self) -> BTreeMap<TopicPartition, Range<u64>> {
         let part = |(at, span): (&TopicPartition, &Span)| Some((at.clone(), span.next..span.end?));
@@ -262,7 +276,9 @@ impl Reader {
         for place in places {
             if let Place::Before(count) = place {
                 let logs: Vec<_> = bounds.iter().map(|bounds| bounds.first..bounds.end).collect();
-                newest.insert(*count, find_newest(&self.api, &self.context, of, &logs, *count).await?);
+                let (api, context) = (&self.api, &self.context);
+                let read = |ranges| Self::new(api.clone(), context.clone()).into_stream(ranges);
+                newest.insert(*count, find_newest(read, of, &logs, *count).await?);
             }
         }
         for (number, (at, bounds)) in of.iter().zip(bounds).enumerate() {

@@ -11,27 +11,32 @@ use engine::metadata::topic_config::parse_setting;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
-use super::{CreateTopicRequest, TopicDescription, UpdateTopicRequest, bad_setting};
+use super::describe::TopicDescription;
 
 /// Moves settings of a new topic into its labels. Returns warnings.
-pub(super) fn convert_create(request: &mut CreateTopicRequest) -> Result<Vec<String>, ApiError> {
-    extract(&mut request.config, |label, value| _ = request.labels.insert(label, value))
+pub(super) fn convert_create(
+    config: &mut BTreeMap<String, String>,
+    labels: &mut BTreeMap<String, String>,
+) -> Result<Vec<String>, ApiError> {
+    extract(config, |label, value| _ = labels.insert(label, value))
 }
 
 /// Turns changes of settings into changes of labels. Returns warnings.
 pub(super) fn convert_update(
-    request: &mut UpdateTopicRequest,
+    set: &mut BTreeMap<String, String>,
+    reset: &mut Vec<String>,
+    labels: &mut BTreeMap<String, Option<String>>,
     topic: &Topic,
 ) -> Result<Vec<String>, ApiError> {
-    request.reset.retain(|key| {
+    reset.retain(|key| {
         let Some(name) = kafka::canonical_name(key) else { return true };
         if let Some(label) = kafka::label(name).filter(|label| topic.marks.labels.contains_key(label)) {
             // A new value in the same request wins, as with other settings.
-            request.labels.entry(label).or_insert(None);
+            labels.entry(label).or_insert(None);
         }
         false
     });
-    extract(&mut request.set, |label, value| _ = request.labels.insert(label, Some(value)))
+    extract(set, |label, value| _ = labels.insert(label, Some(value)))
 }
 
 /// Removes the settings that are stored in labels from `settings`, and passes each label with its value to `store`.
@@ -62,7 +67,7 @@ fn extract(
 
 fn parse_max_lag_ms(text: &str) -> Result<u64, ApiError> {
     let mut parsed = BTreeSet::new();
-    parse_setting(MAX_COMPACTION_LAG_MS, text).map_err(bad_setting)?.note(&mut parsed);
+    parse_setting(MAX_COMPACTION_LAG_MS, text)?.note(&mut parsed);
     let lag_ms = cleanup::value(&parsed, MAX_COMPACTION_LAG_MS).and_then(|value| value.parse().ok());
     Ok(lag_ms.unwrap_or(UNLIMITED_LAG_MS).min(UNLIMITED_LAG_MS))
 }
