@@ -174,7 +174,8 @@ fn a_cluster_is_secured_as_the_manual_says() -> Result<()> {
 
 #[test]
 fn topics_are_made_and_changed_as_the_manual_says() -> Result<()> {
-    run(&Page::read("docs/topics.md"), "beside altair dev --brokers 3")
+    let pages = ["docs/topics.md", "docs/producing.md", "docs/transactions.md"];
+    run_all(&pages.map(Page::read), "beside altair dev --brokers 3")
 }
 
 #[test]
