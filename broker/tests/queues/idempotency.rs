@@ -1,11 +1,14 @@
 //! Idempotency keys over REST, combined with compaction, recreated topics, atomic batches, routes and traces.
 
+use api::{Acks, PlainRecord, ProduceItem, ProducePayload, ProduceRequest, RequestContext};
 use serde_json::{Value, json};
+use tokio::time::Instant;
+use wire::ids::PartitionIndex;
 
 use crate::commands::fine;
 use crate::rest::compact;
 use crate::support::rest::{call, get, http};
-use crate::support::{TestBroker, start};
+use crate::support::{PATIENCE, TestBroker, start};
 
 /// Posts a batch with extra headers. Returns `written`, `duplicate` or the error code.
 async fn post(broker: &TestBroker, headers: &str, batch: &Value) -> String {
@@ -97,8 +100,7 @@ async fn routed_records_are_marked_as_internal() {
         page["messages"][1].is_object()
     })
     .await;
-    let context =
-        api::RequestContext::anonymous("test", tokio::time::Instant::now() + crate::support::PATIENCE);
+    let context = api::RequestContext::anonymous("test", tokio::time::Instant::now() + PATIENCE);
     let of = wire::ids::TopicPartition { topic: "dst".to_owned(), partition: wire::ids::PartitionIndex(0) };
     let producers = broker.node.api().describe_producers(&context, &of).unwrap();
     let is_internal = |epoch: u16| epoch == wire::record::ProducerStamp::INTERNAL_KEY_EPOCH;
@@ -121,6 +123,54 @@ async fn atomic_batches_keep_their_trace_context() {
     assert_eq!(messages.len(), 2);
     for headers in messages.iter().map(|message| message["headers"].to_string()) {
         assert!(headers.contains("0001-01\"") && headers.contains("a=1,b=2"), "{headers}");
+    }
+    broker.stop().await;
+}
+
+/// The first attempt has one item per partition, as from a broker that ignores the topic's limit.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_retry_keeps_the_split_of_an_older_broker() {
+    let broker = start().await;
+    let value = "x".repeat(50);
+    // In the second case only partition 1 accepts its batch.
+    for (topic, counts, written) in [("all", [600, 1], 601), ("part", [2_000, 5], 5)] {
+        fine(&broker, &format!("topic create {topic} --partitions 2 --config max_batch_bytes=64KiB")).await;
+        let record = PlainRecord { value: Some(value.clone().into()), ..PlainRecord::default() };
+        let (mut items, mut messages) = (Vec::new(), Vec::new());
+        for (partition, count) in (0..).zip(counts) {
+            messages.extend(vec![json!({"value": value, "partition": partition}); count]);
+            let payload = ProducePayload::Records(vec![record.clone(); count]);
+            items.push(ProduceItem {
+                topic: topic.to_owned(),
+                partition: Some(PartitionIndex(partition)),
+                payload,
+            });
+        }
+        let request = ProduceRequest { acks: Acks::All, items, idempotency_key: Some(topic.to_owned()) };
+        let context = RequestContext::anonymous("test", Instant::now() + PATIENCE);
+        broker.node.api().produce(&context, request).await.unwrap();
+
+        let headers = format!("content-type: application/json\r\nidempotency-key: {topic}\r\n");
+        let batch = json!({"topic": topic, "messages": messages}).to_string();
+        let (_, _, body) = call(http(&broker), "POST /api/v1/messages/batch", &headers, &batch).await;
+        let body: Value = serde_json::from_str(&body).unwrap();
+        let duplicates = body["results"].as_array().unwrap().iter().filter(|one| one["duplicate"] == true);
+        assert_eq!((duplicates.count(), &body["written"]), (written, &json!(written)), "{topic}");
+    }
+    broker.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_retry_above_the_limit_of_its_topic_is_recognised() {
+    let broker = start().await;
+    fine(&broker, "topic create t --partitions 1 --config max_batch_bytes=64KiB").await;
+    let messages = vec![json!({"value": "x".repeat(1_000)}); 100];
+    for first in [false, true] {
+        let headers = format!("idempotency-key: {first}\r\n");
+        for (atomic, expected) in [(first, "written"), (first, "duplicate"), (!first, "duplicate")] {
+            let batch = json!({"topic": "t", "atomic": atomic, "messages": messages});
+            assert_eq!(post(&broker, &headers, &batch).await, expected, "{first} {atomic}");
+        }
     }
     broker.stop().await;
 }

@@ -67,7 +67,7 @@ impl KeyedTransaction {
     }
 }
 
-fn transactional_id(principal: &Principal, key: &str) -> String {
+pub(super) fn transactional_id(principal: &Principal, key: &str) -> String {
     format!("{ONCE}key/{}/{key}", principal.name())
 }
 

@@ -33,6 +33,7 @@ mod scheduled;
 mod seek;
 mod serve;
 mod settle;
+mod split_limit;
 mod steps;
 mod task;
 mod trace;

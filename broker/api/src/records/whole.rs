@@ -1,7 +1,6 @@
 //! Items that are written all or none: each may be larger than a batch.
 
 use bytes::Bytes;
-use engine::metadata::level;
 use wire::api_error::ApiError;
 use wire::limits::INFLATED_REQUEST_BYTES_MAX;
 
@@ -15,17 +14,6 @@ const AROUND_BATCH: usize = 128;
 const AROUND_RECORD: usize = 32;
 
 impl Records {
-    /// The size of the largest batch that a topic accepts, for frontends that split requests. `None` if the topic is unknown, or if the
-    /// request has an idempotency key and an older broker, which ignores the limit, could split a retry differently.
-    #[must_use]
-    pub fn split_limit(&self, topic: &str, has_idempotency_key: bool) -> Option<usize> {
-        let image = self.parts().metadata.image();
-        if has_idempotency_key && image.feature_level < level::KEY_CHECKSUMS {
-            return None;
-        }
-        usize::try_from(image.topic(topic)?.config.max_batch_bytes).ok()
-    }
-
     /// Checks items that are written all or none, and cuts them into partitions, and into batches that their topics take.
     ///
     /// # Errors

@@ -461,20 +461,18 @@ pub(super) async fn write(
     for (at, (partition, record)) in messages.into_iter().enumerate() {
         rows.entry(partition).or_default().push((at, record));
     }
-    let (mut items, mut places) = (Vec::new(), Vec::new());
     // What comes again under a key has to be cut at the same places, whichever version answers.
     let around_header = if idempotency_key.is_some() { AROUND } else { AROUND_HEADER };
-    let limit = topic_limit(api, context, topic, idempotency_key.is_some());
-    for (partition, row) in rows {
-        for chunk in chunks(row, around_header, limit) {
-            let (at, records): (Vec<usize>, Vec<PlainRecord>) = chunk.into_iter().unzip();
-            let payload = ProducePayload::Records(records);
-            items.push(ProduceItem { topic: topic.to_owned(), partition, payload });
-            places.push(at);
-        }
+    let (items, mut places) = split_rows(topic, rows, around_header, None);
+    let mut request = ProduceRequest { acks, items, idempotency_key };
+    if let Some(limit) = (times.len() > 1).then(|| topic_limit(api, context, &request)).flatten() {
+        let rows = request.items.into_iter().zip(places).filter_map(|(item, indexes)| {
+            let ProducePayload::Records(records) = item.payload else { return None };
+            Some((item.partition, indexes.into_iter().zip(records).collect()))
+        });
+        (request.items, places) = split_rows(topic, rows, around_header, Some(limit));
     }
     let mut results: Vec<_> = times.iter().map(|_| Err(lookup::nothing())).collect();
-    let request = ProduceRequest { acks, items, idempotency_key };
     let outcomes = match atomic {
         true => api.produce_atomically(context, request, None).await?,
         false => api.produce(context, request).await?,
@@ -577,16 +575,34 @@ struct TopicLimit {
     trace_bytes: usize,
 }
 
-fn topic_limit(api: &Api, context: &RequestContext, topic: &str, is_keyed: bool) -> Option<TopicLimit> {
-    let batch_bytes = api.split_limit(topic, is_keyed)?;
-    if is_keyed {
-        // A retry must be split at the same records, although it may belong to another trace or reach an older broker.
-        let limit = TopicLimit { batch_bytes, trace_bytes: TRACEPARENT_BYTES };
-        return (batch_bytes < BATCH_BYTES_DEFAULT).then_some(limit);
+fn topic_limit(api: &Api, context: &RequestContext, request: &ProduceRequest) -> Option<TopicLimit> {
+    let batch_bytes = api.split_limit(&context.principal, request)?;
+    if request.idempotency_key.is_some() {
+        // A retry must be split at the same records, although it may belong to another trace.
+        return Some(TopicLimit { batch_bytes, trace_bytes: TRACEPARENT_BYTES });
     }
     let trace_bytes =
         context.trace.map_or(0, |_| TRACEPARENT_BYTES + TRACESTATE_NAME_BYTES + context.trace_state.len());
     Some(TopicLimit { batch_bytes, trace_bytes })
+}
+
+/// Splits the records of each partition into items. Also returns, for each item, the indexes of its records in the request.
+fn split_rows(
+    topic: &str,
+    rows: impl IntoIterator<Item = (Option<PartitionIndex>, Vec<(usize, PlainRecord)>)>,
+    around_header: usize,
+    limit: Option<TopicLimit>,
+) -> (Vec<ProduceItem>, Vec<Vec<usize>>) {
+    let (mut items, mut places) = (Vec::new(), Vec::new());
+    for (partition, row) in rows {
+        for chunk in chunks(row, around_header, limit) {
+            let (at, records): (Vec<usize>, Vec<PlainRecord>) = chunk.into_iter().unzip();
+            let payload = ProducePayload::Records(records);
+            items.push(ProduceItem { topic: topic.to_owned(), partition, payload });
+            places.push(at);
+        }
+    }
+    (items, places)
 }
 
 /// Cuts records into rows that fit into one batch each, wherever they go.
