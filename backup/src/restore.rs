@@ -109,6 +109,11 @@ pub async fn restore(
     let mut notes = vec![Vec::new(); topics.len()];
     if !wish.dry_run {
         topics.iter().for_each(|(topic, _)| progress.want(topic.picked.topic.records()));
+        // Read first: once the topics exist, the brokers may have no capacity left even for a dry run.
+        let mut defaults = Vec::with_capacity(topics.len());
+        for (topic, _) in &topics {
+            defaults.push(topic.defaults().await?);
+        }
         for (topic, begun) in &topics {
             topic.fill(*begun).await?;
         }
@@ -116,8 +121,8 @@ pub async fn restore(
         for ((topic, _), notes) in topics.iter().zip(&mut notes) {
             notes.extend(topic.places().put_back().await?);
         }
-        for ((topic, _), notes) in topics.iter().zip(&mut notes) {
-            notes.extend(topic.open().await?);
+        for (((topic, _), notes), defaults) in topics.iter().zip(&mut notes).zip(&defaults) {
+            notes.extend(topic.open(defaults).await?);
         }
     }
     let told = topics.into_iter().zip(notes).map(|((topic, _), notes)| {
@@ -236,15 +241,15 @@ impl Topic<'_> {
     }
 
     /// Gives the topic its own settings, and lets everybody in.
-    async fn open(&self) -> Result<Vec<String>, ApiError> {
+    async fn open(&self, defaults: &BTreeMap<String, String>) -> Result<Vec<String>, ApiError> {
         let copy = &self.picked.topic;
         let mut notes = Vec::new();
-        let known = self.describe().await?.map(|topic| topic.config).unwrap_or_default();
-        let defaults = self.defaults().await?;
+        let pb::TopicInfo { config: known, overridden, .. } = self.describe().await?.unwrap_or_default();
         let (mut set, mut reset) = (BTreeMap::new(), vec![RESTORING.to_owned()]);
         // A newer version may have had settings that nobody knows here.
         for (key, wanted) in copy.config.iter().filter(|(key, _)| known.contains_key(*key)) {
-            if defaults.get(key) == Some(wanted) && !copy.overridden.contains(key) {
+            let inherited = known.get(key).filter(|_| !overridden.contains(key));
+            if defaults.get(key).or(inherited) == Some(wanted) && !copy.overridden.contains(key) {
                 reset.push(key.clone());
             } else {
                 set.insert(key.clone(), wanted.clone());
@@ -275,7 +280,7 @@ impl Topic<'_> {
         Ok(notes)
     }
 
-    /// What a topic has here of which nothing is said; empty if nobody may know.
+    /// The default settings of a new topic. Empty if the user may not read them, or if the brokers are at their replica limit.
     async fn defaults(&self) -> Result<BTreeMap<String, String>, ApiError> {
         let request = pb::CreateTopicRequest {
             // No topic is made, and a name that is taken would be refused.
@@ -284,12 +289,16 @@ impl Topic<'_> {
                 self.name.chars().take(200).collect::<String>(),
                 std::process::id()
             ),
+            partitions: 1,
+            replication_factor: 1,
             dry_run: true,
             ..Default::default()
         };
         match self.cluster.client.admin().create_topic(request).await {
             Ok(planned) => Ok(planned.topic.unwrap_or_default().config),
-            Err(error) if error.code() == ErrorCode::Denied => Ok(BTreeMap::new()),
+            Err(error) if matches!(error.code(), ErrorCode::Denied | ErrorCode::InvalidPartitionCount) => {
+                Ok(BTreeMap::new())
+            }
             Err(error) => Err(error.into_api()),
         }
     }
