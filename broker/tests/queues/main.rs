@@ -16,6 +16,7 @@ mod engine;
 mod grpc;
 mod idempotency;
 mod push;
+mod replica_limit;
 mod rest;
 mod routes;
 mod safeguards;

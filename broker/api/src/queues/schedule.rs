@@ -275,7 +275,7 @@ impl Queues {
             ..TopicConfig::default()
         };
         let overridden = ["retention_ms", "segment_bytes", "max_batch_bytes"];
-        self.make_own_topic((TOPIC, PARTITIONS), config, &overridden, deadline).await
+        self.make_own_topic("delayed records", (TOPIC, PARTITIONS), config, &overridden, deadline).await
     }
 
     /// Brings one record to its topic. What is not noted then is tried again, and recognised where it was written. Returns the

@@ -159,7 +159,8 @@ impl Records {
                 ..TopicConfig::default()
             };
             let overridden = ["retention_ms", "max_batch_bytes"];
-            self.make_own_topic((topic_name::AUDIT, 1), config, &overridden, deadline).await?;
+            self.make_own_topic("the audit log", (topic_name::AUDIT, 1), config, &overridden, deadline)
+                .await?;
             let key = IdempotencyKey::check(key)?;
             let records = entries.iter().map(|(time_ms, text)| PlainRecord {
                 value: Some(Bytes::from(text.clone())),

@@ -246,8 +246,10 @@ impl Records {
     }
 
     /// Makes a topic of the brokers' own, unless it is there: its name and partitions, its settings, and which of them are no defaults.
+    /// Errors describe the topic by its `purpose`.
     pub(crate) async fn make_own_topic(
         &self,
+        purpose: &str,
         (name, partitions): (&str, u32),
         config: TopicConfig,
         overridden: &[&str],
@@ -271,6 +273,13 @@ impl Records {
             Err(error) if error.code == ErrorCode::TopicExists => {
                 self.wait_image(deadline, |image| image.topic(name).map(drop)).await;
                 Ok(())
+            }
+            // The caller did not ask for this topic and cannot choose its partition count.
+            Err(error) if error.code == ErrorCode::InvalidPartitionCount => {
+                let message =
+                    format!("the internal topic for {purpose} could not be created: {}", error.message);
+                Err(ApiError { message, ..error }
+                    .hint("delete unused topics, add brokers, or raise limits.replicas"))
             }
             made => made.map(drop),
         }
@@ -301,8 +310,7 @@ impl Records {
             return Err(MetaError::not_enough(&args.name, rf, image).into());
         }
         if args.dry_run {
-            let eligible: Vec<_> = carriers::carriers(image, rf).iter().map(|broker| broker.id).collect();
-            ReplicaCounts::new(image).check_total(&eligible, partitions, rf)?;
+            check_replica_limit(image, partitions, rf)?;
         }
         let given = args.config.iter().map(|(key, value)| (key.as_str(), value.as_str()));
         let (config, overridden) = self.topic_defaults().overlaid(given).map_err(bad_setting)?;
@@ -412,20 +420,7 @@ impl Records {
             let mut set = changed(&args)?;
             let reset = self.defaults_of(&before, &args.reset)?;
             let count = u32::try_from(before.partitions.len()).unwrap_or(u32::MAX);
-            if args.partitions != 0 && (args.partitions < count || args.partitions > limits::PARTITIONS_MAX) {
-                let message = format!(
-                    "topic {:?} has {count} partitions and cannot have {}",
-                    args.name, args.partitions
-                );
-                return Err(ApiError::new(ErrorCode::InvalidPartitionCount, message)
-                    .reason("partitions are only added: removing one would lose its records"));
-            }
-            if args.partitions > count {
-                warnings.push(
-                    "keys go to other partitions from now on: order by key holds within each era only"
-                        .to_owned(),
-                );
-            }
+            warnings.extend(self.check_growth(&before, args.partitions, args.dry_run)?);
             if set.iter().chain(&reset).any(|setting| setting.key() == TIMESTAMP_TYPE) {
                 self.knows_level(level::APPEND_TIME, NO_APPEND_TIME, deadline).await?;
             }
@@ -465,6 +460,25 @@ impl Records {
         })
     }
 
+    /// Validates a new partition count, where 0 means no change. Returns a warning if the topic grows.
+    fn check_growth(&self, topic: &Topic, total: u32, dry_run: bool) -> Result<Option<String>, ApiError> {
+        let count = u32::try_from(topic.partitions.len()).unwrap_or(u32::MAX);
+        if total == 0 || total == count {
+            return Ok(None);
+        }
+        if total < count || total > limits::PARTITIONS_MAX {
+            let message = format!("topic {:?} has {count} partitions and cannot have {total}", topic.name);
+            return Err(ApiError::new(ErrorCode::InvalidPartitionCount, message)
+                .reason("partitions are only added: removing one would lose its records"));
+        }
+        if dry_run {
+            check_replica_limit(&self.parts().metadata.image(), total - count, topic.replication_factor)?;
+        }
+        Ok(Some(
+            "keys go to other partitions from now on: order by key holds within each era only".to_owned(),
+        ))
+    }
+
     /// Waits until the image shows something; `None` at the deadline.
     pub(crate) async fn wait_image<T>(
         &self,
@@ -483,6 +497,12 @@ impl Records {
             }
         }
     }
+}
+
+/// Checks for a dry run that the brokers can host `added` more partitions. The state machine checks real changes.
+fn check_replica_limit(image: &MetadataImage, added: u32, rf: u32) -> Result<(), MetaError> {
+    let eligible: Vec<_> = carriers::carriers(image, rf).iter().map(|broker| broker.id).collect();
+    ReplicaCounts::new(image).check_total(&eligible, added, rf)
 }
 
 fn lagging(name: &str) -> ApiError {
