@@ -10,7 +10,7 @@ image:
 config: {}
 
 storage:
-  # Of each broker. For more later, see "have larger volumes" in docs/install.md.
+  # Of each broker. For more later, see "Expand volumes" in docs/install.md.
   size: 100Gi
   # Empty: the cluster's default. It should be on SSDs, with ext4 or xfs.
   className: ""
