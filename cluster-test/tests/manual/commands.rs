@@ -149,8 +149,8 @@ fn addresses(text: &str) -> String {
 }
 
 #[test]
-fn the_tour_of_the_readme_works_as_typed() -> Result<()> {
-    run(&Page::read("README.md"), "")
+fn the_quickstart_works_as_typed() -> Result<()> {
+    run(&Page::read("docs/quickstart.md"), "")
 }
 
 #[test]
