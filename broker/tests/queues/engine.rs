@@ -403,3 +403,30 @@ async fn a_queued_record_that_is_rejected_is_counted_once() {
     assert!(metrics.contains("\naltair_messages_received_total 2\n"), "{metrics}");
     broker.stop().await;
 }
+
+/// Every request is polled once before any completes, so the result does not depend on how fast requests arrive.
+#[tokio::test]
+async fn single_records_behind_a_write_in_flight_share_one_batch() {
+    let broker = crate::support::start().await;
+    broker.topic("orders", 1).await;
+    let api = broker.node.api();
+    let forwarding = RequestContext { reach: api::Reach::Cluster, ..context() };
+    let write = |_| {
+        let payload = ProducePayload::Records(vec![plain("k", "v")]);
+        let items = vec![ProduceItem { topic: "orders".to_owned(), partition: None, payload }];
+        api.produce(&forwarding, ProduceRequest { acks: Acks::All, items, idempotency_key: None })
+    };
+    let mut writes: Vec<_> = (0..20).map(write).collect();
+    for write in &mut writes {
+        assert!(futures::poll!(write).is_pending());
+    }
+    // Cancelling the write in flight releases the others at once.
+    drop(writes.remove(0));
+    for outcome in futures::future::join_all(writes).await {
+        assert!(outcome.unwrap()[0].result.is_ok());
+    }
+    let (_, metrics) = broker.get("/metrics").await;
+    let batches = metrics.lines().find_map(|line| line.strip_prefix("altair_batch_size_count "));
+    assert!(matches!(batches, Some("1" | "2")), "{batches:?}");
+    broker.stop().await;
+}
