@@ -155,7 +155,8 @@ fn the_quickstart_works_as_typed() -> Result<()> {
 
 #[test]
 fn a_cluster_is_installed_run_and_mended_as_the_manual_says() -> Result<()> {
-    let pages = ["docs/install.md", "docs/operations.md", "docs/troubleshooting.md"];
+    let pages =
+        ["docs/install.md", "docs/operations.md", "docs/backup-and-recovery.md", "docs/troubleshooting.md"];
     run_all(&pages.map(Page::read), "")
 }
 

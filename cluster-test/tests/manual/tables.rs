@@ -41,7 +41,7 @@ fn family(name: &str) -> &str {
 
 /// The metrics of the manual.
 fn documented() -> BTreeMap<String, Metric> {
-    let rows = Page::read("docs/metrics.md").table("name");
+    let rows = Page::read("docs/metrics.md").table("Name");
     let metric = |row: Vec<String>| {
         let [name, kind, unit, labels, meaning, _]: [String; 6] =
             row.try_into().unwrap_or_else(|row| panic!("six cells: {row:?}"));
@@ -83,7 +83,7 @@ async fn the_table_of_metrics_is_what_a_broker_shows() -> Result<()> {
 #[test]
 fn metrics_that_other_pages_name_are_in_the_table() {
     let known = documented();
-    let pages = ["docs/operations.md", "docs/troubleshooting.md", "docs/consumer-groups.md"];
+    let pages = ["docs/monitoring.md", "docs/troubleshooting.md", "docs/consumer-groups.md"];
     for page in pages.map(Page::read) {
         let words = page.text().split(|letter: char| !letter.is_ascii_lowercase() && letter != '_');
         let unknown: Vec<_> =
