@@ -18,7 +18,7 @@ use super::page::{Block, Page, root};
 const MACHINES: &str = include_str!("machines.sh");
 /// Blocks that begin with these build programs and images, or speak to Kubernetes, which has tests of its own.
 const BUILDERS: [&str; 6] = ["cargo", "docker", "bash", "just", "helm", "kubectl"];
-/// How the page on queues counts what its receiver printed.
+/// How the page on webhooks counts what its receiver printed.
 const COUNTS: &str = r#"
 wc() {
   until [ "$(grep -c "'[0-9]*'\$" received)" -ge 1000 ]; do sleep 0.1; done
@@ -164,7 +164,8 @@ fn a_cluster_is_installed_run_and_mended_as_the_manual_says() -> Result<()> {
 /// thousand, and `uniq` fails if one came twice.
 #[test]
 fn every_record_reaches_its_endpoint_once_as_the_manual_says() -> Result<()> {
-    run(&Page::read("docs/queues-and-push.md"), COUNTS)
+    let pages = ["docs/webhooks.md", "docs/queues.md", "docs/filters-and-routing.md"];
+    run_all(&pages.map(Page::read), COUNTS)
 }
 
 /// Goal: ten commands lead from nothing to a secured cluster.
