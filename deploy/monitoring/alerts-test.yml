@@ -36,7 +36,7 @@ tests:
           - exp_labels: { cluster: shop, severity: critical }
             exp_annotations:
               summary: 3 partitions have no leader and take no writes
-              runbook: docs/troubleshooting.md#nothing-can-be-written
+              runbook: docs/troubleshooting.md#writes-fail
               explain: altair-cli explain
       - { eval_time: 30m, alertname: AltairNoMajority }
       - eval_time: 2h
@@ -45,7 +45,7 @@ tests:
           - exp_labels: { cluster: shop, severity: critical }
             exp_annotations:
               summary: No broker hears a majority of those that vote on metadata
-              runbook: docs/troubleshooting.md#nothing-can-be-written
+              runbook: docs/troubleshooting.md#writes-fail
               explain: altair-cli explain
       - { eval_time: 30m, alertname: AltairDiskFull }
       - eval_time: 2h
@@ -72,7 +72,7 @@ tests:
           - exp_labels: { cluster: shop, severity: warning }
             exp_annotations:
               summary: 7 partitions have replicas that are not in sync
-              runbook: docs/troubleshooting.md#nothing-can-be-written
+              runbook: docs/troubleshooting.md#writes-fail
               explain: altair-cli explain
       - { eval_time: 30m, alertname: AltairUnhealthy }
       - eval_time: 2h
@@ -81,7 +81,7 @@ tests:
           - exp_labels: { cluster: shop, instance: a, severity: warning }
             exp_annotations:
               summary: Broker a is not healthy
-              runbook: docs/troubleshooting.md#nothing-can-be-written
+              runbook: docs/troubleshooting.md#writes-fail
               explain: altair-cli explain
       - { eval_time: 30m, alertname: AltairRecordsRefused }
       - eval_time: 2h
@@ -90,7 +90,7 @@ tests:
           - exp_labels: { cluster: shop, reason: overloaded, severity: warning }
             exp_annotations:
               summary: '1 records a second are not stored: overloaded'
-              runbook: docs/troubleshooting.md#nothing-can-be-written
+              runbook: docs/troubleshooting.md#writes-fail
               explain: altair-cli explain
       - { eval_time: 30m, alertname: AltairRestarts }
       - eval_time: 45m
@@ -162,7 +162,7 @@ tests:
           - exp_labels: { cluster: shop, group: packing, severity: warning }
             exp_annotations:
               summary: Queue packing has a record that is not done after 2h 0m 0s
-              runbook: docs/troubleshooting.md#a-queue-or-subscription-stands-still
+              runbook: docs/troubleshooting.md#a-queue-or-subscription-is-stuck
               explain: altair-cli explain queue packing
       - { eval_time: 30m, alertname: AltairDeadLetters }
       - eval_time: 2h
@@ -171,7 +171,7 @@ tests:
           - exp_labels: { cluster: shop, group: packing, severity: warning }
             exp_annotations:
               summary: Queue packing gives records up
-              runbook: docs/troubleshooting.md#a-queue-or-subscription-stands-still
+              runbook: docs/troubleshooting.md#a-queue-or-subscription-is-stuck
               explain: altair-cli explain queue packing
       - { eval_time: 30m, alertname: AltairEndpointsDown }
       - eval_time: 2h
@@ -180,7 +180,7 @@ tests:
           - exp_labels: { cluster: shop, severity: warning }
             exp_annotations:
               summary: 'HTTP endpoints that fail: 1'
-              runbook: docs/troubleshooting.md#a-queue-or-subscription-stands-still
+              runbook: docs/troubleshooting.md#a-queue-or-subscription-is-stuck
               explain: altair-cli explain
   - interval: 1m
     input_series:

@@ -9,7 +9,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: '{{ $value }} partitions have no leader and take no writes'
-          runbook: docs/troubleshooting.md#nothing-can-be-written
+          runbook: docs/troubleshooting.md#writes-fail
           explain: altair-cli explain
       - alert: AltairNoMajority
         expr: max by (cluster) (altair_component_health{component="metadata"}) == 0
@@ -17,7 +17,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: No broker hears a majority of those that vote on metadata
-          runbook: docs/troubleshooting.md#nothing-can-be-written
+          runbook: docs/troubleshooting.md#writes-fail
           explain: altair-cli explain
       - alert: AltairDiskFull
         expr: altair_component_health{component="disk"} == 0
@@ -48,7 +48,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: '{{ $value }} partitions have replicas that are not in sync'
-          runbook: docs/troubleshooting.md#nothing-can-be-written
+          runbook: docs/troubleshooting.md#writes-fail
           explain: altair-cli explain
       - alert: AltairUnhealthy
         expr: altair_health_status < 1
@@ -56,7 +56,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: Broker {{ $labels.instance }} is not healthy
-          runbook: docs/troubleshooting.md#nothing-can-be-written
+          runbook: docs/troubleshooting.md#writes-fail
           explain: altair-cli explain
       - alert: AltairRecordsRefused
         expr: sum by (cluster, reason) (rate(altair_messages_failed_total{reason!="not_leader"}[5m])) > 0
@@ -64,7 +64,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: '{{ $value | humanize }} records a second are not stored: {{ $labels.reason }}'
-          runbook: docs/troubleshooting.md#nothing-can-be-written
+          runbook: docs/troubleshooting.md#writes-fail
           explain: altair-cli explain
       - alert: AltairRestarts
         expr: resets(altair_uptime_seconds[1h]) > 3
@@ -130,7 +130,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: 'Queue {{ $labels.group }} has a record that is not done after {{ $value | humanizeDuration }}'
-          runbook: docs/troubleshooting.md#a-queue-or-subscription-stands-still
+          runbook: docs/troubleshooting.md#a-queue-or-subscription-is-stuck
           explain: altair-cli explain queue {{ $labels.group }}
       - alert: AltairDeadLetters
         # A broker counts from when it began to lead, so the number falls when leaders change.
@@ -138,7 +138,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: Queue {{ $labels.group }} gives records up
-          runbook: docs/troubleshooting.md#a-queue-or-subscription-stands-still
+          runbook: docs/troubleshooting.md#a-queue-or-subscription-is-stuck
           explain: altair-cli explain queue {{ $labels.group }}
       - alert: AltairEndpointsDown
         expr: sum by (cluster) (altair_push_circuits_open) > 0
@@ -146,5 +146,5 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: 'HTTP endpoints that fail: {{ $value }}'
-          runbook: docs/troubleshooting.md#a-queue-or-subscription-stands-still
+          runbook: docs/troubleshooting.md#a-queue-or-subscription-is-stuck
           explain: altair-cli explain
