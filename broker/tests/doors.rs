@@ -82,7 +82,17 @@ async fn connections_of_one_address_are_bounded_over_all_doors() {
     config.limits.connections_per_address = Some(2);
     let broker = start_with(config).await;
     let (http, grpc) = (broker.node.addresses().http, broker.node.addresses().grpc);
-    let open = [TcpStream::connect(grpc).await.unwrap(), TcpStream::connect(http).await.unwrap()];
+    // A connection counts only once the broker has accepted it, which the first byte of a response proves.
+    let accepted = async |address, request: &[u8]| {
+        let mut stream = TcpStream::connect(address).await.unwrap();
+        stream.write_all(request).await.unwrap();
+        tokio::time::timeout(PATIENCE, stream.read_u8()).await.expect("a response").unwrap();
+        stream
+    };
+    let open = [
+        accepted(grpc, b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0").await,
+        accepted(http, b"GET /health/live HTTP/1.1\r\nHost: x\r\n\r\n").await,
+    ];
     let get = b"GET /metrics HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n";
     let (status, body) = parse(&broker.raw(http, get).await);
     assert_eq!(status, 429, "{body}");
