@@ -23,9 +23,9 @@ const SWEEP: Duration = Duration::from_secs(1);
 /// A group that opens without a leader waits this long for one to report before it elects. A leader sends a
 /// heartbeat as soon as it has a link.
 const WAIT_FOR_LEADER: Duration = Duration::from_millis(700);
-/// A leader repeats its heartbeat to a newly connected broker for this long, until the replica there responds.
-/// A restarted broker rejects heartbeats for groups that it has not opened yet.
-const ANNOUNCE_PERIOD: Duration = Duration::from_secs(120);
+/// A restarted broker rejects heartbeats for groups that it has not opened yet, so leaders repeat them. They stop
+/// when no further replica there has responded for this long: the remaining ones are probably lost.
+const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Extra delay in ms of the first, second, third … candidate in line. A voter that has not noticed the death yet refuses its vote, so even the
 /// first candidate waits a little.
 const STAGGER: [u64; 4] = [10, 300, 900, 1_500];
@@ -82,14 +82,22 @@ struct LastSeen {
     links: u64,
 }
 
+/// A newly connected broker with replicas that have not responded to their leaders here yet.
+struct NewLink {
+    opened: Instant,
+    /// Number of groups in which the broker has not responded.
+    unacked: usize,
+    /// When that number last fell.
+    progressed: Instant,
+}
+
 /// The task that starts elections.
 pub(crate) struct Elections {
     links: Arc<PeerLinks>,
     nudged: mpsc::Receiver<(u64, Nudge)>,
     watched: BTreeMap<u64, Watched>,
     peers: BTreeMap<BrokerId, LastSeen>,
-    /// Brokers with replicas that have not responded to a local leader since the link opened, and when it opened.
-    new_links: BTreeMap<BrokerId, Instant>,
+    new_links: BTreeMap<BrokerId, NewLink>,
 }
 
 impl Elections {
@@ -142,8 +150,9 @@ impl Elections {
                 self.broker_lost(broker, restarted);
             }
             if linked {
-                self.new_links.insert(broker, Instant::now());
-                self.announce_leaders(broker, Duration::ZERO).await;
+                let opened = Instant::now();
+                let unacked = self.announce_leaders(broker, Duration::ZERO).await;
+                self.new_links.insert(broker, NewLink { opened, unacked, progressed: opened });
             }
         }
         self.elect_due().await;
@@ -172,8 +181,8 @@ impl Elections {
     }
 
     /// Sends a heartbeat, and resumes replication, in each group that is led here and whose replica on `broker`
-    /// has not responded within `window`. Returns false if there was no such group.
-    async fn announce_leaders(&self, broker: BrokerId, window: Duration) -> bool {
+    /// has not responded within `window`. Returns the number of these groups.
+    async fn announce_leaders(&self, broker: BrokerId, window: Duration) -> usize {
         let mut led: Vec<(Arc<RunningGroup>, Vec<u64>)> = Vec::new();
         for (_, port) in self.links.ports.all() {
             let summary = port.summary();
@@ -188,7 +197,7 @@ impl Elections {
                 led.push((port, there));
             }
         }
-        let announced = !led.is_empty();
+        let announced = led.len();
         in_batches(led, |(port, there)| async move {
             port.reset_backoff(there).await;
             port.beat().await;
@@ -199,14 +208,14 @@ impl Elections {
 
     /// Repeats the heartbeats that newly connected brokers have not acknowledged.
     async fn repeat_announcements(&mut self) {
-        for (broker, opened) in std::mem::take(&mut self.new_links) {
-            let age = opened.elapsed();
-            if age < ANNOUNCE_PERIOD
-                && !self.links.is_dead(broker)
-                && self.announce_leaders(broker, age).await
+        for (broker, link) in std::mem::take(&mut self.new_links) {
+            if link.unacked == 0 || link.progressed.elapsed() > ANNOUNCE_TIMEOUT || self.links.is_dead(broker)
             {
-                self.new_links.insert(broker, opened);
+                continue;
             }
+            let unacked = self.announce_leaders(broker, link.opened.elapsed()).await;
+            let progressed = if unacked < link.unacked { Instant::now() } else { link.progressed };
+            self.new_links.insert(broker, NewLink { unacked, progressed, ..link });
         }
     }
 
