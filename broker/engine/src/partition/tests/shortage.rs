@@ -197,12 +197,17 @@ async fn pulled_segments_wait_for_the_room_to_take_their_places() {
         // One segment has already been moved.
         if moves && seen.fetch_add(1, Ordering::SeqCst) > 4 { Verdict::Full } else { Verdict::Proceed }
     });
-    for _ in 0..2 {
+    for is_resumed in [false, true] {
         let back = start(&plans[away]).await;
         back.joined().await;
         let before = refused.load(Ordering::SeqCst);
         until("it waits", || refused.load(Ordering::SeqCst) > before + 3).await;
-        until("it says so", || back.partitions.gate().trouble().is_some()).await;
+        // After a restart, the installation is resumed from its journal while the replica is opened.
+        until("it says so", || match is_resumed {
+            true => !back.partitions.failures().is_empty(),
+            false => back.partitions.gate().trouble().is_some(),
+        })
+        .await;
         assert_eq!(back.fatal.reason(), None);
         let fatal = back.fatal.clone();
         back.stop().await;
@@ -217,7 +222,10 @@ async fn pulled_segments_wait_for_the_room_to_take_their_places() {
         back.replica().is_some_and(|replica| replica.high_watermark() == leads.high_watermark())
     })
     .await;
-    until("all is well", || back.partitions.gate().trouble().is_none()).await;
+    until("all is well", || {
+        back.partitions.gate().trouble().is_none() && back.partitions.failures().is_empty()
+    })
+    .await;
     assert_eq!(values(&read_all(&back.replica().unwrap()).await), values(&read_all(&leads).await));
     back.stop().await;
     for broker in brokers {
