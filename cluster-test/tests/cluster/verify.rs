@@ -94,7 +94,11 @@ async fn a_run_through_a_killed_broker_is_clean_and_a_doctored_history_is_not() 
     ensure!(report["acked"].as_u64() > Some(100) && report["topic_kept"] == false, "{report}");
     ensure!(report["faults"]["transfer"]["installed"].as_u64() > Some(0), "{report}");
     ensure!(report["expectations"]["replicas"] == 3 && report["unread"] == serde_json::json!([]), "{report}");
-    ensure!(topics(&client).await == Some(Vec::new()), "the topic of the run is still there");
+    // This client may ask a broker that has not applied the deletion yet.
+    eventually("the deletion of the run's topic", PATIENCE, || async {
+        topics(&client).await.filter(Vec::is_empty)
+    })
+    .await?;
 
     judged_again(&cluster, &kept).await
 }

@@ -212,9 +212,11 @@ async fn a_purged_topic_leaves_no_files() {
     let replica = broker.replica().unwrap();
     let dir = replica.core().log.seams.identity.dir.clone();
     produce(&replica, batch(0, 1, None), Acks::All).await.unwrap();
+    // The controller would purge a topic that was deleted long ago.
+    let time_ms = replica.core().now_ms();
     broker
         .metadata
-        .propose(Command::DeleteTopic { id: TOPIC, time_ms: 1 }, Duration::from_secs(5))
+        .propose(Command::DeleteTopic { id: TOPIC, time_ms }, Duration::from_secs(5))
         .await
         .unwrap();
     until("produces are refused", || replica.core().deleted.load(Ordering::Relaxed)).await;
