@@ -48,37 +48,37 @@ macro_rules! causes {
 }
 
 causes! {
-    NoMajority: "no-majority", Stops, "Most replicas of a partition are gone, so nothing can be written to it.";
-    TooFewInSync: "too-few-in-sync", Stops, "Fewer replicas are in sync than `min_insync_replicas` demands.";
-    DiskFull: "disk-full", Stops, "A broker takes no records because its disk is full.";
-    NoQuorum: "no-quorum", Stops, "The brokers that decide about topics and leaders have no majority.";
-    RecordsRemoved: "records-removed", Stops, "Retention removed records that the group had not read.";
-    Paused: "paused", Stops, "Somebody paused the group.";
-    MissingRight: "missing-right", Stops, "A client may not do what it tries.";
-    CertificateExpired: "certificate-expired", Stops, "A certificate ran out, and connections fail.";
-    RecordsTooLarge: "records-too-large", Stops, "Records are refused because they are larger than the topic takes.";
+    NoMajority: "no-majority", Stops, "A majority of a partition's replicas are unavailable, so it rejects writes.";
+    TooFewInSync: "too-few-in-sync", Stops, "Fewer replicas are in sync than `min_insync_replicas` requires.";
+    DiskFull: "disk-full", Stops, "A broker rejects writes because its disk is full.";
+    NoQuorum: "no-quorum", Stops, "The metadata quorum has lost its majority.";
+    RecordsRemoved: "records-removed", Stops, "Retention removed records that the group had not consumed.";
+    Paused: "paused", Stops, "The group is paused.";
+    MissingRight: "missing-right", Stops, "A client lacks a permission that it needs.";
+    CertificateExpired: "certificate-expired", Stops, "A certificate has expired, and connections fail.";
+    RecordsTooLarge: "records-too-large", Stops, "Records are rejected because they exceed the topic's size limit.";
     DelayedRecordRejected: "delayed-record-rejected", Stops, "A delayed record is overdue because its topic rejects it.";
-    DeadEndpoint: "dead-endpoint", Stops, "The endpoint does not take what is sent to it.";
-    NobodyReads: "nobody-reads", Stops, "No member reads the partition.";
-    OpenTransaction: "open-transaction", Stops, "An open transaction blocks the records behind its first one.";
-    PoisonRecord: "poison-record", Stops, "Whoever reads one certain record fails, again and again.";
-    NeverCommits: "never-commits", Slows, "The consumer reads, and commits nothing.";
-    LeaseTooShort: "lease-too-short", Slows, "Work takes longer than the lease, so records are delivered twice.";
-    FlappingMember: "flapping-member", Slows, "A member comes and goes, and each time the group shares out its partitions.";
-    Quota: "quota", Slows, "A quota makes clients wait.";
-    SlowDisk: "slow-disk", Slows, "The disk of a broker takes long to sync.";
-    LeaderFarAway: "leader-far-away", Slows, "The way between a leader and its followers takes long.";
+    DeadEndpoint: "dead-endpoint", Stops, "Requests to a webhook endpoint are failing.";
+    NobodyReads: "nobody-reads", Stops, "No consumer is assigned to the partition.";
+    OpenTransaction: "open-transaction", Stops, "An open transaction blocks consumers at its first record.";
+    PoisonRecord: "poison-record", Stops, "Consumers fail repeatedly on the same record.";
+    NeverCommits: "never-commits", Slows, "A consumer reads records but does not commit offsets.";
+    LeaseTooShort: "lease-too-short", Slows, "Processing takes longer than the lease, so records are redelivered.";
+    FlappingMember: "flapping-member", Slows, "A member repeatedly leaves and rejoins, causing rebalances.";
+    Quota: "quota", Slows, "Clients are throttled by a quota.";
+    SlowDisk: "slow-disk", Slows, "A broker's disk has high fsync latency.";
+    LeaderFarAway: "leader-far-away", Slows, "Network latency between a leader and its followers is high.";
     HotKey: "hot-key", Slows, "Most records of a partition have the same key.";
-    SlowPartition: "slow-partition", Slows, "One partition is read slower than the others.";
-    Burst: "burst", Slows, "Many more records come than usual.";
-    SlowHandler: "slow-handler", Slows, "The consumer takes longer for a record than there is time until the next.";
-    SmallBatches: "small-batches", Slows, "Producers send records one by one.";
-    ColdReads: "cold-reads", Slows, "Old records are read from the disk, because memory does not hold them any more.";
-    BusyBroker: "busy-broker", Slows, "One broker does nearly all the work.";
-    BrokerDown: "broker-down", Threatens, "A broker is down, and the others do its work.";
+    SlowPartition: "slow-partition", Slows, "One partition is consumed more slowly than the others.";
+    Burst: "burst", Slows, "The produce rate is much higher than usual.";
+    SlowHandler: "slow-handler", Slows, "The consumer processes records more slowly than they are produced.";
+    SmallBatches: "small-batches", Slows, "Producers send records without batching.";
+    ColdReads: "cold-reads", Slows, "Old records are read from disk because they are no longer cached.";
+    BusyBroker: "busy-broker", Slows, "One broker handles almost all of the load.";
+    BrokerDown: "broker-down", Threatens, "A broker is down, and other brokers have taken over its work.";
     LagUnknown: "lag-unknown", Threatens, "The leader of a partition did not report the lag of a group or queue.";
-    WrongClock: "wrong-clock", Threatens, "The clock of a broker is wrong: it removes nothing by age.";
-    DiskLow: "disk-low", Threatens, "The disk of a broker is nearly full.";
+    WrongClock: "wrong-clock", Threatens, "A broker's clock is wrong, so it suspends time-based retention.";
+    DiskLow: "disk-low", Threatens, "A broker's disk is almost full.";
     ReplicaLimit: "replica-limit", Threatens, "A broker hosts at least 90% of the replicas that its limit allows.";
 }
 

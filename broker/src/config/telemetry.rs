@@ -10,7 +10,7 @@ section! {
         pub log_level: String as Text [Range::Any] = "info".to_owned();
         /// `text` for people, `json` for machines.
         pub log_format: LogFormat as LogFormatKind [Range::Any] = LogFormat::Text;
-        /// Address of a collector of OpenTelemetry that takes OTLP over HTTP, such as `http://127.0.0.1:4318`. It gets spans of the [traces](operations.md#traces) that clients sample. Empty: what `OTEL_EXPORTER_OTLP_ENDPOINT` in the environment names, or no one.
+        /// Address of a collector of OpenTelemetry that takes OTLP over HTTP, such as `http://127.0.0.1:4318`. It gets spans of the [traces](monitoring.md#tracing) that clients sample. Empty: what `OTEL_EXPORTER_OTLP_ENDPOINT` in the environment names, or no one.
         pub otlp_endpoint: String as Text [Range::Any] = String::new();
     }
 }
