@@ -194,7 +194,7 @@ test("compacted topics and routes are described as such, and a comparison is an 
 test("causes are merged only if they say the same, and identifiers keep their case", options, async () => {
   await page.goto(broker.address);
   const shown = await page.evaluate(async () => {
-    const [explain, parts] = await Promise.all(["explain", "parts"].map((name) => import(`/console/${name}.js`)));
+    const [explain, parts] = await Promise.all(["explain", "components"].map((name) => import(`/console/${name}.js`)));
     const common = { code: "dead-endpoint", share: null, certainty: "proven", since_ms: 1, next: null, effects: [] };
     const causes = ["x", "y", "x"].map((host, at) => ({
       ...common,

@@ -25,7 +25,7 @@
  * @property {Partition[]} partitions
  */
 /** @typedef {{ name: string, topic_id: string, deleted_ms: number, left_ms: number }} DeletedTopic */
-/** @typedef {import("./draft.js").Header} Header */
+/** @typedef {import("./record-form.js").Header} Header */
 /**
  * @typedef {object} Message
  * @property {string} topic

@@ -1,18 +1,18 @@
 // The brokers, and one broker with its disk and the partitions that it holds.
 
 import { get } from "./api.js";
+import { parts } from "./broker-health.js";
 import { cluster, isUp } from "./cluster.js";
-import { cli } from "./command.js";
+import { failure, nothing, state, table, terminal } from "./components.js";
 import { h, show, svg } from "./dom.js";
 import { explainAll, stateOf, why } from "./explain.js";
 import { count, counted, size } from "./format.js";
-import { parts } from "./health.js";
-import { ofBroker } from "./judge.js";
-import { failure, nothing, state, table, terminal } from "./parts.js";
-import { to } from "./route.js";
+import { to } from "./hash-routes.js";
+import { cli } from "./shell-commands.js";
+import { ofBroker } from "./status.js";
 
 /** @typedef {import("./api.js").Broker} Broker */
-/** @typedef {import("./health.js").Health} Health */
+/** @typedef {import("./broker-health.js").Health} Health */
 /** @typedef {{ topics: number, other: number, free: number }} Disk in bytes */
 
 const EVERY_MS = 5000;

@@ -1,7 +1,7 @@
 // The cluster as this page knows it: what works of it, and where its other brokers have their consoles.
 
 import { get } from "./api.js";
-import { reachedBy } from "./command.js";
+import { reachedBy } from "./shell-commands.js";
 
 /** @typedef {import("./api.js").Cluster} Cluster */
 /** @typedef {import("./api.js").Topic} Topic */

@@ -1,10 +1,10 @@
 // Why something is as it is, by the word of the brokers. One of an older version does not know: then nothing is shown.
 
 import { get, Problem } from "./api.js";
+import { state, terminal } from "./components.js";
 import { h } from "./dom.js";
 import { clock } from "./format.js";
-import { state, terminal } from "./parts.js";
-import { to } from "./route.js";
+import { to } from "./hash-routes.js";
 
 /** @typedef {"topic" | "partition" | "broker" | "group" | "queue" | "subscription"} Kind */
 /**
@@ -114,12 +114,12 @@ export async function hour(of, signal) {
   return { ...found, series: Object.fromEntries(series) };
 }
 
-/** @type {Record<Health, import("./judge.js").Kind>} */
+/** @type {Record<Health, import("./status.js").Kind>} */
 export const KINDS = { ok: "good", threatened: "warn", slowed: "warn", stopped: "bad" };
 
 /**
  * What somebody sees in a list: the word of the page itself, coloured by what the brokers know, and the cause.
- * @param {import("./judge.js").State} own
+ * @param {import("./status.js").State} own
  * @param {Thing | undefined} thing
  */
 export function stateOf([kind, text], thing) {

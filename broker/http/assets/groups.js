@@ -1,18 +1,18 @@
 // The list of consumer groups, and one group: who reads what, how far behind, and how to move it.
 
 import { address, get } from "./api.js";
-import { cli } from "./command.js";
+import { nothing, state, table, terminal } from "./components.js";
 import { h, show } from "./dom.js";
 import { explainAll, stateOf, why } from "./explain.js";
 import { brief, count, counted, late, moment, span } from "./format.js";
-import { ofGroup } from "./judge.js";
-import { listPage } from "./list.js";
-import { offers } from "./offer.js";
-import { nothing, state, table, terminal } from "./parts.js";
-import { line, watchHour } from "./past.js";
-import { to } from "./route.js";
-import { move, pause, remove } from "./steer.js";
-import { trend } from "./trend.js";
+import { move, pause, remove } from "./group-dialogs.js";
+import { to } from "./hash-routes.js";
+import { line, watchHour } from "./history-charts.js";
+import { trend } from "./lag-trend.js";
+import { listPage } from "./list-page.js";
+import { offers } from "./permissions.js";
+import { cli } from "./shell-commands.js";
+import { ofGroup } from "./status.js";
 
 /** @typedef {import("./api.js").Group} Group */
 
@@ -60,7 +60,7 @@ export function groups(page) {
   });
 }
 
-/** @param {Group[]} groups @param {{ causes: import("./explain.js").Things }} answer @param {import("./list.js").By} by @param {AbortSignal} signal */
+/** @param {Group[]} groups @param {{ causes: import("./explain.js").Things }} answer @param {import("./list-page.js").By} by @param {AbortSignal} signal */
 function listed(groups, { causes }, by, signal) {
   return table(
     "Consumer groups",

@@ -1,9 +1,9 @@
 // Who uses the console: a login where the broker asks for one.
 
 import { address, call, get } from "./api.js";
-import { reachedBy } from "./command.js";
+import { dialog, field } from "./components.js";
 import { h, show } from "./dom.js";
-import { dialog, field } from "./parts.js";
+import { reachedBy } from "./shell-commands.js";
 
 /** @typedef {{ secured: boolean, user: string | null, roles: string[], admin: boolean }} Session */
 

@@ -1,16 +1,16 @@
 // Starts the console: turns addresses into pages, and keys into actions.
 
-import { watchTrouble } from "./alarm.js";
 import { cluster } from "./cluster.js";
+import { find, help, keysWork } from "./command-palette.js";
+import { copy, failure, nothing, tell } from "./components.js";
 import { h, show } from "./dom.js";
-import { find, help, keysWork } from "./find.js";
-import { entryOf } from "./kin.js";
+import { read, to } from "./hash-routes.js";
 import { enter, logIn } from "./login.js";
+import { watchTrouble } from "./outage-banner.js";
 import { Page } from "./page.js";
-import { copy, failure, nothing, tell } from "./parts.js";
-import { read, to } from "./route.js";
+import { write } from "./produce-dialog.js";
+import { entryOf } from "./queue-nav.js";
 import { create } from "./topics.js";
-import { write } from "./write.js";
 
 /** @typedef {(page: Page) => void} Build */
 
@@ -22,19 +22,19 @@ const PAGES = {
   "": async () => ({ all: (await import("./overview.js")).overview }),
   topics: async () => ({
     all: (await import("./topics.js")).topics,
-    one: (await import("./topic.js")).topic,
-    part: (await import("./message.js")).message,
+    one: (await import("./topic-page.js")).topic,
+    part: (await import("./record-page.js")).message,
   }),
-  "deleted-topics": async () => ({ all: (await import("./deleted.js")).deletedTopics }),
-  messages: async () => ({ all: (await import("./messages.js")).messages }),
+  "deleted-topics": async () => ({ all: (await import("./deleted-topics.js")).deletedTopics }),
+  messages: async () => ({ all: (await import("./record-browser.js")).messages }),
   groups: () => import("./groups.js").then(({ groups: all, group: one }) => ({ all, one })),
   queues: () => import("./queues.js").then(({ queues: all, queue: one }) => ({ all, one })),
-  push: () => import("./push.js").then(({ subscriptions: all, subscription: one }) => ({ all, one })),
-  "dead-letters": () => import("./dead.js").then(({ deadLetters: all, letters: one }) => ({ all, one })),
-  scheduled: async () => ({ all: (await import("./scheduled.js")).scheduled }),
+  push: () => import("./webhooks.js").then(({ subscriptions: all, subscription: one }) => ({ all, one })),
+  "dead-letters": () => import("./dead-letters.js").then(({ deadLetters: all, letters: one }) => ({ all, one })),
+  scheduled: async () => ({ all: (await import("./delayed-records.js")).scheduled }),
   brokers: () => import("./brokers.js").then(({ brokers: all, broker: one }) => ({ all, one })),
-  people: async () => ({ all: (await import("./people.js")).people }),
-  api: () => import("./calls.js").then(({ calls: all, tryCall: one }) => ({ all, one })),
+  people: async () => ({ all: (await import("./security.js")).people }),
+  api: () => import("./api-explorer.js").then(({ calls: all, tryCall: one }) => ({ all, one })),
 };
 const LETTERS = {
   o: "",

@@ -2,11 +2,11 @@
 
 import { get } from "./api.js";
 import { isUp } from "./cluster.js";
+import { capital, sentence } from "./components.js";
 import { clock, counted } from "./format.js";
-import { capital, sentence } from "./parts.js";
 
 /** @typedef {import("./api.js").Cluster} Cluster */
-/** @typedef {import("./judge.js").Need} Need */
+/** @typedef {import("./status.js").Need} Need */
 
 /**
  * Since when brokers are down. The broker that is asked remembers its last changes of state.
@@ -18,7 +18,7 @@ export async function downSince({ brokers }, signal) {
   const down = brokers.filter((one) => !isUp(one));
   const own = brokers.find(({ http_address: address }) => address === location.host) ?? brokers.find(isUp);
   if (down.length === 0 || !own) return new Map();
-  /** @type {import("./health.js").Health | null} */
+  /** @type {import("./broker-health.js").Health | null} */
   const health = await get(["brokers", String(own.id), "health"], {}, signal).catch(() => null);
   const changes = (health?.components.peers?.history ?? []).toReversed();
   /** @type {Map<number, number>} */

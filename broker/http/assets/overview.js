@@ -4,19 +4,19 @@ import { get } from "./api.js";
 import { summary } from "./brokers.js";
 import { chart } from "./chart.js";
 import { cluster } from "./cluster.js";
-import { cli } from "./command.js";
+import { table, terminal } from "./components.js";
 import { h, show } from "./dom.js";
 import { drawn, explainCluster, hour, merged } from "./explain.js";
 import { brief, count, counted, size, span } from "./format.js";
-import { lateGroups, lateQueues } from "./judge.js";
+import { to } from "./hash-routes.js";
 import { downSince, outage } from "./outage.js";
-import { table, terminal } from "./parts.js";
-import { to } from "./route.js";
+import { cli } from "./shell-commands.js";
+import { lateGroups, lateQueues } from "./status.js";
 import { create } from "./topics.js";
 
 /** @typedef {import("./api.js").Cluster} Cluster */
 /** @typedef {import("./api.js").Stats} Stats */
-/** @typedef {import("./judge.js").Need} Need */
+/** @typedef {import("./status.js").Need} Need */
 /** @typedef {import("./explain.js").Explained} Explained */
 /** @typedef {import("./explain.js").Hour} Hour */
 

@@ -2,9 +2,9 @@
 
 import { Problem } from "./api.js";
 import { otherConsoles } from "./cluster.js";
+import { failure, tell } from "./components.js";
 import { h, show } from "./dom.js";
 import { clock } from "./format.js";
-import { failure, tell } from "./parts.js";
 
 const RETRY_MAX_MS = 15_000;
 const RETRIES = "This page tries again by itself.";

@@ -1,19 +1,19 @@
 // The list of queues, and one queue: what is open in it, what failed lately, and how to steer it.
 
 import { address, call, get } from "./api.js";
-import { cli, curl } from "./command.js";
-import { letterTable } from "./dead.js";
+import { choice, dialog, field, nothing, sentence, state, table, terminal } from "./components.js";
+import { letterTable } from "./dead-letters.js";
 import { h, show } from "./dom.js";
 import { explainAll, stateOf, why } from "./explain.js";
 import { count, counted, late, span } from "./format.js";
-import { ofQueue } from "./judge.js";
-import { kin } from "./kin.js";
-import { listPage } from "./list.js";
-import { offers } from "./offer.js";
-import { choice, dialog, field, nothing, sentence, state, table, terminal } from "./parts.js";
-import { to } from "./route.js";
-import { OF_QUEUES, settingFields, topicsOf } from "./settings.js";
-import { move, pause, remove } from "./steer.js";
+import { move, pause, remove } from "./group-dialogs.js";
+import { to } from "./hash-routes.js";
+import { listPage } from "./list-page.js";
+import { offers } from "./permissions.js";
+import { kin } from "./queue-nav.js";
+import { OF_QUEUES, settingFields, topicsOf } from "./queue-settings.js";
+import { cli, curl } from "./shell-commands.js";
+import { ofQueue } from "./status.js";
 
 /** @typedef {import("./api.js").Queue} Queue */
 /** @typedef {import("./api.js").DeadLetter} DeadLetter */
@@ -63,7 +63,7 @@ export const OPEN = {
   leased: (queue) => queue.leased_records ?? -1,
 };
 
-/** @param {Queue[]} queues @param {{ causes: import("./explain.js").Things }} answer @param {import("./list.js").By} by */
+/** @param {Queue[]} queues @param {{ causes: import("./explain.js").Things }} answer @param {import("./list-page.js").By} by */
 function listed(queues, { causes }, by) {
   return table(
     "Queues",

@@ -2,16 +2,16 @@
 
 import { address, call, get } from "./api.js";
 import { cluster } from "./cluster.js";
-import { cli, curl } from "./command.js";
+import { choice, dialog, field, nothing, table, terminal } from "./components.js";
 import { h, show } from "./dom.js";
 import { explainAll, stateOf } from "./explain.js";
 import { brief, count, counted, exactSpan, size, span, UNKNOWN } from "./format.js";
-import { ofTopic } from "./judge.js";
-import { listPage } from "./list.js";
-import { offers } from "./offer.js";
-import { choice, dialog, field, nothing, table, terminal } from "./parts.js";
-import { line } from "./past.js";
-import { to } from "./route.js";
+import { to } from "./hash-routes.js";
+import { line } from "./history-charts.js";
+import { listPage } from "./list-page.js";
+import { offers } from "./permissions.js";
+import { cli, curl } from "./shell-commands.js";
+import { ofTopic } from "./status.js";
 
 /** @typedef {import("./api.js").Topic} Topic */
 /** @typedef {import("./api.js").Stats} Stats */
@@ -94,7 +94,7 @@ export function topics(page) {
   });
 }
 
-/** @param {Topic[]} topics @param {Answer} answer @param {import("./list.js").By} by @param {AbortSignal} signal */
+/** @param {Topic[]} topics @param {Answer} answer @param {import("./list-page.js").By} by @param {AbortSignal} signal */
 function listed(topics, { stats, state: now, things }, by, signal) {
   return table(
     "Topics",

@@ -3,13 +3,12 @@
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
 import { test } from "node:test";
-
-import { cli, curl, reachedBy, withConnectionFlags, word } from "../../broker/http/assets/command.js";
-import { fieldsOf, messageOf } from "../../broker/http/assets/draft.js";
 import { exactSize, exactSpan, readSize, readSpan, size, span, visible } from "../../broker/http/assets/format.js";
-import { read, to } from "../../broker/http/assets/route.js";
-import { pace } from "../../broker/http/assets/trend.js";
-import { fieldIn, typedIn, wanted } from "../../broker/http/assets/wanted.js";
+import { read, to } from "../../broker/http/assets/hash-routes.js";
+import { pace } from "../../broker/http/assets/lag-trend.js";
+import { fieldsOf, messageOf } from "../../broker/http/assets/record-form.js";
+import { fieldIn, typedIn, wanted } from "../../broker/http/assets/search-query.js";
+import { cli, curl, reachedBy, withConnectionFlags, word } from "../../broker/http/assets/shell-commands.js";
 
 test("a shell gives back every text as it was", () => {
   const texts = [

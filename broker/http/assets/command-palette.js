@@ -1,12 +1,12 @@
 // The box that leads everywhere by a few letters, and the help with the keys.
 
 import { cluster } from "./cluster.js";
-import { variables } from "./command.js";
+import { dialog, terminal } from "./components.js";
 import { h, show } from "./dom.js";
-import { goalsOf, PLACES } from "./goals.js";
-import { dialog, terminal } from "./parts.js";
+import { goalsOf, PLACES } from "./palette-items.js";
+import { variables } from "./shell-commands.js";
 
-/** @typedef {import("./goals.js").Goal} Goal */
+/** @typedef {import("./palette-items.js").Goal} Goal */
 
 const TYPING_MS = 120;
 const KEYS_OFF = "altair.keys-off";

@@ -1,16 +1,16 @@
 // Every call that the broker takes, to be tried here: lists and forms are made from the broker's description of its interface.
 
 import { BASE, call } from "./api.js";
-import { curlTo, word } from "./command.js";
+import { choice, failure, field, nothing, say, state, table, terminal, values } from "./components.js";
 import { h, show } from "./dom.js";
 import { size, visible } from "./format.js";
-import { choice, failure, field, nothing, say, state, table, terminal, values } from "./parts.js";
-import { pretty } from "./record.js";
-import { to } from "./route.js";
-import { example, kind, whole, words } from "./schema.js";
+import { to } from "./hash-routes.js";
+import { example, kind, whole, words } from "./json-schema.js";
+import { pretty } from "./record-view.js";
+import { curlTo, word } from "./shell-commands.js";
 
-/** @typedef {import("./schema.js").Schema} Schema */
-/** @typedef {import("./schema.js").Schemas} Schemas */
+/** @typedef {import("./json-schema.js").Schema} Schema */
+/** @typedef {import("./json-schema.js").Schemas} Schemas */
 /** @typedef {{ name: string, in: "path" | "query" | "header", description?: string, schema: Schema }} Parameter */
 /** @typedef {Record<string, { schema: Schema }>} Content by media type */
 /**

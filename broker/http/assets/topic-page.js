@@ -2,7 +2,7 @@
 
 import { address, call, get } from "./api.js";
 import { cluster } from "./cluster.js";
-import { cli, curl } from "./command.js";
+import { dialog, field, nothing, sentence, state, table, terminal } from "./components.js";
 import { h, show } from "./dom.js";
 import { why } from "./explain.js";
 import {
@@ -17,16 +17,16 @@ import {
   size,
   UNKNOWN,
 } from "./format.js";
-import { ofBroker, ofTopic } from "./judge.js";
-import { offers } from "./offer.js";
-import { dialog, field, nothing, sentence, state, table, terminal } from "./parts.js";
-import { watchHour } from "./past.js";
-import { readersOf } from "./readers.js";
-import { leftOut, newest } from "./reading.js";
-import { messageList } from "./record.js";
-import { to } from "./route.js";
+import { to } from "./hash-routes.js";
+import { watchHour } from "./history-charts.js";
+import { offers } from "./permissions.js";
+import { WRITTEN, write } from "./produce-dialog.js";
+import { leftOut, newest } from "./record-search.js";
+import { messageList } from "./record-view.js";
+import { cli, curl } from "./shell-commands.js";
+import { ofBroker, ofTopic } from "./status.js";
+import { readersOf } from "./topic-consumers.js";
 import { bytes, create, kept, labels, recordCount, traffic } from "./topics.js";
-import { WRITTEN, write } from "./write.js";
 
 /** @typedef {import("./api.js").Topic} Topic */
 /**
@@ -139,7 +139,7 @@ export function topic(page) {
   /** @type {string | null} */
   let seen = null;
   let readAgainAt = 0;
-  /** @type {import("./reading.js").Piece} */
+  /** @type {import("./record-search.js").Piece} */
   let piece = { messages: [], next: null };
   show(
     page.host,

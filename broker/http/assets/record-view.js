@@ -1,13 +1,13 @@
 // Lists of messages: a line for each, and all of a message when it is open.
 
 import { address } from "./api.js";
-import { cli, curl } from "./command.js";
+import { copyButton, terminal } from "./components.js";
 import { h, show } from "./dom.js";
-import { fieldsOf } from "./fields.js";
 import { counted, moment, size, stamp, universal, visible, zone } from "./format.js";
-import { nameOf, pageOf } from "./life.js";
-import { copyButton, terminal } from "./parts.js";
-import { write } from "./write.js";
+import { fieldsOf } from "./json-fields.js";
+import { write } from "./produce-dialog.js";
+import { nameOf, pageOf } from "./record-trace.js";
+import { cli, curl } from "./shell-commands.js";
 
 /** @typedef {import("./api.js").Message} Message */
 /** @typedef {import("./api.js").Content} Content */

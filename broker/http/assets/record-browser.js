@@ -1,13 +1,13 @@
 // The page of messages: what to look for, and what was found.
 
+import { choice, field, nothing, values } from "./components.js";
 import { h, show } from "./dom.js";
-import { follow } from "./live.js";
-import { choice, field, nothing, values } from "./parts.js";
-import { isForwards, read } from "./reading.js";
-import { to } from "./route.js";
+import { to } from "./hash-routes.js";
+import { follow } from "./live-tail.js";
+import { write } from "./produce-dialog.js";
+import { isForwards, read } from "./record-search.js";
+import { typedIn, wanted } from "./search-query.js";
 import { names } from "./topics.js";
-import { typedIn, wanted } from "./wanted.js";
-import { write } from "./write.js";
 
 /** @type {[string, string][]} */
 const PLACES = [

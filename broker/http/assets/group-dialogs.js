@@ -1,10 +1,10 @@
 // Dialogs that pause, move and delete a group, whether it is a stream, a queue or a subscription.
 
 import { call } from "./api.js";
-import { cli, curl } from "./command.js";
+import { choice, dialog, failure, field, table, tell } from "./components.js";
 import { h, show } from "./dom.js";
 import { count, counted, UNKNOWN } from "./format.js";
-import { choice, dialog, failure, field, table, tell } from "./parts.js";
+import { cli, curl } from "./shell-commands.js";
 
 /** @typedef {import("./api.js").Move} Move */
 /**

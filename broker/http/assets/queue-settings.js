@@ -1,8 +1,8 @@
 // Settings of queues and subscriptions as fields of a form, as they are sent, and as options of the program.
 
+import { field } from "./components.js";
 import { h } from "./dom.js";
 import { exactSpan, requireUnit } from "./format.js";
-import { field } from "./parts.js";
 
 /** @typedef {import("./api.js").Queue} Queue */
 /**

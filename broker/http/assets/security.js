@@ -1,10 +1,10 @@
 // Who may log in, who may do what, and how much: users, rules and quotas.
 
 import { address, call, get, Problem } from "./api.js";
-import { cli, curl } from "./command.js";
+import { choice, dialog, failure, field, nothing, state, table, tell, terminal, values } from "./components.js";
 import { h, show } from "./dom.js";
 import { count, exactSize, moment, readSize, size } from "./format.js";
-import { choice, dialog, failure, field, nothing, state, table, tell, terminal, values } from "./parts.js";
+import { cli, curl } from "./shell-commands.js";
 
 /** @typedef {{ name: string, roles: string[], has_password: boolean, created_ms: number }} User */
 /**

@@ -1,10 +1,10 @@
 // Messages as they come.
 
 import { address, get } from "./api.js";
+import { state } from "./components.js";
 import { h, show } from "./dom.js";
 import { count, counted } from "./format.js";
-import { state } from "./parts.js";
-import { messageList } from "./record.js";
+import { messageList } from "./record-view.js";
 
 /** @typedef {import("./api.js").Message} Message */
 

@@ -1,13 +1,13 @@
 // Who reads a topic: its groups with how far each is behind there, and whether that gets better.
 
 import { get } from "./api.js";
-import { cli } from "./command.js";
+import { state, table, terminal } from "./components.js";
 import { h } from "./dom.js";
 import { count, late } from "./format.js";
-import { ofGroup, ofQueue } from "./judge.js";
-import { state, table, terminal } from "./parts.js";
-import { to } from "./route.js";
-import { trend } from "./trend.js";
+import { to } from "./hash-routes.js";
+import { trend } from "./lag-trend.js";
+import { cli } from "./shell-commands.js";
+import { ofGroup, ofQueue } from "./status.js";
 
 /** @typedef {import("./api.js").Group} Group */
 /** @typedef {import("./api.js").Queue} Queue */
@@ -76,7 +76,7 @@ function covers(pattern, topic) {
 
 /**
  * @param {string[]} goal its page
- * @param {import("./judge.js").State} judged
+ * @param {import("./status.js").State} judged
  * @param {{ topic: string, lag_records: number | null, lag_ms: number | null }[]} partitions
  * @param {string} topic
  */

@@ -2,14 +2,14 @@
 
 import { address, get } from "./api.js";
 import { cluster, isUp } from "./cluster.js";
-import { cli, curl } from "./command.js";
+import { failure, nothing, say, state, terminal } from "./components.js";
 import { h, show } from "./dom.js";
 import { clock, count, counted } from "./format.js";
-import { failure, nothing, say, state, terminal } from "./parts.js";
-import { messageList } from "./record.js";
-import { to } from "./route.js";
-import { fieldIn } from "./wanted.js";
-import { WRITTEN, write } from "./write.js";
+import { to } from "./hash-routes.js";
+import { WRITTEN, write } from "./produce-dialog.js";
+import { messageList } from "./record-view.js";
+import { fieldIn } from "./search-query.js";
+import { cli, curl } from "./shell-commands.js";
 
 /** @typedef {import("./api.js").Message} Message */
 /** @typedef {{ partition: number, reason: string }} Unread */

@@ -1,19 +1,19 @@
 // Subscriptions: endpoints that the brokers send messages to, how they do, and how to steer them.
 
 import { address, call, get } from "./api.js";
-import { cli, curl } from "./command.js";
+import { choice, copyButton, dialog, field, nothing, sentence, state, table, terminal } from "./components.js";
 import { h, show } from "./dom.js";
 import { explainAll, stateOf } from "./explain.js";
 import { ago, count, counted, late, moment, span } from "./format.js";
-import { ofQueue, routeTarget } from "./judge.js";
-import { kin } from "./kin.js";
-import { listPage } from "./list.js";
-import { offers } from "./offer.js";
-import { choice, copyButton, dialog, field, nothing, sentence, state, table, terminal } from "./parts.js";
+import { move, pause, remove } from "./group-dialogs.js";
+import { to } from "./hash-routes.js";
+import { listPage } from "./list-page.js";
+import { offers } from "./permissions.js";
+import { kin } from "./queue-nav.js";
+import { OF_ROUTES, OF_SUBSCRIPTIONS, settingFields, topicsOf } from "./queue-settings.js";
 import { OPEN, one, partitions, settings, topicsField, verdict } from "./queues.js";
-import { to } from "./route.js";
-import { OF_ROUTES, OF_SUBSCRIPTIONS, settingFields, topicsOf } from "./settings.js";
-import { move, pause, remove } from "./steer.js";
+import { cli, curl } from "./shell-commands.js";
+import { ofQueue, routeTarget } from "./status.js";
 
 /** @typedef {import("./api.js").Queue} Queue */
 /** @typedef {import("./api.js").Endpoint} Endpoint */
@@ -54,7 +54,7 @@ export function subscriptions(page) {
   });
 }
 
-/** @param {Queue[]} subscriptions @param {{ causes: import("./explain.js").Things }} answer @param {import("./list.js").By} by */
+/** @param {Queue[]} subscriptions @param {{ causes: import("./explain.js").Things }} answer @param {import("./list-page.js").By} by */
 function listed(subscriptions, { causes }, by) {
   return table(
     "Subscriptions",

@@ -1,11 +1,11 @@
 // The page of one message: all of it, and what became of it.
 
 import { get } from "./api.js";
+import { copyButton, nothing } from "./components.js";
 import { h, show } from "./dom.js";
-import { nameOf, pageOf, watchLife } from "./life.js";
-import { copyButton, nothing } from "./parts.js";
-import { whole } from "./record.js";
-import { to } from "./route.js";
+import { to } from "./hash-routes.js";
+import { nameOf, pageOf, watchLife } from "./record-trace.js";
+import { whole } from "./record-view.js";
 
 /** @typedef {import("./api.js").Message} Message */
 

@@ -1,8 +1,8 @@
 // What several pages are made of.
 
 import { Problem } from "./api.js";
-import { withConnectionFlags } from "./command.js";
 import { h, show } from "./dom.js";
+import { withConnectionFlags } from "./shell-commands.js";
 
 /** @typedef {import("./dom.js").Child} Child */
 /** @typedef {{ kind?: string, text: Child, title?: string }} Cell what is more than text: `kind` is a class */

@@ -1,11 +1,11 @@
 // What became of a message, as a line of steps.
 
 import { get } from "./api.js";
-import { cli } from "./command.js";
+import { terminal } from "./components.js";
 import { h } from "./dom.js";
 import { moment, universal } from "./format.js";
-import { terminal } from "./parts.js";
-import { to } from "./route.js";
+import { to } from "./hash-routes.js";
+import { cli } from "./shell-commands.js";
 
 /** @typedef {import("./api.js").TraceStep} TraceStep */
 /** @typedef {{ topic: string, partition: number, offset: number }} Place */

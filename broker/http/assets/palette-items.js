@@ -1,11 +1,11 @@
 // Where a few words lead that somebody typed into the box: to things by name, to a message, a search, an error, or to why.
 
 import { get } from "./api.js";
-import { cli } from "./command.js";
+import { dialog, failure, sentence, terminal } from "./components.js";
 import { h } from "./dom.js";
-import { nameOf, pageOf, placeIn } from "./life.js";
-import { dialog, failure, sentence, terminal } from "./parts.js";
-import { to } from "./route.js";
+import { to } from "./hash-routes.js";
+import { nameOf, pageOf, placeIn } from "./record-trace.js";
+import { cli } from "./shell-commands.js";
 import { names } from "./topics.js";
 
 /** @typedef {{ kind: string, name: string, go: () => unknown }} Goal */
@@ -39,9 +39,9 @@ const PAGES = [
 export const PLACES = [
   ...PAGES.map(([name, path]) => ({ kind: "Page", name, go: open([path]) })),
   { kind: "Do", name: "Create a topic", go: () => import("./topics.js").then(({ create }) => create()) },
-  { kind: "Do", name: "Write a message", go: () => import("./write.js").then(({ write }) => write()) },
+  { kind: "Do", name: "Write a message", go: () => import("./produce-dialog.js").then(({ write }) => write()) },
   { kind: "Do", name: "Create a queue", go: () => import("./queues.js").then(({ create }) => create()) },
-  { kind: "Do", name: "Subscribe an endpoint", go: () => import("./push.js").then(({ create }) => create()) },
+  { kind: "Do", name: "Subscribe an endpoint", go: () => import("./webhooks.js").then(({ create }) => create()) },
 ];
 
 /**

@@ -1,8 +1,8 @@
 // What of a broker works: each part with its rates, and when its state changed.
 
+import { sentence, state, table } from "./components.js";
 import { h } from "./dom.js";
 import { brief, moment, size, universal } from "./format.js";
-import { sentence, state, table } from "./parts.js";
 
 /** @typedef {{ time: string, status: string, message: string }} Change */
 /** @typedef {{ status: string, message: string, details: Record<string, unknown>, rates: Record<string, number>, history: Change[] }} Part */

@@ -1,9 +1,9 @@
 // A page with a list that may be long: a search by name, and one part of it after the other, or all of it in another order.
 
+import { nothing } from "./components.js";
 import { h, show } from "./dom.js";
 import { count } from "./format.js";
-import { nothing } from "./parts.js";
-import { to } from "./route.js";
+import { to } from "./hash-routes.js";
 
 /** What an answer holds at most: in the order of names, and where all must be known to be sorted. */
 const AT_ONCE = 50;
@@ -11,7 +11,7 @@ const SORTED_MAX = 1000;
 const TYPING_MS = 250;
 
 /** @typedef {import("./dom.js").Child} Child */
-/** @typedef {import("./parts.js").Column} Column */
+/** @typedef {import("./components.js").Column} Column */
 /** @typedef {(sort: string, column: Column) => Column} By lets a column be sorted by */
 /** @typedef {{ name: string, after: string | null, limit: number }} Query */
 

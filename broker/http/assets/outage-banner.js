@@ -3,8 +3,8 @@
 import { cluster } from "./cluster.js";
 import { h, show } from "./dom.js";
 import { span } from "./format.js";
+import { to } from "./hash-routes.js";
 import { outage } from "./outage.js";
-import { to } from "./route.js";
 
 const EVERY_MS = 10_000;
 

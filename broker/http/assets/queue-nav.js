@@ -1,7 +1,7 @@
 // Pages that belong together share one entry among the pages, and have a row of links of their own.
 
 import { h } from "./dom.js";
-import { to } from "./route.js";
+import { to } from "./hash-routes.js";
 
 /** By their names in addresses, the first of which stands for all. @type {Record<string, string>} */
 const QUEUES = { queues: "Queues", push: "Push", "dead-letters": "Dead letters", scheduled: "Scheduled" };

@@ -1,14 +1,14 @@
 // Messages that wait until it is time to appear in their topics.
 
 import { address, call, get } from "./api.js";
-import { cli, curl } from "./command.js";
+import { dialog, nothing, table, terminal } from "./components.js";
 import { h, show } from "./dom.js";
 import { counted, moment, span } from "./format.js";
-import { kin } from "./kin.js";
-import { offers } from "./offer.js";
-import { dialog, nothing, table, terminal } from "./parts.js";
-import { keyText, valuePreview } from "./record.js";
-import { to } from "./route.js";
+import { to } from "./hash-routes.js";
+import { offers } from "./permissions.js";
+import { kin } from "./queue-nav.js";
+import { keyText, valuePreview } from "./record-view.js";
+import { cli, curl } from "./shell-commands.js";
 
 /** @typedef {import("./api.js").Scheduled} Scheduled */
 

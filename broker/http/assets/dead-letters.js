@@ -1,15 +1,15 @@
 // Dead letters: messages that queues gave up, by topic and reason. They are looked at, sent again, or dropped.
 
 import { address, call, get } from "./api.js";
-import { cli, curl } from "./command.js";
+import { choice, dialog, failure, field, nothing, table, tell, terminal, values } from "./components.js";
 import { h, show } from "./dom.js";
 import { ago, count, counted, moment } from "./format.js";
-import { kin } from "./kin.js";
-import { pageOf, placeIn } from "./life.js";
-import { offers } from "./offer.js";
-import { choice, dialog, failure, field, nothing, table, tell, terminal, values } from "./parts.js";
-import { keyText, whole } from "./record.js";
-import { to } from "./route.js";
+import { to } from "./hash-routes.js";
+import { offers } from "./permissions.js";
+import { kin } from "./queue-nav.js";
+import { pageOf, placeIn } from "./record-trace.js";
+import { keyText, whole } from "./record-view.js";
+import { cli, curl } from "./shell-commands.js";
 
 /** @typedef {import("./api.js").DeadLetter} DeadLetter */
 /** @typedef {import("./api.js").DeadLetterTopic} DeadLetterTopic */

@@ -1,10 +1,10 @@
 // The dialog that writes a message.
 
 import { address, call } from "./api.js";
-import { cli, curl } from "./command.js";
+import { choice, dialog, field, say } from "./components.js";
 import { h, show } from "./dom.js";
-import { fieldsOf, messageOf } from "./draft.js";
-import { choice, dialog, field, say } from "./parts.js";
+import { fieldsOf, messageOf } from "./record-form.js";
+import { cli, curl } from "./shell-commands.js";
 
 /** Tells the document that a message was written: a page that shows messages reads again. */
 export const WRITTEN = "altair:written";

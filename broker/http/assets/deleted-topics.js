@@ -1,12 +1,12 @@
 // Deleted topics, which come back while their messages are there.
 
 import { address, call, get } from "./api.js";
-import { cli, curl } from "./command.js";
+import { dialog, field, nothing, table, terminal } from "./components.js";
 import { h, show } from "./dom.js";
 import { ago, span } from "./format.js";
-import { offers } from "./offer.js";
-import { dialog, field, nothing, table, terminal } from "./parts.js";
-import { to } from "./route.js";
+import { to } from "./hash-routes.js";
+import { offers } from "./permissions.js";
+import { cli, curl } from "./shell-commands.js";
 
 /** @typedef {import("./api.js").DeletedTopic} DeletedTopic */
 

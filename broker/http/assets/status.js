@@ -1,8 +1,8 @@
 // How things are, in a word: every list and every page says the same of the same thing.
 
 import { standing } from "./cluster.js";
+import { capital } from "./components.js";
 import { counted, span } from "./format.js";
-import { capital } from "./parts.js";
 
 /** @typedef {"good" | "warn" | "bad" | "quiet"} Kind */
 /** @typedef {[Kind, string]} State */
