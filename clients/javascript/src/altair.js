@@ -1,10 +1,10 @@
-import { Brokers } from "./brokers.js";
+import { Brokers } from "./broker-pool.js";
 import { AltairError } from "./error.js";
-import { checkNames, outgoing, toText } from "./outgoing.js";
+import { Writes } from "./ordered-writer.js";
+import { checkNames, outgoing, toText } from "./serialize.js";
 import { Subscription } from "./subscription.js";
-import { Writes } from "./writes.js";
 
-/** @typedef {import("./outgoing.js").NewMessage} NewMessage */
+/** @typedef {import("./serialize.js").NewMessage} NewMessage */
 /** @typedef {"all" | "leader" | "none"} Acks on how many disks a message must be; all = on a majority */
 /**
  * @typedef {object} Receipt
@@ -15,7 +15,7 @@ import { Writes } from "./writes.js";
  * @property {string} [schedule_id] under this id it waits for its time, and can be cancelled
  */
 /** @typedef {{ partition: number, offset: number | null, schedule_id?: string } | { error: AltairError }} BatchResult */
-/** @typedef {{ timeout?: number } & import("./brokers.js").Login} Settings `timeout` is how long a request is tried, in ms: 30000 */
+/** @typedef {{ timeout?: number } & import("./broker-pool.js").Login} Settings `timeout` is how long a request is tried, in ms: 30000 */
 
 /** After this time a request that can be sent again is sent again: connections get lost without a sign. */
 const ATTEMPT_MS = 10_000;

@@ -1,7 +1,7 @@
-import { Brokers } from "./brokers.js";
+import { Brokers } from "./broker-pool.js";
 import { AltairError, refused } from "./error.js";
 import { Message } from "./message.js";
-import { checkNames } from "./outgoing.js";
+import { checkNames } from "./serialize.js";
 import { openSocket } from "./socket.js";
 
 /**

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { afterEach, beforeEach, test } from "node:test";
 
 import { Altair, AltairError } from "../src/index.js";
-import { Broker } from "./broker.js";
+import { Broker } from "./fake-broker.js";
 
 /** @type {Broker} */
 let broker;

@@ -1,6 +1,6 @@
 import { AltairError } from "./error.js";
 import { Subscription } from "./subscription.js";
-export type NewMessage = import("./outgoing.js").NewMessage;
+export type NewMessage = import("./serialize.js").NewMessage;
 export type Acks = "all" | "leader" | "none";
 export type Receipt = {
     topic: string;
@@ -30,7 +30,7 @@ export type BatchResult = {
 };
 export type Settings = {
     timeout?: number;
-} & import("./brokers.js").Login;
+} & import("./broker-pool.js").Login;
 /** A cluster. Any of its brokers answers for all; with the addresses of several, one may be down. */
 export declare class Altair {
     #private;

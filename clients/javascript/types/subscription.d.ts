@@ -1,4 +1,4 @@
-import { Brokers } from "./brokers.js";
+import { Brokers } from "./broker-pool.js";
 import { Message } from "./message.js";
 export type SubscribeOptions = {
     /**

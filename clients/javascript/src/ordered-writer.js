@@ -1,6 +1,6 @@
 import { AltairError } from "./error.js";
 import { fromBase64 } from "./message.js";
-import { toText } from "./outgoing.js";
+import { toText } from "./serialize.js";
 
 /** Letters of the messages that go together: what is written of them is less, and fits into one batch of any topic. */
 const TOGETHER_MAX = 256 << 10;
