@@ -1,6 +1,6 @@
 // Writes and reads with kafkajs.
 import kafkajs from "kafkajs";
-import { PARTITIONS, tell } from "./story.js";
+import { PARTITIONS, tell } from "./scenario.js";
 
 await tell(async (story) => {
   const { topic, group: groupId } = story;

@@ -1,7 +1,7 @@
 // Writes and reads with @platformatic/kafka.
 import { setTimeout as sleep } from "node:timers/promises";
 import { Admin, Consumer, Producer, stringDeserializers, stringSerializers } from "@platformatic/kafka";
-import { PARTITIONS, tell } from "./story.js";
+import { PARTITIONS, tell } from "./scenario.js";
 
 await tell(async (story) => {
   const { topic, group: groupId } = story;
@@ -35,7 +35,7 @@ await tell(async (story) => {
 
 /** Sends records until the brokers have them; they keep their sequence numbers. The client goes on asking a dead leader until it is told to forget
  * who leads, and may wait for its answer for ever.
- * @param {import("./story.js").Story} story
+ * @param {import("./scenario.js").Story} story
  * @param {Producer<string, string, string, string>} producer
  * @param {{ key: string, value: string }[]} records
  */
@@ -58,7 +58,7 @@ async function silence() {
 }
 
 /** Reads until the consumer is closed. A stream ends when a leader dies; the next one goes on after what is committed.
- * @param {import("./story.js").Story} story
+ * @param {import("./scenario.js").Story} story
  * @param {Consumer<string, string, string, string>} consumer
  */
 async function read(story, consumer) {

@@ -8,14 +8,14 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"altair/kafka-clients/story"
+	"altair/kafka-clients/scenario"
 )
 
 func main() {
-	story.Tell(play)
+	scenario.Tell(play)
 }
 
-func play(s *story.Story) error {
+func play(s *scenario.Story) error {
 	ctx, cancel := context.WithTimeout(context.Background(), 3*time.Minute)
 	defer cancel()
 	producer, err := kgo.NewClient(
@@ -26,7 +26,7 @@ func play(s *story.Story) error {
 	}
 	defer producer.Close()
 	admin := kadm.NewClient(producer)
-	if _, err := admin.CreateTopic(ctx, story.Partitions, -1, nil, s.Topic); err != nil {
+	if _, err := admin.CreateTopic(ctx, scenario.Partitions, -1, nil, s.Topic); err != nil {
 		return err
 	}
 	consumer, err := kgo.NewClient(
@@ -60,7 +60,7 @@ func play(s *story.Story) error {
 }
 
 // write sends the records of a stage, and returns when the brokers have them.
-func write(ctx context.Context, s *story.Story, producer *kgo.Client) error {
+func write(ctx context.Context, s *scenario.Story, producer *kgo.Client) error {
 	failed := make(chan error, 1)
 	for {
 		key, value, ok := s.Write()
@@ -88,7 +88,7 @@ func write(ctx context.Context, s *story.Story, producer *kgo.Client) error {
 }
 
 // read takes all that has been written, and commits it.
-func read(ctx context.Context, s *story.Story, consumer *kgo.Client) error {
+func read(ctx context.Context, s *scenario.Story, consumer *kgo.Client) error {
 	for {
 		if more, err := s.Reading(); err != nil {
 			return err

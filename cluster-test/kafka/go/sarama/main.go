@@ -7,14 +7,14 @@ import (
 
 	"github.com/IBM/sarama"
 
-	"altair/kafka-clients/story"
+	"altair/kafka-clients/scenario"
 )
 
 func main() {
-	story.Tell(play)
+	scenario.Tell(play)
 }
 
-func play(s *story.Story) error {
+func play(s *scenario.Story) error {
 	config := sarama.NewConfig()
 	config.Version = sarama.V4_0_0_0
 	config.Producer.Idempotent = true
@@ -31,7 +31,7 @@ func play(s *story.Story) error {
 		return err
 	}
 	defer admin.Close()
-	if err := admin.CreateTopic(s.Topic, &sarama.TopicDetail{NumPartitions: story.Partitions, ReplicationFactor: -1}, false); err != nil {
+	if err := admin.CreateTopic(s.Topic, &sarama.TopicDetail{NumPartitions: scenario.Partitions, ReplicationFactor: -1}, false); err != nil {
 		return err
 	}
 	if err := writePlainly(s); err != nil {
@@ -77,7 +77,7 @@ func play(s *story.Story) error {
 }
 
 // writePlainly sends a record with the settings that the client comes with.
-func writePlainly(s *story.Story) error {
+func writePlainly(s *scenario.Story) error {
 	config := sarama.NewConfig()
 	config.Producer.Return.Successes = true
 	producer, err := sarama.NewSyncProducer(s.Brokers, config)
@@ -90,7 +90,7 @@ func writePlainly(s *story.Story) error {
 }
 
 // write sends the records of a stage, and returns when the brokers have them.
-func write(s *story.Story, producer sarama.AsyncProducer) error {
+func write(s *scenario.Story, producer sarama.AsyncProducer) error {
 	waiting := 0
 	for {
 		key, value, ok := s.Write()
@@ -127,7 +127,7 @@ type message struct {
 }
 
 // read takes all that has been written, and commits it.
-func read(s *story.Story, messages <-chan message, ended <-chan error) error {
+func read(s *scenario.Story, messages <-chan message, ended <-chan error) error {
 	var session sarama.ConsumerGroupSession
 	for {
 		if more, err := s.Reading(); err != nil {
@@ -152,7 +152,7 @@ func read(s *story.Story, messages <-chan message, ended <-chan error) error {
 }
 
 // consume takes part in the group until it is told to stop, through any number of sessions.
-func consume(ctx context.Context, s *story.Story, group sarama.ConsumerGroup, messages chan<- message) error {
+func consume(ctx context.Context, s *scenario.Story, group sarama.ConsumerGroup, messages chan<- message) error {
 	for ctx.Err() == nil {
 		// It fails when its coordinator dies, and leaves it to its user to try again.
 		if err := s.Forgive(group.Consume(ctx, []string{s.Topic}, handler(messages))); err != nil {

@@ -37,9 +37,9 @@ final class Client {
     private static String play(List<String> arguments) throws Exception {
         Map<String, Object> brokers = Map.of("bootstrap.servers", arguments.get(0));
         String topic = arguments.get(1);
-        Story story = new Story(option(arguments, "--kill-file").map(Path::of).orElse(null));
+        Scenario story = new Scenario(option(arguments, "--kill-file").map(Path::of).orElse(null));
         try (Admin admin = Admin.create(brokers)) {
-            admin.createTopics(Set.of(new NewTopic(topic, Optional.of(Story.PARTITIONS), Optional.empty()))).all().get();
+            admin.createTopics(Set.of(new NewTopic(topic, Optional.of(Scenario.PARTITIONS), Optional.empty()))).all().get();
         }
 
         Map<String, Object> reader = new HashMap<>(brokers);
@@ -68,11 +68,11 @@ final class Client {
     }
 
     /** Writes the records of a stage, and returns when the brokers have them. */
-    private static void write(Story story, Producer<String, String> producer, String topic) throws Exception {
+    private static void write(Scenario story, Producer<String, String> producer, String topic) throws Exception {
         List<Future<RecordMetadata>> receipts = new ArrayList<>();
         while (story.writing()) {
             int number = story.write();
-            receipts.add(producer.send(new ProducerRecord<>(topic, Story.key(number), Integer.toString(number))));
+            receipts.add(producer.send(new ProducerRecord<>(topic, Scenario.key(number), Integer.toString(number))));
         }
         for (Future<RecordMetadata> receipt : receipts) {
             receipt.get();

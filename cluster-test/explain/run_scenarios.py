@@ -1,6 +1,6 @@
 """Makes situations on real clusters, and asks for their cause: it must come first.
 
-    matrix.py [--save FOLDER] [NAME …]
+    run_scenarios.py [--save FOLDER] [NAME …]
 
 What was known then is explained once more out of a bundle; with --save it is kept, for tests without
 a cluster.
@@ -14,10 +14,10 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
-import groups
-import outages
-from brokers import BIN, Cluster, Work
+import broker_scenarios
+import workload_scenarios
 from clients import consume, produce
+from cluster import BIN, Cluster, Work
 
 PATIENCE = 150
 
@@ -79,7 +79,11 @@ def healthy(cluster: Cluster) -> bool:
 
 def of_groups(wanted: Callable[[str], bool], folder: Path | None) -> list[bool]:
     """Let all situations of groups happen at once, beside one group that does well."""
-    chosen = [(play, kind) for play, kind in groups.SITUATIONS if wanted(play.__name__.replace("_", "-"))]
+    chosen = [
+        (play, kind)
+        for play, kind in workload_scenarios.SITUATIONS
+        if wanted(play.__name__.replace("_", "-"))
+    ]
     with Cluster() as cluster, Work() as work:
         results = []
         if wanted("healthy"):
@@ -110,9 +114,11 @@ def main() -> None:
         return not options.names or name in options.names
 
     results = []
-    if any(wanted(play.__name__.replace("_", "-")) for play, _ in groups.SITUATIONS) or wanted("healthy"):
+    if any(wanted(play.__name__.replace("_", "-")) for play, _ in workload_scenarios.SITUATIONS) or wanted(
+        "healthy"
+    ):
         results += of_groups(wanted, options.save)
-    for situation in outages.SITUATIONS:
+    for situation in broker_scenarios.SITUATIONS:
         name = situation.__name__.replace("_", "-")
         if wanted(name):
             with situation() as (cluster, subject):

@@ -7,8 +7,8 @@ import time
 
 from confluent_kafka import Message
 
-from brokers import Cluster, Work
 from clients import Settings, consume, produce, sleeps
+from cluster import Cluster, Work
 
 
 def slow_handler(cluster: Cluster, work: Work) -> None:

@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator
 
 from confluent_kafka import Consumer, KafkaException, Message, Producer
 
-from brokers import Cluster, Work
+from cluster import Cluster, Work
 
 Handler = Callable[[Message], None]
 Settings = dict[str, str | int | float | bool]

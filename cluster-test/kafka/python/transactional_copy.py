@@ -12,8 +12,8 @@ from collections.abc import Callable
 from confluent_kafka import Consumer, KafkaException, Message, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 
-from confluent import written
-from story import PATIENCE_S, Story, tell
+from confluent_client import written
+from scenario import PATIENCE_S, Story, tell
 
 LOT = 100
 """Numbers that are written before something happens, and again while it happens."""

@@ -5,7 +5,7 @@ import time
 from confluent_kafka import Consumer, KafkaError, KafkaException, Message, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 
-from story import PARTITIONS, Story, tell
+from scenario import PARTITIONS, Story, tell
 
 
 def written(error: KafkaError | None, _message: Message) -> None:

@@ -5,7 +5,7 @@ import asyncio
 from aiokafka import AIOKafkaConsumer, AIOKafkaProducer, TopicPartition
 from aiokafka.admin import AIOKafkaAdminClient, NewTopic
 
-from story import PARTITIONS, Story, tell
+from scenario import PARTITIONS, Story, tell
 
 
 async def play(story: Story) -> str:

@@ -28,12 +28,12 @@ import org.apache.kafka.streams.state.QueryableStoreTypes;
 import org.apache.kafka.streams.state.ReadOnlyKeyValueStore;
 
 /**
- * Counts words with Kafka Streams: {@code Words BOOTSTRAP TOPIC [--kill-file FILE] [--exactly-once]}.
+ * Counts words with Kafka Streams: {@code WordCount BOOTSTRAP TOPIC [--kill-file FILE] [--exactly-once]}.
  *
  * <p>It runs twice, and finds an empty disk both times. The second run has the first one's counts only from the changelog, a compacted
  * topic, and a broker may die while it counts: {@code KILLS} times, once unless the environment says otherwise.
  */
-final class Words {
+final class WordCount {
     private static final int PARTITIONS = 2;
     private static final int RUNS = 2;
     private static final int LINES = 500;
@@ -42,7 +42,7 @@ final class Words {
     private static final String COUNTS = "counts";
     private static final Duration PATIENCE = Duration.ofSeconds(60);
 
-    private Words() {}
+    private WordCount() {}
 
     public static void main(String[] arguments) {
         System.getProperties().putIfAbsent("org.slf4j.simpleLogger.defaultLogLevel", "warn");

@@ -10,8 +10,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from brokers import BIN, Broker, Cluster, Work, free_ports
 from clients import consume, produce
+from cluster import BIN, Broker, Cluster, Work, free_ports
 
 Made = tuple[Cluster, tuple[str, ...]]
 

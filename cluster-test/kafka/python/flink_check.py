@@ -9,9 +9,9 @@ import os
 from confluent_kafka import Producer
 from confluent_kafka.admin import AdminClient, NewTopic
 
-from confluent import written
-from mover import PARTITIONS, check
-from story import Story, tell
+from confluent_client import written
+from scenario import Story, tell
+from transactional_copy import PARTITIONS, check
 
 LOT = 1000
 

@@ -11,8 +11,8 @@ import time
 from confluent_kafka import Consumer, KafkaError, KafkaException, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 
-from confluent import written
-from story import PATIENCE_S, Story, tell
+from confluent_client import written
+from scenario import PATIENCE_S, Story, tell
 
 SUBJECTS = 20
 VERSIONS = 5

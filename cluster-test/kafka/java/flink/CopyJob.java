@@ -10,12 +10,12 @@ import org.apache.flink.connector.kafka.source.KafkaSource;
 import org.apache.flink.connector.kafka.source.enumerator.initializer.OffsetsInitializer;
 import org.apache.flink.streaming.api.environment.StreamExecutionEnvironment;
 
-/** Copies a topic to another one, each record once, until somebody ends it: {@code Copies BOOTSTRAP FROM TO}. */
-final class Copies {
+/** Copies a topic to another one, each record once, until somebody ends it: {@code CopyJob BOOTSTRAP FROM TO}. */
+final class CopyJob {
     private static final int TASKS = 2;
     private static final long CHECKPOINT_EVERY_MS = 500;
 
-    private Copies() {}
+    private CopyJob() {}
 
     public static void main(String[] arguments) throws Exception {
         System.getProperties().putIfAbsent("org.slf4j.simpleLogger.defaultLogLevel", "warn");

@@ -5,7 +5,7 @@ import time
 from kafka import KafkaConsumer, KafkaProducer, TopicPartition
 from kafka.admin import KafkaAdminClient, NewTopic
 
-from story import PARTITIONS, Story, tell
+from scenario import PARTITIONS, Story, tell
 
 
 def play(story: Story) -> str:

@@ -13,7 +13,7 @@ import java.util.Map;
  * after half of them, and for its return after three quarters: it writes {@code kill} or {@code start} into that file and goes on;
  * whoever does it removes the file.
  */
-final class Story {
+final class Scenario {
     static final int PARTITIONS = 4;
     private static final int RECORDS = 1000;
     private static final int KEYS = 50;
@@ -39,7 +39,7 @@ final class Story {
     private long calm;
 
     /** Takes the kill file, or null. */
-    Story(Path killFile) {
+    Scenario(Path killFile) {
         this.killFile = killFile;
     }
 

@@ -1,9 +1,9 @@
-// Package story is what every client plays, and what must be true at its end.
+// Package scenario is what every client plays, and what must be true at its end.
 //
 // A thousand numbered records go to a topic and come back through a group. With a kill file the program asks for a broker's death
 // after half of them, and for its return after three quarters: it writes `kill` or `start` into that file and goes on; whoever does
 // it removes the file.
-package story
+package scenario
 
 import (
 	"flag"
