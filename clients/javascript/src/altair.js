@@ -1,76 +1,86 @@
-import { Brokers } from "./broker-pool.js";
+import { BrokerPool } from "./broker-pool.js";
 import { AltairError } from "./error.js";
-import { Writes } from "./ordered-writer.js";
-import { checkNames, outgoing, toText } from "./serialize.js";
+import { OrderedWriter } from "./ordered-writer.js";
+import { rejectUnknownFields, toJsonStrict, toRestMessage } from "./serialize.js";
 import { Subscription } from "./subscription.js";
 
 /** @typedef {import("./serialize.js").NewMessage} NewMessage */
-/** @typedef {"all" | "leader" | "none"} Acks on how many disks a message must be; all = on a majority */
+/**
+ * When the broker acknowledges a write: once it is on disk on a majority of replicas (`all`), once it is on the
+ * leader's disk (`leader`), or without waiting for a disk (`none`).
+ *
+ * @typedef {"all" | "leader" | "none"} Acks
+ */
 /**
  * @typedef {object} Receipt
  * @property {string} topic
- * @property {number} partition null while the message waits for its time
- * @property {number | null} offset null after `acks: "none"`
- * @property {boolean} duplicate true if an earlier attempt had written it already
- * @property {string} [schedule_id] under this id it waits for its time, and can be cancelled
+ * @property {number} partition Null for a delayed message.
+ * @property {number | null} offset Null with `acks: "none"`.
+ * @property {boolean} duplicate True if an earlier attempt had already written the message.
+ * @property {string} [schedule_id] The ID of a delayed message, which can be used to cancel it.
  */
 /** @typedef {{ partition: number, offset: number | null, schedule_id?: string } | { error: AltairError }} BatchResult */
-/** @typedef {{ timeout?: number } & import("./broker-pool.js").Login} Settings `timeout` is how long a request is tried, in ms: 30000 */
+/**
+ * Client settings. `timeout` limits the total time of a request, including retries, in milliseconds. Default: 30000.
+ *
+ * @typedef {{ timeout?: number } & import("./broker-pool.js").Credentials} Settings
+ */
 
-/** After this time a request that can be sent again is sent again: connections get lost without a sign. */
-const ATTEMPT_MS = 10_000;
-/** So much longer brokers wait for messages, if they are asked to. */
-const WAIT_MAX_MS = 20_000;
-const PAUSE_MS = 100;
-const PAUSE_MAX_MS = 2000;
+/** Timeout for one attempt of an idempotent request. It is needed because a connection can fail silently. */
+const ATTEMPT_TIMEOUT_MS = 10_000;
+/** The longest that a broker holds a long-poll request. Added to the attempt timeout of such requests. */
+const MAX_LONG_POLL_MS = 20_000;
+const INITIAL_BACKOFF_MS = 100;
+const MAX_BACKOFF_MS = 2000;
 
-/** A cluster. Any of its brokers answers for all; with the addresses of several, one may be down. */
+/** A client for an Altair cluster. Any broker can serve any request. Pass several addresses to enable failover. */
 export class Altair {
   #brokers;
   #timeout;
-  /** Under one idempotency key the brokers write once, however often the request comes. */
-  #writes = new Writes((path, text, since) => {
-    const headers = { "idempotency-key": random() };
-    return this.#call({ method: "POST", path, text, headers, isRepeatable: true }, since);
+  /** Each write gets an idempotency key, so that retries do not create duplicates. */
+  #writer = new OrderedWriter((path, text, startTime) => {
+    const headers = { "idempotency-key": newIdempotencyKey() };
+    return this.#requestWithRetries({ method: "POST", path, text, headers, isIdempotent: true }, startTime);
   });
 
   /**
-   * @param {string | string[]} addresses such as http://localhost:8080
+   * @param {string | string[]} addresses Broker URLs, such as http://localhost:8080.
    * @param {Settings} [settings]
    */
   constructor(addresses, settings = {}) {
-    checkNames(settings, ["timeout", "token", "user", "password"], "a client");
-    this.#brokers = new Brokers(addresses, settings);
+    rejectUnknownFields(settings, ["timeout", "token", "user", "password"], "the client settings");
+    this.#brokers = new BrokerPool(addresses, settings);
     this.#timeout = settings.timeout ?? 30_000;
   }
 
   /**
-   * Writes a message. Tried again until it is written, and written once whatever was lost on the way. Messages of one key are
-   * written in the order of the calls, also if nobody waits for one before the next.
+   * Produces a message. Transient failures are retried without creating duplicates. Messages with the same key are
+   * written in call order, even if the caller does not await each call.
    * @param {NewMessage & { topic: string, acks?: Acks }} message
    * @returns {Promise<Receipt>}
    */
   async produce({ topic, acks, ...message }) {
-    return this.#writes.one(topic, acks, outgoing(message));
+    return this.#writer.write(topic, acks, toRestMessage(message));
   }
 
   /**
-   * Writes messages together, which is much faster than one by one. Tried again until all are written or nothing helps; some may
-   * fail while others are written: see `results`, in the order of `messages`.
+   * Produces several messages in one request, which is much faster than one request per message. Transient failures
+   * are retried until the timeout. Some messages can fail while others are written, so check `results`, which has the
+   * same order as `messages`.
    * @param {{ topic: string, messages: NewMessage[], acks?: Acks }} batch
    * @returns {Promise<{ topic: string, written: number, results: BatchResult[] }>}
    */
   async produceBatch({ topic, messages, acks, ...others }) {
-    checkNames(others, ["topic", "messages", "acks"], "a batch");
-    const answer = await this.#writes.many(topic, acks, messages.map(outgoing));
-    const results = answer.results.map((/** @type {any} */ one) =>
-      one.error ? { error: new AltairError(one.error) } : one,
+    rejectUnknownFields(others, ["topic", "messages", "acks"], "the batch");
+    const response = await this.#writer.writeBatch(topic, acks, messages.map(toRestMessage));
+    const results = response.results.map((/** @type {any} */ result) =>
+      result.error ? { error: new AltairError(result.error) } : result,
     );
-    return { ...answer, results };
+    return { ...response, results };
   }
 
   /**
-   * Reads topics as messages come, alone or as a member of a group.
+   * Consumes topics as a stream, either standalone or as a member of a consumer group.
    * @param {import("./subscription.js").SubscribeOptions} options
    */
   subscribe(options) {
@@ -78,61 +88,62 @@ export class Altair {
   }
 
   /**
-   * Any other call of the broker's REST interface: `request("POST", "/topics", { name: "orders" })`.
+   * Calls any endpoint of the broker's REST API, for example `request("POST", "/topics", { name: "orders" })`.
    * @param {string} method
-   * @param {string} path below /api/v1
+   * @param {string} path Relative to /api/v1.
    * @param {unknown} [body]
    * @returns {Promise<any>}
    */
   async request(method, path, body) {
-    const text = body === undefined ? undefined : toText(body);
-    return this.#call({ method, path, text, headers: {}, isRepeatable: method === "GET" }, Date.now());
+    const text = body === undefined ? undefined : toJsonStrict(body);
+    return this.#requestWithRetries({ method, path, text, headers: {}, isIdempotent: method === "GET" }, Date.now());
   }
 
   /**
-   * @param {{ method: string, path: string, text: string | undefined, headers: Record<string, string>, isRepeatable: boolean }} call
-   * @param {number} since when its time began
+   * @param {{ method: string, path: string, text: string | undefined, headers: Record<string, string>, isIdempotent: boolean }} request
+   * @param {number} startTime The time from which the timeout is measured.
    */
-  async #call({ method, path, text, headers, isRepeatable }, since) {
-    const until = since + this.#timeout;
+  async #requestWithRetries({ method, path, text, headers, isIdempotent }, startTime) {
+    const deadline = startTime + this.#timeout;
     const json = { headers: { "content-type": "application/json", ...headers }, body: text };
-    const what = { method, ...(text === undefined ? { headers } : json) };
-    const attemptMs = ATTEMPT_MS + (/[?&]wait=/.test(path) ? WAIT_MAX_MS : 0);
-    if (!isRepeatable) await this.#brokers.find();
+    const init = { method, ...(text === undefined ? { headers } : json) };
+    const maxAttemptMs = ATTEMPT_TIMEOUT_MS + (/[?&]wait=/.test(path) ? MAX_LONG_POLL_MS : 0);
+    if (!isIdempotent) await this.#brokers.selectLiveBroker();
     for (let attempt = 1; ; attempt += 1) {
-      const left = until - Date.now();
-      if (left <= 0 && attempt === 1 && this.#timeout > 0) throw unsent();
-      // What cannot be sent again gets all the time there is.
-      const within = isRepeatable ? Math.min(left, attemptMs) : left;
-      const { answer, error, after, isLeft } = await this.#brokers.ask(`/api/v1${path}`, what, within);
-      // Before there is a pause, all are asked.
-      const isNext = isLeft && attempt % this.#brokers.count !== 0;
-      const pause = isNext
+      const remainingMs = deadline - Date.now();
+      if (remainingMs <= 0 && attempt === 1 && this.#timeout > 0) throw timedOutBeforeSendError();
+      // A non-idempotent request cannot be retried after a timeout, so its attempt gets all the remaining time.
+      const timeoutMs = isIdempotent ? Math.min(remainingMs, maxAttemptMs) : remainingMs;
+      const { body, error, retryAfterMs, failedOver } = await this.#brokers.send(`/api/v1${path}`, init, timeoutMs);
+      // Try every broker once before backing off.
+      const retryImmediately = failedOver && attempt % this.#brokers.count !== 0;
+      const backoffMs = retryImmediately
         ? 0
-        : (after ?? Math.min(PAUSE_MS * 2 ** (attempt - 1), PAUSE_MAX_MS) * (0.5 + Math.random() / 2));
-      const isOver = Date.now() + pause >= until;
+        : (retryAfterMs ??
+          Math.min(INITIAL_BACKOFF_MS * 2 ** (attempt - 1), MAX_BACKOFF_MS) * (0.5 + Math.random() / 2));
+      const isLastAttempt = Date.now() + backoffMs >= deadline;
       if (error === undefined) {
-        // The broker knows what of a batch it has written, and writes the rest.
-        const isPart = isRepeatable && answer?.results?.some((/** @type {any} */ one) => one.error?.retriable);
-        if (!isPart || isOver) return answer;
-      } else if (!error.retriable || !(isRepeatable || error.definite) || isOver) throw error;
-      await new Promise((resolve) => setTimeout(resolve, pause));
+        // When a partially written batch is retried, the broker writes only the messages that are still missing.
+        const isPartial = isIdempotent && body?.results?.some((/** @type {any} */ result) => result.error?.retriable);
+        if (!isPartial || isLastAttempt) return body;
+      } else if (!error.retriable || !(isIdempotent || error.definite) || isLastAttempt) throw error;
+      await new Promise((resolve) => setTimeout(resolve, backoffMs));
     }
   }
 }
 
-function unsent() {
-  const reason = "what had to come before it, such as messages of the same key, took all the time";
+function timedOutBeforeSendError() {
+  const reason = "the timeout expired while waiting for earlier requests, such as messages with the same key";
   return new AltairError({
-    detail: "not sent in time",
+    detail: "the request timed out before it was sent",
     reason,
     retriable: true,
     definite: true,
-    hint: "see why that failed",
+    hint: "check why the earlier requests failed",
   });
 }
 
-/** Random letters; `crypto.randomUUID` is missing on pages without https. */
-function random() {
+/** Returns a random hex string. `crypto.randomUUID` is not available on pages that are served without HTTPS. */
+function newIdempotencyKey() {
   return [...crypto.getRandomValues(new Uint8Array(16))].map((byte) => byte.toString(16).padStart(2, "0")).join("");
 }

@@ -1,149 +1,174 @@
-import { AltairError, refused } from "./error.js";
+import { AltairError, errorFromResponse } from "./error.js";
 import { toBase64 } from "./message.js";
 
-/** A request without an answer for this long is a reason to ask whether its broker still lives. */
-const SILENT_MS = 1000;
+/** While a request is pending, its broker's liveness is checked at this interval. Also the timeout of each check. */
+const LIVENESS_CHECK_MS = 1000;
 
 /**
- * Who logs in: `token`, or `user` and `password`.
+ * Either `token`, or `user` and `password`.
  *
- * @typedef {object} Login
- * @property {string} [token] a key of `altair-cli token create`, or another token that the brokers take
+ * @typedef {object} Credentials
+ * @property {string} [token] An API token from `altair-cli token create`, or another bearer token that the brokers
+ *   accept.
  * @property {string} [user]
  * @property {string} [password]
  */
-/** @typedef {{ url: string, authorization: string | undefined }} Address */
+/** @typedef {{ url: string, authorization: string | undefined }} BrokerAddress */
 
-/** The brokers of a cluster: which one is asked, and who asks. */
-export class Brokers {
-  /** @type {Address[]} */
+/** The broker addresses and their credentials. Requests go to the current broker, and fail over round-robin. */
+export class BrokerPool {
+  /** @type {BrokerAddress[]} */
   #addresses;
-  /** Which address is asked. */
-  #turn = 0;
+  /** Incremented on each failover. Modulo the number of addresses, it is the index of the current broker. */
+  #cursor = 0;
 
   /**
    * @param {string | string[]} addresses
-   * @param {Login} login
+   * @param {Credentials} credentials
    */
-  constructor(addresses, login) {
-    const said = authorization(login);
-    const own = [addresses].flat().map((address) => {
-      // "localhost:8080" alone is a URL too, of a kind that nobody answers.
-      if (!/^https?:/i.test(address)) throw new TypeError(`"${address}" does not begin with http:// or https://`);
+  constructor(addresses, credentials) {
+    const explicitAuthorization = authorizationHeader(credentials);
+    const parsed = [addresses].flat().map((address) => {
+      // "localhost:8080" would parse as a valid URL with the scheme "localhost".
+      if (!/^https?:/i.test(address))
+        throw new TypeError(`the address "${address}" must start with http:// or https://`);
       const url = new URL(address);
       const [user, password] = [url.username, url.password].map(decodeURIComponent);
-      // Errors show the address, and `fetch` takes none with a password.
+      // Strip the credentials, because error messages include the URL and `fetch` rejects URLs with credentials.
       url.username = "";
       url.password = "";
-      return { url: url.href.replace(/\/$/, ""), authorization: user ? authorization({ user, password }) : undefined };
+      return {
+        url: url.href.replace(/\/$/, ""),
+        authorization: user ? authorizationHeader({ user, password }) : undefined,
+      };
     });
-    if (own.length === 0) throw new TypeError("no address is given, such as http://localhost:8080");
-    const first = own.find((one) => one.authorization)?.authorization;
-    this.#addresses = own.map((one) => ({ url: one.url, authorization: said ?? one.authorization ?? first }));
+    if (parsed.length === 0)
+      throw new TypeError("at least one broker address is required, such as http://localhost:8080");
+    const fallbackAuthorization = parsed.find((broker) => broker.authorization)?.authorization;
+    this.#addresses = parsed.map((broker) => ({
+      url: broker.url,
+      authorization: explicitAuthorization ?? broker.authorization ?? fallbackAuthorization,
+    }));
   }
 
   get count() {
     return this.#addresses.length;
   }
 
-  /** The turn that it is now. */
-  get turn() {
-    return this.#turn;
+  /** Identifies the current broker for `addressAt` and `failOver`. */
+  get cursor() {
+    return this.#cursor;
   }
 
-  /** @param {number} turn @returns {Address} */
-  at(turn) {
-    return /** @type {Address} */ (this.#addresses[turn % this.#addresses.length]);
+  /** @param {number} cursor @returns {BrokerAddress} */
+  addressAt(cursor) {
+    return /** @type {BrokerAddress} */ (this.#addresses[cursor % this.#addresses.length]);
   }
 
-  /** The next one is asked from now on. Of all requests that failed at one broker, the first moves on. @param {number} turn */
-  leave(turn) {
-    if (this.#turn === turn) this.#turn += 1;
+  /**
+   * Switches to the next broker. If several requests fail on the same broker, only the first causes a switch.
+   * @param {number} cursor The cursor that the failed request used.
+   */
+  failOver(cursor) {
+    if (this.#cursor === cursor) this.#cursor += 1;
   }
 
-  /** Moves on to a broker that answers: what cannot be sent again must not go to one that stands still. */
-  async find() {
-    for (let left = this.count; left > 1; left -= 1) {
-      const turn = this.#turn;
-      if (await lives(this.at(turn).url)) return;
-      this.leave(turn);
+  /** Fails over until a broker responds. A request that cannot be retried must not be sent to a hung broker. */
+  async selectLiveBroker() {
+    for (let candidates = this.count; candidates > 1; candidates -= 1) {
+      const cursor = this.#cursor;
+      if (await isLive(this.addressAt(cursor).url)) return;
+      this.failOver(cursor);
     }
   }
 
   /**
-   * Asks the broker whose turn it is, once.
+   * Sends a request to the current broker, without retries.
    * @param {string} path
-   * @param {{ method: string, headers: Record<string, string>, body?: string | undefined }} what
-   * @param {number} within ms
-   * @returns {Promise<{ answer?: any, error?: AltairError, after?: number, isLeft?: boolean }>}
+   * @param {{ method: string, headers: Record<string, string>, body?: string | undefined }} init
+   * @param {number} timeoutMs
+   * @returns {Promise<{ body?: any, error?: AltairError, retryAfterMs?: number, failedOver?: boolean }>}
    */
-  async ask(path, { headers, ...what }, within) {
-    const turn = this.#turn;
-    const { url, authorization } = this.at(turn);
-    const ending = new AbortController();
-    const login = authorization === undefined ? undefined : { authorization };
-    // What is wrong with the request itself is thrown here, and no broker's fault.
-    const request = new Request(`${url}${path}`, { ...what, headers: { ...headers, ...login }, signal: ending.signal });
-    const end = (/** @type {number} */ ms) => ending.abort(new Error(`it said nothing for ${Math.ceil(ms)} ms`));
-    const late = setTimeout(() => end(within), Math.max(1, within));
-    const look = setInterval(async () => (await lives(url)) || end(2 * SILENT_MS), SILENT_MS);
+  async send(path, { headers, ...init }, timeoutMs) {
+    const cursor = this.#cursor;
+    const { url, authorization } = this.addressAt(cursor);
+    const controller = new AbortController();
+    const authHeaders = authorization === undefined ? undefined : { authorization };
+    // Built outside the `try` block: an invalid request must throw, and must not count as a broker failure.
+    const request = new Request(`${url}${path}`, {
+      ...init,
+      headers: { ...headers, ...authHeaders },
+      signal: controller.signal,
+    });
+    const abort = (/** @type {number} */ ms) => controller.abort(new Error(`timed out after ${Math.ceil(ms)} ms`));
+    const timeoutTimer = setTimeout(() => abort(timeoutMs), Math.max(1, timeoutMs));
+    const livenessTimer = setInterval(
+      async () => (await isLive(url)) || abort(2 * LIVENESS_CHECK_MS),
+      LIVENESS_CHECK_MS,
+    );
     try {
-      const answer = await fetch(request);
-      const said = await answer.text();
-      if (answer.ok) return { answer: read(answer, said) };
-      const error = refused(answer, said);
-      const after = Number(answer.headers.get("retry-after") || Number.NaN) * 1000;
-      const isLeft = error.retriable && answer.status >= 500;
-      if (isLeft) this.leave(turn);
-      return { error, isLeft, ...(after > 0 ? { after } : {}) };
+      const response = await fetch(request);
+      const text = await response.text();
+      if (response.ok) return { body: parseBody(response, text) };
+      const error = errorFromResponse(response, text);
+      const retryAfterMs = Number(response.headers.get("retry-after") || Number.NaN) * 1000;
+      const failedOver = error.retriable && response.status >= 500;
+      if (failedOver) this.failOver(cursor);
+      return { error, failedOver, ...(retryAfterMs > 0 ? { retryAfterMs } : {}) };
     } catch (cause) {
       if (cause instanceof AltairError) return { error: cause };
-      this.leave(turn);
+      this.failOver(cursor);
       const reason = String(/** @type {any} */ (cause)?.cause?.message || /** @type {any} */ (cause)?.message || cause);
       const problem = {
-        detail: `no answer from ${url}`,
+        detail: `no response from ${url}`,
         reason,
         retriable: true,
-        hint: "see that a broker runs there",
+        hint: "check that a broker is running at this address",
       };
-      return { error: new AltairError(problem, { cause }), isLeft: true };
+      return { error: new AltairError(problem, { cause }), failedOver: true };
     } finally {
-      clearTimeout(late);
-      clearInterval(look);
+      clearTimeout(timeoutTimer);
+      clearInterval(livenessTimer);
     }
   }
 }
 
-/** @param {Response} answer @param {string} said */
-function read(answer, said) {
+/** @param {Response} response @param {string} text */
+function parseBody(response, text) {
   try {
-    return said === "" ? undefined : JSON.parse(said);
+    return text === "" ? undefined : JSON.parse(text);
   } catch {
-    throw refused(answer, said);
+    throw errorFromResponse(response, text);
   }
 }
 
-/** Whether anybody answers there at all: a request may take long, a broker that stands still answers nothing. @param {string} url */
-async function lives(url) {
+/**
+ * Checks whether the broker responds at all. This distinguishes a slow request from a hung broker.
+ * @param {string} url
+ */
+async function isLive(url) {
   try {
-    await (await fetch(`${url}/health/live`, { signal: AbortSignal.timeout(SILENT_MS) })).text();
+    await (await fetch(`${url}/health/live`, { signal: AbortSignal.timeout(LIVENESS_CHECK_MS) })).text();
     return true;
   } catch {
     return false;
   }
 }
 
-/** The header that says who asks. @param {Login} login */
-function authorization({ token, user, password }) {
+/**
+ * Returns the value of the `Authorization` header, or undefined if there are no credentials.
+ * @param {Credentials} credentials
+ */
+function authorizationHeader({ token, user, password }) {
   if (token !== undefined) {
     if (user !== undefined || password !== undefined)
-      throw new TypeError("log in with a token, or with user and password");
-    // What was read from a file ends with its line.
-    const plain = token.trim();
-    if (!/^[\x21-\x7e]+$/.test(plain)) throw new TypeError("the token is empty, or has signs that no token has");
-    return `Bearer ${plain}`;
+      throw new TypeError("specify either a token or a user and password, not both");
+    // A token that was read from a file usually ends with a newline.
+    const trimmed = token.trim();
+    if (!/^[\x21-\x7e]+$/.test(trimmed)) throw new TypeError("the token is empty or contains invalid characters");
+    return `Bearer ${trimmed}`;
   }
   if (user === undefined && password === undefined) return undefined;
-  if (!user || password === undefined) throw new TypeError("a login has a user and a password");
+  if (!user || password === undefined) throw new TypeError("user and password must be specified together");
   return `Basic ${toBase64(new TextEncoder().encode(`${user}:${password}`))}`;
 }

@@ -1,5 +1,5 @@
 /**
- * What the broker says when it refuses or fails.
+ * The body of a broker's error response.
  *
  * @typedef {object} Problem
  * @property {string} [title]
@@ -12,7 +12,7 @@
  * @property {boolean} [definite]
  */
 
-/** A request that failed: what went wrong, and what helps. */
+/** A failed request, with its cause and a suggested fix. */
 export class AltairError extends Error {
   /**
    * @param {Problem} problem
@@ -21,32 +21,32 @@ export class AltairError extends Error {
   constructor(problem, options) {
     super(problem.detail || problem.title || "the request failed", options);
     this.name = "AltairError";
-    /** The code that `altair-cli error` explains, such as ALT-2001. Empty if no broker answered. */
+    /** The error code, such as ALT-2001. `altair-cli error` explains it. Empty if no broker responded. */
     this.code = problem.code ?? "";
-    /** Why it is so; may be empty. */
+    /** The cause of the error. May be empty. */
     this.reason = problem.reason ?? "";
-    /** What to do about it; may be empty. */
+    /** A suggested fix. May be empty. */
     this.hint = problem.hint ?? "";
-    /** Status of the HTTP answer; 0 if there was none. */
+    /** The HTTP status, or 0 if there was no response. */
     this.status = problem.status ?? 0;
-    /** True if the same request may succeed later, or at another broker. */
+    /** True if the same request may succeed later or on another broker. */
     this.retriable = problem.retriable ?? false;
-    /** True if the request certainly had no effect. */
+    /** True if the request definitely had no effect. */
     this.definite = problem.definite ?? false;
   }
 }
 
 /**
- * What an answer that is no success says.
- * @param {Response} answer
- * @param {string} said
+ * Converts a failed HTTP response and its body to an `AltairError`.
+ * @param {Response} response
+ * @param {string} body
  */
-export function refused(answer, said) {
+export function errorFromResponse(response, body) {
   try {
-    return new AltairError({ ...JSON.parse(said), status: answer.status });
+    return new AltairError({ ...JSON.parse(body), status: response.status });
   } catch {
-    // Not from a broker: a proxy in between, or something else at this address.
-    const detail = `${answer.url} answered ${answer.status} ${answer.statusText}`;
-    return new AltairError({ detail, status: answer.status, retriable: answer.status >= 500 });
+    // The body is not JSON, so the response came from a proxy or from a server that is not a broker.
+    const detail = `${response.url} responded with ${response.status} ${response.statusText}`;
+    return new AltairError({ detail, status: response.status, retriable: response.status >= 500 });
   }
 }

@@ -1,5 +1,5 @@
 /**
- * A message as the broker writes it in JSON: bytes that are no text stand in base64 under a name of their own.
+ * A message in the broker's JSON format. Data that is not valid UTF-8 is in the corresponding `_base64` field.
  *
  * @typedef {object} MessageDocument
  * @property {string} topic
@@ -13,25 +13,30 @@
  * @property {{ key: string, value?: string, value_base64?: string }[]} headers
  */
 
-/** A message that was read. */
+/** A consumed message. */
 export class Message {
   /** @param {MessageDocument} document */
   constructor(document) {
     this.topic = document.topic;
     this.partition = document.partition;
-    /** Its place in the partition. */
+    /** The message's position in its partition. */
     this.offset = document.offset;
     this.timestamp = new Date(document.timestamp_ms);
-    /** Text, or bytes if they are no text; null if it has none. */
-    this.key = content(document.key, document.key_base64);
-    /** Text, or bytes if they are no text; null if the message has none. */
-    this.value = content(document.value, document.value_base64);
-    /** By name; of several with one name, the last. @type {Record<string, string | Uint8Array | null>} */
-    this.headers = Object.fromEntries(document.headers.map((one) => [one.key, content(one.value, one.value_base64)]));
+    /** A string, bytes if the key is not valid UTF-8, or null if the message has no key. */
+    this.key = decodeField(document.key, document.key_base64);
+    /** A string, bytes if the value is not valid UTF-8, or null if the message has no value. */
+    this.value = decodeField(document.value, document.value_base64);
+    /**
+     * Header values by name. If a name is repeated, the last value wins.
+     * @type {Record<string, string | Uint8Array | null>}
+     */
+    this.headers = Object.fromEntries(
+      document.headers.map((header) => [header.key, decodeField(header.value, header.value_base64)]),
+    );
   }
 
   /**
-   * The value read as JSON.
+   * Parses the value as JSON.
    * @returns {any}
    */
   json() {
@@ -45,18 +50,18 @@ export class Message {
  * @param {string | undefined} base64
  * @returns {string | Uint8Array | null}
  */
-function content(text, base64) {
+function decodeField(text, base64) {
   return base64 === undefined ? (text ?? null) : fromBase64(base64);
 }
 
-/** @param {string} letters */
-export function fromBase64(letters) {
-  return Uint8Array.from(atob(letters), (letter) => letter.charCodeAt(0));
+/** @param {string} base64 */
+export function fromBase64(base64) {
+  return Uint8Array.from(atob(base64), (char) => char.charCodeAt(0));
 }
 
 /** @param {Uint8Array} bytes */
 export function toBase64(bytes) {
-  let letters = "";
-  for (const byte of bytes) letters += String.fromCharCode(byte);
-  return btoa(letters);
+  let binaryString = "";
+  for (const byte of bytes) binaryString += String.fromCharCode(byte);
+  return btoa(binaryString);
 }

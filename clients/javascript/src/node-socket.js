@@ -2,47 +2,47 @@ import { createHash, randomBytes } from "node:crypto";
 import http from "node:http";
 import https from "node:https";
 
-// RFC 6455, section 5.2.
-const CONTINUED = 0;
+// Frame opcodes (RFC 6455, section 5.2).
+const CONTINUATION = 0;
 const TEXT = 1;
 const CLOSE = 8;
 const PING = 9;
 const PONG = 10;
-/** RFC 6455, section 1.3. */
-const ACCEPTS = "258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
-const GOODBYE_MS = 2000;
-/** More than any message of a broker. */
-const BYTES_MAX = 128 << 20;
+/** Hashed with the client's key to compute `Sec-WebSocket-Accept` (RFC 6455, section 1.3). */
+const WEBSOCKET_GUID = "258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
+const CLOSE_TIMEOUT_MS = 2000;
+/** Larger than any message that a broker sends. */
+const MAX_FRAME_BYTES = 128 << 20;
 
-/** A WebSocket client over `node:http`: Node 20 has none, and those of later versions cannot pause. */
+/** A WebSocket client built on `node:http`. Node 20 has none, and the built-in one of later versions cannot pause. */
 export class NodeSocket {
-  /** @type {import("./socket.js").Listener} */
+  /** @type {import("./socket.js").SocketListener} */
   #listener;
   /** @type {import("node:stream").Duplex | undefined} */
   #stream;
-  /** What came and is no whole frame yet. @type {Buffer[]} */
-  #pieces = [];
-  #length = 0;
-  /** So many bytes are needed to go on. */
-  #needed = 2;
-  /** Frames of a message whose end has not come. @type {Buffer[]} */
-  #parts = [];
-  #heardAt = Date.now();
+  /** Received bytes that do not form a complete frame yet. @type {Buffer[]} */
+  #chunks = [];
+  #bufferedBytes = 0;
+  /** Number of buffered bytes that are required before parsing can continue. */
+  #neededBytes = 2;
+  /** Payloads of a fragmented message whose final frame has not arrived. @type {Buffer[]} */
+  #fragments = [];
+  #lastReceivedAt = Date.now();
   /** @type {ReturnType<typeof setInterval> | undefined} */
-  #beat;
+  #heartbeatTimer;
   #closed = false;
 
   /**
    * @param {string} url
-   * @param {import("./socket.js").Listener} listener
-   * @param {import("./socket.js").Patience} patience
+   * @param {import("./socket.js").SocketListener} listener
+   * @param {import("./socket.js").SocketOptions} options
    */
   constructor(url, listener, { heartbeatInterval, sessionTimeout, authorization }) {
     this.#listener = listener;
     const key = randomBytes(16).toString("base64");
     const target = new URL(url.replace(/^ws/, "http"));
     const headers = {
-      // The name of the member, for those who look at its group.
+      // Shown as the member's client ID when the consumer group is described.
       "user-agent": "altair-client-js",
       connection: "Upgrade",
       upgrade: "websocket",
@@ -52,44 +52,44 @@ export class NodeSocket {
     };
     const request = (target.protocol === "https:" ? https : http).request(target, { agent: false, headers });
     request.setTimeout(sessionTimeout, () => request.destroy());
-    request.on("error", () => this.#end());
-    request.on("response", (answer) => {
-      answer.resume();
-      this.#end();
+    request.on("error", () => this.#markClosed());
+    request.on("response", (response) => {
+      response.resume();
+      this.#markClosed();
     });
-    request.on("upgrade", (answer, stream, head) => {
-      const accepted = createHash("sha1")
-        .update(key + ACCEPTS)
+    request.on("upgrade", (response, stream, head) => {
+      const expectedAccept = createHash("sha1")
+        .update(key + WEBSOCKET_GUID)
         .digest("base64");
-      if (this.#closed || answer.headers["sec-websocket-accept"] !== accepted) {
+      if (this.#closed || response.headers["sec-websocket-accept"] !== expectedAccept) {
         stream.destroy();
-        this.#end();
+        this.#markClosed();
         return;
       }
       this.#stream = stream;
-      stream.on("data", (/** @type {Buffer} */ bytes) => this.#take(bytes));
-      stream.on("error", () => this.#end());
-      stream.on("close", () => this.#end());
-      this.#beat = setInterval(() => this.#look(sessionTimeout), heartbeatInterval);
-      this.#heardAt = Date.now();
-      listener.opened();
-      if (head.length > 0) this.#take(head);
+      stream.on("data", (/** @type {Buffer} */ bytes) => this.#onData(bytes));
+      stream.on("error", () => this.#markClosed());
+      stream.on("close", () => this.#markClosed());
+      this.#heartbeatTimer = setInterval(() => this.#sendHeartbeat(sessionTimeout), heartbeatInterval);
+      this.#lastReceivedAt = Date.now();
+      listener.onOpen();
+      if (head.length > 0) this.#onData(head);
     });
     request.end();
   }
 
   /** @param {string} text */
   send(text) {
-    this.#write(TEXT, Buffer.from(text));
+    this.#writeFrame(TEXT, Buffer.from(text));
   }
 
   close() {
-    this.#write(CLOSE, Buffer.from([0x03, 0xe8]));
+    this.#writeFrame(CLOSE, Buffer.from([0x03, 0xe8]));
     const stream = this.#stream;
     stream?.end();
-    // The other side may never close.
-    setTimeout(() => stream?.destroy(), GOODBYE_MS).unref();
-    this.#end();
+    // The server may never close its side of the connection.
+    setTimeout(() => stream?.destroy(), CLOSE_TIMEOUT_MS).unref();
+    this.#markClosed();
   }
 
   pause() {
@@ -97,94 +97,97 @@ export class NodeSocket {
   }
 
   resume() {
-    this.#heardAt = Date.now();
+    this.#lastReceivedAt = Date.now();
     this.#stream?.resume();
   }
 
-  /** Shows the broker that this side lives, also while it takes nothing, and notices if the other one does not. */
-  #look(/** @type {number} */ sessionTimeout) {
-    if (!this.#stream?.isPaused() && Date.now() - this.#heardAt > sessionTimeout) {
+  /** Pings the broker, even while reading is paused, and closes the connection if the broker is unresponsive. */
+  #sendHeartbeat(/** @type {number} */ sessionTimeout) {
+    if (!this.#stream?.isPaused() && Date.now() - this.#lastReceivedAt > sessionTimeout) {
       this.#stream?.destroy();
-      this.#end();
+      this.#markClosed();
     } else {
-      this.#write(PING, Buffer.alloc(0));
+      this.#writeFrame(PING, Buffer.alloc(0));
     }
   }
 
-  #end() {
+  #markClosed() {
     if (this.#closed) return;
     this.#closed = true;
-    clearInterval(this.#beat);
-    this.#listener.closed();
+    clearInterval(this.#heartbeatTimer);
+    this.#listener.onClose();
   }
 
   /** @param {Buffer} bytes */
-  #take(bytes) {
-    this.#heardAt = Date.now();
-    this.#pieces.push(bytes);
-    this.#length += bytes.length;
-    while (this.#length >= this.#needed && !this.#closed) {
-      const all = this.#pieces.length === 1 ? /** @type {Buffer} */ (this.#pieces[0]) : Buffer.concat(this.#pieces);
-      const { end, whole, kind, last } = frame(all);
-      if (end > BYTES_MAX) {
+  #onData(bytes) {
+    this.#lastReceivedAt = Date.now();
+    this.#chunks.push(bytes);
+    this.#bufferedBytes += bytes.length;
+    while (this.#bufferedBytes >= this.#neededBytes && !this.#closed) {
+      const buffer = this.#chunks.length === 1 ? /** @type {Buffer} */ (this.#chunks[0]) : Buffer.concat(this.#chunks);
+      const { end, payload, opcode, isFinal } = parseFrame(buffer);
+      if (end > MAX_FRAME_BYTES) {
         this.#stream?.destroy();
         return;
       }
-      this.#needed = whole ? 2 : end;
-      this.#pieces = [whole ? all.subarray(end) : all];
-      this.#length = all.length - (whole ? end : 0);
-      if (whole) this.#hear(kind, last, whole);
+      this.#neededBytes = payload ? 2 : end;
+      this.#chunks = [payload ? buffer.subarray(end) : buffer];
+      this.#bufferedBytes = buffer.length - (payload ? end : 0);
+      if (payload) this.#onFrame(opcode, isFinal, payload);
     }
   }
 
   /**
-   * @param {number} kind
-   * @param {boolean} last
-   * @param {Buffer} content
+   * @param {number} opcode
+   * @param {boolean} isFinal
+   * @param {Buffer} payload
    */
-  #hear(kind, last, content) {
-    if (kind === PING) this.#write(PONG, content);
-    else if (kind === CLOSE) this.close();
-    else if (kind === TEXT || kind === CONTINUED) {
-      this.#parts.push(content);
-      if (!last) return;
-      const text = Buffer.concat(this.#parts).toString();
-      this.#parts = [];
-      this.#listener.said(text);
+  #onFrame(opcode, isFinal, payload) {
+    if (opcode === PING) this.#writeFrame(PONG, payload);
+    else if (opcode === CLOSE) this.close();
+    else if (opcode === TEXT || opcode === CONTINUATION) {
+      this.#fragments.push(payload);
+      if (!isFinal) return;
+      const text = Buffer.concat(this.#fragments).toString();
+      this.#fragments = [];
+      this.#listener.onMessage(text);
     }
   }
 
   /**
-   * Frames of a client are masked (RFC 6455, section 5.3).
-   * @param {number} kind
-   * @param {Buffer} content
+   * Writes one frame. Client frames must be masked (RFC 6455, section 5.3).
+   * @param {number} opcode
+   * @param {Buffer} payload
    */
-  #write(kind, content) {
+  #writeFrame(opcode, payload) {
     if (this.#closed || !this.#stream) return;
-    const size = content.length;
-    const long = size < 126 ? 0 : size < 65_536 ? 2 : 8;
-    const head = Buffer.alloc(2 + long);
-    head[0] = 0x80 | kind;
-    head[1] = 0x80 | (long === 0 ? size : long === 2 ? 126 : 127);
-    if (long === 2) head.writeUInt16BE(size, 2);
-    if (long === 8) head.writeBigUInt64BE(BigInt(size), 2);
+    const size = payload.length;
+    const extendedLengthBytes = size < 126 ? 0 : size < 65_536 ? 2 : 8;
+    const header = Buffer.alloc(2 + extendedLengthBytes);
+    header[0] = 0x80 | opcode;
+    header[1] = 0x80 | (extendedLengthBytes === 0 ? size : extendedLengthBytes === 2 ? 126 : 127);
+    if (extendedLengthBytes === 2) header.writeUInt16BE(size, 2);
+    if (extendedLengthBytes === 8) header.writeBigUInt64BE(BigInt(size), 2);
     const mask = randomBytes(4);
-    const masked = Buffer.from(content.map((byte, at) => byte ^ /** @type {number} */ (mask[at % 4])));
-    this.#stream.write(Buffer.concat([head, mask, masked]));
+    const masked = Buffer.from(payload.map((byte, index) => byte ^ /** @type {number} */ (mask[index % 4])));
+    this.#stream.write(Buffer.concat([header, mask, masked]));
   }
 }
 
 /**
- * The first frame of some bytes: its content if `whole`, else only how many bytes must be there to know more.
- * @param {Buffer} bytes at least two
- * @returns {{ end: number, whole?: Buffer, kind: number, last: boolean }}
+ * Parses the first frame in `bytes`. If the frame is complete, `payload` is set and `end` is the frame's length.
+ * Otherwise `end` is the number of bytes that are needed to continue parsing.
+ * @param {Buffer} bytes At least two bytes.
+ * @returns {{ end: number, payload?: Buffer, opcode: number, isFinal: boolean }}
  */
-function frame(bytes) {
+function parseFrame(bytes) {
   const [first = 0, second = 0] = bytes;
-  const [kind, last, size] = [first & 0x0f, first >= 0x80, second & 0x7f];
-  const head = size === 126 ? 4 : size === 127 ? 10 : 2;
-  if (bytes.length < head) return { end: head, kind, last };
+  const [opcode, isFinal, size] = [first & 0x0f, first >= 0x80, second & 0x7f];
+  const headerLength = size === 126 ? 4 : size === 127 ? 10 : 2;
+  if (bytes.length < headerLength) return { end: headerLength, opcode, isFinal };
   const length = size === 126 ? bytes.readUInt16BE(2) : size === 127 ? Number(bytes.readBigUInt64BE(2)) : size;
-  const end = head + length;
-  return bytes.length < end ? { end, kind, last } : { end, whole: bytes.subarray(head, end), kind, last };
+  const end = headerLength + length;
+  return bytes.length < end
+    ? { end, opcode, isFinal }
+    : { end, payload: bytes.subarray(headerLength, end), opcode, isFinal };
 }

@@ -1,33 +1,44 @@
 import { AltairError } from "./error.js";
 import { fromBase64 } from "./message.js";
-import { toText } from "./serialize.js";
+import { toJsonStrict } from "./serialize.js";
 
-/** Letters of the messages that go together: what is written of them is less, and fits into one batch of any topic. */
-const TOGETHER_MAX = 256 << 10;
-const MESSAGES_MAX = 1000;
-
-/** @typedef {(path: string, text: string, since: number) => Promise<any>} Send `since` is when the time for it began */
 /**
- * Messages that go together. As long as those before them are on their way, others may join.
+ * Maximum JSON length of the messages that are batched automatically. The stored records are smaller than their JSON,
+ * so they fit into one record batch of any topic.
+ */
+const MAX_BATCH_CHARS = 256 << 10;
+const MAX_BATCH_MESSAGES = 1000;
+
+/**
+ * Sends a JSON request body, with retries. The timeout is measured from `startTime`.
  *
- * @typedef {object} Group
+ * @typedef {(path: string, text: string, startTime: number) => Promise<any>} SendRequest
+ */
+/**
+ * Messages that will be sent in one request. More can be added while the preceding write is in flight.
+ *
+ * @typedef {object} PendingBatch
  * @property {string | undefined} acks
- * @property {string[]} texts
- * @property {number} letters
- * @property {boolean} isOpen
- * @property {Promise<any[]>} outcomes a receipt or an error for each
+ * @property {string[]} jsonMessages
+ * @property {number} chars Total length of `jsonMessages`.
+ * @property {boolean} isOpen False once the batch has been sent.
+ * @property {Promise<any[]>} outcomes A receipt or an error for each message.
  */
 
 /**
- * Keeps the messages of one key in the order in which they were given: each follows the last one, and those that wait for the same one
- * go together.
+ * Preserves the call order of messages with the same key or explicit partition. Each write waits for the previous
+ * write with the same ordering key, and messages that wait for the same write are batched into one request.
  */
-export class Writes {
+export class OrderedWriter {
   #send;
-  /** The last write of each key that is on its way; `done` tells when it succeeded, or 0. @type {Map<string, { done: Promise<number>, group?: Group }>} */
-  #lanes = new Map();
+  /**
+   * The latest unfinished write for each ordering key. `done` resolves to the time at which it succeeded, or to 0 if it
+   * failed.
+   * @type {Map<string, { done: Promise<number>, batch?: PendingBatch }>}
+   */
+  #lastWrites = new Map();
 
-  /** @param {Send} send */
+  /** @param {SendRequest} send */
   constructor(send) {
     this.#send = send;
   }
@@ -37,24 +48,24 @@ export class Writes {
    * @param {string | undefined} acks
    * @param {Record<string, any>} message
    */
-  async one(topic, acks, message) {
-    const text = toText(message);
-    const lanes = lanesOf(topic, message);
-    let group = lanes.length === 1 ? this.#lanes.get(String(lanes[0]))?.group : undefined;
-    const fits =
-      group?.isOpen &&
-      group.acks === acks &&
-      group.letters + text.length <= TOGETHER_MAX &&
-      group.texts.length < MESSAGES_MAX;
-    if (!group || !fits) {
-      /** @type {Group} */
-      const next = { acks, texts: [], letters: 0, isOpen: true, outcomes: Promise.resolve([]) };
-      next.outcomes = this.#follow(lanes, (since) => this.#begin(topic, next, since), next);
-      group = next;
+  async write(topic, acks, message) {
+    const json = toJsonStrict(message);
+    const keys = orderingKeys(topic, message);
+    let batch = keys.length === 1 ? this.#lastWrites.get(String(keys[0]))?.batch : undefined;
+    const canAppend =
+      batch?.isOpen &&
+      batch.acks === acks &&
+      batch.chars + json.length <= MAX_BATCH_CHARS &&
+      batch.jsonMessages.length < MAX_BATCH_MESSAGES;
+    if (!batch || !canAppend) {
+      /** @type {PendingBatch} */
+      const newBatch = { acks, jsonMessages: [], chars: 0, isOpen: true, outcomes: Promise.resolve([]) };
+      newBatch.outcomes = this.#enqueue(keys, (startTime) => this.#flush(topic, newBatch, startTime), newBatch);
+      batch = newBatch;
     }
-    const at = group.texts.push(text) - 1;
-    group.letters += text.length;
-    const outcome = (await group.outcomes)[at];
+    const index = batch.jsonMessages.push(json) - 1;
+    batch.chars += json.length;
+    const outcome = (await batch.outcomes)[index];
     if (outcome instanceof Error) throw outcome;
     return outcome;
   }
@@ -64,77 +75,92 @@ export class Writes {
    * @param {string | undefined} acks
    * @param {Record<string, any>[]} messages
    */
-  many(topic, acks, messages) {
-    const text = toText({ topic, acks, messages });
-    const lanes = new Set(messages.flatMap((message) => lanesOf(topic, message)));
-    return this.#follow([...lanes], (since) => this.#send("/messages/batch", text, since));
+  writeBatch(topic, acks, messages) {
+    const json = toJsonStrict({ topic, acks, messages });
+    const keys = new Set(messages.flatMap((message) => orderingKeys(topic, message)));
+    return this.#enqueue([...keys], (startTime) => this.#send("/messages/batch", json, startTime));
   }
 
   /**
-   * Begins once the last writes of these lanes have ended.
-   * @template Answer
-   * @param {string[]} lanes
-   * @param {(since: number) => Promise<Answer>} begin
-   * @param {Group} [group]
-   * @returns {Promise<Answer>}
+   * Calls `startWrite` once all earlier writes with these ordering keys have finished.
+   * @template Result
+   * @param {string[]} keys
+   * @param {(startTime: number) => Promise<Result>} startWrite
+   * @param {PendingBatch} [batch]
+   * @returns {Promise<Result>}
    */
-  #follow(lanes, begin, group) {
-    const called = Date.now();
-    const before = Promise.all(lanes.map((lane) => this.#lanes.get(lane)?.done ?? 0));
-    // Whoever waits for others that are written has all its time afterwards; if those had no success, it has waited like them.
-    const writing = before.then((succeeded) => begin(succeeded.reduce((a, b) => Math.max(a, b), called)));
-    const isLost = (/** @type {any} */ answer) => Array.isArray(answer) && answer.every((one) => one instanceof Error);
+  #enqueue(keys, startWrite, batch) {
+    const enqueuedAt = Date.now();
+    const predecessors = Promise.all(keys.map((key) => this.#lastWrites.get(key)?.done ?? 0));
+    // The timeout starts when the last predecessor succeeds. Time spent waiting for a predecessor that fails counts
+    // against the timeout.
+    const writing = predecessors.then((successTimes) =>
+      startWrite(successTimes.reduce((a, b) => Math.max(a, b), enqueuedAt)),
+    );
+    const allFailed = (/** @type {any} */ result) =>
+      Array.isArray(result) && result.every((outcome) => outcome instanceof Error);
     const done = writing.then(
-      (answer) => (isLost(answer) ? 0 : Date.now()),
+      (result) => (allFailed(result) ? 0 : Date.now()),
       () => 0,
     );
-    const last = { done, ...(group && { group }) };
-    for (const lane of lanes) this.#lanes.set(lane, last);
+    const entry = { done, ...(batch && { batch }) };
+    for (const key of keys) this.#lastWrites.set(key, entry);
     done.then(() => {
-      for (const lane of lanes) if (this.#lanes.get(lane) === last) this.#lanes.delete(lane);
+      for (const key of keys) if (this.#lastWrites.get(key) === entry) this.#lastWrites.delete(key);
     });
     return writing;
   }
 
   /**
+   * Sends a pending batch, and returns a receipt or an error for each message.
    * @param {string} topic
-   * @param {Group} group
-   * @param {number} since
+   * @param {PendingBatch} batch
+   * @param {number} startTime
    * @returns {Promise<any[]>}
    */
-  async #begin(topic, group, since) {
-    group.isOpen = false;
-    const { acks, texts } = group;
-    const head = toText({ topic, acks }).slice(0, -1);
-    const alone = (/** @type {string} */ text) =>
-      this.#send("/messages", `${head},${text.slice(1)}`, since).catch((error) => error);
-    if (texts.length === 1) return [await alone(String(texts[0]))];
-    const outcomes = await this.#send("/messages/batch", `${head},"messages":[${texts.join(",")}]}`, since).then(
+  async #flush(topic, batch, startTime) {
+    batch.isOpen = false;
+    const { acks, jsonMessages } = batch;
+    const bodyPrefix = toJsonStrict({ topic, acks }).slice(0, -1);
+    const sendSingle = (/** @type {string} */ json) =>
+      this.#send("/messages", `${bodyPrefix},${json.slice(1)}`, startTime).catch((error) => error);
+    if (jsonMessages.length === 1) return [await sendSingle(String(jsonMessages[0]))];
+    const outcomes = await this.#send(
+      "/messages/batch",
+      `${bodyPrefix},"messages":[${jsonMessages.join(",")}]}`,
+      startTime,
+    ).then(
       ({ results }) =>
-        results.map((/** @type {any} */ one) => (one.error ? new AltairError(one.error) : { topic, ...one })),
-      (error) => texts.map(() => error),
+        results.map((/** @type {any} */ result) =>
+          result.error ? new AltairError(result.error) : { topic, ...result },
+        ),
+      (error) => jsonMessages.map(() => error),
     );
-    for (const [at, text] of texts.entries()) if (isOfOthers(outcomes[at])) outcomes[at] = await alone(text);
+    for (const [index, json] of jsonMessages.entries())
+      if (shouldRetryIndividually(outcomes[index])) outcomes[index] = await sendSingle(json);
     return outcomes;
   }
 }
 
-/** True if a message may have been refused for what is wrong with another one, or because they are too large together. */
-function isOfOthers(/** @type {any} */ outcome) {
+/**
+ * True if a message may have been rejected only because another message in its batch is invalid, or because the batch
+ * is too large.
+ */
+function shouldRetryIndividually(/** @type {any} */ outcome) {
   return outcome instanceof AltairError && outcome.definite && [400, 413].includes(outcome.status);
 }
 
 /**
- * What a message must not overtake: those of its key, and those for the partition that it names. One that waits for its time keeps no
- * order.
+ * Returns a message's ordering keys: one for its key and one for its explicit partition, if it has them. A message
+ * never overtakes an earlier message that shares an ordering key. Delayed messages are not ordered.
  * @param {string} topic
  * @param {Record<string, any>} message
  */
-function lanesOf(topic, { key, key_base64: bytes, partition, delay, deliver_at: time }) {
-  if (delay !== undefined || time !== undefined) return [];
-  const ofKey = bytes === undefined ? key : new TextDecoder().decode(fromBase64(bytes));
+function orderingKeys(topic, { key, key_base64: keyBase64, partition, delay, deliver_at: deliverAt }) {
+  if (delay !== undefined || deliverAt !== undefined) return [];
+  const keyText = keyBase64 === undefined ? key : new TextDecoder().decode(fromBase64(keyBase64));
   return [
-    ...(ofKey == null ? [] : [`${topic} key ${ofKey}`]),
+    ...(keyText == null ? [] : [`${topic} key ${keyText}`]),
     ...(partition == null ? [] : [`${topic} partition ${partition}`]),
   ];
 }

@@ -1,116 +1,136 @@
 import { toBase64 } from "./message.js";
 
-/** @typedef {ArrayBuffer | ArrayBufferView} Buffers */
+/** @typedef {ArrayBuffer | ArrayBufferView} BinaryData */
 /**
- * What to write. A text is written as its text, bytes as they are, anything else as JSON; null is a message without value.
+ * A message to produce.
  *
  * @typedef {object} NewMessage
- * @property {unknown} value
- * @property {string | Uint8Array | Buffers | null} [key] messages of one key stay in order
- * @property {Record<string, string> | Record<string, string | Buffers | null>} [headers]
- * @property {number} [partition] instead of the one that the key leads to
+ * @property {unknown} value A string is written as text, binary data as bytes, null as a null value, and anything else
+ *   as JSON.
+ * @property {string | Uint8Array | BinaryData | null} [key] Messages with the same key stay in order.
+ * @property {Record<string, string> | Record<string, string | BinaryData | null>} [headers]
+ * @property {number} [partition] Overrides the partition that is derived from the key.
  * @property {Date} [timestamp]
- * @property {string | number} [delay] it appears in its topic this much later: `10m`, or a number of ms
- * @property {string | Date} [deliver_at] it appears in its topic then: `2026-12-24T18:00Z`
- * @property {string | number} [ttl] queues and endpoints give it up once it is older than this
+ * @property {string | number} [delay] Delays the message by a duration such as `10m`, or by a number of milliseconds.
+ * @property {string | Date} [deliver_at] Delays the message until a time such as `2026-12-24T18:00Z`.
+ * @property {string | number} [ttl] Time to live. Queues and webhook subscriptions expire the message once it is older
+ *   than this.
  */
 
-/** Taken as they are: a program may hand on what it got in the form of the REST interface. */
-const AS_SENT = ["partition", "value_base64", "key_base64", "timestamp_ms"];
-/** A message that was read can be written again, wherever it stood. */
-const LEFT_OUT = "offset";
-const FIELDS = ["value", "key", "headers", "timestamp", "delay", "deliver_at", "ttl", ...AS_SENT, LEFT_OUT];
+/** Fields that are sent unchanged, so that an application can forward a message that is already in REST format. */
+const PASS_THROUGH_FIELDS = ["partition", "value_base64", "key_base64", "timestamp_ms"];
+/** Accepted but not sent, so that a consumed message can be produced again. */
+const IGNORED_FIELD = "offset";
+const MESSAGE_FIELDS = [
+  "value",
+  "key",
+  "headers",
+  "timestamp",
+  "delay",
+  "deliver_at",
+  "ttl",
+  ...PASS_THROUGH_FIELDS,
+  IGNORED_FIELD,
+];
 
 /**
- * Refuses names that mean nothing here: what somebody asked for is not dropped without a word.
- * @param {object} given
- * @param {string[]} known
- * @param {string} what
+ * Throws if the object has an unknown field, so that a misspelled option is not silently ignored.
+ * @param {object} object
+ * @param {string[]} allowed
+ * @param {string} description Names the object in the error message.
  */
-export function checkNames(given, known, what) {
-  const unknown = Object.entries(given).find(([name, value]) => value !== undefined && !known.includes(name));
-  if (unknown) throw new TypeError(`${what} has no "${unknown[0]}"; it takes ${known.join(", ")}`);
+export function rejectUnknownFields(object, allowed, description) {
+  const unknown = Object.entries(object).find(([name, value]) => value !== undefined && !allowed.includes(name));
+  if (unknown) throw new TypeError(`unknown field "${unknown[0]}" in ${description}; expected ${allowed.join(", ")}`);
 }
 
 /**
- * A message as the brokers take it.
- * @param {Record<string, any>} message a NewMessage
+ * Validates a message and converts it to the format of the REST API.
+ * @param {Record<string, any>} message A `NewMessage`.
  * @returns {Record<string, any>}
  */
-export function outgoing(message) {
-  checkNames(message, FIELDS, "a message");
-  const { value, key, headers, timestamp, delay, deliver_at: time, ttl } = message;
-  const isMissing = ["undefined", "function", "symbol"].includes(typeof value) && message.value_base64 === undefined;
-  if (isMissing) throw new TypeError("the message has no value; say null if it is to have none");
-  const bytes = bytesOf(value);
+export function toRestMessage(message) {
+  rejectUnknownFields(message, MESSAGE_FIELDS, "the message");
+  const { value, key, headers, timestamp, delay, deliver_at: deliverAt, ttl } = message;
+  const isValueMissing =
+    ["undefined", "function", "symbol"].includes(typeof value) && message.value_base64 === undefined;
+  if (isValueMissing) throw new TypeError("the message has no value; pass null to write a null value");
+  const bytes = asBytes(value);
   return {
-    ...Object.fromEntries(AS_SENT.map((name) => [name, message[name]])),
+    ...Object.fromEntries(PASS_THROUGH_FIELDS.map((name) => [name, message[name]])),
     ...(bytes ? { value_base64: toBase64(bytes) } : { value }),
-    ...(key == null ? {} : content("key", key, "a key")),
-    headers: headers && headersOf(headers),
-    ...(timestamp && { timestamp_ms: ms(timestamp) }),
-    delay: span(delay),
-    deliver_at: time instanceof Date ? new Date(ms(time)).toISOString() : time,
-    ttl: span(ttl),
+    ...(key == null ? {} : encodeField("key", key, "the key")),
+    headers: headers && encodeHeaders(headers),
+    ...(timestamp && { timestamp_ms: toEpochMs(timestamp) }),
+    delay: formatDuration(delay),
+    deliver_at: deliverAt instanceof Date ? new Date(toEpochMs(deliverAt)).toISOString() : deliverAt,
+    ttl: formatDuration(ttl),
   };
 }
 
 /** @param {object} headers */
-function headersOf(headers) {
+function encodeHeaders(headers) {
   const pairs = Object.entries(headers);
-  // The REST interface takes an object of texts, or a list of what may hold anything.
+  // The REST API accepts an object if all values are strings. Binary and null values need the list format.
   if (Array.isArray(headers) || pairs.every(([, value]) => typeof value === "string")) return headers;
-  const one = (/** @type {string} */ name, /** @type {unknown} */ value) =>
-    value === null ? { value } : content("value", value, `the header "${name}"`);
-  return pairs.map(([name, value]) => ({ key: name, ...one(name, value) }));
-}
-
-/** @param {string} name @param {unknown} given @param {string} what */
-function content(name, given, what) {
-  const bytes = bytesOf(given);
-  if (bytes) return { [`${name}_base64`]: toBase64(bytes) };
-  if (typeof given !== "string") throw new TypeError(`${what} is text or bytes, and not ${typeof given}`);
-  return { [name]: given };
+  const encodeValue = (/** @type {string} */ name, /** @type {unknown} */ value) =>
+    value === null ? { value } : encodeField("value", value, `the header "${name}"`);
+  return pairs.map(([name, value]) => ({ key: name, ...encodeValue(name, value) }));
 }
 
 /**
- * The bytes of any buffer, also one of another realm; undefined if it is none.
- * @param {unknown} given
+ * Encodes a string as the field `name`, or binary data as the field `name` with the suffix `_base64`.
+ * @param {string} name
+ * @param {unknown} value
+ * @param {string} description Names the field in the error message.
+ */
+function encodeField(name, value, description) {
+  const bytes = asBytes(value);
+  if (bytes) return { [`${name}_base64`]: toBase64(bytes) };
+  if (typeof value !== "string") throw new TypeError(`${description} must be a string or bytes, got ${typeof value}`);
+  return { [name]: value };
+}
+
+/**
+ * Returns the bytes of a buffer or view, even if it comes from another realm such as an iframe. Returns undefined for
+ * any other value.
+ * @param {unknown} value
  * @returns {Uint8Array | undefined}
  */
-export function bytesOf(given) {
-  if (ArrayBuffer.isView(given)) return new Uint8Array(given.buffer, given.byteOffset, given.byteLength);
-  const isBuffer = /^\[object (Shared)?ArrayBuffer\]$/.test(Object.prototype.toString.call(given));
-  return isBuffer ? new Uint8Array(/** @type {ArrayBuffer} */ (given)) : undefined;
+export function asBytes(value) {
+  if (ArrayBuffer.isView(value)) return new Uint8Array(value.buffer, value.byteOffset, value.byteLength);
+  const isBuffer = /^\[object (Shared)?ArrayBuffer\]$/.test(Object.prototype.toString.call(value));
+  return isBuffer ? new Uint8Array(/** @type {ArrayBuffer} */ (value)) : undefined;
 }
 
-/** @param {Date} time */
-function ms(time) {
-  const found = time.getTime();
-  if (Number.isNaN(found)) throw new TypeError("a time of the message is an invalid Date");
-  return found;
+/** @param {Date} date */
+function toEpochMs(date) {
+  const ms = date.getTime();
+  if (Number.isNaN(ms)) throw new TypeError("the message's timestamp or deliver_at is an invalid Date");
+  return ms;
 }
 
-/** @param {string | number | undefined} time */
-function span(time) {
-  if (typeof time !== "number") return time;
-  if (!(time >= 0 && time < Number.MAX_SAFE_INTEGER)) throw new TypeError(`${time} is no number of ms`);
-  return `${Math.ceil(time)}ms`;
+/** @param {string | number | undefined} duration */
+function formatDuration(duration) {
+  if (typeof duration !== "number") return duration;
+  if (!(duration >= 0 && duration < Number.MAX_SAFE_INTEGER))
+    throw new TypeError(`${duration} is not a valid duration in milliseconds`);
+  return `${Math.ceil(duration)}ms`;
 }
 
-/** What JSON has a form for, beside what has fields or says itself how it is written. */
-const SAYABLE = /^\[object (Object|Array|Number|String|Boolean)\]$/;
+/** The object types that JSON can represent even if they have no enumerable fields and no `toJSON` method. */
+const JSON_NATIVE_TYPES = /^\[object (Object|Array|Number|String|Boolean)\]$/;
 
 /**
- * A document as JSON. What JSON would silently write as something else is refused.
+ * Like `JSON.stringify`, but throws for values that it would silently alter, such as `NaN` or a `Map`.
  * @param {unknown} document
  */
-export function toText(document) {
+export function toJsonStrict(document) {
   return JSON.stringify(
     document,
     /** @this {any} */
     function (name, value) {
-      const isLost =
+      const isLossy =
         (typeof value === "number" && !Number.isFinite(value)) ||
         (Array.isArray(this) && ["undefined", "function", "symbol"].includes(typeof value)) ||
         (value === null && this[name] instanceof Date) ||
@@ -118,10 +138,10 @@ export function toText(document) {
         (typeof value === "object" &&
           value !== null &&
           Object.keys(value).length === 0 &&
-          !SAYABLE.test(Object.prototype.toString.call(value)));
-      if (!isLost) return value;
+          !JSON_NATIVE_TYPES.test(Object.prototype.toString.call(value)));
+      if (!isLossy) return value;
       const kind = typeof value === "number" ? String(value) : Object.prototype.toString.call(this[name]).slice(8, -1);
-      throw new TypeError(`JSON cannot say what "${name}" is: ${kind}`);
+      throw new TypeError(`"${name}" cannot be represented in JSON: ${kind}`);
     },
   );
 }

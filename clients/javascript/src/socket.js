@@ -3,40 +3,48 @@ import { toBase64 } from "./message.js";
 const PROTOCOL = "altair.v1";
 
 /**
- * What a subscription needs of a WebSocket. One that cannot pause is closed when too much waits.
+ * The WebSocket interface that a subscription uses. A socket without `pause` is closed when too many messages are
+ * buffered.
  *
  * @typedef {object} Socket
  * @property {(text: string) => void} send
  * @property {() => void} close
- * @property {() => void} [pause] stops taking messages, so that the broker stops sending
+ * @property {() => void} [pause] Stops reading, which applies backpressure to the broker.
  * @property {() => void} [resume]
  */
 /**
- * @typedef {object} Listener
- * @property {() => void} opened
- * @property {(text: string) => void} said
- * @property {() => void} closed comes once, also if the socket never opened
+ * @typedef {object} SocketListener
+ * @property {() => void} onOpen
+ * @property {(text: string) => void} onMessage
+ * @property {() => void} onClose Called exactly once, even if the socket never opened.
  */
-/** @typedef {{ heartbeatInterval: number, sessionTimeout: number, authorization?: string | undefined }} Patience in ms, and who asks */
+/**
+ * @typedef {object} SocketOptions
+ * @property {number} heartbeatInterval In milliseconds.
+ * @property {number} sessionTimeout In milliseconds.
+ * @property {string | undefined} [authorization] The value of the `Authorization` header.
+ */
 
 /**
- * Opens a WebSocket: in Node our own, which can pause and notices a silent broker; elsewhere the browser's.
+ * Opens a WebSocket. In Node, this is a `NodeSocket`, which supports backpressure and detects an unresponsive broker.
+ * Elsewhere, it is the browser's `WebSocket`.
  * @param {string} url
- * @param {Listener} listener
- * @param {Patience} patience
+ * @param {SocketListener} listener
+ * @param {SocketOptions} options
  * @returns {Promise<Socket>}
  */
-export async function openSocket(url, listener, patience) {
+export async function openSocket(url, listener, options) {
   if (globalThis.process?.versions?.node) {
     const { NodeSocket } = await import("./node-socket.js");
-    return new NodeSocket(url, listener, patience);
+    return new NodeSocket(url, listener, options);
   }
-  // Pages can send no headers with a socket, and whoever names protocols must get one of them.
-  const login = patience.authorization && toBase64(new TextEncoder().encode(patience.authorization));
-  const letters = login?.replace(/[+/=]/g, (one) => ({ "+": "-", "/": "_" })[one] ?? "");
-  const socket = new WebSocket(url, letters ? [PROTOCOL, `${PROTOCOL}.authorization.${letters}`] : []);
-  socket.onopen = () => listener.opened();
-  socket.onmessage = (event) => listener.said(event.data);
-  socket.onclose = () => listener.closed();
+  // Browsers cannot set headers on a WebSocket, so the credentials are sent as a subprotocol. The server must select
+  // one of the offered subprotocols, so the plain `PROTOCOL` is offered too.
+  const base64 = options.authorization && toBase64(new TextEncoder().encode(options.authorization));
+  const base64Url = base64?.replace(/[+/=]/g, (char) => ({ "+": "-", "/": "_" })[char] ?? "");
+  const socket = new WebSocket(url, base64Url ? [PROTOCOL, `${PROTOCOL}.authorization.${base64Url}`] : []);
+  socket.onopen = () => listener.onOpen();
+  socket.onmessage = (event) => listener.onMessage(event.data);
+  socket.onclose = () => listener.onClose();
   return { send: (text) => socket.send(text), close: () => socket.close() };
 }

@@ -1,50 +1,62 @@
-import { Brokers } from "./broker-pool.js";
-import { AltairError, refused } from "./error.js";
+import { BrokerPool } from "./broker-pool.js";
+import { AltairError, errorFromResponse } from "./error.js";
 import { Message } from "./message.js";
-import { checkNames } from "./serialize.js";
+import { rejectUnknownFields } from "./serialize.js";
 import { openSocket } from "./socket.js";
 
 /**
  * @typedef {object} SubscribeOptions
- * @property {string | string[]} topics one may be a pattern: `orders.*` is any one part, `orders.>` one or more
- * @property {string} [group] share the topics with the other members of this group, which remembers how far it is
- * @property {string} [groupId] the same
- * @property {string} [from] where to begin: `earliest`, `latest`, `-100`, `@-15m`, `@2026-11-20T10:00Z`. A group begins there where
- *   it has committed nothing. Unless told: `latest`, and `earliest` in a group
- * @property {string} [filter] only messages that pass, such as `header.region ~ "eu-*"`; a group counts the others as handled
- * @property {boolean} [fromBeginning] true is `from: "earliest"`, false `from: "latest"`
- * @property {boolean} [autoCommit] true unless told: a message is committed once it was handled
- * @property {number} [autoCommitInterval] how long commits are gathered, in ms: 1000
- * @property {number} [sessionTimeout] silence after which a broker counts as gone, in ms: 10000. Browsers decide by themselves
- * @property {number} [heartbeatInterval] how often the broker is asked for a sign of life, in ms: 3000
+ * @property {string | string[]} topics Topic names. One can be a pattern: in `orders.*` the wildcard matches one name
+ *   segment, and in `orders.>` one or more.
+ * @property {string} [group] The consumer group to join. Its members share the partitions and commit their offsets.
+ * @property {string} [groupId] Alias of `group`.
+ * @property {string} [from] The start position: `earliest`, `latest`, `-100`, `@-15m` or `@2026-11-20T10:00Z`. In a
+ *   group, committed offsets take precedence. Default: `earliest` in a group, otherwise `latest`.
+ * @property {string} [filter] Delivers only matching messages, for example `header.region ~ "eu-*"`. A group counts
+ *   the other messages as consumed.
+ * @property {boolean} [fromBeginning] True means `from: "earliest"`, and false means `from: "latest"`.
+ * @property {boolean} [autoCommit] Commits each message after it is handled. Default: true.
+ * @property {number} [autoCommitInterval] How long commits are batched, in milliseconds. Default: 1000.
+ * @property {number} [sessionTimeout] Time without data from the broker after which the subscription reconnects, in
+ *   milliseconds. Default: 10000. Ignored in browsers.
+ * @property {number} [heartbeatInterval] Interval between pings to the broker, in milliseconds. Default: 3000.
  */
-/** @typedef {{ topic: string, partition: number, from: number, to: number }} Missed the offsets from `from` up to `to`, which is there */
+/**
+ * A range of deleted offsets, from `from` (inclusive) to `to` (exclusive).
+ *
+ * @typedef {{ topic: string, partition: number, from: number, to: number }} MissedRange
+ */
 /**
  * @typedef {object} Events
- * @property {(message: Message) => unknown} message the next one comes when the promise that this returns is fulfilled
- * @property {() => void} caughtUp all that there was has been read
- * @property {(gap: Missed) => void} missed messages were removed before they were read here
- * @property {(error: Error) => void} error the subscription has ended; without a listener the error is thrown
- * @property {() => void} disconnect the connection was lost, and is opened again
- * @property {() => void} close it has ended
+ * @property {(message: Message) => unknown} message If the listener returns a promise, the next message is delivered
+ *   after it is fulfilled.
+ * @property {() => void} caughtUp All existing messages have been received.
+ * @property {(gap: MissedRange) => void} missed Messages were deleted before this subscription consumed them.
+ * @property {(error: Error) => void} error The subscription has failed. Without a listener, the error is thrown.
+ * @property {() => void} disconnect The connection was lost, and the subscription is reconnecting.
+ * @property {() => void} close The subscription has ended.
  */
 
-const OPTIONS = [
+const OPTION_NAMES = [
   ...["topics", "group", "groupId", "from", "fromBeginning", "filter"],
   ...["autoCommit", "autoCommitInterval", "sessionTimeout", "heartbeatInterval"],
 ];
-/** So many messages may wait to be handled. */
-const WAITING_MAX = 1000;
-/** The same where the socket cannot pause: then it is opened again. */
-const UNPAUSED_MAX = 20_000;
-const REOPEN_MS = 250;
-const REOPEN_MAX_MS = 10_000;
-/** Somebody else reads the partition now, and begins behind what was committed: no fault of anybody. */
-const MOVED = ["ALT-8004", "ALT-8005", "ALT-8006", "ALT-8010"];
+/** The socket is paused when this many messages are buffered. */
+const MAX_BUFFERED_MESSAGES = 1000;
+/** A socket that cannot pause is closed when this many messages are buffered, and reopened once they have drained. */
+const MAX_BUFFERED_WITHOUT_PAUSE = 20_000;
+const RECONNECT_BACKOFF_MS = 250;
+const MAX_RECONNECT_BACKOFF_MS = 10_000;
+/**
+ * Errors that reject a commit after a rebalance or offset reset. They are not fatal, because the partition's current
+ * owner resumes from the committed offset.
+ */
+const STALE_COMMIT_CODES = ["ALT-8004", "ALT-8005", "ALT-8006", "ALT-8010"];
 
 /**
- * Messages as they come: `for await (const message of subscription)`, or `on("message", …)`. It opens its connection again when it is
- * lost, at another broker if there is one, and goes on where it was. In a group, what was not committed by then comes again.
+ * A stream of messages. Consume it with `for await (const message of subscription)` or `on("message", …)`. If the
+ * connection is lost, the subscription reconnects, to another broker if possible, and resumes from its position. In a
+ * group, uncommitted messages are then redelivered.
  */
 export class Subscription {
   #brokers;
@@ -52,32 +64,32 @@ export class Subscription {
   #group;
   #options;
   /** @type {Message[]} */
-  #waiting = [];
-  /** Wakes whoever waits for a message. */
+  #buffer = [];
+  /** Wakes the iterator if it is waiting for a message. */
   #wake = () => {};
-  /** What to commit: for each partition its newest handled message. @type {Map<string, string>} */
-  #acks = new Map();
+  /** For each partition, the position of the latest handled message to commit. @type {Map<string, string>} */
+  #pendingCommits = new Map();
   /** @type {ReturnType<typeof setTimeout> | undefined} */
-  #committing;
+  #commitTimer;
   /** @type {import("./socket.js").Socket | undefined} */
   #socket;
   #isOpen = false;
-  /** Behind which event to go on, without a group. */
-  #lastId = "";
+  /** The event to resume after when reconnecting. Used only without a group. */
+  #lastEventId = "";
   #closed = false;
   /** @type {Error | undefined} */
   #failure;
   /** @type {{ [Name in keyof Events]?: Set<Events[Name]> }} */
   #listeners = {};
-  #isPumped = false;
+  #isConsuming = false;
 
   /**
-   * @param {string[] | Brokers} brokers
+   * @param {string[] | BrokerPool} brokers
    * @param {SubscribeOptions} options
    */
   constructor(brokers, options) {
-    checkNames(options, OPTIONS, "a subscription");
-    this.#brokers = brokers instanceof Brokers ? brokers : new Brokers(brokers, {});
+    rejectUnknownFields(options, OPTION_NAMES, "the subscription options");
+    this.#brokers = brokers instanceof BrokerPool ? brokers : new BrokerPool(brokers, {});
     this.#group = options.group ?? options.groupId;
     this.#options = {
       autoCommit: true,
@@ -90,13 +102,15 @@ export class Subscription {
     const from = options.from ?? (fromBeginning === undefined ? undefined : fromBeginning ? "earliest" : "latest");
     const topics = [options.topics].flat();
     const patterns = topics.filter((topic) => /[*>]/.test(topic));
-    if (topics.length === 0 || topics.includes("")) throw new TypeError("no topic is named");
-    if (patterns.length > 1) throw new TypeError("a subscription has one pattern; open another one for the next");
+    if (topics.length === 0 || topics.includes(""))
+      throw new TypeError("at least one topic is required, and topic names must not be empty");
+    if (patterns.length > 1)
+      throw new TypeError("a subscription supports only one topic pattern; create one subscription per pattern");
     this.#query = new URLSearchParams(topics.map((topic) => [patterns.includes(topic) ? "pattern" : "topic", topic]));
     if (this.#group) this.#query.set("group", this.#group);
     if (from) this.#query.set("from", from);
     if (options.filter) this.#query.set("filter", options.filter);
-    this.#run();
+    this.#reconnectLoop();
   }
 
   /**
@@ -109,7 +123,7 @@ export class Subscription {
     const listeners = this.#listeners[name] ?? new Set();
     Object.assign(this.#listeners, { [name]: listeners });
     listeners.add(listener);
-    if (name === "message" && !this.#isPumped) this.#pump();
+    if (name === "message" && !this.#isConsuming) this.#dispatchToListeners();
     return this;
   }
 
@@ -124,30 +138,31 @@ export class Subscription {
   }
 
   /**
-   * Remembers for the group that this message and all before it in its partition are done. Needed with `autoCommit: false` only.
+   * Commits this message, and all earlier messages of its partition, for the group. Only needed with
+   * `autoCommit: false`.
    * @param {Message} message
    */
   commit({ topic, partition, offset }) {
-    if (!this.#group) throw new TypeError("only a group remembers what was read: subscribe with a group");
-    this.#acks.set(`${topic}/${partition}`, `${topic}/${partition}@${offset}`);
-    if (!this.#options.autoCommit) this.#commitNow();
-    else this.#committing ??= setTimeout(() => this.#commitNow(), this.#options.autoCommitInterval);
+    if (!this.#group) throw new TypeError("commit() requires a consumer group; subscribe with the group option");
+    this.#pendingCommits.set(`${topic}/${partition}`, `${topic}/${partition}@${offset}`);
+    if (!this.#options.autoCommit) this.#flushCommits();
+    else this.#commitTimer ??= setTimeout(() => this.#flushCommits(), this.#options.autoCommitInterval);
   }
 
-  /** Commits what was handled, and leaves the group. */
+  /** Commits the handled messages and leaves the group. */
   close() {
     if (this.#closed) return;
-    this.#commitNow();
+    this.#flushCommits();
     this.#closed = true;
-    this.#waiting = [];
+    this.#buffer = [];
     this.#socket?.close();
     this.#wake();
     this.#emit("close");
   }
 
   /**
-   * A message counts as handled when the next one is asked for. Whoever leaves the loop closes the subscription; the last message then
-   * comes again unless it was committed.
+   * A message counts as handled when the next one is requested. Leaving the loop closes the subscription, and the
+   * current message is then redelivered unless it was committed.
    * @returns {AsyncGenerator<Message, void, undefined>}
    */
   async *[Symbol.asyncIterator]() {
@@ -160,11 +175,11 @@ export class Subscription {
 
   /** @returns {AsyncGenerator<Message, void, undefined>} */
   async *#messages() {
-    this.#isPumped = true;
+    this.#isConsuming = true;
     for (;;) {
-      const message = this.#waiting.shift();
+      const message = this.#buffer.shift();
       if (message) {
-        if (this.#waiting.length < WAITING_MAX / 2) this.#socket?.resume?.();
+        if (this.#buffer.length < MAX_BUFFERED_MESSAGES / 2) this.#socket?.resume?.();
         yield message;
         if (this.#group && this.#options.autoCommit && !this.#closed) this.commit(message);
       } else if (this.#failure) {
@@ -179,7 +194,8 @@ export class Subscription {
     }
   }
 
-  async #pump() {
+  /** Delivers messages to the `message` listeners, one at a time, until the subscription ends. */
+  async #dispatchToListeners() {
     try {
       for await (const message of this.#messages()) {
         for (const listener of this.#listeners.message ?? []) await listener(message);
@@ -187,13 +203,13 @@ export class Subscription {
     } catch (error) {
       const failure = error instanceof Error ? error : new Error(String(error));
       if (this.#listeners.error?.size) this.#emit("error", failure);
-      // Nobody listens: as loud as an error that nobody catches.
+      // Without an `error` listener, report the failure as an uncaught exception.
       else
         queueMicrotask(() => {
           throw failure;
         });
     } finally {
-      // Whoever hears of the end knows why by then.
+      // `close` is emitted after `error`, so that its listeners already know the cause.
       this.close();
     }
   }
@@ -201,69 +217,70 @@ export class Subscription {
   /**
    * @template {Exclude<keyof Events, "message">} Name
    * @param {Name} name
-   * @param {Parameters<Events[Name]>} given
+   * @param {Parameters<Events[Name]>} args
    */
-  #emit(name, ...given) {
-    for (const listener of this.#listeners[name] ?? []) Reflect.apply(listener, undefined, given);
+  #emit(name, ...args) {
+    for (const listener of this.#listeners[name] ?? []) Reflect.apply(listener, undefined, args);
   }
 
-  #commitNow() {
-    clearTimeout(this.#committing);
-    this.#committing = undefined;
-    // Without a connection they wait for the next one.
+  #flushCommits() {
+    clearTimeout(this.#commitTimer);
+    this.#commitTimer = undefined;
+    // While disconnected, keep the commits and send them on the next connection.
     if (!this.#isOpen) return;
-    for (const ack of this.#acks.values()) this.#socket?.send(JSON.stringify({ ack }));
-    this.#acks.clear();
+    for (const ack of this.#pendingCommits.values()) this.#socket?.send(JSON.stringify({ ack }));
+    this.#pendingCommits.clear();
   }
 
   /** Keeps a connection open until the subscription ends. */
-  async #run() {
+  async #reconnectLoop() {
     for (let failures = 0; !this.#closed; ) {
       const query = new URLSearchParams(this.#query);
-      if (this.#lastId) query.set("last_event_id", this.#lastId);
-      const turn = this.#brokers.turn;
-      const { url: address, authorization } = this.#brokers.at(turn);
+      if (this.#lastEventId) query.set("last_event_id", this.#lastEventId);
+      const cursor = this.#brokers.cursor;
+      const { url: address, authorization } = this.#brokers.addressAt(cursor);
       const url = `${address}/ws/v1/consume?${query}`;
-      const hasOpened = await this.#session(url.replace(/^http/, "ws"), authorization);
+      const hasOpened = await this.#runConnection(url.replace(/^http/, "ws"), authorization);
       if (this.#closed || this.#failure) return;
-      const refusal = hasOpened ? undefined : await reasonOf(url, authorization);
-      if (refusal) {
-        this.#fail(refusal);
+      const permanentError = hasOpened ? undefined : await fetchPermanentError(url, authorization);
+      if (permanentError) {
+        this.#fail(permanentError);
         return;
       }
-      this.#brokers.leave(turn);
+      this.#brokers.failOver(cursor);
       if (hasOpened) this.#emit("disconnect");
-      // The group sends again what was not committed.
-      if (this.#group) this.#waiting = [];
+      // In a group, the broker redelivers the uncommitted messages.
+      if (this.#group) this.#buffer = [];
       failures = hasOpened ? 0 : failures + 1;
-      const pause = Math.min(REOPEN_MS * 2 ** failures, REOPEN_MAX_MS) * (0.5 + Math.random() / 2);
-      await new Promise((resolve) => setTimeout(resolve, pause));
-      while (this.#waiting.length > WAITING_MAX && !this.#closed)
-        await new Promise((resolve) => setTimeout(resolve, REOPEN_MS));
+      const backoffMs =
+        Math.min(RECONNECT_BACKOFF_MS * 2 ** failures, MAX_RECONNECT_BACKOFF_MS) * (0.5 + Math.random() / 2);
+      await new Promise((resolve) => setTimeout(resolve, backoffMs));
+      while (this.#buffer.length > MAX_BUFFERED_MESSAGES && !this.#closed)
+        await new Promise((resolve) => setTimeout(resolve, RECONNECT_BACKOFF_MS));
     }
   }
 
   /**
-   * One connection from its beginning to its end; tells whether it opened.
+   * Runs one connection until it closes. Resolves to true if the connection was ever open.
    * @param {string} url
    * @param {string | undefined} authorization
    * @returns {Promise<boolean>}
    */
-  #session(url, authorization) {
+  #runConnection(url, authorization) {
     return new Promise((resolve) => {
       let hasOpened = false;
-      const opened = () => {
+      const onOpen = () => {
         hasOpened = true;
         this.#isOpen = true;
-        this.#commitNow();
+        this.#flushCommits();
       };
-      const closed = () => {
+      const onClose = () => {
         this.#isOpen = false;
         this.#socket = undefined;
         resolve(hasOpened);
       };
-      const said = (/** @type {string} */ text) => this.#hear(JSON.parse(text));
-      openSocket(url, { opened, said, closed }, { ...this.#options, authorization }).then(
+      const onMessage = (/** @type {string} */ text) => this.#handleEvent(JSON.parse(text));
+      openSocket(url, { onOpen, onMessage, onClose }, { ...this.#options, authorization }).then(
         (socket) => {
           this.#socket = socket;
           if (this.#closed) socket.close();
@@ -276,20 +293,20 @@ export class Subscription {
     });
   }
 
-  /** @param {{ message?: import("./message.js").MessageDocument, id?: string, caught_up?: boolean, missed?: Missed, error?: import("./error.js").Problem }} said */
-  #hear({ message, id, caught_up: caughtUp, missed, error }) {
+  /** @param {{ message?: import("./message.js").MessageDocument, id?: string, caught_up?: boolean, missed?: MissedRange, error?: import("./error.js").Problem }} event */
+  #handleEvent({ message, id, caught_up: caughtUp, missed, error }) {
     if (this.#closed) return;
-    if (id) this.#lastId = id;
+    if (id) this.#lastEventId = id;
     if (message) {
-      this.#waiting.push(new Message(message));
-      if (this.#waiting.length >= WAITING_MAX) this.#socket?.pause?.();
-      if (this.#waiting.length >= UNPAUSED_MAX && !this.#socket?.pause) this.#socket?.close();
+      this.#buffer.push(new Message(message));
+      if (this.#buffer.length >= MAX_BUFFERED_MESSAGES) this.#socket?.pause?.();
+      if (this.#buffer.length >= MAX_BUFFERED_WITHOUT_PAUSE && !this.#socket?.pause) this.#socket?.close();
       this.#wake();
     } else if (caughtUp) {
       this.#emit("caughtUp");
     } else if (missed) {
       this.#emit("missed", missed);
-    } else if (error && !error.retriable && !MOVED.includes(error.code ?? "")) {
+    } else if (error && !error.retriable && !STALE_COMMIT_CODES.includes(error.code ?? "")) {
       this.#fail(new AltairError(error));
     }
   }
@@ -303,17 +320,18 @@ export class Subscription {
 }
 
 /**
- * Why a socket does not open, if trying again would not help: asked without one, the broker says so.
+ * Finds out why a WebSocket handshake failed by repeating it as a plain HTTP request, whose error body can be read.
+ * Returns the error if it is permanent, and undefined if reconnecting may succeed.
  * @param {string} url
  * @param {string | undefined} authorization
  */
-async function reasonOf(url, authorization) {
+async function fetchPermanentError(url, authorization) {
   const UPGRADE_REQUIRED = 426;
   try {
     const headers = new Headers(authorization ? { authorization } : {});
-    const answer = await fetch(url, { headers, signal: AbortSignal.timeout(5000) });
-    const error = refused(answer, await answer.text());
-    return error.retriable || answer.status === UPGRADE_REQUIRED || answer.ok ? undefined : error;
+    const response = await fetch(url, { headers, signal: AbortSignal.timeout(5000) });
+    const error = errorFromResponse(response, await response.text());
+    return error.retriable || response.status === UPGRADE_REQUIRED || response.ok ? undefined : error;
   } catch {
     return undefined;
   }

@@ -2,136 +2,147 @@ import assert from "node:assert/strict";
 import { afterEach, beforeEach, test } from "node:test";
 
 import { Altair, AltairError } from "../src/index.js";
-import { Broker } from "./fake-broker.js";
+import { FakeBroker } from "./fake-broker.js";
 
-/** @type {Broker} */
+/** @type {FakeBroker} */
 let broker;
 let address = "";
 /** @type {Altair} */
 let altair;
-/** What must end for the test to end. @type {{ close: () => void }[]} */
-let open = [];
+/** Resources to close after each test. @type {{ close: () => void }[]} */
+let resources = [];
 
 beforeEach(async () => {
-  broker = new Broker();
+  broker = new FakeBroker();
   address = await broker.start();
   altair = new Altair(address);
-  open = [];
+  resources = [];
 });
 
 afterEach(() => {
-  for (const one of open) one.close();
+  for (const resource of resources) resource.close();
   broker.stop();
 });
 
 /** @param {import("../src/subscription.js").SubscribeOptions} options */
 function subscribe(options) {
   const subscription = altair.subscribe(options);
-  open.push(subscription);
+  resources.push(subscription);
   return subscription;
 }
 
-/** @param {AsyncIterable<import("../src/index.js").Message>} from @param {number} count */
-async function take(from, count) {
-  const found = [];
-  for await (const message of from) {
-    found.push(message);
-    if (found.length === count) return found;
+/** @param {AsyncIterable<import("../src/index.js").Message>} source @param {number} count */
+async function take(source, count) {
+  const messages = [];
+  for await (const message of source) {
+    messages.push(message);
+    if (messages.length === count) return messages;
   }
-  return found;
+  return messages;
 }
 
-/** Waits for a condition that a broker or a client brings about. @param {() => boolean} holds */
-async function until(holds) {
-  while (!holds()) await new Promise((resolve) => setTimeout(resolve, 5));
+/** Polls until the condition is true. @param {() => boolean} condition */
+async function waitUntil(condition) {
+  while (!condition()) await new Promise((resolve) => setTimeout(resolve, 5));
 }
 
-test("a message whose receipt was lost is written once", { timeout: 60_000 }, async () => {
-  broker.faults = ["busy", "lost", "busy"];
+test("a retry after a lost response does not create a duplicate", { timeout: 60_000 }, async () => {
+  broker.faults = ["no-leader", "lost-response", "no-leader"];
   const receipt = await altair.produce({ topic: "orders", key: "7", value: { cakes: 1 } });
   assert.deepEqual([receipt.offset, receipt.duplicate], [0, true]);
   assert.equal(broker.log.length, 1);
-  assert.equal(broker.keys.length, 4);
-  assert.equal(new Set(broker.keys).size, 1);
+  assert.equal(broker.idempotencyKeys.length, 4);
+  assert.equal(new Set(broker.idempotencyKeys).size, 1);
 });
 
-test("an address without http:// is refused at once", () => {
-  for (const wrong of ["localhost:8080", "127.0.0.1:8080", ""])
-    assert.throws(() => new Altair([address, wrong]), /http:/);
+test("the constructor rejects an address without http://", () => {
+  for (const invalid of ["localhost:8080", "127.0.0.1:8080", ""])
+    assert.throws(() => new Altair([address, invalid]), /http:/);
 });
 
-test("a refusal says its code and what helps, and is not tried again", { timeout: 60_000 }, async () => {
-  const refused = await altair.produce({ topic: "nothing", value: "x" }).catch((error) => error);
-  assert.ok(refused instanceof AltairError);
-  assert.deepEqual([refused.code, refused.hint, refused.status, broker.keys.length], ["ALT-2001", "create it", 404, 1]);
+test("a permanent error has a code and a hint, and is not retried", { timeout: 60_000 }, async () => {
+  const error = await altair.produce({ topic: "nothing", value: "x" }).catch((error) => error);
+  assert.ok(error instanceof AltairError);
+  assert.deepEqual(
+    [error.code, error.hint, error.status, broker.idempotencyKeys.length],
+    ["ALT-2001", "create it", 404, 1],
+  );
 });
 
-test("the next address is asked when one does not answer", { timeout: 60_000 }, async () => {
-  const gone = new Broker();
-  const silent = await gone.start();
-  gone.stop();
-  const both = new Altair([silent, address]);
-  assert.equal((await both.produce({ topic: "orders", value: "x" })).offset, 0);
-  const alone = await new Altair(silent, { timeout: 300 })
+test("the client fails over to the next address when a broker is down", { timeout: 60_000 }, async () => {
+  const stoppedBroker = new FakeBroker();
+  const deadAddress = await stoppedBroker.start();
+  stoppedBroker.stop();
+  const client = new Altair([deadAddress, address]);
+  assert.equal((await client.produce({ topic: "orders", value: "x" })).offset, 0);
+  const error = await new Altair(deadAddress, { timeout: 300 })
     .produce({ topic: "orders", value: "x" })
     .catch((error) => error);
-  assert.match(alone.message, /no answer from http/);
+  assert.match(error.message, /no response from http/);
 });
 
-test("a broker that has not joined its cluster is left at once, by everybody", { timeout: 60_000 }, async () => {
-  const lost = new Broker();
-  open.push({ close: () => lost.stop() });
-  lost.isLost = true;
-  const both = new Altair([await lost.start(), address]);
-  const begun = Date.now();
-  const write = (/** @type {number} */ value) => both.produce({ topic: "orders", value });
+test("all requests fail over immediately from a broker that is not ready", {
+  timeout: 60_000,
+}, async () => {
+  const notReady = new FakeBroker();
+  resources.push({ close: () => notReady.stop() });
+  notReady.isNotReady = true;
+  const client = new Altair([await notReady.start(), address]);
+  const startTime = Date.now();
+  const write = (/** @type {number} */ value) => client.produce({ topic: "orders", value });
   await Promise.all([1, 2, 3, 4].map(write));
   for (let count = 0; count < 20; count += 1) await write(count);
-  assert.deepEqual([broker.log.length, lost.keys.length], [24, 4], "after the first calls nobody asks it");
-  assert.ok(Date.now() - begun < 5000);
+  assert.deepEqual(
+    [broker.log.length, notReady.idempotencyKeys.length],
+    [24, 4],
+    "only the first four requests go to the broker that is not ready",
+  );
+  assert.ok(Date.now() - startTime < 5000);
 });
 
-test("a broker that stands still is left, whatever it was asked", { timeout: 60_000 }, async () => {
-  const still = new Broker();
-  open.push({ close: () => still.stop() });
-  still.isDeaf = true;
-  const silent = await still.start();
-  const write = { topic: "orders", value: "x" };
-  assert.equal((await new Altair([silent, address]).produce(write)).offset, 0);
-  // What cannot be sent again goes to a broker that lives.
-  assert.equal((await new Altair([silent, address]).request("POST", "/messages", write)).offset, 1);
+test("idempotent and non-idempotent requests fail over from a hung broker", { timeout: 60_000 }, async () => {
+  const hungBroker = new FakeBroker();
+  resources.push({ close: () => hungBroker.stop() });
+  hungBroker.isUnresponsive = true;
+  const deadAddress = await hungBroker.start();
+  const message = { topic: "orders", value: "x" };
+  assert.equal((await new Altair([deadAddress, address]).produce(message)).offset, 0);
+  // A non-idempotent request is sent only to a broker that passes the liveness check.
+  assert.equal((await new Altair([deadAddress, address]).request("POST", "/messages", message)).offset, 1);
 });
 
-test("who asks is said with every request, and no error shows the password", { timeout: 60_000 }, async () => {
-  const write = { topic: "orders", value: "x" };
-  const inAddress = address.replace("//", "//us%C3%A9r:pass%40word@");
+test("every request has credentials, and errors never contain the password", {
+  timeout: 60_000,
+}, async () => {
+  const message = { topic: "orders", value: "x" };
+  const addressWithCredentials = address.replace("//", "//us%C3%A9r:pass%40word@");
   const basic = `Basic ${Buffer.from("usér:pass@word").toString("base64")}`;
-  for (const [client, login] of /** @type {[Altair, string][]} */ ([
+  for (const [client, authorization] of /** @type {[Altair, string][]} */ ([
     [new Altair(address, { user: "usér", password: "pass@word" }), basic],
-    [new Altair(inAddress), basic],
+    [new Altair(addressWithCredentials), basic],
     [new Altair(address, { token: "key\n" }), "Bearer key"],
   ])) {
-    broker.logins = [];
-    await client.produce(write);
+    broker.authorizations = [];
+    await client.produce(message);
     await take(client.subscribe({ topics: "orders", from: "earliest" }), 1);
-    assert.deepEqual(broker.logins, [login, login]);
+    assert.deepEqual(broker.authorizations, [authorization, authorization]);
   }
   broker.stop();
-  const error = await new Altair(inAddress, { timeout: 100 }).produce(write).catch((error) => error);
+  const error = await new Altair(addressWithCredentials, { timeout: 100 }).produce(message).catch((error) => error);
   assert.match(error.reason, /ECONNREFUSED|hang up|closed/);
   assert.doesNotMatch(`${error.stack} ${error.cause.stack}`, /pass/);
-  for (const wrong of [{ user: "a" }, { token: "a", user: "a", password: "b" }, { token: "a b" }, { tokn: "a" }])
-    assert.throws(() => new Altair(address, wrong), TypeError);
+  for (const invalid of [{ user: "a" }, { token: "a", user: "a", password: "b" }, { token: "a b" }, { tokn: "a" }])
+    assert.throws(() => new Altair(address, invalid), TypeError);
 });
 
-test("messages of one key keep the order of the calls", { timeout: 60_000 }, async () => {
+test("messages with the same key are written in call order", { timeout: 60_000 }, async () => {
   const write = (/** @type {number} */ value) => altair.produce({ topic: "orders", key: "7", value });
-  broker.faults = ["slow", "busy"];
+  broker.faults = ["slow", "no-leader"];
   const first = write(0);
-  await until(() => broker.keys.length === 1);
+  await waitUntil(() => broker.idempotencyKeys.length === 1);
   const others = [1, 2, 3].map(write);
   const batch = altair.produceBatch({ topic: "orders", messages: [{ key: "7", value: 4 }] });
-  const wrong = altair.produce({ topic: "orders", key: "7", value: "too large" }).catch((error) => error);
+  const oversized = altair.produce({ topic: "orders", key: "7", value: "too large" }).catch((error) => error);
   const last = write(5);
   const receipts = await Promise.all([first, ...others, last]);
   await batch;
@@ -143,10 +154,10 @@ test("messages of one key keep the order of the calls", { timeout: 60_000 }, asy
     receipts.map(({ topic, offset }) => [topic, offset]),
     [0, 1, 2, 3, 5].map((offset) => ["orders", offset]),
   );
-  assert.equal((await wrong).code, "ALT-3003");
+  assert.equal((await oversized).code, "ALT-3003");
 });
 
-test("a batch tells of each message what became of it", { timeout: 60_000 }, async () => {
+test("produceBatch returns a result for each message", { timeout: 60_000 }, async () => {
   const { results } = await altair.produceBatch({
     topic: "orders",
     messages: [{ value: "a" }, { value: "too large" }, { value: "b" }],
@@ -162,32 +173,32 @@ test("a batch tells of each message what became of it", { timeout: 60_000 }, asy
   assert.ok(second && "error" in second && second.error.code === "ALT-3003");
 });
 
-test("what is missing of a batch is written without the rest", { timeout: 60_000 }, async () => {
-  broker.faults = ["half"];
+test("retrying a partially written batch writes only the missing messages", { timeout: 60_000 }, async () => {
+  broker.faults = ["partial-batch"];
   const messages = [{ value: "a" }, { value: "b" }, { value: "c" }];
   const { results } = await altair.produceBatch({ topic: "orders", messages });
   assert.deepEqual(
-    results.map((one) => "offset" in one && one.offset),
+    results.map((result) => "offset" in result && result.offset),
     [0, 1, 2],
   );
-  assert.deepEqual([broker.log.length, broker.keys.length], [3, 2]);
+  assert.deepEqual([broker.log.length, broker.idempotencyKeys.length], [3, 2]);
 });
 
-test("values and keys come back as they were written", { timeout: 60_000 }, async () => {
+test("keys, values and headers survive a round trip", { timeout: 60_000 }, async () => {
   const bytes = Uint8Array.from([0, 255, 128]);
   const long = "é".repeat(100_000);
   for (const value of ["two coffees", { cakes: 1 }, null, bytes, long])
     await altair.produce({ topic: "orders", key: bytes, value, headers: { via: "test" } });
-  const [text, json, nothing, raw, large] = await take(subscribe({ topics: "orders", fromBeginning: true }), 5);
+  const [text, json, tombstone, raw, large] = await take(subscribe({ topics: "orders", fromBeginning: true }), 5);
   assert.equal(text?.value, "two coffees");
   assert.deepEqual(json?.json(), { cakes: 1 });
-  assert.equal(nothing?.value, null);
+  assert.equal(tombstone?.value, null);
   assert.deepEqual([raw?.value, raw?.key], [bytes, bytes]);
   assert.equal(large?.value, long);
   assert.deepEqual(text?.headers, { via: "test" });
 });
 
-test("what is written is what was given, or an error", { timeout: 60_000 }, async () => {
+test("messages are either serialized without loss or rejected with a TypeError", { timeout: 60_000 }, async () => {
   const bytes = new TextEncoder().encode("-hello-");
   for (const value of [bytes.slice(1, 6).buffer, new DataView(bytes.buffer, 1, 5), Buffer.from("hello")])
     await altair.produce({ topic: "orders", key: bytes.buffer, value });
@@ -196,17 +207,20 @@ test("what is written is what was given, or an error", { timeout: 60_000 }, asyn
   const headers = { via: "test", raw: bytes, none: null };
   await altair.produce({ topic: "orders", value: 1, delay: "10m", ttl: 1500, headers });
   await altair.produceBatch({ topic: "orders", messages: [{ value: 1, deliver_at: time, timestamp: time }] });
-  const [delayed, at] = broker.bodies.slice(-2).map((body) => JSON.parse(body));
+  const [delayed, scheduled] = broker.bodies.slice(-2).map((body) => JSON.parse(body));
   assert.deepEqual([delayed.delay, delayed.ttl], ["10m", "1500ms"]);
   assert.deepEqual(delayed.headers, [
     { key: "via", value: "test" },
     { key: "raw", value_base64: btoa("-hello-") },
     { key: "none", value: null },
   ]);
-  assert.deepEqual([at.messages[0].deliver_at, at.messages[0].timestamp_ms], [time.toISOString(), time.getTime()]);
-  const written = broker.keys.length;
-  const never = new Date(Number.NaN);
-  const wrong = [
+  assert.deepEqual(
+    [scheduled.messages[0].deliver_at, scheduled.messages[0].timestamp_ms],
+    [time.toISOString(), time.getTime()],
+  );
+  const requestCount = broker.idempotencyKeys.length;
+  const invalidDate = new Date(Number.NaN);
+  const invalidValues = [
     Number.NaN,
     { a: [Infinity] },
     undefined,
@@ -215,21 +229,27 @@ test("what is written is what was given, or an error", { timeout: 60_000 }, asyn
     { a: bytes },
     [undefined],
     1n,
-    never,
+    invalidDate,
   ];
-  for (const value of wrong) await assert.rejects(altair.produce({ topic: "orders", value }), TypeError);
-  const more = [{ dealy: "10m" }, { timestamp: never }, { delay: -1 }, { key: 7 }, { headers: { a: 1 } }];
-  for (const one of more)
-    await assert.rejects(altair.produce(/** @type {any} */ ({ topic: "orders", value: 1, ...one })), TypeError);
+  for (const value of invalidValues) await assert.rejects(altair.produce({ topic: "orders", value }), TypeError);
+  const invalidFields = [
+    { dealy: "10m" },
+    { timestamp: invalidDate },
+    { delay: -1 },
+    { key: 7 },
+    { headers: { a: 1 } },
+  ];
+  for (const fields of invalidFields)
+    await assert.rejects(altair.produce(/** @type {any} */ ({ topic: "orders", value: 1, ...fields })), TypeError);
   const batch = /** @type {any} */ ({ topic: "orders", messages: [{ value: 1 }], ack: "all" });
-  await assert.rejects(altair.produceBatch(batch), /no "ack"; it takes topic, messages, acks$/);
-  assert.equal(broker.keys.length, written, "nothing of it is sent");
+  await assert.rejects(altair.produceBatch(batch), /unknown field "ack" in the batch; expected topic, messages, acks$/);
+  assert.equal(broker.idempotencyKeys.length, requestCount, "invalid messages are not sent");
   const [first] = await take(subscribe({ topics: "orders", from: "earliest" }), 1);
   await altair.produce({ .../** @type {any} */ (first), topic: "orders" });
-  assert.deepEqual(broker.log.at(-1)?.value, broker.log[0]?.value, "a message that was read can be written again");
+  assert.deepEqual(broker.log.at(-1)?.value, broker.log[0]?.value, "a consumed message can be produced again");
 });
 
-test("a reader goes on behind the last message after its connection broke", { timeout: 60_000 }, async () => {
+test("a subscription resumes after the last message when it reconnects", { timeout: 60_000 }, async () => {
   broker.write({ value: "a" });
   const subscription = subscribe({ topics: ["orders"], from: "earliest" });
   const missed = new Promise((resolve) => subscription.on("missed", resolve));
@@ -239,11 +259,11 @@ test("a reader goes on behind the last message after its connection broke", { ti
   broker.disconnect();
   broker.write({ value: "b" });
   assert.equal((await messages.next()).value?.value, "b");
-  assert.match(broker.opened[1] ?? "", /last_event_id=1/);
+  assert.match(broker.socketUrls[1] ?? "", /last_event_id=1/);
   assert.deepEqual(await missed, broker.missed);
 });
 
-test("a reader whose connection broke before the first message misses none", { timeout: 60_000 }, async () => {
+test("a subscription that reconnects before its first message misses no messages", { timeout: 60_000 }, async () => {
   const subscription = subscribe({ topics: "orders" });
   await new Promise((resolve) => subscription.on("caughtUp", () => resolve(undefined)));
   broker.disconnect();
@@ -252,14 +272,14 @@ test("a reader whose connection broke before the first message misses none", { t
   assert.equal(first?.value, "a");
 });
 
-test("a broker that says nothing more is left", { timeout: 60_000 }, async () => {
+test("a subscription disconnects from an unresponsive broker", { timeout: 60_000 }, async () => {
   const subscription = subscribe({ topics: "orders", sessionTimeout: 60, heartbeatInterval: 20 });
-  await until(() => broker.opened.length === 1);
-  broker.isDeaf = true;
+  await waitUntil(() => broker.socketUrls.length === 1);
+  broker.isUnresponsive = true;
   await new Promise((resolve) => subscription.on("disconnect", () => resolve(undefined)));
 });
 
-test("messages that are not handled yet hold up the broker, and none is lost", { timeout: 60_000 }, async () => {
+test("a slow consumer applies backpressure and loses no messages", { timeout: 60_000 }, async () => {
   const value = "x".repeat(1000);
   for (let count = 0; count < 5000; count += 1) broker.write({ value });
   let handled = 0;
@@ -272,51 +292,51 @@ test("messages that are not handled yet hold up the broker, and none is lost", {
   assert.equal(handled, 5000);
 });
 
-test("a group commits what was handled", { timeout: 60_000 }, async () => {
+test("a group commits only the messages that were handled successfully", { timeout: 60_000 }, async () => {
   for (const value of ["a", "b", "c"]) broker.write({ value });
   const handled = /** @type {unknown[]} */ ([]);
   const subscription = subscribe({ topics: "orders", groupId: "billing", from: "earliest", autoCommitInterval: 1 });
   const failed = new Promise((resolve) => subscription.on("error", resolve));
   subscription.on("message", async ({ value }) => {
     await Promise.resolve();
-    if (value === "c") throw new Error("no more cakes");
+    if (value === "c") throw new Error("handler failed");
     handled.push(value);
   });
-  assert.equal((await failed).message, "no more cakes");
-  await until(() => broker.acks.length > 0);
+  assert.equal((await failed).message, "handler failed");
+  await waitUntil(() => broker.acks.length > 0);
   assert.deepEqual([handled, broker.acks.at(-1)], [["a", "b"], "orders/0@1"]);
 });
 
-test("without autoCommit only commit() commits", { timeout: 60_000 }, async () => {
+test("without autoCommit, offsets are committed only by commit()", { timeout: 60_000 }, async () => {
   for (const value of ["a", "b"]) broker.write({ value });
   const subscription = subscribe({ topics: "orders", group: "billing", from: "earliest", autoCommit: false });
   const [first] = await take(subscription, 2);
   assert.deepEqual(broker.acks, []);
-  const again = subscribe({ topics: "orders", group: "billing", from: "earliest", autoCommit: false });
-  for await (const message of again) {
-    again.commit(message);
+  const secondSubscription = subscribe({ topics: "orders", group: "billing", from: "earliest", autoCommit: false });
+  for await (const message of secondSubscription) {
+    secondSubscription.commit(message);
     break;
   }
-  await until(() => broker.acks.length > 0);
+  await waitUntil(() => broker.acks.length > 0);
   assert.deepEqual(broker.acks, [`orders/0@${first?.offset}`]);
 });
 
-test("a topic that is not there ends the subscription with the broker's reason", { timeout: 60_000 }, async () => {
+test("subscribing to an unknown topic fails with the broker's error", { timeout: 60_000 }, async () => {
   const error = await take(subscribe({ topics: "nothing" }), 1).catch((error) => error);
   assert.deepEqual([error.code, error.hint], ["ALT-2001", "create it"]);
 });
 
-test("who hears that a subscription has ended knows why by then", { timeout: 60_000 }, async () => {
+test("a failed subscription emits error before close", { timeout: 60_000 }, async () => {
   broker.write({ value: "a" });
   for (const topics of ["nothing", "orders"]) {
-    const told = /** @type {string[]} */ ([]);
+    const events = /** @type {string[]} */ ([]);
     const subscription = subscribe({ topics, from: "earliest" });
-    const closed = new Promise((resolve) => subscription.on("close", () => resolve(told.push("close"))));
-    subscription.on("error", () => told.push("error"));
+    const closed = new Promise((resolve) => subscription.on("close", () => resolve(events.push("close"))));
+    subscription.on("error", () => events.push("error"));
     subscription.on("message", () => {
-      throw new Error("no more cakes");
+      throw new Error("handler failed");
     });
     await closed;
-    assert.deepEqual(told, ["error", "close"], topics);
+    assert.deepEqual(events, ["error", "close"], topics);
   }
 });

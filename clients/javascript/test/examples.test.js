@@ -1,4 +1,4 @@
-// The two services of the examples against a real broker: one writes what it is sent, the other hands on what it reads.
+// Runs both example services against a real broker: writer.js produces messages, and reader.js forwards them.
 
 import assert from "node:assert/strict";
 import { spawn } from "node:child_process";
@@ -24,54 +24,58 @@ after(async () => {
   await broker?.stop();
 }, options);
 
-/** Starts an example, and waits until it says that it is there. @param {string} name @param {string[]} given */
-async function start(name, ...given) {
+/**
+ * Starts an example service, waits for its first output, and returns its address.
+ * @param {string} name
+ * @param {string[]} args
+ */
+async function startExample(name, ...args) {
   const [port] = await freePorts(1);
   const file = fileURLToPath(new URL(`../examples/${name}`, import.meta.url));
   const env = { ...process.env, PORT: String(port), ALTAIR_HTTP: broker.address };
-  const service = spawn(process.execPath, [file, ...given], { env, stdio: ["ignore", "pipe", "inherit"] });
+  const service = spawn(process.execPath, [file, ...args], { env, stdio: ["ignore", "pipe", "inherit"] });
   services.push(service);
   await new Promise((resolve, reject) => {
     service.stdout.once("data", resolve);
-    service.once("exit", () => reject(new Error(`${name} ended`)));
+    service.once("exit", () => reject(new Error(`${name} exited during startup`)));
   });
   return `localhost:${port}`;
 }
 
-test("what the writer is sent the reader hands on", options, async () => {
+test("the reader example forwards the messages that are posted to the writer example", options, async () => {
   await new Altair(broker.address).request("POST", "/topics", { name: "orders", partitions: 1 });
-  const writer = await start("writer.js");
-  const reader = await start("reader.js", "orders");
+  const writer = await startExample("writer.js");
+  const reader = await startExample("reader.js", "orders");
   /** @type {string[]} */
-  const heard = [];
-  await new Promise((resolve) => listen(reader, heard, resolve));
+  const received = [];
+  await new Promise((resolve) => listen(reader, received, resolve));
   const post = async (/** @type {unknown} */ body) => {
-    const answer = await fetch(`http://${writer}/orders`, { method: "POST", body: JSON.stringify(body) });
-    return { status: answer.status, body: await answer.json() };
+    const response = await fetch(`http://${writer}/orders`, { method: "POST", body: JSON.stringify(body) });
+    return { status: response.status, body: await response.json() };
   };
   assert.equal((await post({ key: "7", value: { cakes: 1 } })).status, 200);
   assert.equal((await post([{ value: "two coffees" }])).body.written, 1);
-  while (heard.length < 2) await new Promise((resolve) => setTimeout(resolve, 20));
+  while (received.length < 2) await new Promise((resolve) => setTimeout(resolve, 20));
   assert.deepEqual(
-    heard.map((text) => JSON.parse(text).value),
+    received.map((text) => JSON.parse(text).value),
     ['{"cakes":1}', "two coffees"],
   );
-  const last = await (await fetch(`http://${reader}`)).json();
+  const recentMessages = await (await fetch(`http://${reader}`)).json();
   assert.deepEqual(
-    last.map((/** @type {{ offset: number }} */ one) => one.offset),
+    recentMessages.map((/** @type {{ offset: number }} */ message) => message.offset),
     [0, 1],
   );
-  const nowhere = await fetch(`http://${writer}/nothing`, { method: "POST", body: '{"value":"x"}' });
-  assert.deepEqual([nowhere.status, (await nowhere.json()).code], [404, "ALT-2001"]);
+  const unknownTopic = await fetch(`http://${writer}/nothing`, { method: "POST", body: '{"value":"x"}' });
+  assert.deepEqual([unknownTopic.status, (await unknownTopic.json()).code], [404, "ALT-2001"]);
 });
 
-/** @param {string} address @param {string[]} heard @param {(value?: unknown) => void} opened */
-function listen(address, heard, opened) {
-  const patience = { heartbeatInterval: 60_000, sessionTimeout: 60_000 };
+/** @param {string} address @param {string[]} received @param {(value?: unknown) => void} onOpen */
+function listen(address, received, onOpen) {
+  const socketOptions = { heartbeatInterval: 60_000, sessionTimeout: 60_000 };
   const socket = new NodeSocket(
     `ws://${address}`,
-    { opened, said: (text) => heard.push(text), closed: () => {} },
-    patience,
+    { onOpen, onMessage: (text) => received.push(text), onClose: () => {} },
+    socketOptions,
   );
   after(() => socket.close());
 }

@@ -5,19 +5,19 @@ export type Acks = "all" | "leader" | "none";
 export type Receipt = {
     topic: string;
     /**
-     * null while the message waits for its time
+     * Null for a delayed message.
      */
     partition: number;
     /**
-     * null after `acks: "none"`
+     * Null with `acks: "none"`.
      */
     offset: number | null;
     /**
-     * true if an earlier attempt had written it already
+     * True if an earlier attempt had already written the message.
      */
     duplicate: boolean;
     /**
-     * under this id it waits for its time, and can be cancelled
+     * The ID of a delayed message, which can be used to cancel it.
      */
     schedule_id?: string;
 };
@@ -30,18 +30,18 @@ export type BatchResult = {
 };
 export type Settings = {
     timeout?: number;
-} & import("./broker-pool.js").Login;
-/** A cluster. Any of its brokers answers for all; with the addresses of several, one may be down. */
+} & import("./broker-pool.js").Credentials;
+/** A client for an Altair cluster. Any broker can serve any request. Pass several addresses to enable failover. */
 export declare class Altair {
     #private;
     /**
-     * @param {string | string[]} addresses such as http://localhost:8080
+     * @param {string | string[]} addresses Broker URLs, such as http://localhost:8080.
      * @param {Settings} [settings]
      */
     constructor(addresses: string | string[], settings?: Settings);
     /**
-     * Writes a message. Tried again until it is written, and written once whatever was lost on the way. Messages of one key are
-     * written in the order of the calls, also if nobody waits for one before the next.
+     * Produces a message. Transient failures are retried without creating duplicates. Messages with the same key are
+     * written in call order, even if the caller does not await each call.
      * @param {NewMessage & { topic: string, acks?: Acks }} message
      * @returns {Promise<Receipt>}
      */
@@ -50,8 +50,9 @@ export declare class Altair {
         acks?: Acks;
     }): Promise<Receipt>;
     /**
-     * Writes messages together, which is much faster than one by one. Tried again until all are written or nothing helps; some may
-     * fail while others are written: see `results`, in the order of `messages`.
+     * Produces several messages in one request, which is much faster than one request per message. Transient failures
+     * are retried until the timeout. Some messages can fail while others are written, so check `results`, which has the
+     * same order as `messages`.
      * @param {{ topic: string, messages: NewMessage[], acks?: Acks }} batch
      * @returns {Promise<{ topic: string, written: number, results: BatchResult[] }>}
      */
@@ -65,14 +66,14 @@ export declare class Altair {
         results: BatchResult[];
     }>;
     /**
-     * Reads topics as messages come, alone or as a member of a group.
+     * Consumes topics as a stream, either standalone or as a member of a consumer group.
      * @param {import("./subscription.js").SubscribeOptions} options
      */
     subscribe(options: import("./subscription.js").SubscribeOptions): Subscription;
     /**
-     * Any other call of the broker's REST interface: `request("POST", "/topics", { name: "orders" })`.
+     * Calls any endpoint of the broker's REST API, for example `request("POST", "/topics", { name: "orders" })`.
      * @param {string} method
-     * @param {string} path below /api/v1
+     * @param {string} path Relative to /api/v1.
      * @param {unknown} [body]
      * @returns {Promise<any>}
      */

@@ -1,57 +1,62 @@
 import { AltairError } from "./error.js";
-export type Login = {
+export type Credentials = {
     /**
-     * a key of `altair-cli token create`, or another token that the brokers take
+     * An API token from `altair-cli token create`, or another bearer token that the brokers
+     * accept.
      */
     token?: string;
     user?: string;
     password?: string;
 };
-export type Address = {
+export type BrokerAddress = {
     url: string;
     authorization: string | undefined;
 };
 /**
- * Who logs in: `token`, or `user` and `password`.
+ * Either `token`, or `user` and `password`.
  *
- * @typedef {object} Login
- * @property {string} [token] a key of `altair-cli token create`, or another token that the brokers take
+ * @typedef {object} Credentials
+ * @property {string} [token] An API token from `altair-cli token create`, or another bearer token that the brokers
+ *   accept.
  * @property {string} [user]
  * @property {string} [password]
  */
-/** @typedef {{ url: string, authorization: string | undefined }} Address */
-/** The brokers of a cluster: which one is asked, and who asks. */
-export declare class Brokers {
+/** @typedef {{ url: string, authorization: string | undefined }} BrokerAddress */
+/** The broker addresses and their credentials. Requests go to the current broker, and fail over round-robin. */
+export declare class BrokerPool {
     #private;
     /**
      * @param {string | string[]} addresses
-     * @param {Login} login
+     * @param {Credentials} credentials
      */
-    constructor(addresses: string | string[], login: Login);
+    constructor(addresses: string | string[], credentials: Credentials);
     get count(): number;
-    /** The turn that it is now. */
-    get turn(): number;
-    /** @param {number} turn @returns {Address} */
-    at(turn: number): Address;
-    /** The next one is asked from now on. Of all requests that failed at one broker, the first moves on. @param {number} turn */
-    leave(turn: number): void;
-    /** Moves on to a broker that answers: what cannot be sent again must not go to one that stands still. */
-    find(): Promise<void>;
+    /** Identifies the current broker for `addressAt` and `failOver`. */
+    get cursor(): number;
+    /** @param {number} cursor @returns {BrokerAddress} */
+    addressAt(cursor: number): BrokerAddress;
     /**
-     * Asks the broker whose turn it is, once.
-     * @param {string} path
-     * @param {{ method: string, headers: Record<string, string>, body?: string | undefined }} what
-     * @param {number} within ms
-     * @returns {Promise<{ answer?: any, error?: AltairError, after?: number, isLeft?: boolean }>}
+     * Switches to the next broker. If several requests fail on the same broker, only the first causes a switch.
+     * @param {number} cursor The cursor that the failed request used.
      */
-    ask(path: string, { headers, ...what }: {
+    failOver(cursor: number): void;
+    /** Fails over until a broker responds. A request that cannot be retried must not be sent to a hung broker. */
+    selectLiveBroker(): Promise<void>;
+    /**
+     * Sends a request to the current broker, without retries.
+     * @param {string} path
+     * @param {{ method: string, headers: Record<string, string>, body?: string | undefined }} init
+     * @param {number} timeoutMs
+     * @returns {Promise<{ body?: any, error?: AltairError, retryAfterMs?: number, failedOver?: boolean }>}
+     */
+    send(path: string, { headers, ...init }: {
         method: string;
         headers: Record<string, string>;
         body?: string | undefined;
-    }, within: number): Promise<{
-        answer?: any;
+    }, timeoutMs: number): Promise<{
+        body?: any;
         error?: AltairError;
-        after?: number;
-        isLeft?: boolean;
+        retryAfterMs?: number;
+        failedOver?: boolean;
     }>;
 }

@@ -1,5 +1,5 @@
 /**
- * What the broker says when it refuses or fails.
+ * The body of a broker's error response.
  *
  * @typedef {object} Problem
  * @property {string} [title]
@@ -21,19 +21,19 @@ export type Problem = {
     retriable?: boolean;
     definite?: boolean;
 };
-/** A request that failed: what went wrong, and what helps. */
+/** A failed request, with its cause and a suggested fix. */
 export declare class AltairError extends Error {
-    /** The code that `altair-cli error` explains, such as ALT-2001. Empty if no broker answered. */
+    /** The error code, such as ALT-2001. `altair-cli error` explains it. Empty if no broker responded. */
     code: string;
-    /** Why it is so; may be empty. */
+    /** The cause of the error. May be empty. */
     reason: string;
-    /** What to do about it; may be empty. */
+    /** A suggested fix. May be empty. */
     hint: string;
-    /** Status of the HTTP answer; 0 if there was none. */
+    /** The HTTP status, or 0 if there was no response. */
     status: number;
-    /** True if the same request may succeed later, or at another broker. */
+    /** True if the same request may succeed later or on another broker. */
     retriable: boolean;
-    /** True if the request certainly had no effect. */
+    /** True if the request definitely had no effect. */
     definite: boolean;
     /**
      * @param {Problem} problem
@@ -42,8 +42,8 @@ export declare class AltairError extends Error {
     constructor(problem: Problem, options?: ErrorOptions);
 }
 /**
- * What an answer that is no success says.
- * @param {Response} answer
- * @param {string} said
+ * Converts a failed HTTP response and its body to an `AltairError`.
+ * @param {Response} response
+ * @param {string} body
  */
-export declare function refused(answer: Response, said: string): AltairError;
+export declare function errorFromResponse(response: Response, body: string): AltairError;

@@ -1,5 +1,5 @@
 /**
- * A message as the broker writes it in JSON: bytes that are no text stand in base64 under a name of their own.
+ * A message in the broker's JSON format. Data that is not valid UTF-8 is in the corresponding `_base64` field.
  *
  * @typedef {object} MessageDocument
  * @property {string} topic
@@ -27,28 +27,31 @@ export type MessageDocument = {
         value_base64?: string;
     }[];
 };
-/** A message that was read. */
+/** A consumed message. */
 export declare class Message {
     topic: string;
     partition: number;
-    /** Its place in the partition. */
+    /** The message's position in its partition. */
     offset: number;
     timestamp: Date;
-    /** Text, or bytes if they are no text; null if it has none. */
+    /** A string, bytes if the key is not valid UTF-8, or null if the message has no key. */
     key: string | Uint8Array<ArrayBufferLike> | null;
-    /** Text, or bytes if they are no text; null if the message has none. */
+    /** A string, bytes if the value is not valid UTF-8, or null if the message has no value. */
     value: string | Uint8Array<ArrayBufferLike> | null;
-    /** By name; of several with one name, the last. @type {Record<string, string | Uint8Array | null>} */
+    /**
+     * Header values by name. If a name is repeated, the last value wins.
+     * @type {Record<string, string | Uint8Array | null>}
+     */
     headers: Record<string, string | Uint8Array | null>;
     /** @param {MessageDocument} document */
     constructor(document: MessageDocument);
     /**
-     * The value read as JSON.
+     * Parses the value as JSON.
      * @returns {any}
      */
     json(): any;
 }
-/** @param {string} letters */
-export declare function fromBase64(letters: string): Uint8Array<ArrayBuffer>;
+/** @param {string} base64 */
+export declare function fromBase64(base64: string): Uint8Array<ArrayBuffer>;
 /** @param {Uint8Array} bytes */
 export declare function toBase64(bytes: Uint8Array): string;

@@ -1,12 +1,12 @@
-/** A WebSocket client over `node:http`: Node 20 has none, and those of later versions cannot pause. */
+/** A WebSocket client built on `node:http`. Node 20 has none, and the built-in one of later versions cannot pause. */
 export declare class NodeSocket {
     #private;
     /**
      * @param {string} url
-     * @param {import("./socket.js").Listener} listener
-     * @param {import("./socket.js").Patience} patience
+     * @param {import("./socket.js").SocketListener} listener
+     * @param {import("./socket.js").SocketOptions} options
      */
-    constructor(url: string, listener: import("./socket.js").Listener, { heartbeatInterval, sessionTimeout, authorization }: import("./socket.js").Patience);
+    constructor(url: string, listener: import("./socket.js").SocketListener, { heartbeatInterval, sessionTimeout, authorization }: import("./socket.js").SocketOptions);
     /** @param {string} text */
     send(text: string): void;
     close(): void;

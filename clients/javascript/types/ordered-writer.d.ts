@@ -1,43 +1,53 @@
-export type Send = (path: string, text: string, since: number) => Promise<any>;
-export type Group = {
+export type SendRequest = (path: string, text: string, startTime: number) => Promise<any>;
+export type PendingBatch = {
     acks: string | undefined;
-    texts: string[];
-    letters: number;
+    jsonMessages: string[];
+    /**
+     * Total length of `jsonMessages`.
+     */
+    chars: number;
+    /**
+     * False once the batch has been sent.
+     */
     isOpen: boolean;
     /**
-     * a receipt or an error for each
+     * A receipt or an error for each message.
      */
     outcomes: Promise<any[]>;
 };
-/** @typedef {(path: string, text: string, since: number) => Promise<any>} Send `since` is when the time for it began */
 /**
- * Messages that go together. As long as those before them are on their way, others may join.
+ * Sends a JSON request body, with retries. The timeout is measured from `startTime`.
  *
- * @typedef {object} Group
- * @property {string | undefined} acks
- * @property {string[]} texts
- * @property {number} letters
- * @property {boolean} isOpen
- * @property {Promise<any[]>} outcomes a receipt or an error for each
+ * @typedef {(path: string, text: string, startTime: number) => Promise<any>} SendRequest
  */
 /**
- * Keeps the messages of one key in the order in which they were given: each follows the last one, and those that wait for the same one
- * go together.
+ * Messages that will be sent in one request. More can be added while the preceding write is in flight.
+ *
+ * @typedef {object} PendingBatch
+ * @property {string | undefined} acks
+ * @property {string[]} jsonMessages
+ * @property {number} chars Total length of `jsonMessages`.
+ * @property {boolean} isOpen False once the batch has been sent.
+ * @property {Promise<any[]>} outcomes A receipt or an error for each message.
  */
-export declare class Writes {
+/**
+ * Preserves the call order of messages with the same key or explicit partition. Each write waits for the previous
+ * write with the same ordering key, and messages that wait for the same write are batched into one request.
+ */
+export declare class OrderedWriter {
     #private;
-    /** @param {Send} send */
-    constructor(send: Send);
+    /** @param {SendRequest} send */
+    constructor(send: SendRequest);
     /**
      * @param {string} topic
      * @param {string | undefined} acks
      * @param {Record<string, any>} message
      */
-    one(topic: string, acks: string | undefined, message: Record<string, any>): Promise<any>;
+    write(topic: string, acks: string | undefined, message: Record<string, any>): Promise<any>;
     /**
      * @param {string} topic
      * @param {string | undefined} acks
      * @param {Record<string, any>[]} messages
      */
-    many(topic: string, acks: string | undefined, messages: Record<string, any>[]): Promise<any>;
+    writeBatch(topic: string, acks: string | undefined, messages: Record<string, any>[]): Promise<any>;
 }

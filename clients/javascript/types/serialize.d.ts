@@ -1,50 +1,56 @@
-export type Buffers = ArrayBuffer | ArrayBufferView;
+export type BinaryData = ArrayBuffer | ArrayBufferView;
 export type NewMessage = {
+    /**
+     * A string is written as text, binary data as bytes, null as a null value, and anything else
+     * as JSON.
+     */
     value: unknown;
     /**
-     * messages of one key stay in order
+     * Messages with the same key stay in order.
      */
-    key?: string | Uint8Array | Buffers | null;
-    headers?: Record<string, string> | Record<string, string | Buffers | null>;
+    key?: string | Uint8Array | BinaryData | null;
+    headers?: Record<string, string> | Record<string, string | BinaryData | null>;
     /**
-     * instead of the one that the key leads to
+     * Overrides the partition that is derived from the key.
      */
     partition?: number;
     timestamp?: Date;
     /**
-     * it appears in its topic this much later: `10m`, or a number of ms
+     * Delays the message by a duration such as `10m`, or by a number of milliseconds.
      */
     delay?: string | number;
     /**
-     * it appears in its topic then: `2026-12-24T18:00Z`
+     * Delays the message until a time such as `2026-12-24T18:00Z`.
      */
     deliver_at?: string | Date;
     /**
-     * queues and endpoints give it up once it is older than this
+     * Time to live. Queues and webhook subscriptions expire the message once it is older
+     * than this.
      */
     ttl?: string | number;
 };
 /**
- * Refuses names that mean nothing here: what somebody asked for is not dropped without a word.
- * @param {object} given
- * @param {string[]} known
- * @param {string} what
+ * Throws if the object has an unknown field, so that a misspelled option is not silently ignored.
+ * @param {object} object
+ * @param {string[]} allowed
+ * @param {string} description Names the object in the error message.
  */
-export declare function checkNames(given: object, known: string[], what: string): void;
+export declare function rejectUnknownFields(object: object, allowed: string[], description: string): void;
 /**
- * A message as the brokers take it.
- * @param {Record<string, any>} message a NewMessage
+ * Validates a message and converts it to the format of the REST API.
+ * @param {Record<string, any>} message A `NewMessage`.
  * @returns {Record<string, any>}
  */
-export declare function outgoing(message: Record<string, any>): Record<string, any>;
+export declare function toRestMessage(message: Record<string, any>): Record<string, any>;
 /**
- * The bytes of any buffer, also one of another realm; undefined if it is none.
- * @param {unknown} given
+ * Returns the bytes of a buffer or view, even if it comes from another realm such as an iframe. Returns undefined for
+ * any other value.
+ * @param {unknown} value
  * @returns {Uint8Array | undefined}
  */
-export declare function bytesOf(given: unknown): Uint8Array | undefined;
+export declare function asBytes(value: unknown): Uint8Array | undefined;
 /**
- * A document as JSON. What JSON would silently write as something else is refused.
+ * Like `JSON.stringify`, but throws for values that it would silently alter, such as `NaN` or a `Map`.
  * @param {unknown} document
  */
-export declare function toText(document: unknown): string;
+export declare function toJsonStrict(document: unknown): string;

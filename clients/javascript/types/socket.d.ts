@@ -2,45 +2,61 @@ export type Socket = {
     send: (text: string) => void;
     close: () => void;
     /**
-     * stops taking messages, so that the broker stops sending
+     * Stops reading, which applies backpressure to the broker.
      */
     pause?: () => void;
     resume?: () => void;
 };
-export type Listener = {
-    opened: () => void;
-    said: (text: string) => void;
+export type SocketListener = {
+    onOpen: () => void;
+    onMessage: (text: string) => void;
     /**
-     * comes once, also if the socket never opened
+     * Called exactly once, even if the socket never opened.
      */
-    closed: () => void;
+    onClose: () => void;
 };
-export type Patience = {
+export type SocketOptions = {
+    /**
+     * In milliseconds.
+     */
     heartbeatInterval: number;
+    /**
+     * In milliseconds.
+     */
     sessionTimeout: number;
+    /**
+     * The value of the `Authorization` header.
+     */
     authorization?: string | undefined;
 };
 /**
- * What a subscription needs of a WebSocket. One that cannot pause is closed when too much waits.
+ * The WebSocket interface that a subscription uses. A socket without `pause` is closed when too many messages are
+ * buffered.
  *
  * @typedef {object} Socket
  * @property {(text: string) => void} send
  * @property {() => void} close
- * @property {() => void} [pause] stops taking messages, so that the broker stops sending
+ * @property {() => void} [pause] Stops reading, which applies backpressure to the broker.
  * @property {() => void} [resume]
  */
 /**
- * @typedef {object} Listener
- * @property {() => void} opened
- * @property {(text: string) => void} said
- * @property {() => void} closed comes once, also if the socket never opened
+ * @typedef {object} SocketListener
+ * @property {() => void} onOpen
+ * @property {(text: string) => void} onMessage
+ * @property {() => void} onClose Called exactly once, even if the socket never opened.
  */
-/** @typedef {{ heartbeatInterval: number, sessionTimeout: number, authorization?: string | undefined }} Patience in ms, and who asks */
 /**
- * Opens a WebSocket: in Node our own, which can pause and notices a silent broker; elsewhere the browser's.
+ * @typedef {object} SocketOptions
+ * @property {number} heartbeatInterval In milliseconds.
+ * @property {number} sessionTimeout In milliseconds.
+ * @property {string | undefined} [authorization] The value of the `Authorization` header.
+ */
+/**
+ * Opens a WebSocket. In Node, this is a `NodeSocket`, which supports backpressure and detects an unresponsive broker.
+ * Elsewhere, it is the browser's `WebSocket`.
  * @param {string} url
- * @param {Listener} listener
- * @param {Patience} patience
+ * @param {SocketListener} listener
+ * @param {SocketOptions} options
  * @returns {Promise<Socket>}
  */
-export declare function openSocket(url: string, listener: Listener, patience: Patience): Promise<Socket>;
+export declare function openSocket(url: string, listener: SocketListener, options: SocketOptions): Promise<Socket>;

@@ -1,49 +1,52 @@
-import { Brokers } from "./broker-pool.js";
+import { BrokerPool } from "./broker-pool.js";
 import { Message } from "./message.js";
 export type SubscribeOptions = {
     /**
-     * one may be a pattern: `orders.*` is any one part, `orders.>` one or more
+     * Topic names. One can be a pattern: in `orders.*` the wildcard matches one name
+     * segment, and in `orders.>` one or more.
      */
     topics: string | string[];
     /**
-     * share the topics with the other members of this group, which remembers how far it is
+     * The consumer group to join. Its members share the partitions and commit their offsets.
      */
     group?: string;
     /**
-     * the same
+     * Alias of `group`.
      */
     groupId?: string;
     /**
-     * where to begin: `earliest`, `latest`, `-100`, `@-15m`, `@2026-11-20T10:00Z`. A group begins there where
-     * it has committed nothing. Unless told: `latest`, and `earliest` in a group
+     * The start position: `earliest`, `latest`, `-100`, `@-15m` or `@2026-11-20T10:00Z`. In a
+     * group, committed offsets take precedence. Default: `earliest` in a group, otherwise `latest`.
      */
     from?: string;
     /**
-     * only messages that pass, such as `header.region ~ "eu-*"`; a group counts the others as handled
+     * Delivers only matching messages, for example `header.region ~ "eu-*"`. A group counts
+     * the other messages as consumed.
      */
     filter?: string;
     /**
-     * true is `from: "earliest"`, false `from: "latest"`
+     * True means `from: "earliest"`, and false means `from: "latest"`.
      */
     fromBeginning?: boolean;
     /**
-     * true unless told: a message is committed once it was handled
+     * Commits each message after it is handled. Default: true.
      */
     autoCommit?: boolean;
     /**
-     * how long commits are gathered, in ms: 1000
+     * How long commits are batched, in milliseconds. Default: 1000.
      */
     autoCommitInterval?: number;
     /**
-     * silence after which a broker counts as gone, in ms: 10000. Browsers decide by themselves
+     * Time without data from the broker after which the subscription reconnects, in
+     * milliseconds. Default: 10000. Ignored in browsers.
      */
     sessionTimeout?: number;
     /**
-     * how often the broker is asked for a sign of life, in ms: 3000
+     * Interval between pings to the broker, in milliseconds. Default: 3000.
      */
     heartbeatInterval?: number;
 };
-export type Missed = {
+export type MissedRange = {
     topic: string;
     partition: number;
     from: number;
@@ -51,41 +54,43 @@ export type Missed = {
 };
 export type Events = {
     /**
-     * the next one comes when the promise that this returns is fulfilled
+     * If the listener returns a promise, the next message is delivered
+     * after it is fulfilled.
      */
     message: (message: Message) => unknown;
     /**
-     * all that there was has been read
+     * All existing messages have been received.
      */
     caughtUp: () => void;
     /**
-     * messages were removed before they were read here
+     * Messages were deleted before this subscription consumed them.
      */
-    missed: (gap: Missed) => void;
+    missed: (gap: MissedRange) => void;
     /**
-     * the subscription has ended; without a listener the error is thrown
+     * The subscription has failed. Without a listener, the error is thrown.
      */
     error: (error: Error) => void;
     /**
-     * the connection was lost, and is opened again
+     * The connection was lost, and the subscription is reconnecting.
      */
     disconnect: () => void;
     /**
-     * it has ended
+     * The subscription has ended.
      */
     close: () => void;
 };
 /**
- * Messages as they come: `for await (const message of subscription)`, or `on("message", …)`. It opens its connection again when it is
- * lost, at another broker if there is one, and goes on where it was. In a group, what was not committed by then comes again.
+ * A stream of messages. Consume it with `for await (const message of subscription)` or `on("message", …)`. If the
+ * connection is lost, the subscription reconnects, to another broker if possible, and resumes from its position. In a
+ * group, uncommitted messages are then redelivered.
  */
 export declare class Subscription {
     #private;
     /**
-     * @param {string[] | Brokers} brokers
+     * @param {string[] | BrokerPool} brokers
      * @param {SubscribeOptions} options
      */
-    constructor(brokers: string[] | Brokers, options: SubscribeOptions);
+    constructor(brokers: string[] | BrokerPool, options: SubscribeOptions);
     /**
      * @template {keyof Events} Name
      * @param {Name} name
@@ -99,15 +104,16 @@ export declare class Subscription {
      */
     off<Name extends keyof Events>(name: Name, listener: Events[Name]): this;
     /**
-     * Remembers for the group that this message and all before it in its partition are done. Needed with `autoCommit: false` only.
+     * Commits this message, and all earlier messages of its partition, for the group. Only needed with
+     * `autoCommit: false`.
      * @param {Message} message
      */
     commit({ topic, partition, offset }: Message): void;
-    /** Commits what was handled, and leaves the group. */
+    /** Commits the handled messages and leaves the group. */
     close(): void;
     /**
-     * A message counts as handled when the next one is asked for. Whoever leaves the loop closes the subscription; the last message then
-     * comes again unless it was committed.
+     * A message counts as handled when the next one is requested. Leaving the loop closes the subscription, and the
+     * current message is then redelivered unless it was committed.
      * @returns {AsyncGenerator<Message, void, undefined>}
      */
     [Symbol.asyncIterator](): AsyncGenerator<Message, void, undefined>;
