@@ -1,4 +1,4 @@
-"""Finds the broker that can answer, asks again where that helps, and says what an error means."""
+"""Leader discovery, retries and error handling."""
 
 import time
 from collections.abc import Callable, Sequence
@@ -8,15 +8,15 @@ import grpc
 from altair.v1.broker_pb2 import PartitionFetched, PartitionOffset, ProduceResult
 from altair.v1.common_pb2 import ErrorDetail
 
-Answer = TypeVar("Answer")
-# Answers about one partition. Each carries its own error: the call itself has the status OK.
-Result = TypeVar("Result", ProduceResult, PartitionFetched, PartitionOffset)
+Response = TypeVar("Response")
+# Per-partition results. Each has its own `error` field, because the gRPC status of the call is OK.
+PartitionResult = TypeVar("PartitionResult", ProduceResult, PartitionFetched, PartitionOffset)
 
-# Without a deadline a call to a broker that vanished would wait for ever.
-ATTEMPT_SECONDS = 5
-PAUSE_MS = 50
-# What gRPC itself says of a call that no repetition mends; the last one is a message that is too large.
-HOPELESS = (
+# Without a deadline, a call to an unreachable broker could hang forever.
+RPC_TIMEOUT_S = 5
+MIN_BACKOFF_MS = 50
+# gRPC status codes that a retry cannot fix. OUT_OF_RANGE means that the message is too large.
+PERMANENT_STATUS_CODES = (
     grpc.StatusCode.UNIMPLEMENTED,
     grpc.StatusCode.INVALID_ARGUMENT,
     grpc.StatusCode.OUT_OF_RANGE,
@@ -24,87 +24,95 @@ HOPELESS = (
 
 
 class AltairError(Exception):
-    """What a broker refused, or what broke on the way to it."""
+    """An error returned by a broker, or a connection failure."""
 
     def __init__(self, detail: ErrorDetail, *, definite: bool) -> None:
-        """Keep what the last attempt said; `definite` means that no attempt had an effect."""
+        """Wrap the last attempt's error. `definite` means that none of the attempts had an effect."""
         super().__init__(f"{detail.code} {detail.name}: {detail.message}")
         self.detail = detail
         self.definite = definite
 
 
 class Cluster:
-    """Connections to the brokers, and who leads which partition."""
+    """Connections to the brokers, and a cache of partition leaders."""
 
     def __init__(self, addresses: Sequence[str]) -> None:
-        """Take the addresses of some brokers, `host:port`."""
+        """Create a client from bootstrap addresses of the form `host:port`."""
         self._addresses = list(addresses)
         self._channels: dict[str, grpc.Channel] = {}
         self._leaders: dict[tuple[str, int], str] = {}
 
-    def learn(self, addresses: Sequence[str]) -> None:
-        """Add brokers to those that may be asked."""
+    def add_brokers(self, addresses: Sequence[str]) -> None:
+        """Add broker addresses that requests can fail over to."""
         self._addresses += [address for address in addresses if address not in self._addresses]
 
-    def ask(self, call: Callable[[grpc.Channel], Answer], seconds: float = 30) -> Answer:
-        """Repeat a call until a broker answers it. Any broker may, and a second time does no harm."""
-        until, definite = time.monotonic() + seconds, True
+    def call(self, rpc: Callable[[grpc.Channel], Response], timeout_s: float = 30) -> Response:
+        """Send an idempotent call to any broker, and retry transient errors until the timeout."""
+        deadline, definite = time.monotonic() + timeout_s, True
         while True:
             address = self._addresses[0]
             try:
-                return call(self._channel(address))
+                return rpc(self._channel(address))
             except grpc.RpcError as error:
-                detail = self._failed(address, error)
+                detail = self._handle_rpc_error(address, error)
             definite = definite and detail.definite
-            if not detail.retriable or time.monotonic() >= until:
+            if not detail.retriable or time.monotonic() >= deadline:
                 raise AltairError(detail, definite=definite)
-            self._turn_to_the_next()
-            _pause(detail)
+            self._rotate_brokers()
+            _back_off(detail)
 
-    def ask_leader(
-        self, topic: str, partition: int, call: Callable[[grpc.Channel], Result], seconds: float = 30
-    ) -> Result:
-        """Repeat a call that only the leader of a partition answers until it succeeds."""
-        until, definite = time.monotonic() + seconds, True
+    def call_leader(
+        self,
+        topic: str,
+        partition: int,
+        rpc: Callable[[grpc.Channel], PartitionResult],
+        timeout_s: float = 30,
+    ) -> PartitionResult:
+        """Send a call to a partition's leader, and retry transient errors until the timeout."""
+        deadline, definite = time.monotonic() + timeout_s, True
         while True:
-            # Whoever does not lead says who does.
+            # If the leader is unknown, try any broker: its `not_leader` error identifies the leader.
             address = self._leaders.get((topic, partition), self._addresses[0])
             try:
-                result = call(self._channel(address))
+                result = rpc(self._channel(address))
                 if not result.HasField("error"):
                     self._leaders[topic, partition] = address
                     return result
                 detail = result.error
             except grpc.RpcError as error:
-                detail = self._failed(address, error)
+                detail = self._handle_rpc_error(address, error)
             definite = definite and detail.definite
-            if not detail.retriable or time.monotonic() >= until:
+            if not detail.retriable or time.monotonic() >= deadline:
                 raise AltairError(detail, definite=definite)
             if detail.leader.address:
                 self._leaders[topic, partition] = detail.leader.address
             else:
                 self._leaders.pop((topic, partition), None)
-                self._turn_to_the_next()
-            _pause(detail)
+                self._rotate_brokers()
+            _back_off(detail)
 
     def _channel(self, address: str) -> grpc.Channel:
         if address not in self._channels:
             self._channels[address] = grpc.insecure_channel(address)
         return self._channels[address]
 
-    def _turn_to_the_next(self) -> None:
+    def _rotate_brokers(self) -> None:
         self._addresses.append(self._addresses.pop(0))
 
-    def _failed(self, address: str, error: grpc.RpcError) -> ErrorDetail:
+    def _handle_rpc_error(self, address: str, error: grpc.RpcError) -> ErrorDetail:
+        """Return the details of a failed call, and close its channel after a connection failure."""
         for entry in error.trailing_metadata() or ():
             if entry.key == "grpc-status-details-bin" and isinstance(entry.value, bytes):
                 return ErrorDetail.FromString(entry.value)
-        # The connection broke, or the time ran out. The old channel would wait longer after each failure.
+        # Without that trailer, the connection failed or the deadline expired. Discard the channel, because
+        # its reconnect backoff grows with each failure.
         self._channels.pop(address).close()
         status = error.code()
-        hopeless = status in HOPELESS
-        return ErrorDetail(name=status.name.lower(), message=error.details() or "", retriable=not hopeless)
+        is_permanent = status in PERMANENT_STATUS_CODES
+        return ErrorDetail(
+            name=status.name.lower(), message=error.details() or "", retriable=not is_permanent
+        )
 
 
-def _pause(detail: ErrorDetail) -> None:
-    time.sleep(max(detail.retry_after_ms, PAUSE_MS) / 1000)
+def _back_off(detail: ErrorDetail) -> None:
+    time.sleep(max(detail.retry_after_ms, MIN_BACKOFF_MS) / 1000)

@@ -1,4 +1,4 @@
-"""A producer that writes each record once, however often it has to send it."""
+"""An idempotent producer: retries do not create duplicate records."""
 
 from collections.abc import Sequence
 
@@ -11,50 +11,50 @@ from altair.v1.broker_pb2 import (
 )
 from altair.v1.broker_pb2_grpc import BrokerStub
 
-from cluster import ATTEMPT_SECONDS, AltairError, Cluster
+from cluster import RPC_TIMEOUT_S, AltairError, Cluster
 from record_batch import Message, encode_batch
 
 
 class Producer:
-    """Writes batch after batch. A faster one has up to 16 batches of a partition on their way."""
+    """Sends one batch at a time. A faster producer could have up to 16 batches per partition in flight."""
 
     def __init__(self, cluster: Cluster) -> None:
-        """Make a producer; the brokers know it from its first batch on."""
+        """Create a producer. It requests its producer ID on the first write."""
         self._cluster = cluster
         self._identity: InitProducerResponse | None = None
         self._sequences: dict[tuple[str, int], int] = {}
 
     def write(
-        self, topic: str, partition: int, messages: Sequence[Message], seconds: float = 60
+        self, topic: str, partition: int, messages: Sequence[Message], timeout_s: float = 60
     ) -> ProduceResult:
-        """Return once the records are on the disks of a majority.
+        """Write one batch, and return once it is on disk on a majority of replicas.
 
-        If it raises an `AltairError` that is not `definite`, they may have been written.
+        If this raises an `AltairError` that is not `definite`, the records may have been written.
         """
-        identity = self._identity or self._begin()
+        identity = self._identity or self._init_producer()
         sequence = self._sequences.get((topic, partition), 0)
-        # Each attempt sends the same bytes, so that the broker recognises a batch that it has already.
+        # Every retry sends the same bytes, so that the broker can detect a duplicate batch.
         batch = encode_batch(messages, identity.producer_id, identity.epoch, sequence)
-        part = PartitionProduce(topic=topic, partition=partition, batches=batch)
-        request = ProduceRequest(partitions=[part])
+        partition_data = PartitionProduce(topic=topic, partition=partition, batches=batch)
+        request = ProduceRequest(partitions=[partition_data])
         try:
-            receipt = self._cluster.ask_leader(
+            result = self._cluster.call_leader(
                 topic,
                 partition,
-                lambda channel: BrokerStub(channel).Produce(request, timeout=ATTEMPT_SECONDS).results[0],
-                seconds,
+                lambda channel: BrokerStub(channel).Produce(request, timeout=RPC_TIMEOUT_S).results[0],
+                timeout_s,
             )
         except AltairError:
-            # The sequence may be used or not: what comes next begins under a new id.
+            # The broker may or may not have used this sequence number, so continue with a new producer ID.
             self._identity = None
             raise
         self._sequences[topic, partition] = (sequence + len(messages)) % 2**31
-        return receipt
+        return result
 
-    def _begin(self) -> InitProducerResponse:
+    def _init_producer(self) -> InitProducerResponse:
         request = InitProducerRequest()
-        identity = self._cluster.ask(
-            lambda channel: BrokerStub(channel).InitProducer(request, timeout=ATTEMPT_SECONDS)
+        identity = self._cluster.call(
+            lambda channel: BrokerStub(channel).InitProducer(request, timeout=RPC_TIMEOUT_S)
         )
         self._identity = identity
         self._sequences.clear()

@@ -1,4 +1,4 @@
-"""Write the lines of standard input to a topic, read them back in a consumer group, show what errors say.
+"""Produce the lines of standard input, consume them in a consumer group, and print two example errors.
 
 seq 100 | python tour.py 127.0.0.1:7400 numbers
 """
@@ -11,7 +11,7 @@ from altair.v1.broker_pb2 import GetMetadataRequest, InitProducerRequest, Partit
 from altair.v1.broker_pb2_grpc import BrokerStub
 from altair.v1.common_pb2 import ErrorDetail
 
-from cluster import ATTEMPT_SECONDS, AltairError, Cluster
+from cluster import RPC_TIMEOUT_S, AltairError, Cluster
 from member import Member
 from producer import Producer
 from record_batch import Message, encode_batch, partition_of
@@ -20,43 +20,43 @@ PARTITIONS = 3
 
 
 def main(addresses: str, topic: str) -> None:
-    """Take the addresses of some brokers, with commas between them."""
+    """Run the tour. `addresses` is a comma-separated list of bootstrap brokers."""
     cluster = Cluster(addresses.split(","))
-    partitions = make_topic(cluster, topic)
-    written = write_lines(cluster, topic, partitions)
-    read_back(cluster, topic, written)
+    partitions = ensure_topic(cluster, topic)
+    written = produce_lines(cluster, topic, partitions)
+    consume_written(cluster, topic, written)
     show_errors(cluster, topic)
 
 
-def make_topic(cluster: Cluster, topic: str) -> int:
-    """Create the topic unless it is there, and return how many partitions it has."""
+def ensure_topic(cluster: Cluster, topic: str) -> int:
+    """Create the topic if it does not exist, and return its partition count."""
     create = CreateTopicRequest(name=topic, partitions=PARTITIONS, wait_ms=10_000)
     try:
-        cluster.ask(lambda channel: AdminStub(channel).CreateTopic(create, timeout=15))
+        cluster.call(lambda channel: AdminStub(channel).CreateTopic(create, timeout=15))
     except AltairError as error:
-        # From an earlier run, or from an attempt whose answer was lost.
+        # The topic can exist from an earlier run, or from an attempt whose response was lost.
         if error.detail.name != "topic_exists":
             raise
     request = GetMetadataRequest(topics=[topic])
-    metadata = cluster.ask(lambda channel: BrokerStub(channel).GetMetadata(request, timeout=ATTEMPT_SECONDS))
-    cluster.learn([broker.grpc_address for broker in metadata.brokers])
+    metadata = cluster.call(lambda channel: BrokerStub(channel).GetMetadata(request, timeout=RPC_TIMEOUT_S))
+    cluster.add_brokers([broker.grpc_address for broker in metadata.brokers])
     return len(metadata.topics[0].partitions)
 
 
-def write_lines(cluster: Cluster, topic: str, partitions: int) -> set[tuple[int, int]]:
-    """Write each line as a record that is its own key; return the partitions and offsets."""
+def produce_lines(cluster: Cluster, topic: str, partitions: int) -> set[tuple[int, int]]:
+    """Produce each line as the key and value of a record. Return the (partition, offset) pairs."""
     producer, written = Producer(cluster), set()
     for line in sys.stdin.buffer:
         value = line.rstrip(b"\r\n")
         partition = partition_of(value, partitions)
-        receipt = producer.write(topic, partition, [Message(key=value, value=value)])
-        written.add((partition, receipt.base_offset))
-        print(f"wrote {topic}/{partition}@{receipt.base_offset}", flush=True)
+        result = producer.write(topic, partition, [Message(key=value, value=value)])
+        written.add((partition, result.base_offset))
+        print(f"wrote {topic}/{partition}@{result.base_offset}", flush=True)
     return written
 
 
-def read_back(cluster: Cluster, topic: str, written: set[tuple[int, int]]) -> None:
-    """Read until everything that was written has come."""
+def consume_written(cluster: Cluster, topic: str, written: set[tuple[int, int]]) -> None:
+    """Consume until every record in `written` has been received."""
     member = Member(cluster, group=f"{topic}-tour", topic=topic)
     while written:
         for partition, stored in member.poll():
@@ -66,28 +66,30 @@ def read_back(cluster: Cluster, topic: str, written: set[tuple[int, int]]) -> No
 
 
 def show_errors(cluster: Cluster, topic: str) -> None:
-    """Make two mistakes: one fails as a call, one inside of an answer that is OK."""
+    """Send two invalid requests. One fails with a gRPC status, the other with a per-partition error."""
     delete = DeleteTopicRequest(name="no-such-topic")
     try:
-        cluster.ask(lambda channel: AdminStub(channel).DeleteTopic(delete, timeout=ATTEMPT_SECONDS))
+        cluster.call(lambda channel: AdminStub(channel).DeleteTopic(delete, timeout=RPC_TIMEOUT_S))
     except AltairError as error:
-        show(error.detail)
+        print_error(error.detail)
 
-    begin = InitProducerRequest()
-    identity = cluster.ask(lambda channel: BrokerStub(channel).InitProducer(begin, timeout=ATTEMPT_SECONDS))
-    # The first batch of a producer has sequence 0.
-    batch = encode_batch([Message(None, b"too late")], identity.producer_id, identity.epoch, sequence=5)
+    init = InitProducerRequest()
+    identity = cluster.call(lambda channel: BrokerStub(channel).InitProducer(init, timeout=RPC_TIMEOUT_S))
+    # This is invalid, because a producer's first batch must have sequence 0.
+    batch = encode_batch(
+        [Message(None, b"out of sequence")], identity.producer_id, identity.epoch, sequence=5
+    )
     produce = ProduceRequest(partitions=[PartitionProduce(topic=topic, partition=0, batches=batch)])
     try:
-        cluster.ask_leader(
-            topic, 0, lambda channel: BrokerStub(channel).Produce(produce, timeout=ATTEMPT_SECONDS).results[0]
+        cluster.call_leader(
+            topic, 0, lambda channel: BrokerStub(channel).Produce(produce, timeout=RPC_TIMEOUT_S).results[0]
         )
     except AltairError as error:
-        show(error.detail)
+        print_error(error.detail)
 
 
-def show(detail: ErrorDetail) -> None:
-    """Print what an error says to people; some have no more than a message."""
+def print_error(detail: ErrorDetail) -> None:
+    """Print an error. Not every error has a reason and a hint."""
     print(f"error {detail.code} {detail.name}: {detail.message}")
     if detail.reason:
         print(f"reason: {detail.reason}")
