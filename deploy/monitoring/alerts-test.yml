@@ -1,4 +1,5 @@
-# promtool test rules deploy/monitoring/alerts-test.yml: all is well for half an hour, then everything goes wrong at once.
+# Unit tests for the alert rules. Run `promtool test rules deploy/monitoring/alerts-test.yml`.
+# The input series are healthy for 30 minutes, and then meet all alert conditions at once.
 rule_files: [alerts.yml]
 evaluation_interval: 1m
 tests:
@@ -35,7 +36,7 @@ tests:
         exp_alerts:
           - exp_labels: { cluster: shop, severity: critical }
             exp_annotations:
-              summary: 3 partitions have no leader and take no writes
+              summary: 3 partitions have no leader and reject writes
               runbook: docs/troubleshooting.md#writes-fail
               explain: altair-cli explain
       - { eval_time: 30m, alertname: AltairNoMajority }
@@ -44,7 +45,7 @@ tests:
         exp_alerts:
           - exp_labels: { cluster: shop, severity: critical }
             exp_annotations:
-              summary: No broker hears a majority of those that vote on metadata
+              summary: No broker can reach the metadata quorum
               runbook: docs/troubleshooting.md#writes-fail
               explain: altair-cli explain
       - { eval_time: 30m, alertname: AltairDiskFull }
@@ -53,7 +54,7 @@ tests:
         exp_alerts:
           - exp_labels: { cluster: shop, component: disk, instance: a, severity: critical }
             exp_annotations:
-              summary: Broker a refuses records for want of disk space
+              summary: Broker a is rejecting writes because it is out of disk space
               runbook: docs/troubleshooting.md#the-disk-is-full
               explain: altair-cli explain
       - { eval_time: 30m, alertname: AltairBrokerDown }
@@ -62,7 +63,7 @@ tests:
         exp_alerts:
           - exp_labels: { cluster: shop, instance: a, job: altair, severity: warning }
             exp_annotations:
-              summary: Broker a does not answer
+              summary: Broker a is not responding
               runbook: docs/troubleshooting.md#a-broker-does-not-start
               explain: altair-cli explain
       - { eval_time: 30m, alertname: AltairUnderReplicated }
@@ -71,7 +72,7 @@ tests:
         exp_alerts:
           - exp_labels: { cluster: shop, severity: warning }
             exp_annotations:
-              summary: 7 partitions have replicas that are not in sync
+              summary: 7 partitions are under-replicated
               runbook: docs/troubleshooting.md#writes-fail
               explain: altair-cli explain
       - { eval_time: 30m, alertname: AltairUnhealthy }
@@ -89,7 +90,7 @@ tests:
         exp_alerts:
           - exp_labels: { cluster: shop, reason: overloaded, severity: warning }
             exp_annotations:
-              summary: '1 records a second are not stored: overloaded'
+              summary: '1 records per second are failing to be stored: overloaded'
               runbook: docs/troubleshooting.md#writes-fail
               explain: altair-cli explain
       - { eval_time: 30m, alertname: AltairRestarts }
@@ -98,7 +99,7 @@ tests:
         exp_alerts:
           - exp_labels: { cluster: shop, instance: a, severity: warning }
             exp_annotations:
-              summary: Broker a has started again 6 times within an hour
+              summary: Broker a has restarted 6 times in the last hour
               runbook: docs/troubleshooting.md#a-broker-does-not-start
               explain: altair-cli explain
       - { eval_time: 30m, alertname: AltairDiskFilling }
@@ -107,7 +108,7 @@ tests:
         exp_alerts:
           - exp_labels: { cluster: shop, instance: a, severity: warning }
             exp_annotations:
-              summary: The disk of broker a has 10% left
+              summary: The disk of broker a has 10% free space left
               runbook: docs/troubleshooting.md#the-disk-is-full
               explain: altair-cli explain
       - { eval_time: 30m, alertname: AltairDiskFullTomorrow }
@@ -116,7 +117,7 @@ tests:
         exp_alerts:
           - exp_labels: { cluster: shop, instance: a, severity: warning }
             exp_annotations:
-              summary: The disk of broker a is full within a day if this goes on
+              summary: The disk of broker a will be full within 24 hours at the current rate
               runbook: docs/troubleshooting.md#the-disk-is-full
               explain: altair-cli explain
       - { eval_time: 30m, alertname: AltairMemoryShort }
@@ -125,7 +126,7 @@ tests:
         exp_alerts:
           - exp_labels: { cluster: shop, instance: a, severity: warning }
             exp_annotations:
-              summary: Broker a occupies 95% of its memory
+              summary: Broker a is using 95% of its memory limit
               runbook: docs/troubleshooting.md#other-alerts
               explain: altair-cli explain
       - { eval_time: 30m, alertname: AltairDiskSlow }
@@ -134,7 +135,7 @@ tests:
         exp_alerts:
           - exp_labels: { cluster: shop, instance: a, severity: warning }
             exp_annotations:
-              summary: Every hundredth write of broker a waits 199ms for the disk
+              summary: The p99 fsync latency of broker a is 199ms
               runbook: docs/troubleshooting.md#other-alerts
               explain: altair-cli explain
       - { eval_time: 30m, alertname: AltairConnectionsRefused }
@@ -143,7 +144,7 @@ tests:
         exp_alerts:
           - exp_labels: { cluster: shop, instance: a, limit: connections, severity: warning }
             exp_annotations:
-              summary: 'Broker a refuses clients: limits.connections is reached'
+              summary: 'Broker a is rejecting connections because it has reached limits.connections'
               runbook: docs/troubleshooting.md#other-alerts
               explain: altair-cli explain
       - { eval_time: 30m, alertname: AltairConsumersLate }
@@ -152,7 +153,7 @@ tests:
         exp_alerts:
           - exp_labels: { cluster: shop, group: billing, severity: warning, topic: orders }
             exp_annotations:
-              summary: Group billing is 10m 0s behind in topic orders
+              summary: Consumer group billing is 10m 0s behind on topic orders
               runbook: docs/troubleshooting.md#consumers-fall-behind
               explain: altair-cli explain group billing
       - { eval_time: 30m, alertname: AltairQueueLate }
@@ -161,7 +162,7 @@ tests:
         exp_alerts:
           - exp_labels: { cluster: shop, group: packing, severity: warning }
             exp_annotations:
-              summary: Queue packing has a record that is not done after 2h 0m 0s
+              summary: Queue packing has a record that is still unacknowledged after 2h 0m 0s
               runbook: docs/troubleshooting.md#a-queue-or-subscription-is-stuck
               explain: altair-cli explain queue packing
       - { eval_time: 30m, alertname: AltairDeadLetters }
@@ -170,7 +171,7 @@ tests:
         exp_alerts:
           - exp_labels: { cluster: shop, group: packing, severity: warning }
             exp_annotations:
-              summary: Queue packing gives records up
+              summary: Queue packing is dead-lettering records
               runbook: docs/troubleshooting.md#a-queue-or-subscription-is-stuck
               explain: altair-cli explain queue packing
       - { eval_time: 30m, alertname: AltairEndpointsDown }
@@ -179,7 +180,7 @@ tests:
         exp_alerts:
           - exp_labels: { cluster: shop, severity: warning }
             exp_annotations:
-              summary: 'HTTP endpoints that fail: 1'
+              summary: 'Failing webhook endpoints (circuit breaker open): 1'
               runbook: docs/troubleshooting.md#a-queue-or-subscription-is-stuck
               explain: altair-cli explain
   - interval: 1m
@@ -192,5 +193,5 @@ tests:
         exp_alerts:
           - exp_labels: { job: altair, severity: warning }
             exp_annotations:
-              summary: Prometheus knows no broker
+              summary: Prometheus has no scrape targets for Altair brokers
               runbook: docs/troubleshooting.md#other-alerts

@@ -1,5 +1,6 @@
-# What to alert on. docs/troubleshooting.md says what to do about each.
-# critical: clients notice it now. warning: they will, or the next failure is one too many.
+# Prometheus alert rules. Each alert has a runbook in docs/troubleshooting.md.
+# critical: clients are affected now.
+# warning: clients will be affected soon, or one more failure would cause an outage.
 groups:
   - name: altair
     rules:
@@ -8,7 +9,7 @@ groups:
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: '{{ $value }} partitions have no leader and take no writes'
+          summary: '{{ $value }} partitions have no leader and reject writes'
           runbook: docs/troubleshooting.md#writes-fail
           explain: altair-cli explain
       - alert: AltairNoMajority
@@ -16,7 +17,7 @@ groups:
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: No broker hears a majority of those that vote on metadata
+          summary: No broker can reach the metadata quorum
           runbook: docs/troubleshooting.md#writes-fail
           explain: altair-cli explain
       - alert: AltairDiskFull
@@ -24,7 +25,7 @@ groups:
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: Broker {{ $labels.instance }} refuses records for want of disk space
+          summary: Broker {{ $labels.instance }} is rejecting writes because it is out of disk space
           runbook: docs/troubleshooting.md#the-disk-is-full
           explain: altair-cli explain
       - alert: AltairBrokerDown
@@ -32,7 +33,7 @@ groups:
         for: 1m
         labels: { severity: warning }
         annotations:
-          summary: Broker {{ $labels.instance }} does not answer
+          summary: Broker {{ $labels.instance }} is not responding
           runbook: docs/troubleshooting.md#a-broker-does-not-start
           explain: altair-cli explain
       - alert: AltairNotWatched
@@ -40,14 +41,14 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: Prometheus knows no broker
+          summary: Prometheus has no scrape targets for Altair brokers
           runbook: docs/troubleshooting.md#other-alerts
       - alert: AltairUnderReplicated
         expr: max by (cluster) (altair_partitions_under_replicated) > 0
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: '{{ $value }} partitions have replicas that are not in sync'
+          summary: '{{ $value }} partitions are under-replicated'
           runbook: docs/troubleshooting.md#writes-fail
           explain: altair-cli explain
       - alert: AltairUnhealthy
@@ -63,14 +64,14 @@ groups:
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: '{{ $value | humanize }} records a second are not stored: {{ $labels.reason }}'
+          summary: '{{ $value | humanize }} records per second are failing to be stored: {{ $labels.reason }}'
           runbook: docs/troubleshooting.md#writes-fail
           explain: altair-cli explain
       - alert: AltairRestarts
         expr: resets(altair_uptime_seconds[1h]) > 3
         labels: { severity: warning }
         annotations:
-          summary: Broker {{ $labels.instance }} has started again {{ $value }} times within an hour
+          summary: Broker {{ $labels.instance }} has restarted {{ $value }} times in the last hour
           runbook: docs/troubleshooting.md#a-broker-does-not-start
           explain: altair-cli explain
       - alert: AltairDiskFilling
@@ -78,18 +79,18 @@ groups:
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: 'The disk of broker {{ $labels.instance }} has {{ $value | humanizePercentage }} left'
+          summary: 'The disk of broker {{ $labels.instance }} has {{ $value | humanizePercentage }} free space left'
           runbook: docs/troubleshooting.md#the-disk-is-full
           explain: altair-cli explain
       - alert: AltairDiskFullTomorrow
-        # A disk that is mostly empty is on its way to what retention keeps.
+        # Ignores disks that are mostly empty, because their usage grows only until retention takes effect.
         expr: |-
           predict_linear(altair_disk_free_bytes[6h], 86400) < 0
             and altair_disk_free_bytes / altair_disk_total_bytes < 0.5
         for: 1h
         labels: { severity: warning }
         annotations:
-          summary: The disk of broker {{ $labels.instance }} is full within a day if this goes on
+          summary: The disk of broker {{ $labels.instance }} will be full within 24 hours at the current rate
           runbook: docs/troubleshooting.md#the-disk-is-full
           explain: altair-cli explain
       - alert: AltairMemoryShort
@@ -97,7 +98,7 @@ groups:
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: 'Broker {{ $labels.instance }} occupies {{ $value | humanizePercentage }} of its memory'
+          summary: 'Broker {{ $labels.instance }} is using {{ $value | humanizePercentage }} of its memory limit'
           runbook: docs/troubleshooting.md#other-alerts
           explain: altair-cli explain
       - alert: AltairDiskSlow
@@ -105,7 +106,7 @@ groups:
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: 'Every hundredth write of broker {{ $labels.instance }} waits {{ $value | humanizeDuration }} for the disk'
+          summary: 'The p99 fsync latency of broker {{ $labels.instance }} is {{ $value | humanizeDuration }}'
           runbook: docs/troubleshooting.md#other-alerts
           explain: altair-cli explain
       - alert: AltairConnectionsRefused
@@ -113,7 +114,7 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: 'Broker {{ $labels.instance }} refuses clients: limits.{{ $labels.limit }} is reached'
+          summary: 'Broker {{ $labels.instance }} is rejecting connections because it has reached limits.{{ $labels.limit }}'
           runbook: docs/troubleshooting.md#other-alerts
           explain: altair-cli explain
       - alert: AltairConsumersLate
@@ -121,7 +122,7 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: 'Group {{ $labels.group }} is {{ $value | humanizeDuration }} behind in topic {{ $labels.topic }}'
+          summary: 'Consumer group {{ $labels.group }} is {{ $value | humanizeDuration }} behind on topic {{ $labels.topic }}'
           runbook: docs/troubleshooting.md#consumers-fall-behind
           explain: altair-cli explain group {{ $labels.group }}
       - alert: AltairQueueLate
@@ -129,15 +130,15 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: 'Queue {{ $labels.group }} has a record that is not done after {{ $value | humanizeDuration }}'
+          summary: 'Queue {{ $labels.group }} has a record that is still unacknowledged after {{ $value | humanizeDuration }}'
           runbook: docs/troubleshooting.md#a-queue-or-subscription-is-stuck
           explain: altair-cli explain queue {{ $labels.group }}
       - alert: AltairDeadLetters
-        # A broker counts from when it began to lead, so the number falls when leaders change.
+        # A broker counts from when it became the partition's leader, so the value drops after a leader change.
         expr: sum by (cluster, group) (increase(altair_queue_dead[15m])) > 0
         labels: { severity: warning }
         annotations:
-          summary: Queue {{ $labels.group }} gives records up
+          summary: Queue {{ $labels.group }} is dead-lettering records
           runbook: docs/troubleshooting.md#a-queue-or-subscription-is-stuck
           explain: altair-cli explain queue {{ $labels.group }}
       - alert: AltairEndpointsDown
@@ -145,6 +146,6 @@ groups:
         for: 15m
         labels: { severity: warning }
         annotations:
-          summary: 'HTTP endpoints that fail: {{ $value }}'
+          summary: 'Failing webhook endpoints (circuit breaker open): {{ $value }}'
           runbook: docs/troubleshooting.md#a-queue-or-subscription-is-stuck
           explain: altair-cli explain

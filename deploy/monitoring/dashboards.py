@@ -1,4 +1,4 @@
-"""Write the dashboards for Grafana from the tables below: python3 deploy/monitoring/dashboards.py."""
+"""Generate the Grafana dashboards from the definitions below: python3 deploy/monitoring/dashboards.py."""
 
 import json
 from pathlib import Path
@@ -6,294 +6,328 @@ from typing import Any, NamedTuple
 
 Json = dict[str, Any]
 
-WIDTH = 24  # of Grafana's grid
-DATA = {"type": "prometheus", "uid": "${datasource}"}
-GOOD, POOR, BAD = "green", "orange", "red"
-HEALTH = "health"  # a unit of our own: words instead of numbers
-WORDS = {"1": {"text": "healthy"}, "0.5": {"text": "degraded"}, "0": {"text": "unhealthy"}}
+GRID_WIDTH = 24
+DATASOURCE = {"type": "prometheus", "uid": "${datasource}"}
+OK, WARNING, CRITICAL = "green", "orange", "red"
+HEALTH_UNIT = "health"  # A pseudo-unit that displays the health values as text.
+HEALTH_MAPPINGS = {"1": {"text": "healthy"}, "0.5": {"text": "degraded"}, "0": {"text": "unhealthy"}}
 
 
 class Panel(NamedTuple):
-    """A panel: queries by their legends, and from which values on it has which colour."""
+    """A panel. `queries` maps legends to PromQL, and `steps` lists (lower bound, color) pairs."""
 
     title: str
     unit: str
     queries: dict[str, str]
-    about: str = ""
+    description: str = ""
     steps: tuple[tuple[float, str], ...] = ()
     is_stat: bool = False
 
 
-class Board(NamedTuple):
-    """A dashboard: panels from left to right, and labels to choose from, with the series that have them."""
+class Dashboard(NamedTuple):
+    """A dashboard. `labels` maps each filter label to the series that supplies its values."""
 
     name: str
-    about: str
+    description: str
     labels: dict[str, str]
     panels: list[Panel]
 
 
-def stat(title: str, unit: str, query: str, about: str, *steps: tuple[float, str]) -> Panel:
-    """Make a panel with one large number."""
-    return Panel(title, unit, {title: query}, about, steps, is_stat=True)
+def stat(title: str, unit: str, query: str, description: str, *steps: tuple[float, str]) -> Panel:
+    """Create a stat panel, which shows a single value."""
+    return Panel(title, unit, {title: query}, description, steps, is_stat=True)
 
 
 def rate(metric: str, by: str = "", labels: str = "") -> str:
-    """Sum what a counter gains in a second."""
-    return f"sum{f' by ({by}) ' if by else ''}(rate({metric}{{{labels or OF}}}[$__rate_interval]))"
+    """Build a query for the summed per-second rate of a counter."""
+    return f"sum{f' by ({by}) ' if by else ''}(rate({metric}{{{labels or BY_CLUSTER}}}[$__rate_interval]))"
 
 
-def quantile(part: float, metric: str, by: str = "") -> str:
-    """Estimate what a share of a histogram's observations stays below."""
-    return f"histogram_quantile({part}, {rate(metric + '_bucket', f'{by}, le' if by else 'le')})"
+def quantile(fraction: float, metric: str, by: str = "") -> str:
+    """Build a query for a quantile of a histogram."""
+    return f"histogram_quantile({fraction}, {rate(metric + '_bucket', f'{by}, le' if by else 'le')})"
 
 
-OF = 'cluster=~"$cluster"'
-ONE = f'{OF}, instance=~"$instance"'
-TOPIC = f'{OF}, topic=~"$topic"'
-GROUP = f'{OF}, group=~"$group"'
+BY_CLUSTER = 'cluster=~"$cluster"'
+BY_INSTANCE = f'{BY_CLUSTER}, instance=~"$instance"'
+BY_TOPIC = f'{BY_CLUSTER}, topic=~"$topic"'
+BY_GROUP = f'{BY_CLUSTER}, group=~"$group"'
 
-CLUSTER = Board(
+CLUSTER = Dashboard(
     "cluster",
-    "Whether all is well, and what goes through.",
+    "Cluster health and throughput.",
     {},
     [
         stat(
-            "Brokers that answer", "none", f'sum(up{{job="altair", {OF}}})', "Those that Prometheus reaches."
+            "Brokers online",
+            "none",
+            f'sum(up{{job="altair", {BY_CLUSTER}}})',
+            "Brokers that Prometheus can scrape.",
         ),
         stat(
             "Health",
-            HEALTH,
-            f"min(altair_health_status{{{OF}}})",
-            "Of the worst broker. Its /health says why.",
-            (0, BAD),
-            (0.5, POOR),
-            (1, GOOD),
+            HEALTH_UNIT,
+            f"min(altair_health_status{{{BY_CLUSTER}}})",
+            "Status of the least healthy broker. Its /health endpoint gives the reason.",
+            (0, CRITICAL),
+            (0.5, WARNING),
+            (1, OK),
         ),
         stat(
-            "Partitions without a leader",
+            "Offline partitions",
             "none",
-            f"max(altair_partitions_leaderless{{{OF}}})",
-            "They take no writes.",
-            (0, GOOD),
-            (1, BAD),
+            f"max(altair_partitions_leaderless{{{BY_CLUSTER}}})",
+            "Partitions that have no leader and reject writes.",
+            (0, OK),
+            (1, CRITICAL),
         ),
         stat(
-            "Partitions under-replicated",
+            "Under-replicated partitions",
             "none",
-            f"max(altair_partitions_under_replicated{{{OF}}})",
-            "Some of their replicas are not in sync.",
-            (0, GOOD),
-            (1, POOR),
+            f"max(altair_partitions_under_replicated{{{BY_CLUSTER}}})",
+            "Partitions with at least one replica that is not in sync.",
+            (0, OK),
+            (1, WARNING),
         ),
         stat(
-            "Least free disk",
+            "Lowest free disk space",
             "percentunit",
-            f"min(altair_disk_free_bytes{{{OF}}} / altair_disk_total_bytes{{{OF}}})",
-            "Of the broker that has the least.",
-            (0, BAD),
-            (0.05, POOR),
-            (0.15, GOOD),
+            f"min(altair_disk_free_bytes{{{BY_CLUSTER}}} / altair_disk_total_bytes{{{BY_CLUSTER}}})",
+            "Free space on the broker with the fullest disk.",
+            (0, CRITICAL),
+            (0.05, WARNING),
+            (0.15, OK),
         ),
-        stat("Connections", "none", f"sum(altair_active_connections{{{OF}}})", "Open ones of clients."),
+        stat(
+            "Connections",
+            "none",
+            f"sum(altair_active_connections{{{BY_CLUSTER}}})",
+            "Open client connections.",
+        ),
         Panel(
-            "Records",
+            "Record throughput",
             "cps",
             {
                 "received": rate("altair_messages_received_total"),
                 "acknowledged": rate("altair_messages_stored_total"),
-                "read": rate("altair_messages_fetched_total"),
+                "consumed": rate("altair_messages_fetched_total"),
             },
         ),
         Panel(
-            "Bytes",
+            "Byte throughput",
             "Bps",
-            {"written": rate("altair_produced_bytes_total"), "read": rate("altair_fetched_bytes_total")},
+            {"produced": rate("altair_produced_bytes_total"), "consumed": rate("altair_fetched_bytes_total")},
         ),
         Panel(
-            "Time until a write is answered",
+            "Produce latency",
             "s",
             {
-                "{{acks}}: half of them": quantile(0.5, "altair_produce_seconds", "acks"),
-                "{{acks}}: 99 %": quantile(0.99, "altair_produce_seconds", "acks"),
+                "{{acks}}: p50": quantile(0.5, "altair_produce_seconds", "acks"),
+                "{{acks}}: p99": quantile(0.99, "altair_produce_seconds", "acks"),
             },
-            "By what the producers wait for. Without writes there is nothing to show.",
+            "By acks setting. Empty while no records are produced.",
         ),
         Panel(
-            "Records that were not stored",
+            "Failed records",
             "cps",
             {"{{reason}}": rate("altair_messages_failed_total", "reason")},
-            "Clients send again what failed with not_leader; docs/errors.md explains the others.",
+            "Records that were not stored. Clients retry not_leader; docs/errors.md explains the others.",
         ),
-        Panel("Leaders of each broker", "none", {"{{instance}}": f"altair_raft_leader{{{OF}}}"}),
+        Panel("Leaders per broker", "none", {"{{instance}}": f"altair_raft_leader{{{BY_CLUSTER}}}"}),
         Panel(
-            "Health of each part",
-            HEALTH,
-            {"{{component}}": f"min by (component) (altair_component_health{{{OF}}})"},
-            "Of the worst broker.",
+            "Component health",
+            HEALTH_UNIT,
+            {"{{component}}": f"min by (component) (altair_component_health{{{BY_CLUSTER}}})"},
+            "The worst status of each component across all brokers.",
         ),
     ],
 )
 
-TOPICS = Board(
+TOPICS = Dashboard(
     "topics",
-    "Who writes, who reads, and what fills the disks.",
-    {"topic": f"altair_topic_size_bytes{{{OF}}}"},
+    "Throughput and disk usage per topic.",
+    {"topic": f"altair_topic_size_bytes{{{BY_CLUSTER}}}"},
     [
         Panel(
-            "Records written", "cps", {"{{topic}}": rate("altair_topic_stored_records_total", "topic", TOPIC)}
+            "Records produced",
+            "cps",
+            {"{{topic}}": rate("altair_topic_stored_records_total", "topic", BY_TOPIC)},
         ),
-        Panel("Bytes written", "Bps", {"{{topic}}": rate("altair_topic_stored_bytes_total", "topic", TOPIC)}),
-        Panel("Bytes read", "Bps", {"{{topic}}": rate("altair_topic_fetched_bytes_total", "topic", TOPIC)}),
         Panel(
-            "Size",
+            "Bytes produced", "Bps", {"{{topic}}": rate("altair_topic_stored_bytes_total", "topic", BY_TOPIC)}
+        ),
+        Panel(
+            "Bytes consumed",
+            "Bps",
+            {"{{topic}}": rate("altair_topic_fetched_bytes_total", "topic", BY_TOPIC)},
+        ),
+        Panel(
+            "Disk usage",
             "bytes",
-            {"{{topic}}": f"sum by (topic) (altair_topic_size_bytes{{{TOPIC}}})"},
-            "All replicas together.",
+            {"{{topic}}": f"sum by (topic) (altair_topic_size_bytes{{{BY_TOPIC}}})"},
+            "Total size of all replicas.",
         ),
         Panel(
-            "Growth in a day",
+            "Projected daily growth",
             "bytes",
-            {"{{topic}}": f"sum by (topic) (deriv(altair_topic_size_bytes{{{TOPIC}}}[1h])) * 86400"},
-            "If the last hour went on. Below zero, retention removes more than is written.",
+            {"{{topic}}": f"sum by (topic) (deriv(altair_topic_size_bytes{{{BY_TOPIC}}}[1h])) * 86400"},
+            "Extrapolated from the last hour. Negative when retention deletes more than is produced.",
         ),
         Panel(
-            "Records in a batch",
+            "Records per batch",
             "none",
             {"mean": f"{rate('altair_batch_size_sum')} / {rate('altair_batch_size_count')}"},
-            "Of all topics. Producers that send each record alone are slow.",
+            "Average across all topics. Producers that send one record per batch have low throughput.",
         ),
     ],
 )
 
-GROUPS = Board(
+GROUPS = Dashboard(
     "groups",
-    "Consumer groups, queues and HTTP endpoints: who is behind.",
-    {"group": f'{{__name__=~"altair_group_lag_seconds|altair_queue_open", {OF}}}'},
+    "Lag and backlog of consumer groups, queues and webhook subscriptions.",
+    {"group": f'{{__name__=~"altair_group_lag_seconds|altair_queue_open", {BY_CLUSTER}}}'},
     [
         Panel(
-            "Lag in time",
+            "Consumer lag (time)",
             "s",
-            {"{{group}}: {{topic}}": f"max by (group, topic) (altair_group_lag_seconds{{{GROUP}}})"},
+            {"{{group}}: {{topic}}": f"max by (group, topic) (altair_group_lag_seconds{{{BY_GROUP}}})"},
             "Age of the oldest record that the group has not committed.",
         ),
         Panel(
-            "Lag in records",
+            "Consumer lag (records)",
             "none",
-            {"{{group}}: {{topic}}": f"sum by (group, topic) (altair_group_lag_messages{{{GROUP}}})"},
+            {"{{group}}: {{topic}}": f"sum by (group, topic) (altair_group_lag_messages{{{BY_GROUP}}})"},
         ),
         Panel(
             "Groups and members",
             "none",
-            {"groups": f"max(altair_groups{{{OF}}})", "members": f"max(altair_group_members{{{OF}}})"},
-            "Of the whole cluster.",
+            {
+                "groups": f"max(altair_groups{{{BY_CLUSTER}}})",
+                "members": f"max(altair_group_members{{{BY_CLUSTER}}})",
+            },
+            "Cluster-wide totals, regardless of the group filter.",
         ),
         Panel(
-            "Queues: oldest record",
+            "Queue backlog age",
             "s",
-            {"{{group}}": f"max by (group) (altair_queue_oldest_seconds{{{GROUP}}})"},
-            "Age of the oldest record that is not done.",
+            {"{{group}}": f"max by (group) (altair_queue_oldest_seconds{{{BY_GROUP}}})"},
+            "Age of the oldest unacknowledged record.",
         ),
         Panel(
-            "Queues: records",
+            "Queue backlog",
             "none",
             {
-                "{{group}}: open": f"sum by (group) (altair_queue_open{{{GROUP}}})",
-                "{{group}}: with workers": f"sum by (group) (altair_queue_leased{{{GROUP}}})",
-                "{{group}}: given up": f"sum by (group) (altair_queue_dead{{{GROUP}}})",
+                "{{group}}: backlog": f"sum by (group) (altair_queue_open{{{BY_GROUP}}})",
+                "{{group}}: in flight": f"sum by (group) (altair_queue_leased{{{BY_GROUP}}})",
+                "{{group}}: dead-lettered": f"sum by (group) (altair_queue_dead{{{BY_GROUP}}})",
             },
-            "Those given up are counted from when the present leaders began.",
+            "Dead-lettered records are counted since the current partition leaders were elected.",
         ),
+        Panel("Delayed records", "none", {"not yet due": f"sum(altair_schedule_waiting{{{BY_CLUSTER}}})"}),
         Panel(
-            "Records that wait for their time", "none", {"waiting": f"sum(altair_schedule_waiting{{{OF}}})"}
-        ),
-        Panel(
-            "Requests to HTTP endpoints",
+            "Webhook requests",
             "reqps",
             {"{{result}}": rate("altair_push_attempts_total", "result")},
-            "By what became of them.",
+            "Delivery attempts by result.",
         ),
         Panel(
-            "HTTP endpoints",
+            "Webhook endpoints",
             "none",
             {
-                "requests without an answer yet": f"sum(altair_push_in_flight{{{OF}}})",
-                "endpoints that fail": f"sum(altair_push_circuits_open{{{OF}}})",
+                "requests in flight": f"sum(altair_push_in_flight{{{BY_CLUSTER}}})",
+                "failing endpoints": f"sum(altair_push_circuits_open{{{BY_CLUSTER}}})",
             },
         ),
     ],
 )
 
-BROKERS = Board(
+BROKERS = Dashboard(
     "brokers",
     "Disk, memory, connections and write-ahead log of each broker.",
-    {"instance": f"altair_uptime_seconds{{{OF}}}"},
+    {"instance": f"altair_uptime_seconds{{{BY_CLUSTER}}}"},
     [
-        Panel("Uptime", "s", {"{{instance}}": f"altair_uptime_seconds{{{ONE}}}"}),
+        Panel("Uptime", "s", {"{{instance}}": f"altair_uptime_seconds{{{BY_INSTANCE}}}"}),
         Panel(
-            "Free disk",
+            "Free disk space",
             "percentunit",
-            {"{{instance}}": f"altair_disk_free_bytes{{{ONE}}} / altair_disk_total_bytes{{{ONE}}}"},
-            "Below 5 % or 1 GiB, whichever is smaller, a broker refuses records.",
+            {
+                "{{instance}}": f"altair_disk_free_bytes{{{BY_INSTANCE}}}"
+                f" / altair_disk_total_bytes{{{BY_INSTANCE}}}"
+            },
+            "A broker rejects writes when its free space is below 5% or 1 GiB, whichever is smaller.",
         ),
         Panel(
-            "Memory",
+            "Memory usage",
             "percentunit",
-            {"{{instance}}": f"altair_memory_bytes{{{ONE}}} / altair_memory_limit_bytes{{{ONE}}}"},
-            "Of what the broker may occupy.",
+            {
+                "{{instance}}": f"altair_memory_bytes{{{BY_INSTANCE}}}"
+                f" / altair_memory_limit_bytes{{{BY_INSTANCE}}}"
+            },
+            "As a percentage of the broker's memory limit.",
         ),
         Panel(
-            "Waits for the disk: 99 %",
+            "Fsync latency (p99)",
             "s",
-            {"{{instance}}": quantile(0.99, "altair_wal_sync_seconds", "instance").replace(OF, ONE)},
-            "Every acknowledged write waits so long.",
+            {
+                "{{instance}}": quantile(0.99, "altair_wal_sync_seconds", "instance").replace(
+                    BY_CLUSTER, BY_INSTANCE
+                )
+            },
+            "Every acknowledged write waits for an fsync of the write-ahead log.",
         ),
         Panel(
-            "Write-ahead log: written",
+            "Write-ahead log throughput",
             "Bps",
-            {"{{instance}}": rate("altair_wal_written_bytes_total", "instance", ONE)},
+            {"{{instance}}": rate("altair_wal_written_bytes_total", "instance", BY_INSTANCE)},
         ),
         Panel(
-            "Write-ahead log: still needed",
+            "Write-ahead log outstanding bytes",
             "bytes",
-            {"{{instance}}": f"altair_wal_outstanding_bytes{{{ONE}}}"},
-            "Near storage.wal_outstanding_max producers are slowed down.",
+            {"{{instance}}": f"altair_wal_outstanding_bytes{{{BY_INSTANCE}}}"},
+            "Log files that are still needed. Producers are throttled near storage.wal_outstanding_max.",
         ),
         Panel(
             "Raft groups",
             "none",
             {
-                "{{instance}}: all": f"altair_raft_groups{{{ONE}}}",
-                "{{instance}}: led": f"altair_raft_leader{{{ONE}}}",
+                "{{instance}}: total": f"altair_raft_groups{{{BY_INSTANCE}}}",
+                "{{instance}}: leader": f"altair_raft_leader{{{BY_INSTANCE}}}",
             },
         ),
         Panel(
-            "Entries to apply",
+            "Raft apply lag",
             "none",
-            {"{{instance}}": f"altair_raft_apply_lag{{{ONE}}}"},
-            "Committed, but not yet applied.",
+            {"{{instance}}": f"altair_raft_apply_lag{{{BY_INSTANCE}}}"},
+            "Raft entries that are committed but not yet applied.",
         ),
-        Panel("Connections", "none", {"{{instance}}": f"altair_active_connections{{{ONE}}}"}),
+        Panel("Connections", "none", {"{{instance}}": f"altair_active_connections{{{BY_INSTANCE}}}"}),
         Panel(
-            "Connections opened, broken and refused",
+            "New connections and connection errors",
             "cps",
             {
-                "{{instance}}: opened": rate("altair_connections_total", "instance", ONE),
-                "{{instance}}: refused or broken": rate("altair_connection_errors_total", "instance", ONE),
+                "{{instance}}: opened": rate("altair_connections_total", "instance", BY_INSTANCE),
+                "{{instance}}: rejected or failed": rate(
+                    "altair_connection_errors_total", "instance", BY_INSTANCE
+                ),
             },
         ),
     ],
 )
 
 
-def drawn(panel: Panel, number: int, place: Json) -> Json:
-    """Describe a panel as Grafana stores it."""
-    steps = [{"color": colour, "value": value} for value, colour in panel.steps]
+def panel_json(panel: Panel, panel_id: int, grid_position: Json) -> Json:
+    """Convert a panel to Grafana's JSON model."""
+    steps = [{"color": color, "value": value} for value, color in panel.steps]
     if steps:
-        steps[0]["value"] = None  # Grafana's word for "from the beginning"
+        steps[0]["value"] = None  # In Grafana, the base threshold has no lower bound.
     defaults: Json = {"unit": panel.unit, "color": {"mode": "palette-classic"}}
-    if panel.unit == HEALTH:
-        defaults |= {"unit": "none", "min": 0, "max": 1, "mappings": [{"type": "value", "options": WORDS}]}
+    if panel.unit == HEALTH_UNIT:
+        defaults |= {
+            "unit": "none",
+            "min": 0,
+            "max": 1,
+            "mappings": [{"type": "value", "options": HEALTH_MAPPINGS}],
+        }
     if panel.is_stat:
         defaults["color"] = {"mode": "thresholds"}
         defaults["thresholds"] = {"mode": "absolute", "steps": steps or [{"color": "text", "value": None}]}
@@ -309,28 +343,28 @@ def drawn(panel: Panel, number: int, place: Json) -> Json:
             "tooltip": {"mode": "multi", "sort": "desc"},
         }
     return {
-        "id": number,
+        "id": panel_id,
         "type": "stat" if panel.is_stat else "timeseries",
         "title": panel.title,
-        "description": panel.about,
-        "gridPos": place,
-        "datasource": DATA,
+        "description": panel.description,
+        "gridPos": grid_position,
+        "datasource": DATASOURCE,
         "fieldConfig": {"defaults": defaults, "overrides": []},
         "options": options,
         "targets": [
-            {"refId": chr(ord("A") + n), "datasource": DATA, "expr": query, "legendFormat": legend}
+            {"refId": chr(ord("A") + n), "datasource": DATASOURCE, "expr": query, "legendFormat": legend}
             for n, (legend, query) in enumerate(panel.queries.items())
         ],
     }
 
 
 def variable(label: str, series: str) -> Json:
-    """Let people choose values of a label. All of them fit series without the label, too."""
+    """Create a dashboard variable that filters by a label. "All" also matches series without the label."""
     return {
         "type": "query",
         "name": label,
         "label": label.capitalize(),
-        "datasource": DATA,
+        "datasource": DATASOURCE,
         "query": {"query": f"label_values({series}, {label})", "refId": label},
         "refresh": 2,
         "sort": 1,
@@ -341,29 +375,29 @@ def variable(label: str, series: str) -> Json:
     }
 
 
-def described(board: Board) -> Json:
-    """Describe a dashboard as Grafana stores it."""
+def dashboard_json(dashboard: Dashboard) -> Json:
+    """Convert a dashboard to Grafana's JSON model. Panels are laid out from left to right."""
     panels: list[Json] = []
     left = top = 0
-    for number, panel in enumerate(board.panels, start=1):
+    for panel_id, panel in enumerate(dashboard.panels, start=1):
         width, height = (4, 4) if panel.is_stat else (12, 8)
-        if left + width > WIDTH:
+        if left + width > GRID_WIDTH:
             left, top = 0, top + (4 if panels[-1]["type"] == "stat" else 8)
-        panels.append(drawn(panel, number, {"x": left, "y": top, "w": width, "h": height}))
+        panels.append(panel_json(panel, panel_id, {"x": left, "y": top, "w": width, "h": height}))
         left += width
     source = {"type": "datasource", "name": "datasource", "label": "Data source", "query": "prometheus"}
-    others = [variable(label, series) for label, series in board.labels.items()]
+    label_variables = [variable(label, series) for label, series in dashboard.labels.items()]
     return {
-        "uid": f"altair-{board.name}",
-        "title": f"Altair: {board.name}",
-        "description": board.about,
+        "uid": f"altair-{dashboard.name}",
+        "title": f"Altair: {dashboard.name}",
+        "description": dashboard.description,
         "tags": ["altair"],
         "schemaVersion": 38,
         "editable": True,
         "graphTooltip": 1,
         "refresh": "30s",
         "time": {"from": "now-3h", "to": "now"},
-        "templating": {"list": [source, variable("cluster", "altair_uptime_seconds"), *others]},
+        "templating": {"list": [source, variable("cluster", "altair_uptime_seconds"), *label_variables]},
         "links": [
             {
                 "type": "dashboards",
@@ -382,6 +416,6 @@ def described(board: Board) -> Json:
 
 
 if __name__ == "__main__":
-    for board in (CLUSTER, TOPICS, GROUPS, BROKERS):
-        path = Path(__file__).parent / "grafana" / f"{board.name}.json"
-        path.write_text(json.dumps(described(board), indent=1) + "\n", encoding="utf-8")
+    for dashboard in (CLUSTER, TOPICS, GROUPS, BROKERS):
+        path = Path(__file__).parent / "grafana" / f"{dashboard.name}.json"
+        path.write_text(json.dumps(dashboard_json(dashboard), indent=1) + "\n", encoding="utf-8")

@@ -1,4 +1,5 @@
-# Prometheus for the three brokers of docker-compose.yml. On machines of their own all brokers have port 8080.
+# Prometheus configuration for the three brokers of docker-compose.yml. Brokers on separate machines all use
+# port 8080.
 global:
   scrape_interval: 15s
   evaluation_interval: 15s
@@ -6,14 +7,14 @@ global:
 rule_files: [alerts.yml]
 
 scrape_configs:
-  # The alert rules know the brokers by the name of this job.
+  # The alert rules depend on this job name.
   - job_name: altair
     static_configs:
       - targets: ["altair-1:8080", "altair-2:8081", "altair-3:8082"]
-        # Tells several clusters apart, in alerts and dashboards.
+        # Distinguishes clusters in alerts and dashboards.
         labels: { cluster: altair }
-    # With tls.mode: required
+    # With `tls.mode: required`, add:
     #   scheme: https
     #   tls_config: { ca_file: ca.crt }
-    # With security.enabled, a user who may describe the cluster
+    # With `security.enabled`, add a user that has the `describe` permission on the cluster:
     #   basic_auth: { username: prometheus, password_file: password }
