@@ -1,6 +1,7 @@
-# Three brokers: `just image`, then `docker compose up -d` (or docker-compose).
-# Clients on this host use 127.0.0.1:7400, :7401, :7402, and those of Kafka 127.0.0.1:9092; health is at http://127.0.0.1:8080/health.
-# For clients on other hosts: ALTAIR_BIND=0.0.0.0 ALTAIR_HOST=<name of this host> docker compose up -d
+# A three-broker cluster. Run `just image`, then `docker compose up -d` (or docker-compose).
+# From this host, gRPC clients connect to 127.0.0.1:7400, :7401 or :7402, and Kafka clients to 127.0.0.1:9092.
+# The health endpoint is http://127.0.0.1:8080/health.
+# To accept clients from other hosts: ALTAIR_BIND=0.0.0.0 ALTAIR_HOST=<name of this host> docker compose up -d
 
 x-altair: &altair
   image: ${ALTAIR_IMAGE:-altair:dev}
@@ -25,7 +26,7 @@ x-environment: &environment
   ALTAIR_CLUSTER__BOOTSTRAP_EXPECT: "3"
   ALTAIR_CLUSTER__METADATA_VOTERS: "3"
   ALTAIR_STORAGE__DATA_DIR: /var/lib/altair
-  # For Kafka's clients in containers of the network `clients`: their bootstrap server is altair-1:9192.
+  # Listener for Kafka clients in containers on the `clients` network. They bootstrap from altair-1:9192.
   ALTAIR_KAFKA__INTERNAL_ADDR: 0.0.0.0:9192
   ALTAIR_TELEMETRY__LOG_FORMAT: json
 
@@ -90,7 +91,8 @@ services:
     networks: [peers, clients]
     volumes: ["altair-3:/var/lib/altair"]
 
-  # `docker compose --profile monitoring up -d` starts it too: alerts and graphs at http://127.0.0.1:9090.
+  # Started only by `docker compose --profile monitoring up -d`. Alerts and graphs are at
+  # http://127.0.0.1:9090.
   prometheus:
     profiles: [monitoring]
     image: ${PROMETHEUS_IMAGE:-prom/prometheus}
@@ -100,8 +102,9 @@ services:
     volumes: ["./deploy/monitoring:/etc/prometheus:ro"]
 
 networks:
-  # The brokers have this one to themselves. It does not shield them: they listen on port 7500 in `clients` too. That port is not
-  # published, but containers in `clients` and this host reach it, so connect nothing there that you do not trust.
+  # Only the brokers use this network, but it does not isolate their peer port: they also listen on port 7500
+  # in `clients`. That port is not published, but this host and the containers in `clients` can reach it, so
+  # attach only trusted containers to `clients`.
   peers:
     internal: true
   clients: {}

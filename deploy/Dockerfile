@@ -1,17 +1,17 @@
-# Builds Altair from source, for people with a registry:
+# Builds Altair from source. Needs access to a container registry for the Rust base image:
 #   docker build -f deploy/Dockerfile -t altair:dev .
-# Without a registry, `just image` builds the same image from a binary made on this machine.
+# Without a registry, `just image` builds the same image from a locally compiled binary.
 FROM rust:1.95-bookworm AS build
 WORKDIR /src
 COPY . .
-# crt-static on the last crate only: dependencies stay those of every other build.
+# crt-static applies only to the final crate, so the dependencies are compiled as in any other build.
 RUN CARGO_PROFILE_RELEASE_STRIP=symbols cargo rustc --release --locked -p altair --bin altair -- -C target-feature=+crt-static \
  && mkdir -p /out/var/lib/altair \
  && cp target/release/altair /out/altair
 
 FROM scratch
 COPY --from=build /out/altair /altair
-# With these a broker knows https endpoints by their certificates.
+# Root certificates, which brokers need to verify HTTPS endpoints.
 COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/ca-certificates.crt
 COPY --from=build --chown=65532:65532 /out/var/lib/altair /var/lib/altair
 USER 65532:65532

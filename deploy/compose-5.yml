@@ -1,5 +1,7 @@
-# Five brokers that survive the loss of any two: docker compose -f deploy/compose-5.yml up -d
-# Clients on this host use 127.0.0.1:7400 to :7404, and those of Kafka 127.0.0.1:9092; health is at http://127.0.0.1:8080/health.
+# A five-broker cluster that tolerates the loss of any two brokers:
+#   docker compose -f deploy/compose-5.yml up -d
+# From this host, gRPC clients connect to 127.0.0.1:7400 to :7404, and Kafka clients to 127.0.0.1:9092.
+# The health endpoint is http://127.0.0.1:8080/health.
 
 x-altair: &altair
   image: ${ALTAIR_IMAGE:-altair:dev}
@@ -24,7 +26,7 @@ x-environment: &environment
   ALTAIR_CLUSTER__BOOTSTRAP_EXPECT: "5"
   ALTAIR_CLUSTER__METADATA_VOTERS: "5"
   ALTAIR_STORAGE__DATA_DIR: /var/lib/altair
-  # For Kafka's clients in containers of the network `clients`: their bootstrap server is altair-1:9192.
+  # Listener for Kafka clients in containers on the `clients` network. They bootstrap from altair-1:9192.
   ALTAIR_KAFKA__INTERNAL_ADDR: 0.0.0.0:9192
   ALTAIR_TELEMETRY__LOG_FORMAT: json
 
@@ -130,8 +132,9 @@ services:
     volumes: ["altair-5:/var/lib/altair"]
 
 networks:
-  # The brokers have this one to themselves. It does not shield them: they listen on port 7500 in `clients` too. That port is not
-  # published, but containers in `clients` and this host reach it, so connect nothing there that you do not trust.
+  # Only the brokers use this network, but it does not isolate their peer port: they also listen on port 7500
+  # in `clients`. That port is not published, but this host and the containers in `clients` can reach it, so
+  # attach only trusted containers to `clients`.
   peers:
     internal: true
   clients: {}

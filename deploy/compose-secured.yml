@@ -1,10 +1,11 @@
-# The same three brokers with TLS and logins:
+# Adds TLS and authentication to the three brokers of docker-compose.yml:
 #   export ALTAIR_ADMIN_PASSWORD=…
 #   docker compose -f docker-compose.yml -f deploy/compose-secured.yml up -d
 #   docker compose cp altair-1:/etc/altair/ca.crt .
 #   ALTAIR_PASSWORD=$ALTAIR_ADMIN_PASSWORD altair-cli --user admin --ca ca.crt topic list
-# The first start makes certificates for localhost, ALTAIR_HOST and the names that other containers use. Their authority's key stays beside
-# them: for brokers on several machines, make them elsewhere with `altair certs create`.
+# The first start generates certificates for localhost, ALTAIR_HOST and the brokers' container names. The CA's
+# private key is stored in the same volume. For brokers on several machines, generate the certificates
+# separately with `altair certs create`.
 
 x-secured: &secured
   depends_on:
@@ -15,7 +16,7 @@ x-secured: &secured
     ALTAIR_TLS__KEY: /etc/altair/broker.key
     ALTAIR_TLS__CA: /etc/altair/ca.crt
     ALTAIR_SECURITY__ENABLED: "true"
-    ALTAIR_SECURITY__ADMIN__PASSWORD: ${ALTAIR_ADMIN_PASSWORD:?is the first user's password}
+    ALTAIR_SECURITY__ADMIN__PASSWORD: ${ALTAIR_ADMIN_PASSWORD:?must be set to the password of the initial admin user}
 
 services:
   certificates:

@@ -1,21 +1,23 @@
 #!/usr/bin/env bash
-# Builds a static `altair` and the image altair:dev FROM scratch. Needs cargo and a Docker engine, no registry.
-# ALTAIR_BINARY takes a static binary that is there already.
+# Builds a static `altair` binary and packages it as the image altair:dev, with no base image. Requires cargo
+# and Docker, but no registry access. Set ALTAIR_BINARY to use a prebuilt static binary.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 target=${CARGO_TARGET_DIR:-target}
 
-# Before 2.34 a static glibc loads libnss_*.so to look names up. The image has none, and its brokers would not find each other.
-libc=$(getconf GNU_LIBC_VERSION 2>/dev/null || true) # "glibc 2.36"; nothing where the system has another library
+# Before version 2.34, a statically linked glibc loads libnss_*.so to resolve host names. The image does not
+# contain those libraries, so its brokers could not find each other.
+libc=$(getconf GNU_LIBC_VERSION 2>/dev/null || true) # for example "glibc 2.36"; empty for other C libraries
 if [[ $libc == glibc\ * ]] && ! printf '2.34\n%s\n' "${libc#glibc }" | sort -VC; then
-  echo "image: with $libc the image could not look up the names of other brokers" >&2
+  echo "image: an image built with $libc cannot resolve the host names of other brokers" >&2
   echo "  try: build it on a system with glibc 2.34 or later, such as Debian 12, Ubuntu 22.04 or RHEL 9" >&2
   exit 1
 fi
 
 binary=${ALTAIR_BINARY:-$target/release/altair}
 if [ -z "${ALTAIR_BINARY:-}" ]; then
-  # The flag is for the last crate alone. Those below it are compiled once more where the workspace uses more of their features.
+  # The flag applies only to the final crate. Dependencies are recompiled only if the workspace build enables
+  # more of their features.
   cargo rustc --release --locked -p altair --bin altair -- -C target-feature=+crt-static
 fi
 context=$target/image
@@ -24,15 +26,15 @@ mkdir -p "$context/data"
 cp "$binary" "$context/altair"
 cp deploy/Dockerfile.scratch "$context/Dockerfile"
 touch "$context/ca-certificates.crt"
-for roots in "${SSL_CERT_FILE:-}" /etc/ssl/certs/ca-certificates.crt /etc/pki/tls/certs/ca-bundle.crt; do
-  if [ -f "$roots" ]; then cp "$roots" "$context/ca-certificates.crt" && break; fi
+for ca_bundle in "${SSL_CERT_FILE:-}" /etc/ssl/certs/ca-certificates.crt /etc/pki/tls/certs/ca-bundle.crt; do
+  if [ -f "$ca_bundle" ]; then cp "$ca_bundle" "$context/ca-certificates.crt" && break; fi
 done
 if [ ! -s "$context/ca-certificates.crt" ]; then
-  echo "image: this system has no root certificates, so brokers of this image can send to no https endpoint" >&2
-  echo "  try: install the package ca-certificates, or set SSL_CERT_FILE" >&2
+  echo "image: no root certificates found, so brokers in this image cannot connect to HTTPS endpoints" >&2
+  echo "  try: install the ca-certificates package, or set SSL_CERT_FILE" >&2
 fi
 if ldd "$context/altair" 2>&1 | grep -qv 'statically linked'; then
-  echo "image: $context/altair is not static:" >&2
+  echo "image: $context/altair is not statically linked:" >&2
   ldd "$context/altair" >&2
   exit 1
 fi

@@ -1,6 +1,8 @@
 #!/usr/bin/env bash
-# Builds target/debian/altair_VERSION_ARCHITECTURE.deb on a Debian or Ubuntu, with both programs. It runs where the C library is as new as
-# here. The same commit and compiler give the same file. ALTAIR_BINARIES names a folder with programs that are there already.
+# Builds target/debian/altair_VERSION_ARCHITECTURE.deb, which contains altair and altair-cli. Run this on
+# Debian or Ubuntu. The package requires a C library at least as new as the build machine's. The build is
+# reproducible for the same commit and compiler. Set ALTAIR_BINARIES to a directory of prebuilt binaries to
+# skip compilation.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 target=${CARGO_TARGET_DIR:-target}
@@ -23,18 +25,18 @@ trap 'rm -rf "$work"' EXIT
 root=$work/root
 doc=$root/usr/share/doc/altair
 
-for program in altair altair-cli; do
-  install -D -m 755 "$binaries/$program" "$root/usr/bin/$program"
-  strip --remove-section=.comment --remove-section=.note "$root/usr/bin/$program"
-  # Its own help is the manual page.
+for binary in altair altair-cli; do
+  install -D -m 755 "$binaries/$binary" "$root/usr/bin/$binary"
+  strip --remove-section=.comment --remove-section=.note "$root/usr/bin/$binary"
+  # Generate the man page from the --help output.
   {
-    echo ".TH ${program^^} 1 \"\" \"Altair $version\""
-    printf '.SH NAME\n%s \\- clustered message broker\n.SH DESCRIPTION\n.nf\n' "$program"
-    COLUMNS=80 "$root/usr/bin/$program" --help | sed 's/\\/\\e/g; s/-/\\-/g; s/^[.'\'']/\\\&&/'
-    printf ".fi\n.SH SEE ALSO\n/usr/share/doc/altair, http://127.0.0.1:8080 while a broker runs\n"
-  } | gzip -9n | install -D -m 644 /dev/stdin "$root/usr/share/man/man1/$program.1.gz"
+    echo ".TH ${binary^^} 1 \"\" \"Altair $version\""
+    printf '.SH NAME\n%s \\- clustered message broker\n.SH DESCRIPTION\n.nf\n' "$binary"
+    COLUMNS=80 "$root/usr/bin/$binary" --help | sed 's/\\/\\e/g; s/-/\\-/g; s/^[.'\'']/\\\&&/'
+    printf ".fi\n.SH SEE ALSO\n/usr/share/doc/altair, http://127.0.0.1:8080 (web console of a running broker)\n"
+  } | gzip -9n | install -D -m 644 /dev/stdin "$root/usr/share/man/man1/$binary.1.gz"
 done
-# The scripts name the program that wrote them.
+# Completion scripts contain the path of the binary that generated them, so strip the staging directory.
 completion() { "$root/usr/bin/altair-cli" completion "$1" | sed "s!$root!!" | install -D -m 644 /dev/stdin "$root/usr/share/$2"; }
 completion bash bash-completion/completions/altair-cli
 completion zsh zsh/vendor-completions/_altair-cli
@@ -50,7 +52,7 @@ for page in install operations troubleshooting config; do gzip -9nc "docs/$page.
   sed -n '5,$p' LICENSE | sed 's/^$/./; s/^/ /'
 } >"$doc/copyright"
 {
-  printf 'altair (%s) unstable; urgency=medium\n\n  * CHANGELOG.md of the source has the changes.\n\n' "$version"
+  printf 'altair (%s) unstable; urgency=medium\n\n  * See CHANGELOG.md in the source repository.\n\n' "$version"
   printf ' -- %s  %s\n' "$maintainer" "$(date -R -d "@$SOURCE_DATE_EPOCH")"
 } | gzip -9n >"$doc/changelog.gz"
 
@@ -59,7 +61,7 @@ install -m 755 deploy/debian/{postinst,prerm,postrm} "$root/DEBIAN"
 echo /etc/altair/altair.yaml >"$root/DEBIAN/conffiles"
 printf 'Source: altair\n\nPackage: altair\nArchitecture: any\n' >"$work/debian/control"
 libraries=$(cd "$work" && dpkg-shlibdeps -O root/usr/bin/altair root/usr/bin/altair-cli | sed 's/^shlibs:Depends=//')
-cat >"$root/DEBIAN/control" <<S
+cat >"$root/DEBIAN/control" <<EOF
 Package: altair
 Version: $version
 Architecture: $architecture
@@ -70,12 +72,13 @@ Recommends: ca-certificates
 Section: net
 Priority: optional
 Description: clustered message broker
- Altair keeps records in topics that are replicated among brokers. A record is
- acknowledged once it is on disk on a majority of them. There are consumer
- groups, work queues and deliveries to HTTP endpoints.
+ Altair stores records in topics that are replicated across brokers. A record
+ is acknowledged once it is on disk on a majority of replicas. Altair supports
+ consumer groups, work queues and webhook delivery.
  .
- This package has the broker, altair, and the command line, altair-cli.
-S
+ This package contains the broker (altair) and the command-line tool
+ (altair-cli).
+EOF
 (cd "$root" && find . -type f ! -path './DEBIAN/*' -printf '%P\0' | sort -z | xargs -0 md5sum >DEBIAN/md5sums)
 package=$target/debian/altair_${version}_$architecture.deb
 dpkg-deb --root-owner-group --build "$root" "$package" >/dev/null

@@ -1,6 +1,6 @@
 # Three brokers: kubectl apply -f deploy/kubernetes/altair.yaml. This is what the chart in deploy/helm/altair makes: `just manifests` writes it.
 ---
-# Nodes are emptied of one broker at a time, and of the next one when it is ready again.
+# Node drains evict one broker at a time, and wait until it is ready again before evicting the next.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
@@ -27,7 +27,7 @@ data:
     node:
       id: ${ALTAIR_NUMBER}
       rack: ${ALTAIR_ZONE:-}
-      # Services send nobody to a broker any more when it leaves.
+      # Gives Services time to stop routing clients to a broker before it shuts down.
       stop_delay_ms: 5s
     cluster:
       name: altair
@@ -48,7 +48,7 @@ data:
     telemetry:
       log_format: json
 ---
-# For clients: any broker tells them where the others are.
+# The bootstrap Service for clients. Any broker returns the addresses of the others.
 apiVersion: v1
 kind: Service
 metadata:
@@ -65,7 +65,8 @@ spec:
     - { name: http, port: 8080, targetPort: http }
     - { name: kafka, port: 9092, targetPort: kafka }
 ---
-# A name for each broker, also while it is not ready: brokers find each other before they are a cluster.
+# A headless Service that gives each broker a DNS name. It includes brokers that are not ready, because they
+# must find each other to form the cluster.
 apiVersion: v1
 kind: Service
 metadata:
@@ -96,9 +97,10 @@ metadata:
 spec:
   serviceName: altair-peers
   replicas: 3
-  # The pod altair-1 is broker 1.
+  # The pod altair-1 runs broker 1.
   ordinals: { start: 1 }
-  # A broker is ready when it hears a majority, so all start together. Updates still go from one to the next.
+  # A broker becomes ready only when it can reach a quorum, so all pods must start in parallel. Rolling
+  # updates still replace one pod at a time.
   podManagementPolicy: Parallel
   selector:
     matchLabels:
@@ -110,10 +112,10 @@ spec:
         app.kubernetes.io/name: altair
         app.kubernetes.io/instance: altair
       annotations:
-        # Another configuration restarts the brokers, one after the other.
-        checksum/config: 0bae4375ded71d498bc90830e9dc9b05a905de2fe0727c28cb65f5a1bf511942
+        # A configuration change triggers a rolling restart.
+        checksum/config: 38bab84da16f7a482bdce66236e746022f0e97cfba98245a17b365ead8e2ff46
     spec:
-      # Five seconds until services know, and twenty in which it hands its leaderships over and flushes.
+      # Shutdown takes 5 s for Services to update, then up to 20 s to transfer leadership and flush data.
       terminationGracePeriodSeconds: 60
       automountServiceAccountToken: false
       enableServiceLinks: false
@@ -146,7 +148,7 @@ spec:
               valueFrom: { fieldRef: { fieldPath: metadata.namespace } }
             - name: ALTAIR_NUMBER
               valueFrom: { fieldRef: { fieldPath: "metadata.labels['apps.kubernetes.io/pod-index']" } }
-            # Empty where the cluster does not tell pods their zone.
+            # Empty if Kubernetes does not label pods with their zone.
             - name: ALTAIR_ZONE
               valueFrom: { fieldRef: { fieldPath: "metadata.labels['topology.kubernetes.io/zone']" } }
           ports:
@@ -154,12 +156,12 @@ spec:
             - { name: http, containerPort: 8080 }
             - { name: kafka, containerPort: 9092 }
             - { name: peer, containerPort: 7500 }
-          # An hour to read its log after a crash.
+          # Allows up to an hour for log recovery after a crash.
           startupProbe:
             httpGet: { path: /health/live, port: http, scheme: HTTP }
             periodSeconds: 2
             failureThreshold: 1800
-          # Only whether the process answers: a restart does not bring a majority back.
+          # Checks only that the process responds, because a restart cannot restore a lost quorum.
           livenessProbe:
             httpGet: { path: /health/live, port: http, scheme: HTTP }
             periodSeconds: 10

@@ -1,4 +1,5 @@
-# Brokers. Three bear the loss of one, five the loss of two. More may come later; fewer needs `altair-cli broker remove` first.
+# Number of brokers. Three tolerate the loss of one broker, and five the loss of two. You can increase this
+# later. Before you decrease it, decommission the brokers with `altair-cli broker remove`.
 replicas: 3
 
 image:
@@ -6,37 +7,41 @@ image:
   tag: dev
   pullPolicy: IfNotPresent
 
-# Anything of docs/config.md, such as { topics: { auto_create: true } }; it goes before what the chart sets.
+# Broker settings from docs/config.md, such as { topics: { auto_create: true } }. They override the settings
+# that the chart generates.
 config: {}
 
 storage:
-  # Of each broker. For more later, see "Expand volumes" in docs/install.md.
+  # Volume size per broker. To increase it later, see "Expand volumes" in docs/install.md.
   size: 100Gi
-  # Empty: the cluster's default. It should be on SSDs, with ext4 or xfs.
+  # The storage class; empty selects the cluster's default. Use SSDs with ext4 or XFS.
   className: ""
 
 resources:
   requests: { cpu: 500m, memory: 2Gi }
   limits: { memory: 2Gi }
 
-# Name of a secret with tls.crt, tls.key and ca.crt, as cert-manager makes them, for *.<release>-peers.<namespace>.svc,
-# <release>.<namespace>.svc, and for servers and clients.
+# Name of a Secret with tls.crt, tls.key and ca.crt, as cert-manager creates it. Setting it enables TLS. The
+# certificate must cover *.<release>-peers.<namespace>.svc and <release>.<namespace>.svc, and must allow both
+# server and client authentication.
 tls:
   secret: ""
 
-# Name of a secret whose `password` is that of the first user, `admin`. With it every request needs a login.
+# Name of a Secret whose `password` key is the password of the initial user, `admin`. Setting it enables
+# authentication for all requests.
 security:
   secret: ""
 
-# More of the pod's specification: nodeSelector, tolerations, imagePullSecrets, another affinity.
+# Additional pod spec fields, such as nodeSelector, tolerations, imagePullSecrets or a custom affinity.
 pod: {}
 
 monitoring:
-  # For the Prometheus operator: a ServiceMonitor and the alert rules.
+  # Creates a ServiceMonitor and a PrometheusRule with the alerts, for the Prometheus Operator.
   enabled: false
-  # Labels by which your Prometheus finds both.
+  # Labels that your Prometheus uses to select the ServiceMonitor and the PrometheusRule.
   labels: {}
-  # Name of a secret with `username` and `password` of a user who may describe the cluster, where logins are needed.
+  # Required with authentication: the name of a Secret with the `username` and `password` of a user that has
+  # the `describe` permission on the cluster.
   secret: ""
-  # Dashboards for the sidecar of Grafana's chart.
+  # Creates a ConfigMap with the dashboards, for the dashboard sidecar of the Grafana chart.
   dashboards: false

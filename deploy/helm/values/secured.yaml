@@ -1,4 +1,4 @@
-# Five brokers with TLS, logins, and all that the operator of Prometheus needs.
+# Five brokers with TLS, authentication and monitoring through the Prometheus Operator.
 replicas: 5
 tls: { secret: altair-tls }
 security: { secret: altair-admin }

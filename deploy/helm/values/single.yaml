@@ -1,4 +1,4 @@
-# One broker, to try things.
+# A single broker for evaluation.
 replicas: 1
 storage: { size: 5Gi }
 resources:

@@ -7,7 +7,7 @@ app.kubernetes.io/name: altair
 app.kubernetes.io/instance: {{ .Release.Name }}
 {{- end }}
 
-{{- /* The first brokers: they begin the cluster, and those that come later find it through them. */}}
+{{- /* The seed brokers bootstrap the cluster, and brokers that are added later join through them. */}}
 {{- define "altair.seeds" -}}
 {{- $name := include "altair.name" . }}
 {{- range $number := untilStep 1 (int (add1 (min 3 .Values.replicas))) 1 }}
@@ -19,7 +19,7 @@ app.kubernetes.io/instance: {{ .Release.Name }}
 node:
   id: ${ALTAIR_NUMBER}
   rack: ${ALTAIR_ZONE:-}
-  # Services send nobody to a broker any more when it leaves.
+  # Gives Services time to stop routing clients to a broker before it shuts down.
   stop_delay_ms: 5s
 cluster:
   name: {{ include "altair.name" . }}
@@ -51,7 +51,7 @@ security:
 {{- end }}
 {{- end }}
 
-{{- /* The bytes of a size: Kubernetes keeps 1024Gi as 1Ti. */ -}}
+{{- /* Converts a quantity to bytes for comparison, because Kubernetes normalizes 1024Gi to 1Ti. */ -}}
 {{- define "altair.bytes" -}}
 {{- $unit := regexFind "[A-Za-z]*$" . }}
 {{- $bytes := trimSuffix $unit . | float64 }}

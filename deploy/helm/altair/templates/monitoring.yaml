@@ -7,7 +7,7 @@ metadata:
     {{- include "altair.labels" . | nindent 4 }}
     {{- with .Values.monitoring.labels }}{{ toYaml . | nindent 4 }}{{ end }}
 spec:
-  # The alert rules know the brokers as the job `altair`.
+  # The alert rules expect the job name `altair`.
   jobLabel: app.kubernetes.io/name
   selector:
     matchLabels:

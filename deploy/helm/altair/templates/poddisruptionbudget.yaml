@@ -1,4 +1,4 @@
-# Nodes are emptied of one broker at a time, and of the next one when it is ready again.
+# Node drains evict one broker at a time, and wait until it is ready again before evicting the next.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:

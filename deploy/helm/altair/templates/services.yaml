@@ -1,4 +1,4 @@
-# For clients: any broker tells them where the others are.
+# The bootstrap Service for clients. Any broker returns the addresses of the others.
 apiVersion: v1
 kind: Service
 metadata:
@@ -11,7 +11,8 @@ spec:
     - { name: http, port: 8080, targetPort: http }
     - { name: kafka, port: 9092, targetPort: kafka }
 ---
-# A name for each broker, also while it is not ready: brokers find each other before they are a cluster.
+# A headless Service that gives each broker a DNS name. It includes brokers that are not ready, because they
+# must find each other to form the cluster.
 apiVersion: v1
 kind: Service
 metadata:

@@ -1,10 +1,10 @@
-{{- /* Kubernetes refuses another size in a StatefulSet that is there, and does not say what to do. */ -}}
+{{- /* Kubernetes rejects a new volume size in an existing StatefulSet, so fail early with instructions. */ -}}
 {{- $name := include "altair.name" . }}
 {{- with lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
 {{- $size := (index .spec.volumeClaimTemplates 0).spec.resources.requests.storage }}
 {{- if ne (include "altair.bytes" $size) (include "altair.bytes" $.Values.storage.size) }}
-{{- $ask := printf "{\"spec\":{\"resources\":{\"requests\":{\"storage\":\"%s\"}}}}" $.Values.storage.size }}
-{{- fail (printf "storage.size is %s, and the brokers' volumes have %s. Enlarge the volume of each broker, let the StatefulSet go without its pods, and repeat this:\n\n  kubectl -n %s patch pvc data-%s-1 -p '%s'    # and those of the other brokers\n  kubectl -n %s delete statefulset %s --cascade=orphan" $.Values.storage.size $size $.Release.Namespace $name $ask $.Release.Namespace $name) }}
+{{- $patch := printf "{\"spec\":{\"resources\":{\"requests\":{\"storage\":\"%s\"}}}}" $.Values.storage.size }}
+{{- fail (printf "storage.size is %s, but the existing volumes are %s. Expand each broker's volume, delete the StatefulSet while keeping its pods, then run this upgrade again:\n\n  kubectl -n %s patch pvc data-%s-1 -p '%s'    # repeat for each broker\n  kubectl -n %s delete statefulset %s --cascade=orphan" $.Values.storage.size $size $.Release.Namespace $name $patch $.Release.Namespace $name) }}
 {{- end }}
 {{- end }}
 {{- $scheme := empty .Values.tls.secret | ternary "HTTP" "HTTPS" }}
@@ -16,9 +16,10 @@ metadata:
 spec:
   serviceName: {{ include "altair.name" . }}-peers
   replicas: {{ .Values.replicas }}
-  # The pod {{ include "altair.name" . }}-1 is broker 1.
+  # The pod {{ include "altair.name" . }}-1 runs broker 1.
   ordinals: { start: 1 }
-  # A broker is ready when it hears a majority, so all start together. Updates still go from one to the next.
+  # A broker becomes ready only when it can reach a quorum, so all pods must start in parallel. Rolling
+  # updates still replace one pod at a time.
   podManagementPolicy: Parallel
   selector:
     matchLabels: {{- include "altair.labels" . | nindent 6 }}
@@ -26,10 +27,10 @@ spec:
     metadata:
       labels: {{- include "altair.labels" . | nindent 8 }}
       annotations:
-        # Another configuration restarts the brokers, one after the other.
+        # A configuration change triggers a rolling restart.
         checksum/config: {{ include (print $.Template.BasePath "/config.yaml") . | sha256sum }}
     spec:
-      # Five seconds until services know, and twenty in which it hands its leaderships over and flushes.
+      # Shutdown takes 5 s for Services to update, then up to 20 s to transfer leadership and flush data.
       terminationGracePeriodSeconds: 60
       automountServiceAccountToken: false
       enableServiceLinks: false
@@ -65,7 +66,7 @@ spec:
               valueFrom: { fieldRef: { fieldPath: metadata.namespace } }
             - name: ALTAIR_NUMBER
               valueFrom: { fieldRef: { fieldPath: "metadata.labels['apps.kubernetes.io/pod-index']" } }
-            # Empty where the cluster does not tell pods their zone.
+            # Empty if Kubernetes does not label pods with their zone.
             - name: ALTAIR_ZONE
               valueFrom: { fieldRef: { fieldPath: "metadata.labels['topology.kubernetes.io/zone']" } }
             {{- with .Values.security.secret }}
@@ -77,12 +78,12 @@ spec:
             - { name: http, containerPort: 8080 }
             - { name: kafka, containerPort: 9092 }
             - { name: peer, containerPort: 7500 }
-          # An hour to read its log after a crash.
+          # Allows up to an hour for log recovery after a crash.
           startupProbe:
             httpGet: { path: /health/live, port: http, scheme: {{ $scheme }} }
             periodSeconds: 2
             failureThreshold: 1800
-          # Only whether the process answers: a restart does not bring a majority back.
+          # Checks only that the process responds, because a restart cannot restore a lost quorum.
           livenessProbe:
             httpGet: { path: /health/live, port: http, scheme: {{ $scheme }} }
             periodSeconds: 10
