@@ -1,4 +1,4 @@
-"""Producers and consumers that behave as it is wanted."""
+"""Background Kafka producers and consumers with configurable behavior."""
 
 import itertools
 import time
@@ -6,20 +6,20 @@ from collections.abc import Callable, Iterator
 
 from confluent_kafka import Consumer, KafkaException, Message, Producer
 
-from cluster import Cluster, Work
+from cluster import BackgroundThreads, Cluster
 
 Handler = Callable[[Message], None]
 Settings = dict[str, str | int | float | bool]
 
 
-def numbers() -> Iterator[str | None]:
-    """Keys of which none comes twice."""
+def unique_keys() -> Iterator[str | None]:
+    """Return an endless sequence of distinct keys."""
     return map(str, itertools.count())
 
 
 def produce(
     cluster: Cluster,
-    work: Work,
+    threads: BackgroundThreads,
     topic: str,
     rate: Callable[[], float],
     keys: Iterator[str | None] | None = None,
@@ -27,71 +27,71 @@ def produce(
     partition: int = -1,
     settings: Settings | None = None,
 ) -> None:
-    """Write records at a rate that may change."""
+    """Produce records in the background. `rate` returns the current records per second."""
 
     def write() -> None:
-        known: Settings = {"bootstrap.servers": cluster.addresses("kafka"), "client.id": topic}
-        producer = Producer({**known, **(settings or {})})
-        own, value = keys or numbers(), b"x" * size
-        while not work.over.wait(0.1):
+        defaults: Settings = {"bootstrap.servers": cluster.addresses("kafka"), "client.id": topic}
+        producer = Producer({**defaults, **(settings or {})})
+        key_source, value = keys or unique_keys(), b"x" * size
+        while not threads.stopped.wait(0.1):
             for _ in range(max(1, round(rate() / 10))):
                 if len(producer) < 50_000:
-                    producer.produce(topic, value, next(own), partition=partition)
+                    producer.produce(topic, value, next(key_source), partition=partition)
             producer.poll(0)
         producer.purge()
 
-    work.begin(write)
+    threads.spawn(write)
 
 
 def consume(
     cluster: Cluster,
-    work: Work,
+    threads: BackgroundThreads,
     group: str,
     topic: str,
     handle: Handler = lambda message: None,
-    client: str = "worker",
+    client_id: str = "worker",
     commits: bool = True,
-    lives: float = 1e9,
+    lifetime_s: float = 1e9,
     settings: Settings | None = None,
 ) -> None:
-    """Read as a member of a group; it dies after so many seconds, or with its handler, and comes again."""
+    """Consume as a group member in the background, restarting after `lifetime_s` or a handler error."""
 
-    def live() -> None:
-        known: Settings = {
+    def run_session() -> None:
+        defaults: Settings = {
             "bootstrap.servers": cluster.addresses("kafka"),
             "group.id": group,
-            "client.id": client,
+            "client.id": client_id,
             "auto.offset.reset": "earliest",
             "enable.auto.commit": False,
             "session.timeout.ms": 6000,
             "heartbeat.interval.ms": 500,
             **(settings or {}),
         }
-        consumer = Consumer(known)
+        consumer = Consumer(defaults)
         consumer.subscribe([topic])
-        until, committed = time.monotonic() + lives, time.monotonic()
+        deadline, last_commit = time.monotonic() + lifetime_s, time.monotonic()
         try:
-            while not work.over.is_set() and time.monotonic() < until:
+            while not threads.stopped.is_set() and time.monotonic() < deadline:
                 message = consumer.poll(0.2)
                 if message is None or message.error():
                     continue
                 handle(message)
-                if commits and time.monotonic() - committed > 0.5:
+                if commits and time.monotonic() - last_commit > 0.5:
                     consumer.commit(asynchronous=False)
-                    committed = time.monotonic()
+                    last_commit = time.monotonic()
         except (ValueError, KafkaException):
-            # The handler, or the cluster.
-            work.over.wait(0.2)
+            # The handler raised an error, or a Kafka call failed. Restart after a short backoff.
+            threads.stopped.wait(0.2)
         finally:
             consumer.close()
 
     def run() -> None:
-        while not work.over.is_set():
-            live()
+        while not threads.stopped.is_set():
+            run_session()
 
-    work.begin(run)
+    threads.spawn(run)
 
 
-def sleeps(seconds: float) -> Handler:
-    """Take so long for each record."""
+def sleeping_handler(seconds: float) -> Handler:
+    """Return a handler that takes `seconds` per record."""
     return lambda message: time.sleep(seconds)

@@ -1,9 +1,9 @@
-"""Makes situations on real clusters, and asks for their cause: it must come first.
+"""Reproduces problems on real clusters and checks that `altair-cli explain` ranks the right cause first.
 
-    run_scenarios.py [--save FOLDER] [NAME …]
+    run_scenarios.py [--save DIR] [NAME ...]
 
-What was known then is explained once more out of a bundle; with --save it is kept, for tests without
-a cluster.
+Each problem is also explained offline from a debug bundle. With --save, the facts from the bundle are stored
+as fixtures for the tests that run without a cluster.
 """
 
 import argparse
@@ -17,113 +17,113 @@ from pathlib import Path
 import broker_scenarios
 import workload_scenarios
 from clients import consume, produce
-from cluster import BIN, Cluster, Work
+from cluster import BIN_DIR, BackgroundThreads, Cluster
 
-PATIENCE = 150
-
-
-def first(answer: dict[str, list[dict[str, str]]]) -> str:
-    """Name the first cause."""
-    return answer["causes"][0]["code"] if answer["causes"] else "nothing"
+TIMEOUT_S = 150
 
 
-def saved(cluster: Cluster, name: str, subject: tuple[str, ...], folder: Path | None) -> str:
-    """Explain the same out of a bundle."""
-    with tempfile.TemporaryDirectory() as place:
-        bundle = Path(place) / "bundle.tar.gz"
+def top_cause(explanation: dict[str, list[dict[str, str]]]) -> str:
+    """Return the code of the highest-ranked cause."""
+    return explanation["causes"][0]["code"] if explanation["causes"] else "none"
+
+
+def explain_from_bundle(cluster: Cluster, name: str, subject: tuple[str, ...], save_dir: Path | None) -> str:
+    """Explain the subject from a debug bundle and return the top cause. Optionally save the facts."""
+    with tempfile.TemporaryDirectory() as temp_dir:
+        bundle = Path(temp_dir) / "bundle.tar.gz"
         cluster.cli("debug", "bundle", "--out", str(bundle))
-        again = subprocess.run(
-            [BIN / "altair-cli", "explain", *subject, "--facts", bundle, "-o", "json"],
+        offline = subprocess.run(
+            [BIN_DIR / "altair-cli", "explain", *subject, "--facts", bundle, "-o", "json"],
             capture_output=True,
             text=True,
             check=False,
         )
-        if again.returncode not in (0, 10):
-            return again.stderr
-        if folder is not None:
-            subprocess.run(["tar", "-xzf", bundle, "-C", place], check=True)
-            facts = json.loads(next(Path(place).glob("*/facts.json")).read_text())
+        if offline.returncode not in (0, 10):
+            return offline.stderr
+        if save_dir is not None:
+            subprocess.run(["tar", "-xzf", bundle, "-C", temp_dir], check=True)
+            facts = json.loads(next(Path(temp_dir).glob("*/facts.json")).read_text())
             test = {"explain": list(subject), "expect": name, "facts": facts}
-            (folder / f"{name}.json").write_text(json.dumps(test, separators=(",", ":")) + "\n")
-        return first(json.loads(again.stdout))
+            (save_dir / f"{name}.json").write_text(json.dumps(test, separators=(",", ":")) + "\n")
+        return top_cause(json.loads(offline.stdout))
 
 
-def ask(cluster: Cluster, name: str, subject: tuple[str, ...], folder: Path | None) -> bool:
-    """Ask until the right cause comes first, twice in a row."""
-    until, right, answer = time.monotonic() + PATIENCE, 0, {}
-    begun = time.monotonic()
-    while time.monotonic() < until and right < 2:
-        answer = cluster.explain(*subject)
-        right = right + 1 if first(answer) == name else 0
+def check_top_cause(cluster: Cluster, name: str, subject: tuple[str, ...], save_dir: Path | None) -> bool:
+    """Poll `explain` until the expected cause ranks first twice in a row, then confirm it offline."""
+    deadline, matches, explanation = time.monotonic() + TIMEOUT_S, 0, {}
+    started_at = time.monotonic()
+    while time.monotonic() < deadline and matches < 2:
+        explanation = cluster.explain(*subject)
+        matches = matches + 1 if top_cause(explanation) == name else 0
         time.sleep(1)
-    took = time.monotonic() - begun
-    again = saved(cluster, name, subject, folder) if right == 2 else "-"
-    good = right == 2 and again == name
-    told = [f"{cause['code']} ({cause['share']}): {cause['text']}" for cause in answer["causes"][:3]]
+    elapsed = time.monotonic() - started_at
+    offline = explain_from_bundle(cluster, name, subject, save_dir) if matches == 2 else "-"
+    passed = matches == 2 and offline == name
+    causes = [f"{cause['code']} ({cause['share']}): {cause['text']}" for cause in explanation["causes"][:3]]
     print(
-        f"{'ok  ' if good else 'FAIL'} {name:18} after {took:4.0f} s; out of a bundle: {again}\n       "
-        + "\n       ".join(told),
+        f"{'ok  ' if passed else 'FAIL'} {name:18} after {elapsed:4.0f} s; offline: {offline}\n       "
+        + "\n       ".join(causes),
         flush=True,
     )
-    return good
+    return passed
 
 
-def healthy(cluster: Cluster) -> bool:
-    """Nothing may be wrong with a cluster that has enough to do."""
-    groups_and_topics = [("cluster",), ("group", "healthy"), ("topic", "healthy")]
-    answers = [cluster.explain(*subject) for subject in groups_and_topics for _ in range(3)]
-    wrong = [cause for answer in answers for cause in answer["causes"]]
-    print(f"{'FAIL' if wrong else 'ok  '} healthy            {wrong[:2] or ''}", flush=True)
-    return not wrong
+def check_healthy(cluster: Cluster) -> bool:
+    """Check that `explain` reports no causes for a healthy cluster under load."""
+    subjects = [("cluster",), ("group", "healthy"), ("topic", "healthy")]
+    explanations = [cluster.explain(*subject) for subject in subjects for _ in range(3)]
+    false_causes = [cause for explanation in explanations for cause in explanation["causes"]]
+    print(f"{'FAIL' if false_causes else 'ok  '} healthy            {false_causes[:2] or ''}", flush=True)
+    return not false_causes
 
 
-def of_groups(wanted: Callable[[str], bool], folder: Path | None) -> list[bool]:
-    """Let all situations of groups happen at once, beside one group that does well."""
-    chosen = [
-        (play, kind)
-        for play, kind in workload_scenarios.SITUATIONS
-        if wanted(play.__name__.replace("_", "-"))
+def run_workload_scenarios(is_selected: Callable[[str], bool], save_dir: Path | None) -> list[bool]:
+    """Run the selected workload scenarios concurrently, together with one healthy group."""
+    selected = [
+        (scenario, kind)
+        for scenario, kind in workload_scenarios.SCENARIOS
+        if is_selected(scenario.__name__.replace("_", "-"))
     ]
-    with Cluster() as cluster, Work() as work:
+    with Cluster() as cluster, BackgroundThreads() as threads:
         results = []
-        if wanted("healthy"):
+        if is_selected("healthy"):
             cluster.cli("topic", "create", "healthy", "--partitions", "6")
-            produce(cluster, work, "healthy", lambda: 400)
-            consume(cluster, work, "healthy", "healthy")
+            produce(cluster, threads, "healthy", lambda: 400)
+            consume(cluster, threads, "healthy", "healthy")
             time.sleep(20)
-            results.append(healthy(cluster))
-        for play, _ in chosen:
-            cluster.cli("topic", "create", play.__name__.replace("_", "-"), "--partitions", "3")
-            play(cluster, work)
-        for play, kind in chosen:
-            name = play.__name__.replace("_", "-")
-            results.append(ask(cluster, name, (kind, name), folder))
+            results.append(check_healthy(cluster))
+        for scenario, _ in selected:
+            cluster.cli("topic", "create", scenario.__name__.replace("_", "-"), "--partitions", "3")
+            scenario(cluster, threads)
+        for scenario, kind in selected:
+            name = scenario.__name__.replace("_", "-")
+            results.append(check_top_cause(cluster, name, (kind, name), save_dir))
         return results
 
 
 def main() -> None:
-    """Play what was asked for, or all."""
+    """Run the scenarios named on the command line, or all of them."""
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     parser.add_argument("names", nargs="*", metavar="NAME")
-    parser.add_argument("--save", type=Path, metavar="FOLDER")
+    parser.add_argument("--save", type=Path, metavar="DIR")
     options = parser.parse_args()
 
-    def wanted(name: str) -> bool:
+    def is_selected(name: str) -> bool:
         return not options.names or name in options.names
 
     results = []
-    if any(wanted(play.__name__.replace("_", "-")) for play, _ in workload_scenarios.SITUATIONS) or wanted(
-        "healthy"
-    ):
-        results += of_groups(wanted, options.save)
-    for situation in broker_scenarios.SITUATIONS:
-        name = situation.__name__.replace("_", "-")
-        if wanted(name):
-            with situation() as (cluster, subject):
-                results.append(ask(cluster, name, subject, options.save))
-    print(f"{sum(results)} of {len(results)} have the right cause first")
+    if any(
+        is_selected(scenario.__name__.replace("_", "-")) for scenario, _ in workload_scenarios.SCENARIOS
+    ) or is_selected("healthy"):
+        results += run_workload_scenarios(is_selected, options.save)
+    for scenario in broker_scenarios.SCENARIOS:
+        name = scenario.__name__.replace("_", "-")
+        if is_selected(name):
+            with scenario() as (cluster, subject):
+                results.append(check_top_cause(cluster, name, subject, options.save))
+    print(f"{sum(results)} of {len(results)} scenarios ranked the expected cause first")
     raise SystemExit(0 if all(results) else 1)
 
 

@@ -1,4 +1,4 @@
-<!-- What `oracle` runs: a whole Kafka, and the classes behind Kafka's own command-line tools. -->
+<!-- Dependencies of the `oracle` script: the Apache Kafka broker and its command-line tools. -->
 <project>
   <modelVersion>4.0.0</modelVersion>
   <groupId>altair</groupId>

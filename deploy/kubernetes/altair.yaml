@@ -1,4 +1,4 @@
-# Three brokers: kubectl apply -f deploy/kubernetes/altair.yaml. This is what the chart in deploy/helm/altair makes: `just manifests` writes it.
+# A three-broker cluster: kubectl apply -f deploy/kubernetes/altair.yaml. Generated from the chart in deploy/helm/altair by `just manifests`.
 ---
 # Node drains evict one broker at a time, and wait until it is ready again before evicting the next.
 apiVersion: policy/v1

@@ -1,5 +1,5 @@
-<!-- `mvn -Dkafka.version=3.9.2 -Dbuild=FOLDER compile dependency:copy-dependencies` takes another version of the client;
-     `-Dlibrary=kafka-streams -Dsources=streams` builds the program for Kafka Streams. -->
+<!-- `mvn -Dkafka.version=3.9.2 -Dbuild=FOLDER compile dependency:copy-dependencies` builds against another client version.
+     `-Dlibrary=kafka-streams -Dsources=streams` builds the Kafka Streams test instead. -->
 <project>
   <modelVersion>4.0.0</modelVersion>
   <groupId>altair</groupId>

@@ -1,21 +1,26 @@
-// Writes and reads with @platformatic/kafka.
+// Runs the produce and consume scenario with @platformatic/kafka.
 import { setTimeout as sleep } from "node:timers/promises";
 import { Admin, Consumer, Producer, stringDeserializers, stringSerializers } from "@platformatic/kafka";
-import { PARTITIONS, tell } from "./scenario.js";
+import { PARTITIONS, runMain } from "./scenario.js";
 
-await tell(async (story) => {
-  const { topic, group: groupId } = story;
-  const client = { clientId: "altair-test", bootstrapBrokers: story.brokers, retryDelay: 250 };
-  const admin = new Admin(client);
+await runMain(async (scenario) => {
+  const { topic, group: groupId } = scenario;
+  const baseConfig = { clientId: "altair-test", bootstrapBrokers: scenario.brokers, retryDelay: 250 };
+  const admin = new Admin(baseConfig);
   await admin.createTopics({ topics: [topic], partitions: PARTITIONS, replicas: -1 });
-  const plain = new Producer({ ...client, serializers: stringSerializers, autocreateTopics: true });
-  await plain.send({ messages: [{ topic: `${topic}-plain`, value: "as the client comes" }] });
-  await plain.close();
-  const producer = new Producer({ ...client, serializers: stringSerializers, idempotent: true, compression: "lz4" });
-  const consumer = new Consumer({ ...client, groupId, deserializers: stringDeserializers });
-  const reading = read(story, consumer).catch((error) => story.fail(error));
-  await story.play(
-    (records) => write(story, producer, records),
+  const defaultProducer = new Producer({ ...baseConfig, serializers: stringSerializers, autocreateTopics: true });
+  await defaultProducer.send({ messages: [{ topic: `${topic}-plain`, value: "default settings" }] });
+  await defaultProducer.close();
+  const producer = new Producer({
+    ...baseConfig,
+    serializers: stringSerializers,
+    idempotent: true,
+    compression: "lz4",
+  });
+  const consumer = new Consumer({ ...baseConfig, groupId, deserializers: stringDeserializers });
+  const consuming = consume(scenario, consumer).catch((error) => scenario.fail(error));
+  await scenario.run(
+    (records) => produce(scenario, producer, records),
     (offsets) =>
       consumer.commit({
         offsets: [...offsets].map(([partition, offset]) => ({
@@ -27,52 +32,58 @@ await tell(async (story) => {
       }),
   );
   const partitions = Array.from({ length: PARTITIONS }, (_, partition) => partition);
-  const stored = await consumer.listCommittedOffsets({ topics: [{ topic, partitions }] });
-  story.finish((stored.get(topic) ?? []).map((offset, partition) => [partition, Math.max(Number(offset), 0)]));
+  const committed = await consumer.listCommittedOffsets({ topics: [{ topic, partitions }] });
+  scenario.verifyOffsets(
+    (committed.get(topic) ?? []).map((offset, partition) => [partition, Math.max(Number(offset), 0)]),
+  );
   await consumer.close(true);
-  await Promise.all([reading, producer.close(), admin.close()]);
+  await Promise.all([consuming, producer.close(), admin.close()]);
 });
 
-/** Sends records until the brokers have them; they keep their sequence numbers. The client goes on asking a dead leader until it is told to forget
- * who leads, and may wait for its answer for ever.
- * @param {import("./scenario.js").Story} story
+/**
+ * Retries until the records are acknowledged; they keep their sequence numbers. The client keeps sending to a
+ * dead leader until its metadata is cleared, and may wait forever for a response.
+ * @param {import("./scenario.js").Scenario} scenario
  * @param {Producer<string, string, string, string>} producer
  * @param {{ key: string, value: string }[]} records
  */
-async function write(story, producer, records) {
-  const messages = records.map((record) => ({ topic: story.topic, ...record }));
+async function produce(scenario, producer, records) {
+  const messages = records.map((record) => ({ topic: scenario.topic, ...record }));
   for (;;) {
     try {
-      await Promise.race([producer.send({ messages }), silence()]);
+      await Promise.race([producer.send({ messages }), responseTimeout()]);
       return;
     } catch (error) {
-      story.forgive(error);
+      scenario.throwUnlessRetriable(error);
       producer.clearMetadata();
     }
   }
 }
 
-async function silence() {
+async function responseTimeout() {
   await sleep(10_000, undefined, { ref: false });
-  throw new Error("no answer for ten seconds");
+  throw new Error("no response within 10 seconds");
 }
 
-/** Reads until the consumer is closed. A stream ends when a leader dies; the next one goes on after what is committed.
- * @param {import("./scenario.js").Story} story
+/**
+ * Consumes until the consumer is closed. A stream ends when a leader dies, and the next stream resumes from
+ * the committed offsets.
+ * @param {import("./scenario.js").Scenario} scenario
  * @param {Consumer<string, string, string, string>} consumer
  */
-async function read(story, consumer) {
+async function consume(scenario, consumer) {
   while (!consumer.closed) {
     try {
       const stream = await consumer.consume({
-        topics: [story.topic],
+        topics: [scenario.topic],
         autocommit: false,
         mode: "committed",
         fallbackMode: "earliest",
       });
-      for await (const { partition, offset, key, value } of stream) story.saw(partition, Number(offset), key, value);
+      for await (const { partition, offset, key, value } of stream)
+        scenario.onRecord(partition, Number(offset), key, value);
     } catch (error) {
-      story.forgive(error);
+      scenario.throwUnlessRetriable(error);
       consumer.clearMetadata();
     }
   }

@@ -1,48 +1,50 @@
-"""Writes and reads with aiokafka."""
+"""Runs the produce and consume scenario with aiokafka."""
 
 import asyncio
 
 from aiokafka import AIOKafkaConsumer, AIOKafkaProducer, TopicPartition
 from aiokafka.admin import AIOKafkaAdminClient, NewTopic
 
-from scenario import PARTITIONS, Story, tell
+from scenario import PARTITIONS, Scenario, run_main
 
 
-async def play(story: Story) -> str:
-    """Play the story."""
-    admin = AIOKafkaAdminClient(bootstrap_servers=story.bootstrap)
+async def run(scenario: Scenario) -> str:
+    """Run the scenario and return its summary."""
+    admin = AIOKafkaAdminClient(bootstrap_servers=scenario.bootstrap)
     await admin.start()
-    await admin.create_topics([NewTopic(story.topic, PARTITIONS, -1, {})])
+    await admin.create_topics([NewTopic(scenario.topic, PARTITIONS, -1, {})])
     await admin.close()
-    async with AIOKafkaProducer(bootstrap_servers=story.bootstrap) as plain:
-        await plain.send_and_wait(f"{story.topic}-plain", b"as the client comes")
+    async with AIOKafkaProducer(bootstrap_servers=scenario.bootstrap) as default_producer:
+        await default_producer.send_and_wait(f"{scenario.topic}-plain", b"default settings")
     producer = AIOKafkaProducer(
-        bootstrap_servers=story.bootstrap, enable_idempotence=True, compression_type="gzip"
+        bootstrap_servers=scenario.bootstrap, enable_idempotence=True, compression_type="gzip"
     )
     consumer = AIOKafkaConsumer(
-        story.topic,
-        bootstrap_servers=story.bootstrap,
-        group_id=story.group,
+        scenario.topic,
+        bootstrap_servers=scenario.bootstrap,
+        group_id=scenario.group,
         auto_offset_reset="earliest",
         enable_auto_commit=False,
     )
     async with producer, consumer:
-        for numbers in story.stages():
-            receipts = []
+        for numbers in scenario.stages():
+            deliveries = []
             for number in numbers:
-                receipts.append(await producer.send(story.topic, str(number).encode(), story.key(number)))
-                await asyncio.sleep(story.pause())
-            await asyncio.gather(*receipts)
-            while story.reading():
+                deliveries.append(
+                    await producer.send(scenario.topic, str(number).encode(), scenario.key(number))
+                )
+                await asyncio.sleep(scenario.produce_delay())
+            await asyncio.gather(*deliveries)
+            while scenario.should_poll():
                 for messages in (await consumer.getmany(timeout_ms=100)).values():
                     for message in messages:
-                        story.saw(message.partition, message.offset, message.key, message.value)
+                        scenario.on_record(message.partition, message.offset, message.key, message.value)
             await consumer.commit()
         committed = {}
         for partition in range(PARTITIONS):
-            committed[partition] = await consumer.committed(TopicPartition(story.topic, partition)) or 0
-    return story.finish(committed)
+            committed[partition] = await consumer.committed(TopicPartition(scenario.topic, partition)) or 0
+    return scenario.verify_offsets(committed)
 
 
 if __name__ == "__main__":
-    tell(lambda story: asyncio.run(play(story)))
+    run_main(lambda scenario: asyncio.run(run(scenario)))

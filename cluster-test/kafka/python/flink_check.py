@@ -1,7 +1,6 @@
-"""Writes numbers for a job of Flink that copies them in transactions: each copy must be there once.
+"""Produces numbers for a Flink job that copies them in transactions, and checks that each is copied once.
 
-A broker is killed between two lots of numbers, and started again, `KILLS` times: once unless the
-environment says otherwise.
+A broker is killed and restarted between stages. The `KILLS` environment variable sets how often (default 1).
 """
 
 import os
@@ -9,36 +8,39 @@ import os
 from confluent_kafka import Producer
 from confluent_kafka.admin import AdminClient, NewTopic
 
-from confluent_client import written
-from scenario import Story, tell
-from transactional_copy import PARTITIONS, check
+from confluent_client import raise_on_delivery_error
+from scenario import Scenario, run_main
+from transactional_copy import PARTITIONS, assert_exactly_once
 
-LOT = 1000
+RECORDS_PER_STAGE = 1000
 
 
-def play(story: Story) -> str:
-    """Write numbers while brokers die, and count their copies."""
-    brokers: dict[str, str | int | float | bool] = {"bootstrap.servers": story.bootstrap}
-    admin, target = AdminClient(brokers), f"{story.topic}-copies"
-    topics = [NewTopic(name, PARTITIONS) for name in (target, story.topic)]
-    for made in admin.create_topics(topics).values():
-        made.result()
-    producer = Producer({**brokers, "acks": "all", "enable.idempotence": True})
-    kills, numbers = int(os.environ.get("KILLS", "1")), 0
+def run(scenario: Scenario) -> str:
+    """Produce numbers while brokers are killed, then check the copies."""
+    base_config: dict[str, str | int | float | bool] = {"bootstrap.servers": scenario.bootstrap}
+    admin, target = AdminClient(base_config), f"{scenario.topic}-copies"
+    topics = [NewTopic(name, PARTITIONS) for name in (target, scenario.topic)]
+    for future in admin.create_topics(topics).values():
+        future.result()
+    producer = Producer({**base_config, "acks": "all", "enable.idempotence": True})
+    kills, produced = int(os.environ.get("KILLS", "1")), 0
     for _ in range(kills):
-        for wish in ("kill", "start"):
-            for number in range(numbers, numbers + LOT):
+        for action in ("kill", "start"):
+            for number in range(produced, produced + RECORDS_PER_STAGE):
                 producer.produce(
-                    story.topic, str(number).encode(), partition=number % PARTITIONS, on_delivery=written
+                    scenario.topic,
+                    str(number).encode(),
+                    partition=number % PARTITIONS,
+                    on_delivery=raise_on_delivery_error,
                 )
                 producer.poll(0.002)
-            numbers += LOT
-            story.ask(wish)
+            produced += RECORDS_PER_STAGE
+            scenario.request(action)
             producer.flush()
-            story.wait()
-    check(brokers, target, numbers)
-    return f"{numbers} numbers copied once each, in {kills} kills"
+            scenario.wait_for_runner()
+    assert_exactly_once(base_config, target, produced)
+    return f"{produced} numbers copied exactly once, with {kills} broker kills"
 
 
 if __name__ == "__main__":
-    tell(play)
+    run_main(run)

@@ -1,46 +1,46 @@
-"""Writes and reads with kafka-python."""
+"""Runs the produce and consume scenario with kafka-python."""
 
 import time
 
 from kafka import KafkaConsumer, KafkaProducer, TopicPartition
 from kafka.admin import KafkaAdminClient, NewTopic
 
-from scenario import PARTITIONS, Story, tell
+from scenario import PARTITIONS, Scenario, run_main
 
 
-def play(story: Story) -> str:
-    """Play the story."""
-    brokers = story.bootstrap.split(",")
-    KafkaAdminClient(bootstrap_servers=brokers).create_topics([NewTopic(story.topic, PARTITIONS, -1)])
-    plain = KafkaProducer(bootstrap_servers=brokers)
-    plain.send(f"{story.topic}-plain", b"as the client comes").get(timeout=60)
-    plain.close()
+def run(scenario: Scenario) -> str:
+    """Run the scenario and return its summary."""
+    brokers = scenario.bootstrap.split(",")
+    KafkaAdminClient(bootstrap_servers=brokers).create_topics([NewTopic(scenario.topic, PARTITIONS, -1)])
+    default_producer = KafkaProducer(bootstrap_servers=brokers)
+    default_producer.send(f"{scenario.topic}-plain", b"default settings").get(timeout=60)
+    default_producer.close()
     producer = KafkaProducer(bootstrap_servers=brokers, enable_idempotence=True, compression_type="gzip")
     consumer = KafkaConsumer(
-        story.topic,
+        scenario.topic,
         bootstrap_servers=brokers,
-        group_id=story.group,
+        group_id=scenario.group,
         auto_offset_reset="earliest",
         enable_auto_commit=False,
     )
-    for numbers in story.stages():
-        receipts = []
+    for numbers in scenario.stages():
+        deliveries = []
         for number in numbers:
-            receipts.append(producer.send(story.topic, str(number).encode(), story.key(number)))
-            time.sleep(story.pause())
-        for receipt in receipts:
-            receipt.get(timeout=60)
-        while story.reading():
+            deliveries.append(producer.send(scenario.topic, str(number).encode(), scenario.key(number)))
+            time.sleep(scenario.produce_delay())
+        for delivery in deliveries:
+            delivery.get(timeout=60)
+        while scenario.should_poll():
             for messages in consumer.poll(timeout_ms=100).values():
                 for message in messages:
-                    story.saw(message.partition, message.offset, message.key, message.value)
+                    scenario.on_record(message.partition, message.offset, message.key, message.value)
         consumer.commit()
-    places = [TopicPartition(story.topic, partition) for partition in range(PARTITIONS)]
-    committed = {place.partition: consumer.committed(place) or 0 for place in places}
+    topic_partitions = [TopicPartition(scenario.topic, partition) for partition in range(PARTITIONS)]
+    committed = {tp.partition: consumer.committed(tp) or 0 for tp in topic_partitions}
     consumer.close()
     producer.close()
-    return story.finish(committed)
+    return scenario.verify_offsets(committed)
 
 
 if __name__ == "__main__":
-    tell(play)
+    run_main(run)

@@ -1,8 +1,8 @@
-"""Asks a cluster what the runner of these tests wants to know.
+"""Cluster queries for the test runner.
 
-`coordinator GROUP` prints the id of the broker that looks after the group, `leader TOPIC GROUP` that of one
-that leads a partition and does not look after the group. `whole BROKERS` returns when so many brokers are
-there and all replicas are in sync.
+`coordinator GROUP` prints the ID of the group coordinator. `leader TOPIC GROUP` prints the ID of a broker
+that leads a partition of the topic, preferably not the group coordinator. `wait-healthy BROKERS` waits until
+that many brokers are up and all replicas are in sync.
 """
 
 import argparse
@@ -15,73 +15,78 @@ from confluent_kafka import KafkaException
 from confluent_kafka.admin import AdminClient
 
 
-def leader(bootstrap: str, topic: str, group: str) -> int:
-    """Id of a broker that leads a partition, if possible not the group's coordinator."""
+def find_leader(bootstrap: str, topic: str, group: str) -> int:
+    """Return the ID of a broker that leads a partition, preferably not the group coordinator."""
     admin = AdminClient({"bootstrap.servers": bootstrap})
     leaders: set[int] = set()
     deadline = time.monotonic() + 60
     while not leaders and time.monotonic() < deadline:
         partitions = admin.list_topics(topic, 10).topics[topic].partitions
-        # After a broker's death there may be none for a moment.
+        # After a broker is killed, the partitions may briefly have no leader.
         leaders = {partition.leader for partition in partitions.values() if partition.leader >= 0}
-    return min(leaders - {coordinator(bootstrap, group)} or leaders)
+    return min(leaders - {find_coordinator(bootstrap, group)} or leaders)
 
 
-def coordinator(bootstrap: str, group: str) -> int:
-    """Id of the broker that looks after a group: the client's own call wants more than this to work."""
+def find_coordinator(bootstrap: str, group: str) -> int:
+    """Return the ID of the group coordinator.
+
+    This sends a raw FindCoordinator request, because the client's own API depends on other requests too.
+    """
     name = group.encode()
-    # Length, FindCoordinator in version 0, a correlation id, no client id.
+    # Request length, API key 10 (FindCoordinator), version 0, correlation ID, null client ID, key length.
     request = struct.pack(">ihhihh", 12 + len(name), 10, 0, 1, -1, len(name)) + name
     for broker in bootstrap.split(","):
         host, port = broker.rsplit(":", 1)
         try:
             with socket.create_connection((host, int(port)), 5) as connection:
                 connection.sendall(request)
-                answer = connection.makefile("rb").read(14)
+                response = connection.makefile("rb").read(14)
         except OSError:
             continue
-        _length, _correlation, error, node = struct.unpack(">iihi", answer)
+        _length, _correlation, error, node = struct.unpack(">iihi", response)
         if error == 0:
             return int(node)
-    raise AssertionError(f"no broker knows who coordinates {group}")
+    raise AssertionError(f"no broker returned a coordinator for {group}")
 
 
-def wait_until_whole(bootstrap: str, brokers: int) -> None:
-    """Return when nothing is missing, or fail with what is."""
+def wait_until_healthy(bootstrap: str, brokers: int) -> None:
+    """Wait until all brokers are up and all replicas are in sync, or fail with what is missing."""
     admin = AdminClient({"bootstrap.servers": bootstrap, "log_level": 0})
     deadline = time.monotonic() + 60
     while True:
-        missing = "an answer"
+        missing = "a metadata response"
         try:
             cluster = admin.list_topics(timeout=5)
-            places = [
-                (name, place) for name, topic in cluster.topics.items() for place in topic.partitions.values()
+            partitions = [
+                (name, info) for name, topic in cluster.topics.items() for info in topic.partitions.values()
             ]
-            behind = [f"{name}/{place.id}" for name, place in places if len(place.isrs) < len(place.replicas)]
-            if len(cluster.brokers) == brokers and not behind:
+            lagging = [
+                f"{name}/{info.id}" for name, info in partitions if len(info.isrs) < len(info.replicas)
+            ]
+            if len(cluster.brokers) == brokers and not lagging:
                 return
-            missing = f"{brokers - len(cluster.brokers)} brokers, replicas of {behind[:5]}"
+            missing = f"{brokers - len(cluster.brokers)} brokers, replicas of {lagging[:5]}"
         except KafkaException:
-            pass  # Nobody listens yet.
+            pass  # No broker is listening yet.
         if time.monotonic() > deadline:
             raise AssertionError(f"still missing after a minute: {missing}")
         time.sleep(0.1)
 
 
 def main() -> None:
-    """Answer one question."""
+    """Run one query."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("bootstrap")
-    parser.add_argument("question", choices=["leader", "coordinator", "whole"])
-    parser.add_argument("about", nargs="+")
-    asked = parser.parse_args()
+    parser.add_argument("command", choices=["leader", "coordinator", "wait-healthy"])
+    parser.add_argument("arguments", nargs="+")
+    options = parser.parse_args()
     try:
-        if asked.question == "leader":
-            print(leader(asked.bootstrap, *asked.about))
-        elif asked.question == "coordinator":
-            print(coordinator(asked.bootstrap, *asked.about))
+        if options.command == "leader":
+            print(find_leader(options.bootstrap, *options.arguments))
+        elif options.command == "coordinator":
+            print(find_coordinator(options.bootstrap, *options.arguments))
         else:
-            wait_until_whole(asked.bootstrap, int(asked.about[0]))
+            wait_until_healthy(options.bootstrap, int(options.arguments[0]))
     except (AssertionError, KafkaException) as error:
         sys.exit(str(error))
 

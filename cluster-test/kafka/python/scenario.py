@@ -1,8 +1,9 @@
-"""The story that every client plays, and what must be true at its end.
+"""The produce and consume scenario that every Python client runs, and its checks.
 
-A thousand numbered records go to a topic and come back through a group. With `--kill-file` the program
-asks for a broker's death after half of them, and for its return after three quarters: it writes `kill` or
-`start` into that file and goes on; whoever does it removes the file.
+The client produces 1,000 numbered records to a topic and consumes them in a consumer group. With a kill file,
+it requests a broker kill after half of the records, and a restart after three quarters. To make a request, it
+writes `kill` or `start` to the file and continues. The test runner carries out the request and then deletes
+the file.
 """
 
 import argparse
@@ -15,109 +16,113 @@ from pathlib import Path
 PARTITIONS = 4
 RECORDS = 1000
 KEYS = 50
-PATIENCE_S = 120.0
-"""A client may need its session timeout, 45 s, and some of its back-offs."""
+TIMEOUT_S = 120.0
+"""Allows for the client's 45 s session timeout plus several retry backoffs."""
 
 
-class Story:
-    """Which records to write, and the account of those that were read."""
+class Scenario:
+    """Decides which records to produce, and validates the records that are consumed."""
 
     def __init__(self, arguments: argparse.Namespace) -> None:
-        """Take what the command line says."""
+        """Configure the scenario from the command-line arguments."""
         self.bootstrap: str = arguments.bootstrap
         self.topic: str = arguments.topic
         self.group = f"{self.topic}-readers"
         self.protocol: str = arguments.group_protocol
         self._kill_file: Path | None = arguments.kill_file
-        self._deadline = time.monotonic() + PATIENCE_S
-        self._written = 0
-        self._places: dict[int, tuple[int, int]] = {}
-        self._newest: dict[bytes, int] = {}
-        self._calm = 0.0
-        self._again = 0
+        self._deadline = time.monotonic() + TIMEOUT_S
+        self._produced = 0
+        self._positions: dict[int, tuple[int, int]] = {}
+        self._last_by_key: dict[bytes, int] = {}
+        self._quiet_until = 0.0
+        self._reread = 0
 
     def stages(self) -> Iterator[range]:
-        """Numbers to write in one go, and then to read."""
-        for first, end, wish in ((0, 500, ""), (500, 750, "kill"), (750, RECORDS, "start")):
-            if wish:
-                self.ask(wish)
-            self._written = end
+        """Yield the record numbers of each stage, which the caller produces and then consumes."""
+        for first, end, action in ((0, 500, ""), (500, 750, "kill"), (750, RECORDS, "start")):
+            if action:
+                self.request(action)
+            self._produced = end
             yield range(first, end)
-            self.wait()
+            self.wait_for_runner()
 
-    def ask(self, wish: str) -> None:
-        """Have a broker killed or started, if somebody does that."""
+    def request(self, action: str) -> None:
+        """Ask the test runner to kill or start a broker. Does nothing without a kill file."""
         if self._kill_file:
-            draft = self._kill_file.with_suffix(".draft")
-            draft.write_text(wish)
-            draft.rename(self._kill_file)
+            temp_file = self._kill_file.with_suffix(".tmp")
+            temp_file.write_text(action)
+            temp_file.rename(self._kill_file)
 
-    def wait(self) -> None:
-        """Wait until it is done."""
-        deadline = time.monotonic() + PATIENCE_S
+    def wait_for_runner(self) -> None:
+        """Wait until the test runner has carried out the pending request."""
+        deadline = time.monotonic() + TIMEOUT_S
         while self._kill_file and self._kill_file.exists():
             if time.monotonic() > deadline:
-                raise AssertionError(f"nobody did what {self._kill_file} says")
+                raise AssertionError(f"timed out waiting for the request in {self._kill_file}")
             time.sleep(0.05)
 
-    def pause(self) -> float:
-        """Seconds to wait after a record, so that a broker dies or returns between two of them."""
+    def produce_delay(self) -> float:
+        """Return the seconds to sleep after a record, so that a pending request takes effect mid-stage."""
         return 0.01 if self._kill_file and self._kill_file.exists() else 0
 
     @staticmethod
     def key(number: int) -> bytes:
-        """Key of a record: some have the same."""
+        """Return the key of a record. Several records share each key."""
         return f"key-{number % KEYS}".encode()
 
-    def saw(self, partition: int | None, offset: int | None, key: bytes | None, value: bytes | None) -> None:
-        """Note a record that was read."""
+    def on_record(
+        self, partition: int | None, offset: int | None, key: bytes | None, value: bytes | None
+    ) -> None:
+        """Validate and track a consumed record."""
         if partition is None or offset is None:
-            raise AssertionError(f"{value!r} came without a partition or an offset")
-        place = (partition, offset)
+            raise AssertionError(f"record {value!r} has no partition or offset")
+        position = (partition, offset)
         number = int(value or b"-1")
-        if not 0 <= number < self._written or key != self.key(number):
-            raise AssertionError(f"nobody wrote {key!r}: {value!r}, which stands at {place}")
-        if number in self._places:
-            if self._places[number] != place:
-                raise AssertionError(f"record {number} stands at {self._places[number]} and at {place}")
-            # A group may read again what it had not committed, after a change in the cluster.
-            self._again += 1
-        elif number < self._newest.get(key, -1):
-            raise AssertionError(f"record {number} comes after {self._newest[key]} of the same key")
+        if not 0 <= number < self._produced or key != self.key(number):
+            raise AssertionError(f"record {key!r}: {value!r} at {position} was never produced")
+        if number in self._positions:
+            if self._positions[number] != position:
+                raise AssertionError(
+                    f"record {number} is duplicated at {self._positions[number]} and {position}"
+                )
+            # After a failover or rebalance, a group may reread records that it had not committed.
+            self._reread += 1
+        elif number < self._last_by_key.get(key, -1):
+            raise AssertionError(f"record {number} is out of order: it follows {self._last_by_key[key]}")
         else:
-            self._newest[key] = number
-            self._places[number] = place
-            self._calm = time.monotonic() + 0.5
+            self._last_by_key[key] = number
+            self._positions[number] = position
+            self._quiet_until = time.monotonic() + 0.5
 
-    def reading(self) -> bool:
-        """Tell whether to go on: until all that was written has come, and then half a second for more."""
-        missing = self._written - len(self._places)
+    def should_poll(self) -> bool:
+        """Return true until all records have arrived, and for 0.5 s more to catch unexpected ones."""
+        missing = self._produced - len(self._positions)
         if time.monotonic() > self._deadline:
-            raise AssertionError(f"{missing} of {self._written} records have not come")
-        return missing > 0 or time.monotonic() < self._calm
+            raise AssertionError(f"timed out with {missing} of {self._produced} records missing")
+        return missing > 0 or time.monotonic() < self._quiet_until
 
-    def finish(self, committed: dict[int, int]) -> str:
-        """Compare the group's offsets by partition with what was read, and say how it went."""
-        ends = dict.fromkeys(range(PARTITIONS), 0)
-        for partition, offset in self._places.values():
-            ends[partition] = max(ends[partition], offset + 1)
-        if sum(ends.values()) != RECORDS:
-            raise AssertionError(f"{RECORDS} records take the offsets up to {ends}")
-        if committed != ends:
-            raise AssertionError(f"read up to {ends}, but committed {committed}")
-        return f"{RECORDS} records, {self._again} read again"
+    def verify_offsets(self, committed: dict[int, int]) -> str:
+        """Check the committed offsets against the consumed records, and return a summary."""
+        end_offsets = dict.fromkeys(range(PARTITIONS), 0)
+        for partition, offset in self._positions.values():
+            end_offsets[partition] = max(end_offsets[partition], offset + 1)
+        if sum(end_offsets.values()) != RECORDS:
+            raise AssertionError(f"the end offsets {end_offsets} do not add up to {RECORDS}")
+        if committed != end_offsets:
+            raise AssertionError(f"consumed up to {end_offsets}, but committed {committed}")
+        return f"{RECORDS} records, {self._reread} reread"
 
 
-def tell(play: Callable[[Story], str], *protocols: str) -> None:
-    """Play a client's story as a program; it may know other protocols of groups than the classic one."""
+def run_main(run: Callable[[Scenario], str], *protocols: str) -> None:
+    """Parse the command line and run a client. `protocols` lists its non-classic group protocols."""
     parser = argparse.ArgumentParser(description=sys.modules["__main__"].__doc__)
-    parser.add_argument("bootstrap", help="brokers, as in 127.0.0.1:9092,127.0.0.1:9093")
+    parser.add_argument("bootstrap", help="bootstrap servers, such as 127.0.0.1:9092,127.0.0.1:9093")
     parser.add_argument("topic", help="a topic that does not exist yet")
-    parser.add_argument("--kill-file", type=Path, help="where to ask for a broker's death and return")
+    parser.add_argument("--kill-file", type=Path, help="file for requesting a broker kill or restart")
     parser.add_argument("--group-protocol", choices=["classic", *protocols], default="classic")
     try:
-        print(play(Story(parser.parse_args())), flush=True)
+        print(run(Scenario(parser.parse_args())), flush=True)
     except Exception as error:
         print(f"{type(error).__name__}: {error}", file=sys.stderr, flush=True)
-        # A client that cannot reach its brokers may wait for them at exit.
+        # Skip exit handlers, in which a client may block on unreachable brokers.
         os._exit(1)

@@ -1,7 +1,7 @@
-"""Keeps schemas in a compacted topic as a schema registry does, and reads them back as one that starts.
+"""Stores schemas in a compacted topic like a schema registry, and reloads them like one that restarts.
 
-With `--kill-file` the leader is killed between two schemas, and started again, `KILLS` times: 3 unless the
-environment says otherwise.
+With `--kill-file`, the leader is killed and restarted while schemas are written. The `KILLS` environment
+variable sets how often (default 3).
 """
 
 import json
@@ -11,75 +11,79 @@ import time
 from confluent_kafka import Consumer, KafkaError, KafkaException, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 
-from confluent_client import written
-from scenario import PATIENCE_S, Story, tell
+from confluent_client import raise_on_delivery_error
+from scenario import TIMEOUT_S, Scenario, run_main
 
 SUBJECTS = 20
 VERSIONS = 5
-"""Of each subject; writing one again takes the place of the one before."""
+"""Versions per subject. Rewriting a version replaces its previous value."""
 
 
-def end_of(consumer: Consumer, place: TopicPartition) -> int:
-    """Ask for the end of a partition. While its leader changes, the client leaves it to us to ask again."""
+def end_offset(consumer: Consumer, partition: TopicPartition) -> int:
+    """Return the end offset of a partition. Retries on leader changes, which the client does not do."""
     deadline = time.monotonic() + 30
     while True:
-        found = ends(consumer, place, may_fail=time.monotonic() < deadline)
+        found = try_get_watermarks(consumer, partition, can_retry=time.monotonic() < deadline)
         if found is not None:
             return found[1]
         time.sleep(0.1)
 
 
-def ends(consumer: Consumer, place: TopicPartition, *, may_fail: bool) -> tuple[int, int] | None:
-    """Ask once."""
+def try_get_watermarks(
+    consumer: Consumer, partition: TopicPartition, *, can_retry: bool
+) -> tuple[int, int] | None:
+    """Query the watermarks once. Return None if the leader changed and a retry is allowed."""
     try:
-        return consumer.get_watermark_offsets(place, timeout=30)
+        return consumer.get_watermark_offsets(partition, timeout=30)
     except KafkaException as error:
-        if may_fail and error.args[0].code() == KafkaError.NOT_LEADER_FOR_PARTITION:
+        if can_retry and error.args[0].code() == KafkaError.NOT_LEADER_FOR_PARTITION:
             return None
         raise
 
 
-def stored(brokers: dict[str, str | int | float | bool], topic: str) -> tuple[int, dict[bytes, bytes]]:
-    """Read the whole topic: the number of records, and the newest value of each key."""
+def read_topic(
+    base_config: dict[str, str | int | float | bool], topic: str
+) -> tuple[int, dict[bytes, bytes]]:
+    """Read the whole topic, and return its record count and the latest value of each key."""
     consumer = Consumer(
-        {**brokers, "group.id": topic, "enable.auto.commit": False, "enable.partition.eof": True}
+        {**base_config, "group.id": topic, "enable.auto.commit": False, "enable.partition.eof": True}
     )
-    place = TopicPartition(topic, 0)
-    end = end_of(consumer, place)
+    partition = TopicPartition(topic, 0)
+    end = end_offset(consumer, partition)
     consumer.assign([TopicPartition(topic, 0, 0)])
-    records, newest = 0, {}
-    while consumer.position([place])[0].offset < end:
+    records, latest = 0, {}
+    while consumer.position([partition])[0].offset < end:
         message = consumer.poll(30)
         if message is None:
-            raise AssertionError(f"nothing comes behind {consumer.position([place])}, but {end} is the end")
+            raise AssertionError(f"no records after {consumer.position([partition])}, but the end is {end}")
         if message.error():
             continue
         records += 1
-        newest[message.key() or b""] = message.value()
+        latest[message.key() or b""] = message.value()
     consumer.close()
-    return records, {key: value for key, value in newest.items() if value is not None}
+    return records, {key: value for key, value in latest.items() if value is not None}
 
 
-def play(story: Story) -> str:
-    """Write, lose brokers, and compare."""
-    brokers: dict[str, str | int | float | bool] = {"bootstrap.servers": story.bootstrap}
+def run(scenario: Scenario) -> str:
+    """Write schemas while brokers are killed, wait for compaction, then compare the result."""
+    base_config: dict[str, str | int | float | bool] = {"bootstrap.servers": scenario.bootstrap}
     config = {"cleanup.policy": "compact", "min.cleanable.dirty.ratio": "0", "delete.retention.ms": "0"}
-    admin = AdminClient(brokers)
-    admin.create_topics([NewTopic(story.topic, 1, config=config)])[story.topic].result()
-    producer = Producer({**brokers, "acks": "all", "enable.idempotence": True})
+    admin = AdminClient(base_config)
+    admin.create_topics([NewTopic(scenario.topic, 1, config=config)])[scenario.topic].result()
+    producer = Producer({**base_config, "acks": "all", "enable.idempotence": True})
     schemas: dict[bytes, bytes] = {}
     kills, records = int(os.environ.get("KILLS", "3")), 0
     for kill in range(kills):
-        for wish in ("kill", "start"):
-            story.ask(wish)
+        for action in ("kill", "start"):
+            scenario.request(action)
             for number in range(SUBJECTS * VERSIONS):
                 subject, version = f"subject-{number % SUBJECTS}", number // SUBJECTS
                 key = json.dumps({"keytype": "SCHEMA", "subject": subject, "version": version}).encode()
                 is_deleted = (number + kill) % 7 == 0
                 schema = (
-                    None if is_deleted else json.dumps({"schema": f"{wish} {kill}", "id": number}).encode()
+                    None if is_deleted else json.dumps({"schema": f"{action} {kill}", "id": number}).encode()
                 )
-                producer.produce(story.topic, schema, key, on_delivery=written)
+                producer.produce(scenario.topic, schema, key, on_delivery=raise_on_delivery_error)
                 records += 1
                 if schema is None:
                     schemas.pop(key, None)
@@ -88,19 +92,19 @@ def play(story: Story) -> str:
                 if number % SUBJECTS == 0:
                     producer.flush()
             producer.flush()
-            story.wait()
-    deadline = time.monotonic() + PATIENCE_S
-    while (read := stored(brokers, story.topic))[0] == records:
+            scenario.wait_for_runner()
+    deadline = time.monotonic() + TIMEOUT_S
+    while (read := read_topic(base_config, scenario.topic))[0] == records:
         if time.monotonic() > deadline:
             raise AssertionError("the topic was never compacted")
-    left, found = read
+    remaining, found = read
     if found != schemas:
-        differs = sorted(key for key in found.keys() | schemas if found.get(key) != schemas.get(key))
+        mismatched = sorted(key for key in found.keys() | schemas if found.get(key) != schemas.get(key))
         raise AssertionError(
-            f"{len(differs)} of {len(schemas)} schemas are not what was written: {differs[:5]}"
+            f"{len(mismatched)} of {len(schemas)} schemas differ from what was written: {mismatched[:5]}"
         )
-    return f"{len(found)} schemas after {kills} kills, in {left} of {records} records"
+    return f"{len(found)} schemas after {kills} broker kills; {remaining} of {records} records remain"
 
 
 if __name__ == "__main__":
-    tell(play)
+    run_main(run)

@@ -1,7 +1,7 @@
-"""Moves numbers from one topic to another in transactions, each once, whoever dies meanwhile.
+"""Copies numbers between two topics in transactions, exactly once, while brokers and copiers fail.
 
-A broker is killed between two lots of numbers, and started again, `KILLS` times: 3 unless the environment
-says otherwise. Each time another mover takes over, and the one before leaves a transaction open.
+A broker is killed and restarted between stages. The `KILLS` environment variable sets how often (default 3).
+After each kill, the current copier leaves a transaction open and a new one takes over.
 """
 
 import os
@@ -12,26 +12,25 @@ from collections.abc import Callable
 from confluent_kafka import Consumer, KafkaException, Message, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 
-from confluent_client import written
-from scenario import PATIENCE_S, Story, tell
+from confluent_client import raise_on_delivery_error
+from scenario import TIMEOUT_S, Scenario, run_main
 
-LOT = 100
-"""Numbers that are written before something happens, and again while it happens."""
+RECORDS_PER_STAGE = 100
+"""Records produced around each broker kill, and again around each restart."""
 PARTITIONS = 2
-AT_ONCE = 10
-"""Numbers in one transaction."""
-LIMIT_S = 30
+RECORDS_PER_TRANSACTION = 10
+CALL_TIMEOUT_S = 30
 
 
-class Mover:
-    """A program that reads, writes, and commits both at once."""
+class Copier:
+    """A consume-transform-produce loop that commits its output and its offsets atomically."""
 
-    def __init__(self, brokers: dict[str, str | int | float | bool], source: str, target: str) -> None:
-        """Take over from whoever moved before."""
+    def __init__(self, base_config: dict[str, str | int | float | bool], source: str, target: str) -> None:
+        """Create the clients and fence the previous copier."""
         self.target = target
         self.consumer = Consumer(
             {
-                **brokers,
+                **base_config,
                 "group.id": source,
                 "enable.auto.commit": False,
                 "auto.offset.reset": "earliest",
@@ -39,77 +38,81 @@ class Mover:
                 "session.timeout.ms": 6000,
             }
         )
-        self.producer = Producer({**brokers, "transactional.id": source, "transaction.timeout.ms": 20000})
-        until_done(lambda: self.producer.init_transactions(LIMIT_S))
+        self.producer = Producer({**base_config, "transactional.id": source, "transaction.timeout.ms": 20000})
+        retry(lambda: self.producer.init_transactions(CALL_TIMEOUT_S))
         self.consumer.subscribe([source])
         self.transactions = 0
 
-    def move(self) -> int:
-        """Move some numbers. Some transactions are aborted, and begun again."""
-        read = [message for message in self.consumer.consume(AT_ONCE, 0.5) if not message.error()]
-        if not read:
+    def copy_batch(self) -> int:
+        """Copy one batch and return the number of committed records. Every fifth transaction is aborted."""
+        messages = [
+            message for message in self.consumer.consume(RECORDS_PER_TRANSACTION, 0.5) if not message.error()
+        ]
+        if not messages:
             return 0
         self.transactions += 1
         self.producer.begin_transaction()
         try:
-            for message in read:
+            for message in messages:
                 self.producer.produce(self.target, message.value(), partition=message.partition() or 0)
             if self.transactions % 5 == 0:
                 self.producer.flush()
-                self.abort(read)
+                self.abort(messages)
                 return 0
-            places = self.consumer.position(self.consumer.assignment())
-            places = [place for place in places if place.offset >= 0]
+            offsets = self.consumer.position(self.consumer.assignment())
+            offsets = [tp for tp in offsets if tp.offset >= 0]
             group = self.consumer.consumer_group_metadata()
-            until_done(lambda: self.producer.send_offsets_to_transaction(places, group, LIMIT_S))
-            until_done(lambda: self.producer.commit_transaction(LIMIT_S))
+            retry(lambda: self.producer.send_offsets_to_transaction(offsets, group, CALL_TIMEOUT_S))
+            retry(lambda: self.producer.commit_transaction(CALL_TIMEOUT_S))
         except KafkaException as error:
             if not error.args[0].txn_requires_abort():
                 raise
-            self.abort(read)
+            self.abort(messages)
             return 0
-        return len(read)
+        return len(messages)
 
-    def abort(self, read: list[Message]) -> None:
-        """Take a transaction back, and go on where it began."""
-        until_done(lambda: self.producer.abort_transaction(LIMIT_S))
-        first: dict[int, int] = {}
-        for message in read:
-            first.setdefault(message.partition() or 0, message.offset() or 0)
-        for partition, offset in first.items():
-            self.consumer.seek(TopicPartition(read[0].topic() or "", partition, offset))
+    def abort(self, messages: list[Message]) -> None:
+        """Abort the transaction and seek back to its first records."""
+        retry(lambda: self.producer.abort_transaction(CALL_TIMEOUT_S))
+        first_offsets: dict[int, int] = {}
+        for message in messages:
+            first_offsets.setdefault(message.partition() or 0, message.offset() or 0)
+        for partition, offset in first_offsets.items():
+            self.consumer.seek(TopicPartition(messages[0].topic() or "", partition, offset))
 
-    def leave(self) -> None:
-        """End in the middle of a transaction."""
+    def abandon_transaction(self) -> None:
+        """Stop copying and leave a transaction open."""
         self.producer.begin_transaction()
         self.producer.produce(self.target, b"left open", partition=0)
-        self.producer.flush(LIMIT_S)
+        self.producer.flush(CALL_TIMEOUT_S)
         self.consumer.close()
 
 
-def until_done(call: Callable[[], object]) -> None:
-    """Repeat what may be repeated."""
-    deadline = time.monotonic() + PATIENCE_S
-    while not is_done(call, may_fail=time.monotonic() < deadline):
+def retry(call: Callable[[], object]) -> None:
+    """Retry a call on retriable errors until it succeeds or the timeout expires."""
+    deadline = time.monotonic() + TIMEOUT_S
+    while not try_call(call, can_retry=time.monotonic() < deadline):
         pass
 
 
-def is_done(call: Callable[[], object], *, may_fail: bool) -> bool:
-    """Try once."""
+def try_call(call: Callable[[], object], *, can_retry: bool) -> bool:
+    """Make one attempt and return whether it succeeded. Raises errors that cannot be retried."""
     try:
         call()
     except KafkaException as error:
-        if may_fail and error.args[0].retriable():
+        if can_retry and error.args[0].retriable():
             return False
         raise
     return True
 
 
-def committed(brokers: dict[str, str | int | float | bool], topic: str, wanted: int) -> Counter[int]:
-    """Read the numbers that were committed."""
+def read_committed(
+    base_config: dict[str, str | int | float | bool], topic: str, expected: int
+) -> Counter[int]:
+    """Consume a topic with `read_committed` isolation and count the occurrences of each number."""
     consumer = Consumer(
         {
-            **brokers,
+            **base_config,
             "group.id": f"{topic}-check",
             "enable.auto.commit": False,
             "isolation.level": "read_committed",
@@ -117,64 +120,69 @@ def committed(brokers: dict[str, str | int | float | bool], topic: str, wanted: 
         }
     )
     consumer.assign([TopicPartition(topic, partition, 0) for partition in range(PARTITIONS)])
-    found: Counter[int] = Counter()
-    deadline = time.monotonic() + PATIENCE_S
-    ended: set[int | None] = set()
-    while (found.total() < wanted or len(ended) < PARTITIONS) and time.monotonic() < deadline:
+    counts: Counter[int] = Counter()
+    deadline = time.monotonic() + TIMEOUT_S
+    at_eof: set[int | None] = set()
+    while (counts.total() < expected or len(at_eof) < PARTITIONS) and time.monotonic() < deadline:
         message = consumer.poll(1)
         if message is None:
             continue
         if message.error():
-            ended.add(message.partition())
+            at_eof.add(message.partition())
         else:
-            ended.discard(message.partition())
-            found[int(message.value() or b"-1")] += 1
+            at_eof.discard(message.partition())
+            counts[int(message.value() or b"-1")] += 1
     consumer.close()
-    return found
+    return counts
 
 
-def check(brokers: dict[str, str | int | float | bool], topic: str, numbers: int) -> None:
-    """Fail unless each number was committed once."""
-    found = committed(brokers, topic, numbers)
-    lost = [number for number in range(numbers) if number not in found]
-    twice = [number for number, count in found.items() if count > 1]
-    if lost or twice:
+def assert_exactly_once(base_config: dict[str, str | int | float | bool], topic: str, total: int) -> None:
+    """Fail unless each number was committed exactly once."""
+    counts = read_committed(base_config, topic, total)
+    lost = [number for number in range(total) if number not in counts]
+    duplicated = [number for number, count in counts.items() if count > 1]
+    if lost or duplicated:
         raise AssertionError(
-            f"of {numbers} numbers {len(lost)} are lost {lost[:5]}, {len(twice)} came twice {twice[:5]}"
+            f"{len(lost)} of {total} numbers lost {lost[:5]}, {len(duplicated)} duplicated {duplicated[:5]}"
         )
 
 
-def play(story: Story) -> str:
-    """Write numbers, move them while brokers die, and count."""
-    brokers: dict[str, str | int | float | bool] = {"bootstrap.servers": story.bootstrap}
-    admin, target = AdminClient(brokers), f"{story.topic}-moved"
-    for made in admin.create_topics([NewTopic(name, PARTITIONS) for name in (story.topic, target)]).values():
-        made.result()
-    producer = Producer({**brokers, "acks": "all", "enable.idempotence": True})
-    kills, numbers, moved, transactions = int(os.environ.get("KILLS", "3")), 0, 0, 0
+def run(scenario: Scenario) -> str:
+    """Produce numbers, copy them while brokers are killed, then check the copies."""
+    base_config: dict[str, str | int | float | bool] = {"bootstrap.servers": scenario.bootstrap}
+    admin, target = AdminClient(base_config), f"{scenario.topic}-copies"
+    for future in admin.create_topics(
+        [NewTopic(name, PARTITIONS) for name in (scenario.topic, target)]
+    ).values():
+        future.result()
+    producer = Producer({**base_config, "acks": "all", "enable.idempotence": True})
+    kills, total, copied, transactions = int(os.environ.get("KILLS", "3")), 0, 0, 0
     for kill in range(kills):
-        mover = Mover(brokers, story.topic, target)
-        for wish in ("kill", "start"):
-            for number in range(numbers, numbers + LOT):
+        copier = Copier(base_config, scenario.topic, target)
+        for action in ("kill", "start"):
+            for number in range(total, total + RECORDS_PER_STAGE):
                 producer.produce(
-                    story.topic, str(number).encode(), partition=number % PARTITIONS, on_delivery=written
+                    scenario.topic,
+                    str(number).encode(),
+                    partition=number % PARTITIONS,
+                    on_delivery=raise_on_delivery_error,
                 )
-            numbers += LOT
-            moved += mover.move()
-            story.ask(wish)
+            total += RECORDS_PER_STAGE
+            copied += copier.copy_batch()
+            scenario.request(action)
             producer.flush()
-            story.wait()
-            deadline = time.monotonic() + PATIENCE_S
-            while moved < numbers and time.monotonic() < deadline:
-                moved += mover.move()
-        transactions += mover.transactions
+            scenario.wait_for_runner()
+            deadline = time.monotonic() + TIMEOUT_S
+            while copied < total and time.monotonic() < deadline:
+                copied += copier.copy_batch()
+        transactions += copier.transactions
         if kill + 1 < kills:
-            mover.leave()
+            copier.abandon_transaction()
         else:
-            mover.consumer.close()
-    check(brokers, target, numbers)
-    return f"{numbers} numbers moved once each, in {transactions} transactions and {kills} kills"
+            copier.consumer.close()
+    assert_exactly_once(base_config, target, total)
+    return f"{total} numbers copied exactly once in {transactions} transactions, with {kills} broker kills"
 
 
 if __name__ == "__main__":
-    tell(play)
+    run_main(run)

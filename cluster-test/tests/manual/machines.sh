@@ -1,39 +1,41 @@
-# What the commands of the manual find on this machine: several machines, which are folders ($root is that of the present one)
-# and addresses of loopback, and the tools that an operator uses there.
+# Shell prelude for running the commands of the manual on one machine. Each simulated machine is a directory
+# ($root is the current one) with its own loopback address. The functions below are stubs for the tools that
+# an operator uses.
 
 sudo() { "$@"; }
 useradd() { :; }
 
-declare -A broker
+declare -A broker_pids
 systemctl() {
-  local start unit
+  local exec_start unit
   case $* in
     daemon-reload) ;;
     'start altair' | 'enable --now altair')
       unit=$root/etc/systemd/system/altair.service
-      # A machine that is set up like the others, which the page does not say again.
+      # The manual does not repeat the setup for additional machines, so fall back to the shipped unit.
       [ -e "$unit" ] || unit=deploy/systemd/altair.service
-      start=$(sed -n 's/^ExecStart=//p' "$unit")
-      start=${start//\/usr\/local\/bin\//}
-      ${start//\/etc\//$root/etc/} </dev/null >>"$root/log" 2>&1 &
-      broker[$root]=$!
+      exec_start=$(sed -n 's/^ExecStart=//p' "$unit")
+      exec_start=${exec_start//\/usr\/local\/bin\//}
+      ${exec_start//\/etc\//$root/etc/} </dev/null >>"$root/log" 2>&1 &
+      broker_pids[$root]=$!
       ;;
-    'stop altair' | 'disable --now altair') # the broker may have ended by itself
-      kill "${broker[$root]}" 2>/dev/null || true
-      wait "${broker[$root]}" || true
+    'stop altair' | 'disable --now altair') # the broker may already have exited
+      kill "${broker_pids[$root]}" 2>/dev/null || true
+      wait "${broker_pids[$root]}" || true
       ;;
     'restart altair')
       systemctl stop altair
       systemctl start altair
       ;;
     *)
-      echo "systemctl $* is not known here" >&2
+      echo "systemctl $* is not supported by this stub" >&2
       return 1
       ;;
   esac
 }
 
-# Until a person has typed this, the rest of the cluster has noticed who is gone.
+# Retries `cluster recover --dry-run` until the cluster has detected the lost brokers. A human operator types
+# slowly enough not to need this.
 altair-cli() {
   until command altair-cli "$@"; do
     if [ "$*" != 'cluster recover --dry-run' ]; then return 1; fi
@@ -41,8 +43,8 @@ altair-cli() {
   done
 }
 
-# Runs what a person ends with Ctrl-C beside the rest, and returns when others can see it.
-beside() {
+# Starts a command that an operator would stop with Ctrl-C, and waits until other commands can observe it.
+run_in_background() {
   "$@" </dev/null >/dev/null 2>&1 &
   case $* in
     'altair dev '*) until altair dev status >/dev/null 2>&1; do sleep 0.1; done ;;
@@ -50,11 +52,12 @@ beside() {
   esac
 }
 
-# Ends the script: the kernel ends all that it started.
-ended() {
+# Prints the end of the logs on failure. When the script exits, the kernel kills every process that it
+# started.
+on_exit() {
   local status=$?
   if [ "$status" != 0 ]; then tail -n 5 ./*/log ./*.log 2>/dev/null || true; fi
   exit "$status"
 }
-trap ended EXIT
+trap on_exit EXIT
 ip link set lo up

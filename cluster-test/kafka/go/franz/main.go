@@ -1,4 +1,4 @@
-// Command franz writes and reads with franz-go.
+// Command franz runs the produce and consume scenario with franz-go.
 package main
 
 import (
@@ -12,10 +12,10 @@ import (
 )
 
 func main() {
-	scenario.Tell(play)
+	scenario.Main(run)
 }
 
-func play(s *scenario.Story) error {
+func run(s *scenario.Scenario) error {
 	ctx, cancel := context.WithTimeout(context.Background(), 3*time.Minute)
 	defer cancel()
 	producer, err := kgo.NewClient(
@@ -38,15 +38,15 @@ func play(s *scenario.Story) error {
 	defer consumer.Close()
 
 	for {
-		if more, err := s.Next(); err != nil {
+		if more, err := s.NextStage(); err != nil {
 			return err
 		} else if !more {
 			break
 		}
-		if err := write(ctx, s, producer); err != nil {
+		if err := produceStage(ctx, s, producer); err != nil {
 			return err
 		}
-		if err := read(ctx, s, consumer); err != nil {
+		if err := consumeStage(ctx, s, consumer); err != nil {
 			return err
 		}
 	}
@@ -56,14 +56,14 @@ func play(s *scenario.Story) error {
 	}
 	committed := map[int32]int64{}
 	offsets.Each(func(offset kadm.OffsetResponse) { committed[offset.Partition] = offset.At })
-	return s.Finish(committed)
+	return s.VerifyOffsets(committed)
 }
 
-// write sends the records of a stage, and returns when the brokers have them.
-func write(ctx context.Context, s *scenario.Story, producer *kgo.Client) error {
+// produceStage produces the records of the current stage and waits until they are acknowledged.
+func produceStage(ctx context.Context, s *scenario.Scenario, producer *kgo.Client) error {
 	failed := make(chan error, 1)
 	for {
-		key, value, ok := s.Write()
+		key, value, ok := s.NextRecord()
 		if !ok {
 			break
 		}
@@ -71,7 +71,7 @@ func write(ctx context.Context, s *scenario.Story, producer *kgo.Client) error {
 			if err != nil {
 				select {
 				case failed <- err:
-				default: // The first error is enough.
+				default: // Keep only the first error.
 				}
 			}
 		})
@@ -87,22 +87,22 @@ func write(ctx context.Context, s *scenario.Story, producer *kgo.Client) error {
 	}
 }
 
-// read takes all that has been written, and commits it.
-func read(ctx context.Context, s *scenario.Story, consumer *kgo.Client) error {
+// consumeStage consumes all records produced so far and commits their offsets.
+func consumeStage(ctx context.Context, s *scenario.Scenario, consumer *kgo.Client) error {
 	for {
-		if more, err := s.Reading(); err != nil {
+		if more, err := s.ShouldPoll(); err != nil {
 			return err
 		} else if !more {
 			return consumer.CommitUncommittedOffsets(ctx)
 		}
-		moment, done := context.WithTimeout(ctx, 100*time.Millisecond)
-		fetches := consumer.PollFetches(moment)
-		done()
-		if err := fetches.Err(); err != nil && moment.Err() == nil {
+		pollCtx, cancel := context.WithTimeout(ctx, 100*time.Millisecond)
+		fetches := consumer.PollFetches(pollCtx)
+		cancel()
+		if err := fetches.Err(); err != nil && pollCtx.Err() == nil {
 			return err
 		}
 		for _, record := range fetches.Records() {
-			if err := s.Saw(record.Partition, record.Offset, record.Key, record.Value); err != nil {
+			if err := s.OnRecord(record.Partition, record.Offset, record.Key, record.Value); err != nil {
 				return err
 			}
 		}

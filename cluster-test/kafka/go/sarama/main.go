@@ -1,4 +1,4 @@
-// Command sarama writes and reads with sarama.
+// Command sarama runs the produce and consume scenario with sarama.
 package main
 
 import (
@@ -11,10 +11,10 @@ import (
 )
 
 func main() {
-	scenario.Tell(play)
+	scenario.Main(run)
 }
 
-func play(s *scenario.Story) error {
+func run(s *scenario.Scenario) error {
 	config := sarama.NewConfig()
 	config.Version = sarama.V4_0_0_0
 	config.Producer.Idempotent = true
@@ -22,7 +22,7 @@ func play(s *scenario.Story) error {
 	config.Producer.Return.Successes = true
 	config.Producer.Compression = sarama.CompressionGZIP
 	config.Producer.Retry.Max = 100
-	config.Net.MaxOpenRequests = 1 // It wants this for idempotence.
+	config.Net.MaxOpenRequests = 1 // sarama requires this for idempotence.
 	config.Consumer.Offsets.Initial = sarama.OffsetOldest
 	config.Consumer.Offsets.AutoCommit.Enable = false
 
@@ -34,7 +34,7 @@ func play(s *scenario.Story) error {
 	if err := admin.CreateTopic(s.Topic, &sarama.TopicDetail{NumPartitions: scenario.Partitions, ReplicationFactor: -1}, false); err != nil {
 		return err
 	}
-	if err := writePlainly(s); err != nil {
+	if err := produceWithDefaults(s); err != nil {
 		return err
 	}
 	producer, err := sarama.NewAsyncProducer(s.Brokers, config)
@@ -48,20 +48,20 @@ func play(s *scenario.Story) error {
 	}
 	ctx, cancel := context.WithCancel(context.Background())
 	messages := make(chan message)
-	ended := make(chan error, 1)
-	go func() { ended <- consume(ctx, s, group, messages) }()
+	consumerDone := make(chan error, 1)
+	go func() { consumerDone <- runConsumer(ctx, s, group, messages) }()
 	defer cancel()
 
 	for {
-		if more, err := s.Next(); err != nil {
+		if more, err := s.NextStage(); err != nil {
 			return err
 		} else if !more {
 			break
 		}
-		if err := write(s, producer); err != nil {
+		if err := produceStage(s, producer); err != nil {
 			return err
 		}
-		if err := read(s, messages, ended); err != nil {
+		if err := consumeStage(s, messages, consumerDone); err != nil {
 			return err
 		}
 	}
@@ -73,11 +73,11 @@ func play(s *scenario.Story) error {
 	for partition, block := range offsets.Blocks[s.Topic] {
 		committed[partition] = block.Offset
 	}
-	return s.Finish(committed)
+	return s.VerifyOffsets(committed)
 }
 
-// writePlainly sends a record with the settings that the client comes with.
-func writePlainly(s *scenario.Story) error {
+// produceWithDefaults produces one record with the default settings of the client.
+func produceWithDefaults(s *scenario.Scenario) error {
 	config := sarama.NewConfig()
 	config.Producer.Return.Successes = true
 	producer, err := sarama.NewSyncProducer(s.Brokers, config)
@@ -85,15 +85,15 @@ func writePlainly(s *scenario.Story) error {
 		return err
 	}
 	defer producer.Close()
-	_, _, err = producer.SendMessage(&sarama.ProducerMessage{Topic: s.Topic + "-plain", Value: sarama.StringEncoder("as the client comes")})
+	_, _, err = producer.SendMessage(&sarama.ProducerMessage{Topic: s.Topic + "-plain", Value: sarama.StringEncoder("default settings")})
 	return err
 }
 
-// write sends the records of a stage, and returns when the brokers have them.
-func write(s *scenario.Story, producer sarama.AsyncProducer) error {
-	waiting := 0
+// produceStage produces the records of the current stage and waits until they are acknowledged.
+func produceStage(s *scenario.Scenario, producer sarama.AsyncProducer) error {
+	inFlight := 0
 	for {
-		key, value, ok := s.Write()
+		key, value, ok := s.NextRecord()
 		if !ok {
 			break
 		}
@@ -102,15 +102,15 @@ func write(s *scenario.Story, producer sarama.AsyncProducer) error {
 			select {
 			case producer.Input() <- record:
 				sent = true
-				waiting++
+				inFlight++
 			case <-producer.Successes():
-				waiting--
+				inFlight--
 			case err := <-producer.Errors():
 				return err
 			}
 		}
 	}
-	for ; waiting > 0; waiting-- {
+	for ; inFlight > 0; inFlight-- {
 		select {
 		case <-producer.Successes():
 		case err := <-producer.Errors():
@@ -120,17 +120,17 @@ func write(s *scenario.Story, producer sarama.AsyncProducer) error {
 	return nil
 }
 
-// message is a record and the session of the group in which it came: that one can commit it.
+// message is a consumed record together with its group session, which is needed to commit it.
 type message struct {
 	session sarama.ConsumerGroupSession
 	record  *sarama.ConsumerMessage
 }
 
-// read takes all that has been written, and commits it.
-func read(s *scenario.Story, messages <-chan message, ended <-chan error) error {
+// consumeStage consumes all records produced so far and commits their offsets.
+func consumeStage(s *scenario.Scenario, messages <-chan message, consumerDone <-chan error) error {
 	var session sarama.ConsumerGroupSession
 	for {
-		if more, err := s.Reading(); err != nil {
+		if more, err := s.ShouldPoll(); err != nil {
 			return err
 		} else if !more {
 			session.Commit()
@@ -139,30 +139,30 @@ func read(s *scenario.Story, messages <-chan message, ended <-chan error) error 
 		select {
 		case message := <-messages:
 			record := message.record
-			if err := s.Saw(record.Partition, record.Offset, record.Key, record.Value); err != nil {
+			if err := s.OnRecord(record.Partition, record.Offset, record.Key, record.Value); err != nil {
 				return err
 			}
 			session = message.session
 			session.MarkMessage(record, "")
-		case err := <-ended:
+		case err := <-consumerDone:
 			return err
 		case <-time.After(100 * time.Millisecond):
 		}
 	}
 }
 
-// consume takes part in the group until it is told to stop, through any number of sessions.
-func consume(ctx context.Context, s *scenario.Story, group sarama.ConsumerGroup, messages chan<- message) error {
+// runConsumer stays in the group, across any number of sessions, until ctx is cancelled.
+func runConsumer(ctx context.Context, s *scenario.Scenario, group sarama.ConsumerGroup, messages chan<- message) error {
 	for ctx.Err() == nil {
-		// It fails when its coordinator dies, and leaves it to its user to try again.
-		if err := s.Forgive(group.Consume(ctx, []string{s.Topic}, handler(messages))); err != nil {
+		// Consume fails when the coordinator dies, and leaves the retry to the application.
+		if err := s.IgnoreIfRetriable(group.Consume(ctx, []string{s.Topic}, handler(messages))); err != nil {
 			return err
 		}
 	}
 	return group.Close()
 }
 
-// handler passes on what comes from each partition.
+// handler forwards the records of each claimed partition to a channel.
 type handler chan<- message
 
 func (handler) Setup(sarama.ConsumerGroupSession) error   { return nil }

@@ -1,8 +1,9 @@
-// Package scenario is what every client plays, and what must be true at its end.
+// Package scenario contains the produce and consume scenario that every Go client runs, and its checks.
 //
-// A thousand numbered records go to a topic and come back through a group. With a kill file the program asks for a broker's death
-// after half of them, and for its return after three quarters: it writes `kill` or `start` into that file and goes on; whoever does
-// it removes the file.
+// The client produces 1,000 numbered records to a topic and consumes them in a consumer group. With a kill
+// file, it requests a broker kill after half of the records, and a restart after three quarters. To make a
+// request, it writes `kill` or `start` to the file and continues. The test runner carries out the request and
+// then deletes the file.
 package scenario
 
 import (
@@ -15,73 +16,74 @@ import (
 	"time"
 )
 
-// Partitions of the topic.
+// Partitions is the partition count of the topic.
 const Partitions = 4
 
 const (
 	records = 1000
 	keys    = 50
-	// A client may need its session timeout, 45 s, and some of its back-offs.
-	patience = 120 * time.Second
+	// timeout allows for the client's 45 s session timeout plus several retry backoffs.
+	timeout = 120 * time.Second
 )
 
-// stages are the numbers to write in one go, and what is to happen to a broker meanwhile.
+// stages lists the record number at which each stage ends, and the broker action requested at its start.
 var stages = []struct {
-	end  int
-	wish string
+	end    int
+	action string
 }{{500, ""}, {750, "kill"}, {records, "start"}}
 
-type place struct {
+type position struct {
 	partition int32
 	offset    int64
 }
 
-// Story tells which records to write, and keeps account of those that were read. One goroutine at a time may use it.
-type Story struct {
+// Scenario decides which records to produce, and validates the records that are consumed. It is not safe for
+// concurrent use.
+type Scenario struct {
 	Brokers      []string
 	Topic, Group string
 
-	killFile string
-	deadline time.Time
-	stage    int
-	written  int
-	places   map[int]place
-	newest   map[string]int
-	calm     time.Time
-	again    int
+	killFile   string
+	deadline   time.Time
+	stage      int
+	produced   int
+	positions  map[int]position
+	lastByKey  map[string]int
+	quietUntil time.Time
+	reread     int
 }
 
-// Tell plays a client's story as a program.
-func Tell(play func(*Story) error) {
+// Main parses the command line, runs a client and reports its result.
+func Main(run func(*Scenario) error) {
 	if len(os.Args) < 3 {
 		fmt.Fprintf(os.Stderr, "usage: %s BOOTSTRAP TOPIC [--kill-file FILE]\n", os.Args[0])
 		os.Exit(2)
 	}
 	options := flag.NewFlagSet(os.Args[0], flag.ExitOnError)
-	killFile := options.String("kill-file", "", "where to ask for a broker's death and return")
-	_ = options.Parse(os.Args[3:]) // It ends the program at an error.
-	story := &Story{
-		Brokers:  strings.Split(os.Args[1], ","),
-		Topic:    os.Args[2],
-		Group:    os.Args[2] + "-readers",
-		killFile: *killFile,
-		deadline: time.Now().Add(patience),
-		stage:    -1,
-		places:   map[int]place{},
-		newest:   map[string]int{},
+	killFile := options.String("kill-file", "", "file for requesting a broker kill or restart")
+	_ = options.Parse(os.Args[3:]) // ExitOnError exits instead of returning an error.
+	scenario := &Scenario{
+		Brokers:   strings.Split(os.Args[1], ","),
+		Topic:     os.Args[2],
+		Group:     os.Args[2] + "-readers",
+		killFile:  *killFile,
+		deadline:  time.Now().Add(timeout),
+		stage:     -1,
+		positions: map[int]position{},
+		lastByKey: map[string]int{},
 	}
-	if err := play(story); err != nil {
+	if err := run(scenario); err != nil {
 		fmt.Fprintln(os.Stderr, err)
 		os.Exit(1)
 	}
-	fmt.Printf("%d records, %d read again\n", records, story.again)
+	fmt.Printf("%d records, %d reread\n", records, scenario.reread)
 }
 
-// Next begins the next stage, if there is one, when the last wish has been fulfilled.
-func (s *Story) Next() (bool, error) {
-	for s.asks() {
+// NextStage waits for the pending request, then starts the next stage. It returns false after the last one.
+func (s *Scenario) NextStage() (bool, error) {
+	for s.isRequestPending() {
 		if time.Now().After(s.deadline) {
-			return false, fmt.Errorf("nobody did what %s says", s.killFile)
+			return false, fmt.Errorf("timed out waiting for the request in %s", s.killFile)
 		}
 		time.Sleep(50 * time.Millisecond)
 	}
@@ -89,89 +91,91 @@ func (s *Story) Next() (bool, error) {
 	if s.stage == len(stages) {
 		return false, nil
 	}
-	if wish := stages[s.stage].wish; wish != "" && s.killFile != "" {
-		if err := os.WriteFile(s.killFile+".draft", []byte(wish), 0o600); err != nil {
+	if action := stages[s.stage].action; action != "" && s.killFile != "" {
+		if err := os.WriteFile(s.killFile+".tmp", []byte(action), 0o600); err != nil {
 			return false, err
 		}
-		return true, os.Rename(s.killFile+".draft", s.killFile)
+		return true, os.Rename(s.killFile+".tmp", s.killFile)
 	}
 	return true, nil
 }
 
-// Write gives the next record of this stage. It waits a little where a broker is to die or return between two of them.
-func (s *Story) Write() (key, value string, ok bool) {
-	if s.written == stages[s.stage].end {
+// NextRecord returns the next record of the stage. While a request is pending it sleeps briefly, so that the
+// kill or restart takes effect mid-stage.
+func (s *Scenario) NextRecord() (key, value string, ok bool) {
+	if s.produced == stages[s.stage].end {
 		return "", "", false
 	}
-	if s.asks() {
+	if s.isRequestPending() {
 		time.Sleep(10 * time.Millisecond)
 	}
-	number := s.written
-	s.written++
+	number := s.produced
+	s.produced++
 	return keyOf(number), strconv.Itoa(number), true
 }
 
-// Saw notes a record that was read.
-func (s *Story) Saw(partition int32, offset int64, key, value []byte) error {
+// OnRecord validates and tracks a consumed record.
+func (s *Scenario) OnRecord(partition int32, offset int64, key, value []byte) error {
 	number, err := strconv.Atoi(string(value))
-	if err != nil || number < 0 || number >= s.written || string(key) != keyOf(number) {
-		return fmt.Errorf("nobody wrote %q: %q", key, value)
+	if err != nil || number < 0 || number >= s.produced || string(key) != keyOf(number) {
+		return fmt.Errorf("record %q: %q was never produced", key, value)
 	}
-	here := place{partition, offset}
-	before, again := s.places[number]
-	newest, known := s.newest[string(key)]
+	current := position{partition, offset}
+	previous, seen := s.positions[number]
+	last, known := s.lastByKey[string(key)]
 	switch {
-	case again && before != here:
-		return fmt.Errorf("record %d stands at %v and at %v", number, before, here)
-	// A group may read again what it had not committed, after a change in the cluster.
-	case again:
-		s.again++
-	case known && number < newest:
-		return fmt.Errorf("record %d comes after %d of the same key", number, newest)
+	case seen && previous != current:
+		return fmt.Errorf("record %d is duplicated at %v and %v", number, previous, current)
+	// After a failover or rebalance, a group may reread records that it had not committed.
+	case seen:
+		s.reread++
+	case known && number < last:
+		return fmt.Errorf("record %d is out of order: it follows %d with the same key", number, last)
 	default:
-		s.places[number] = here
-		s.newest[string(key)] = number
-		s.calm = time.Now().Add(500 * time.Millisecond)
+		s.positions[number] = current
+		s.lastByKey[string(key)] = number
+		s.quietUntil = time.Now().Add(500 * time.Millisecond)
 	}
 	return nil
 }
 
-// Forgive takes an error of a client that leaves it to its user to try again, as long as there is time and a broker is being killed.
-func (s *Story) Forgive(err error) error {
+// IgnoreIfRetriable handles an error from a client that leaves retries to the application. It returns nil if
+// the test kills brokers and the deadline has not passed.
+func (s *Scenario) IgnoreIfRetriable(err error) error {
 	if s.killFile == "" || time.Now().After(s.deadline) {
 		return err
 	}
 	return nil
 }
 
-// Reading tells whether to go on: until all that was written has come, and then half a second for more.
-func (s *Story) Reading() (bool, error) {
-	missing := s.written - len(s.places)
+// ShouldPoll returns true until all records have arrived, and for 0.5 s more to catch unexpected ones.
+func (s *Scenario) ShouldPoll() (bool, error) {
+	missing := s.produced - len(s.positions)
 	if time.Now().After(s.deadline) {
-		return false, fmt.Errorf("%d of %d records have not come", missing, s.written)
+		return false, fmt.Errorf("timed out with %d of %d records missing", missing, s.produced)
 	}
-	return missing > 0 || time.Now().Before(s.calm), nil
+	return missing > 0 || time.Now().Before(s.quietUntil), nil
 }
 
-// Finish compares the group's offsets by partition with what was read.
-func (s *Story) Finish(committed map[int32]int64) error {
-	ends, sum := map[int32]int64{}, int64(0)
-	for _, place := range s.places {
-		ends[place.partition] = max(ends[place.partition], place.offset+1)
+// VerifyOffsets checks the committed offsets against the consumed records.
+func (s *Scenario) VerifyOffsets(committed map[int32]int64) error {
+	endOffsets, sum := map[int32]int64{}, int64(0)
+	for _, position := range s.positions {
+		endOffsets[position.partition] = max(endOffsets[position.partition], position.offset+1)
 	}
-	for _, end := range ends {
+	for _, end := range endOffsets {
 		sum += end
 	}
 	if sum != records {
-		return fmt.Errorf("%d records take the offsets up to %v", records, ends)
+		return fmt.Errorf("the end offsets %v do not add up to %d", endOffsets, records)
 	}
-	if !maps.Equal(committed, ends) {
-		return fmt.Errorf("read up to %v, but committed %v", ends, committed)
+	if !maps.Equal(committed, endOffsets) {
+		return fmt.Errorf("consumed up to %v, but committed %v", endOffsets, committed)
 	}
 	return nil
 }
 
-func (s *Story) asks() bool {
+func (s *Scenario) isRequestPending() bool {
 	if s.killFile == "" {
 		return false
 	}
@@ -179,7 +183,7 @@ func (s *Story) asks() bool {
 	return err == nil
 }
 
-// keyOf gives the key of a record: some have the same.
+// keyOf returns the key of a record. Several records share each key.
 func keyOf(number int) string {
 	return "key-" + strconv.Itoa(number%keys)
 }

@@ -10,10 +10,14 @@ import org.apache.flink.connector.kafka.source.KafkaSource;
 import org.apache.flink.connector.kafka.source.enumerator.initializer.OffsetsInitializer;
 import org.apache.flink.streaming.api.environment.StreamExecutionEnvironment;
 
-/** Copies a topic to another one, each record once, until somebody ends it: {@code CopyJob BOOTSTRAP FROM TO}. */
+/**
+ * A Flink job that copies one topic to another with exactly-once semantics, until it is killed.
+ *
+ * <p>Usage: {@code CopyJob BOOTSTRAP FROM TO}
+ */
 final class CopyJob {
-    private static final int TASKS = 2;
-    private static final long CHECKPOINT_EVERY_MS = 500;
+    private static final int PARALLELISM = 2;
+    private static final long CHECKPOINT_INTERVAL_MS = 500;
 
     private CopyJob() {}
 
@@ -23,8 +27,8 @@ final class CopyJob {
         settings.set(RestartStrategyOptions.RESTART_STRATEGY, "fixed-delay");
         settings.set(RestartStrategyOptions.RESTART_STRATEGY_FIXED_DELAY_ATTEMPTS, Integer.MAX_VALUE);
         settings.set(RestartStrategyOptions.RESTART_STRATEGY_FIXED_DELAY_DELAY, Duration.ofMillis(500));
-        StreamExecutionEnvironment flink = StreamExecutionEnvironment.createLocalEnvironment(TASKS, settings);
-        flink.enableCheckpointing(CHECKPOINT_EVERY_MS);
+        StreamExecutionEnvironment flink = StreamExecutionEnvironment.createLocalEnvironment(PARALLELISM, settings);
+        flink.enableCheckpointing(CHECKPOINT_INTERVAL_MS);
         KafkaSource<String> source = KafkaSource.<String>builder()
                 .setBootstrapServers(arguments[0])
                 .setTopics(arguments[1])

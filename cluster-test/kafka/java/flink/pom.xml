@@ -1,4 +1,4 @@
-<!-- A job for Flink: `mvn -Dbuild=FOLDER compile dependency:copy-dependencies`. -->
+<!-- Builds the Flink test job: `mvn -Dbuild=FOLDER compile dependency:copy-dependencies`. -->
 <project>
   <modelVersion>4.0.0</modelVersion>
   <groupId>altair</groupId>

@@ -7,119 +7,123 @@ import java.util.HashMap;
 import java.util.Map;
 
 /**
- * The story that every client plays, and what must be true at its end.
+ * The produce and consume scenario that the Java client runs, and its checks.
  *
- * <p>A thousand numbered records go to a topic and come back through a group. With a kill file the program asks for a broker's death
- * after half of them, and for its return after three quarters: it writes {@code kill} or {@code start} into that file and goes on;
- * whoever does it removes the file.
+ * <p>The client produces 1,000 numbered records to a topic and consumes them in a consumer group. With a kill
+ * file, it requests a broker kill after half of the records, and a restart after three quarters. To make a
+ * request, it writes {@code kill} or {@code start} to the file and continues. The test runner carries out the
+ * request and then deletes the file.
  */
 final class Scenario {
     static final int PARTITIONS = 4;
     private static final int RECORDS = 1000;
     private static final int KEYS = 50;
 
-    /** A client may need its session timeout, 45 s, and some of its back-offs. */
-    private static final Duration PATIENCE = Duration.ofSeconds(120);
+    /** Allows for the client's 45 s session timeout plus several retry backoffs. */
+    private static final Duration TIMEOUT = Duration.ofSeconds(120);
 
-    /** Where a record stands. */
-    private record Place(int partition, long offset) {}
+    /** The partition and offset of a record. */
+    private record Position(int partition, long offset) {}
 
-    /** Numbers to write in one go, and what is to happen to a broker meanwhile. */
-    private record Stage(int end, String wish) {}
+    /** The record number at which a stage ends, and the broker action requested at its start. */
+    private record Stage(int end, String action) {}
 
     private static final Stage[] STAGES = {new Stage(500, ""), new Stage(750, "kill"), new Stage(RECORDS, "start")};
 
     private final Path killFile;
-    private final long began = System.nanoTime();
-    private final Map<Integer, Place> places = new HashMap<>();
-    private final Map<String, Integer> newest = new HashMap<>();
+    private final long startedAt = System.nanoTime();
+    private final Map<Integer, Position> positions = new HashMap<>();
+    private final Map<String, Integer> lastByKey = new HashMap<>();
     private int stage = -1;
-    private int written;
-    private int again;
-    private long calm;
+    private int produced;
+    private int reread;
+    private long quietUntil;
 
-    /** Takes the kill file, or null. */
+    /** Creates a scenario. {@code killFile} is null if no broker should be killed. */
     Scenario(Path killFile) {
         this.killFile = killFile;
     }
 
-    /** Begins the next stage, if there is one, when the last wish has been fulfilled. */
-    boolean next() throws IOException, InterruptedException {
-        while (isAsking()) {
-            require(System.nanoTime() - began < PATIENCE.toNanos(), "nobody did what " + killFile + " says");
+    /** Waits for the pending request, then starts the next stage. Returns false after the last one. */
+    boolean nextStage() throws IOException, InterruptedException {
+        while (isRequestPending()) {
+            require(System.nanoTime() - startedAt < TIMEOUT.toNanos(), "timed out waiting for the request in " + killFile);
             Thread.sleep(50);
         }
         stage++;
-        if (stage < STAGES.length && killFile != null && !STAGES[stage].wish().isEmpty()) {
-            Path draft = Path.of(killFile + ".draft");
-            Files.writeString(draft, STAGES[stage].wish());
-            Files.move(draft, killFile, StandardCopyOption.ATOMIC_MOVE);
+        if (stage < STAGES.length && killFile != null && !STAGES[stage].action().isEmpty()) {
+            Path tempFile = Path.of(killFile + ".tmp");
+            Files.writeString(tempFile, STAGES[stage].action());
+            Files.move(tempFile, killFile, StandardCopyOption.ATOMIC_MOVE);
         }
         return stage < STAGES.length;
     }
 
-    /** Whether this stage has another record to write. Waits a little where a broker is to die or return between two of them. */
-    boolean writing() throws InterruptedException {
-        if (isAsking()) {
+    /**
+     * Returns whether the stage has another record to produce. While a request is pending it sleeps briefly,
+     * so that the kill or restart takes effect mid-stage.
+     */
+    boolean hasNextRecord() throws InterruptedException {
+        if (isRequestPending()) {
             Thread.sleep(10);
         }
-        return written < STAGES[stage].end();
+        return produced < STAGES[stage].end();
     }
 
-    /** Number of the record to write now. */
-    int write() {
-        return written++;
+    /** Returns the number of the next record to produce. */
+    int nextRecord() {
+        return produced++;
     }
 
-    /** Key of a record: some have the same. */
+    /** Returns the key of a record. Several records share each key. */
     static String key(int number) {
         return "key-" + number % KEYS;
     }
 
-    /** Notes a record that was read. */
-    void saw(int partition, long offset, String key, String value) {
+    /** Validates and tracks a consumed record. */
+    void onRecord(int partition, long offset, String key, String value) {
         int number = Integer.parseInt(value);
-        Place place = new Place(partition, offset);
-        require(number >= 0 && number < written && key(number).equals(key), "nobody wrote " + key + ": " + value);
-        Place before = places.putIfAbsent(number, place);
-        if (before == null) {
-            int newer = newest.getOrDefault(key, -1);
-            require(number > newer, "record " + number + " comes after " + newer + " of the same key");
-            newest.put(key, number);
-            calm = System.nanoTime() + Duration.ofMillis(500).toNanos();
+        Position position = new Position(partition, offset);
+        require(number >= 0 && number < produced && key(number).equals(key), "record " + key + ": " + value + " was never produced");
+        Position previous = positions.putIfAbsent(number, position);
+        if (previous == null) {
+            int last = lastByKey.getOrDefault(key, -1);
+            require(number > last, "record " + number + " is out of order: it follows " + last + " with the same key");
+            lastByKey.put(key, number);
+            quietUntil = System.nanoTime() + Duration.ofMillis(500).toNanos();
         } else {
-            require(before.equals(place), "record " + number + " stands at " + before + " and at " + place);
-            // A group may read again what it had not committed, after a change in the cluster.
-            again++;
+            require(previous.equals(position), "record " + number + " is duplicated at " + previous + " and " + position);
+            // After a failover or rebalance, a group may reread records that it had not committed.
+            reread++;
         }
     }
 
-    /** Whether to go on reading: until all that was written has come, and then half a second for more. */
-    boolean reading() {
-        int missing = written - places.size();
-        require(System.nanoTime() - began < PATIENCE.toNanos(), missing + " of " + written + " records have not come");
-        return missing > 0 || System.nanoTime() < calm;
+    /** Returns true until all records have arrived, and for 0.5 s more to catch unexpected ones. */
+    boolean shouldPoll() {
+        int missing = produced - positions.size();
+        require(System.nanoTime() - startedAt < TIMEOUT.toNanos(), "timed out with " + missing + " of " + produced + " records missing");
+        return missing > 0 || System.nanoTime() < quietUntil;
     }
 
-    /** Compares the group's offsets by partition with what was read, and says how it went. */
-    String finish(Map<Integer, Long> committed) {
-        Map<Integer, Long> ends = new HashMap<>();
-        for (Place place : places.values()) {
-            ends.merge(place.partition(), place.offset() + 1, Math::max);
+    /** Checks the committed offsets against the consumed records, and returns a summary. */
+    String verifyOffsets(Map<Integer, Long> committed) {
+        Map<Integer, Long> endOffsets = new HashMap<>();
+        for (Position position : positions.values()) {
+            endOffsets.merge(position.partition(), position.offset() + 1, Math::max);
         }
-        long sum = ends.values().stream().mapToLong(Long::longValue).sum();
-        require(sum == RECORDS, RECORDS + " records take the offsets up to " + ends);
-        require(committed.equals(ends), "read up to " + ends + ", but committed " + committed);
-        return RECORDS + " records, " + again + " read again";
+        long sum = endOffsets.values().stream().mapToLong(Long::longValue).sum();
+        require(sum == RECORDS, "the end offsets " + endOffsets + " do not add up to " + RECORDS);
+        require(committed.equals(endOffsets), "consumed up to " + endOffsets + ", but committed " + committed);
+        return RECORDS + " records, " + reread + " reread";
     }
 
-    private boolean isAsking() {
+    private boolean isRequestPending() {
         return killFile != null && Files.exists(killFile);
     }
 
-    private static void require(boolean holds, String otherwise) {
-        if (!holds) {
-            throw new IllegalStateException(otherwise);
+    private static void require(boolean condition, String message) {
+        if (!condition) {
+            throw new IllegalStateException(message);
         }
     }
 }

@@ -28,10 +28,13 @@ import org.apache.kafka.streams.state.QueryableStoreTypes;
 import org.apache.kafka.streams.state.ReadOnlyKeyValueStore;
 
 /**
- * Counts words with Kafka Streams: {@code WordCount BOOTSTRAP TOPIC [--kill-file FILE] [--exactly-once]}.
+ * Counts words with Kafka Streams.
  *
- * <p>It runs twice, and finds an empty disk both times. The second run has the first one's counts only from the changelog, a compacted
- * topic, and a broker may die while it counts: {@code KILLS} times, once unless the environment says otherwise.
+ * <p>Usage: {@code WordCount BOOTSTRAP TOPIC [--kill-file FILE] [--exactly-once]}
+ *
+ * <p>The application runs twice, each time without local state, so the second run must restore the counts of
+ * the first from the compacted changelog topic. With a kill file, a broker is killed during the second run.
+ * The {@code KILLS} environment variable sets how often (default 1).
  */
 final class WordCount {
     private static final int PARTITIONS = 2;
@@ -39,8 +42,8 @@ final class WordCount {
     private static final int LINES = 500;
     private static final int KILLS = Integer.parseInt(System.getenv().getOrDefault("KILLS", "1"));
     private static final List<String> WORDS = List.of("ant", "bee", "cat", "dog", "eel", "fox", "gnu", "hen", "ibis", "jay");
-    private static final String COUNTS = "counts";
-    private static final Duration PATIENCE = Duration.ofSeconds(60);
+    private static final String STORE_NAME = "counts";
+    private static final Duration TIMEOUT = Duration.ofSeconds(60);
 
     private WordCount() {}
 
@@ -51,59 +54,62 @@ final class WordCount {
             int file = options.indexOf("--kill-file") + 1;
             Path killFile = file > 0 ? Path.of(options.get(file)) : null;
             String guarantee = options.contains("--exactly-once") ? "exactly_once_v2" : "at_least_once";
-            System.out.println(play(arguments[0], arguments[1], killFile, guarantee));
+            System.out.println(runScenario(arguments[0], arguments[1], killFile, guarantee));
         } catch (Exception error) {
             error.printStackTrace();
             System.exit(1);
         }
     }
 
-    private static String play(String bootstrap, String topic, Path killFile, String guarantee) throws Exception {
-        Map<String, Object> brokers = Map.of("bootstrap.servers", bootstrap);
-        try (Admin admin = Admin.create(brokers)) {
+    private static String runScenario(String bootstrap, String topic, Path killFile, String guarantee) throws Exception {
+        Map<String, Object> baseConfig = Map.of("bootstrap.servers", bootstrap);
+        try (Admin admin = Admin.create(baseConfig)) {
             admin.createTopics(Set.of(new NewTopic(topic, Optional.of(PARTITIONS), Optional.empty()))).all().get();
         }
         Properties settings = new Properties();
-        settings.putAll(brokers);
+        settings.putAll(baseConfig);
         settings.put("application.id", topic);
         settings.put("processing.guarantee", guarantee);
         settings.put("default.key.serde", Serdes.StringSerde.class);
         settings.put("default.value.serde", Serdes.StringSerde.class);
-        // Streams does not leave its group when it ends: the next run waits for this.
+        // Streams does not leave its group on close, so the next run has to wait for this timeout.
         settings.put("session.timeout.ms", 6000);
-        Map<String, Long> written = new HashMap<>();
-        try (Producer<String, String> producer = new KafkaProducer<>(brokers, new StringSerializer(), new StringSerializer())) {
+        Map<String, Long> expected = new HashMap<>();
+        try (Producer<String, String> producer = new KafkaProducer<>(baseConfig, new StringSerializer(), new StringSerializer())) {
             for (int run = 1; run <= RUNS; run++) {
-                Path asked = run == RUNS ? killFile : null;
+                Path runKillFile = run == RUNS ? killFile : null;
                 try (KafkaStreams streams = new KafkaStreams(topology(topic), settings)) {
                     streams.cleanUp();
-                    write(producer, topic, written);
+                    produceLines(producer, topic, expected);
                     streams.start();
-                    await(streams, written);
-                    for (int kill = 0; kill < (asked == null ? 1 : KILLS); kill++) {
-                        ask(asked, "kill");
-                        write(producer, topic, written);
-                        await(streams, written);
-                        ask(asked, "start");
+                    awaitCounts(streams, expected);
+                    for (int kill = 0; kill < (runKillFile == null ? 1 : KILLS); kill++) {
+                        request(runKillFile, "kill");
+                        produceLines(producer, topic, expected);
+                        awaitCounts(streams, expected);
+                        request(runKillFile, "start");
                     }
                 }
             }
         }
-        return written.values().stream().mapToLong(Long::longValue).sum() / 2 + " lines, their words counted in " + RUNS + " runs";
+        return expected.values().stream().mapToLong(Long::longValue).sum() / 2 + " lines counted correctly in " + RUNS + " runs";
     }
 
-    /** Has something happen to a broker, if there is a file to ask in: whoever did it removes the file. */
-    private static void ask(Path file, String wish) throws IOException, InterruptedException {
+    /**
+     * Asks the test runner to kill or start a broker, and waits until the runner deletes the kill file. Does
+     * nothing if {@code file} is null.
+     */
+    private static void request(Path file, String action) throws IOException, InterruptedException {
         if (file == null) {
             return;
         }
-        Path draft = Path.of(file + ".draft");
-        Files.writeString(draft, wish);
-        Files.move(draft, file, StandardCopyOption.ATOMIC_MOVE);
-        long until = System.nanoTime() + PATIENCE.toNanos();
+        Path tempFile = Path.of(file + ".tmp");
+        Files.writeString(tempFile, action);
+        Files.move(tempFile, file, StandardCopyOption.ATOMIC_MOVE);
+        long deadline = System.nanoTime() + TIMEOUT.toNanos();
         while (Files.exists(file)) {
-            if (System.nanoTime() > until) {
-                throw new IllegalStateException("nobody did what " + file + " says");
+            if (System.nanoTime() > deadline) {
+                throw new IllegalStateException("timed out waiting for the request in " + file);
             }
             Thread.sleep(50);
         }
@@ -114,49 +120,49 @@ final class WordCount {
         builder.<String, String>stream(topic)
                 .flatMapValues(line -> List.of(line.split(" ")))
                 .groupBy((key, word) -> word)
-                .count(Materialized.as(COUNTS));
+                .count(Materialized.as(STORE_NAME));
         return builder.build();
     }
 
-    /** Writes lines of two words, and adds these to what was written. */
-    private static void write(Producer<String, String> producer, String topic, Map<String, Long> written) {
+    /** Produces lines of two words each, and adds the words to the expected counts. */
+    private static void produceLines(Producer<String, String> producer, String topic, Map<String, Long> expected) {
         for (int line = 0; line < LINES; line++) {
             String first = WORDS.get(line % WORDS.size());
             String second = WORDS.get(line / WORDS.size() % WORDS.size());
             producer.send(new ProducerRecord<>(topic, first + " " + second));
-            written.merge(first, 1L, Long::sum);
-            written.merge(second, 1L, Long::sum);
+            expected.merge(first, 1L, Long::sum);
+            expected.merge(second, 1L, Long::sum);
         }
         producer.flush();
     }
 
-    /** Returns when the counts are what was written. */
-    private static void await(KafkaStreams streams, Map<String, Long> written) throws InterruptedException {
-        long began = System.nanoTime();
-        Map<String, Long> counted = counted(streams);
-        while (!counted.equals(written)) {
-            if (System.nanoTime() - began > PATIENCE.toNanos()) {
-                throw new IllegalStateException("written " + written + ", but counted " + counted + " while " + streams.state());
+    /** Waits until the state store contains the expected counts. */
+    private static void awaitCounts(KafkaStreams streams, Map<String, Long> expected) throws InterruptedException {
+        long startedAt = System.nanoTime();
+        Map<String, Long> actual = readCounts(streams);
+        while (!actual.equals(expected)) {
+            if (System.nanoTime() - startedAt > TIMEOUT.toNanos()) {
+                throw new IllegalStateException("expected " + expected + ", but counted " + actual + " in state " + streams.state());
             }
             Thread.sleep(100);
-            counted = counted(streams);
+            actual = readCounts(streams);
         }
     }
 
-    private static Map<String, Long> counted(KafkaStreams streams) {
-        Map<String, Long> counted = new HashMap<>();
+    private static Map<String, Long> readCounts(KafkaStreams streams) {
+        Map<String, Long> actual = new HashMap<>();
         try {
             ReadOnlyKeyValueStore<String, Long> store =
-                    streams.store(StoreQueryParameters.fromNameAndType(COUNTS, QueryableStoreTypes.keyValueStore()));
+                    streams.store(StoreQueryParameters.fromNameAndType(STORE_NAME, QueryableStoreTypes.keyValueStore()));
             try (KeyValueIterator<String, Long> all = store.all()) {
                 while (all.hasNext()) {
                     KeyValue<String, Long> next = all.next();
-                    counted.put(next.key, next.value);
+                    actual.put(next.key, next.value);
                 }
             }
         } catch (InvalidStateStoreException error) {
-            // Not while it starts.
+            // The store cannot be queried while Streams is starting.
         }
-        return counted;
+        return actual;
     }
 }

@@ -1,3 +1,4 @@
 #!/bin/sh
-# Where tests of librdkafka look for it. KAFKA_JARS is the folder `libraries` of an oracle.
+# librdkafka's tests expect this script in $KAFKA_PATH/bin. KAFKA_JARS is the `libraries` directory that the
+# `oracle` script installs.
 exec "$(dirname "$0")/../../oracle" "$(dirname "$KAFKA_JARS")" run "$@"

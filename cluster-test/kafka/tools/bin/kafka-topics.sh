@@ -1,3 +1,3 @@
 #!/bin/sh
-# Where tests of librdkafka look for it.
+# librdkafka's tests expect this script in $KAFKA_PATH/bin.
 exec "$(dirname "$0")/kafka-run-class.sh" org.apache.kafka.tools.TopicCommand "$@"

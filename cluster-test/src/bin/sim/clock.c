@@ -1,5 +1,6 @@
-// The system's clock in a process that plays a seed: a microsecond passes with each look. Libraries read it past tokio's simulated time (h2
-// forgets the streams that it reset after a second, hyper dates answers), and a busy machine would make another schedule of the same seed.
+// Replaces the system clock in a process that simulates a seed: each read advances it by one microsecond.
+// Some libraries read this clock instead of tokio's simulated time (h2 expires reset streams after a second,
+// and hyper sets the Date header). With the real clock, machine load would change the schedule of a seed.
 
 #define _GNU_SOURCE
 #include <string.h>
@@ -7,22 +8,22 @@
 #include <time.h>
 #include <unistd.h>
 
-static int plays;
-static _Atomic long looks;
+static int is_simulating;
+static _Atomic long clock_reads;
 
-// glibc gives a constructor what it gives `main`.
-__attribute__((constructor)) static void read_arguments(int count, char **arguments) {
-  for (int at = 1; at < count; at++) {
-    plays |= strncmp(arguments[at], "--one", 5) == 0 || strncmp(arguments[at], "--replay", 8) == 0;
+// glibc passes constructors the same arguments as `main`.
+__attribute__((constructor)) static void detect_simulation(int argc, char **argv) {
+  for (int i = 1; i < argc; i++) {
+    is_simulating |= strncmp(argv[i], "--one", 5) == 0 || strncmp(argv[i], "--replay", 8) == 0;
   }
 }
 
 int clock_gettime(clockid_t clock, struct timespec *now) {
-  if (!plays || (clock != CLOCK_REALTIME && clock != CLOCK_MONOTONIC)) {
+  if (!is_simulating || (clock != CLOCK_REALTIME && clock != CLOCK_MONOTONIC)) {
     return (int)syscall(SYS_clock_gettime, clock, now);
   }
-  long micros = ++looks;
-  // Programs subtract from it: it is some days after the machine's start.
+  long micros = ++clock_reads;
+  // Start several days after boot, because callers subtract durations from the clock.
   now->tv_sec = 1000000 + micros / 1000000;
   now->tv_nsec = micros % 1000000 * 1000;
   return 0;
