@@ -108,9 +108,9 @@ mod tests {
         let ends = |chain: Vec<FileCopy>| chain.into_iter().map(|file| file.end).collect::<Vec<_>>();
         assert_eq!(ends(joined(&known, &left)), [10, 20, 30, 31]);
         assert_eq!(ends(joined(&known, &left[..2])), [10, 20]);
-        assert_eq!(ends(joined(&known, &left[..1])), [10], "one that is gone is copied again");
+        assert_eq!(ends(joined(&known, &left[..1])), [10], "a missing file is copied again");
         let cut = [left[0], FileCopy { bytes: 0, ..left[1] }];
-        assert_eq!(ends(joined(&known, &cut)), [10], "and one that was cut short");
+        assert_eq!(ends(joined(&known, &cut)), [10], "a truncated file is copied again");
         assert_eq!(ends(joined(&known, &[])), [0; 0]);
         assert_eq!(ends(joined(&[], &left)), [50]);
         assert_eq!(ends(joined(&[], &left[..4])), [10, 20, 30]);

@@ -48,7 +48,7 @@ pub(crate) async fn copy(
         if moved.elapsed() >= partition.timeout() {
             return Err(partition
                 .stalled()
-                .reason(format!("its leader returns nothing from offset {at} on")));
+                .reason(format!("the leader returns no records from offset {at}")));
         }
         let fetched = match partition.fetch(at, FETCH_BYTES).await {
             Ok(fetched) => fetched,
@@ -67,7 +67,8 @@ pub(crate) async fn copy(
             Err(error) => return Err(error),
         };
         if fetched.topic_id != target.topic_id {
-            let message = format!("the topic of {} was deleted while it was copied", partition.name());
+            let message =
+                format!("the topic of partition {} was deleted during the backup", partition.name());
             return Err(ApiError::new(ErrorCode::UnknownTopic, message));
         }
         let limit = if at < target.stable { target.stable } else { end };
@@ -103,8 +104,11 @@ pub(crate) async fn copy(
 }
 
 fn gap(partition: &Partition, at: u64, found: &BatchHeader) -> ApiError {
-    let message =
-        format!("{} has records of offset {} where {at} comes next", partition.name(), found.base_offset);
+    let message = format!(
+        "partition {} returned a batch at offset {}, expected offset {at}",
+        partition.name(),
+        found.base_offset
+    );
     ApiError::new(ErrorCode::Internal, message)
 }
 

@@ -73,7 +73,8 @@ pub async fn create(
         }
         if attempts.next() == Some(ATTEMPTS) {
             run.warnings.push(format!(
-                "this backup may lack keys or parts of transactions: compaction kept changing {} during the copy; raise min_compaction_lag_ms",
+                "this backup may be missing keys or parts of transactions: compaction kept changing {} \
+                     during the copy; increase min_compaction_lag_ms",
                 overtaken.join(", ")
             ));
             break run;
@@ -99,7 +100,7 @@ async fn copy_run(
     progress: &Progress,
     known: &Run,
 ) -> Result<(Run, Vec<String>), ApiError> {
-    let topics = wanted(&cluster.client, &wish.topics).await?;
+    let topics = resolve_topics(&cluster.client, &wish.topics).await?;
     let snapshot = snapshot::take(cluster, &topics).await?;
     // Taken behind the ends: every record below them is older.
     let status = cluster
@@ -234,7 +235,7 @@ fn described(topic: pb::TopicInfo, partitions: Vec<PartitionCopy>) -> TopicCopy 
 }
 
 /// The topics that are meant, by name.
-async fn wanted(client: &Client, wanted: &[String]) -> Result<Vec<pb::TopicInfo>, ApiError> {
+async fn resolve_topics(client: &Client, wanted: &[String]) -> Result<Vec<pb::TopicInfo>, ApiError> {
     let (patterns, names): (Vec<_>, Vec<_>) =
         wanted.iter().cloned().partition(|name| TopicPattern::is_pattern(name));
     let patterns = patterns.iter().map(|text| TopicPattern::parse(text)).collect::<Result<Vec<_>, _>>()?;

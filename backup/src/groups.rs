@@ -170,7 +170,7 @@ mod tests {
         };
         let settings = pb::QueueSettings { push: Some(push.clone()), ..Default::default() };
         let copy = settings_in(settings);
-        assert_eq!(copy.push.as_ref().unwrap().headers, ["authorization"], "they are named");
+        assert_eq!(copy.push.as_ref().unwrap().headers, ["authorization"], "header names are saved");
         let back = pb::PushSettings { headers: BTreeMap::new(), only_these_headers: false, ..push };
         assert_eq!(settings_out(&copy).push, Some(back));
     }

@@ -23,9 +23,12 @@ pub(crate) fn check_name(name: &str) -> Result<(), ApiError> {
         return Ok(());
     }
     let shown: String = name.chars().take(60).collect();
-    Err(ApiError::new(ErrorCode::InvalidRequest, format!("a backup cannot be called {shown:?}"))
-        .reason(format!("its name has 1 to {NAME_MAX} of a-z A-Z 0-9 . _ - and does not begin with . or -"))
-        .hint("a name such as nightly"))
+    Err(ApiError::new(ErrorCode::InvalidRequest, format!("invalid backup name {shown:?}"))
+        .reason(format!(
+            "a name must have 1 to {NAME_MAX} characters from a-z A-Z 0-9 . _ - and must not start with . \
+             or -"
+        ))
+        .hint("use a name such as nightly"))
 }
 
 /// The folder with the runs of a backup.

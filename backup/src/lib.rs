@@ -4,8 +4,8 @@
 //! moment that can be restored. Files of records are shared by runs, so a further run only adds what is new.
 //!
 //! ```text
-//! nightly/runs/2026-12-21T02-00-00.000Z-9ab3c2d1.json                      one run: what there was, and in which files it stands
-//! nightly/records/<topic id>/<partition>/<first>-<end>-<crc>-<tail>.batches   stored record batches, one after the other
+//! nightly/runs/2026-12-21T02-00-00.000Z-9ab3c2d1.json                      manifest of one run: its topics and their files
+//! nightly/records/<topic id>/<partition>/<first>-<end>-<crc>-<tail>.batches   concatenated record batches
 //! ```
 //!
 //! **Invariants:** a file is never changed, and appears whole or not at all. A run is written last: one that was broken off is none,

@@ -191,7 +191,7 @@ impl Partition {
     pub(crate) fn stalled(&self) -> ApiError {
         let timeout = humantime::format_duration(self.timeout());
         ApiError::new(ErrorCode::Timeout, format!("{} made no progress for {timeout}", self.name()))
-            .hint("run the command again to resume, or raise --timeout")
+            .hint("run the command again to resume, or increase --timeout")
     }
 
     /// The broker that leads the partition, as far as it is known.
@@ -215,7 +215,7 @@ impl Partition {
         let leader = leader.and_then(|partition| partition.leader);
         let broker = known.brokers.into_iter().find(|broker| Some(broker.id) == leader);
         broker.map(|broker| broker.grpc_address).ok_or_else(|| {
-            ApiError::new(ErrorCode::NoLeader, format!("{} has no leader at the moment", self.name()))
+            ApiError::new(ErrorCode::NoLeader, format!("partition {} currently has no leader", self.name()))
         })
     }
 
@@ -231,5 +231,8 @@ fn refused(error: pb::ErrorDetail) -> ClientError {
 }
 
 fn incomplete() -> ClientError {
-    ClientError::Unknown(ApiError::new(ErrorCode::Internal, "the broker's answer lacks the partition"))
+    ClientError::Unknown(ApiError::new(
+        ErrorCode::Internal,
+        "the broker's response does not contain the partition",
+    ))
 }

@@ -44,17 +44,18 @@ struct Search<'a> {
 
 impl Search<'_> {
     async fn run(&self, at: usize) -> Result<Arc<Run>, ApiError> {
-        let name = self.names.get(at).cloned().ok_or_else(|| self.unknown("it has no such run"))?;
+        let name = self.names.get(at).cloned().ok_or_else(|| self.unknown("the run does not exist"))?;
         Ok(runs::read(self.store, self.backup, name).await?.run)
     }
 
     fn unknown(&self, why: &str) -> ApiError {
-        let message = format!("backup {:?} at {} does not have that", self.backup, self.store.place());
+        let message =
+            format!("backup {:?} at {} does not contain the requested data", self.backup, self.store.place());
         ApiError::new(ErrorCode::UnknownBackup, message).reason(why)
     }
 
     fn missing(&self, name: &str) -> ApiError {
-        self.unknown(&format!("no run of it has a topic {name:?} at that time"))
+        self.unknown(&format!("no run contains topic {name:?} at that time"))
     }
 
     /// Goes back from the newest run of the time until all topics are found. A run may be large, and is read once for all of them.
@@ -136,10 +137,11 @@ impl Search<'_> {
                     all.push(picked);
                     continue;
                 }
-                Some(_) => "was compacted since then, so its keys of that time are lost",
-                None => "had no record then",
+                Some(_) => "has been compacted since, so its state at that time is lost",
+                None => "had no records at that time",
             };
-            let error = self.unknown(&format!("topic {name:?} {problem}; the first run is of {first}"));
+            let error =
+                self.unknown(&format!("topic {name:?} {problem}; the first run was taken at {first}"));
             return Err(
                 error.hint(format!("choose a later time, such as {first}, or restore without a time"))
             );

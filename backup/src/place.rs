@@ -43,9 +43,9 @@ impl Place {
     pub fn open(&self, endpoint: Option<&str>, timeout: Duration) -> Result<Arc<dyn Store>, ApiError> {
         match self {
             Self::Folder(_) if endpoint.is_some() => {
-                let message = "a folder has no endpoint";
+                let message = "an endpoint applies only to S3 buckets, not to directories";
                 Err(ApiError::new(ErrorCode::InvalidRequest, message)
-                    .hint("a bucket is written as s3://bucket/folder"))
+                    .hint("specify a bucket as s3://bucket/prefix"))
             }
             Self::Folder(path) => Ok(Arc::new(Folder::new(path.clone()))),
             Self::Bucket { bucket, folder } => {
@@ -70,15 +70,15 @@ impl std::str::FromStr for Place {
                     || folder.split('/').any(|part| matches!(part, "." | ".."))
                 {
                     return Err(format!(
-                        "{text:?} names no bucket; write it as s3://bucket or s3://bucket/folder"
+                        "invalid S3 location {text:?}; expected s3://bucket or s3://bucket/prefix"
                     ));
                 }
                 Ok(Self::Bucket { bucket: bucket.to_owned(), folder: folder.to_owned() })
             }
             Some((scheme, _)) => {
-                Err(format!("backups cannot be kept at {scheme}://; use a folder, or s3://bucket/folder"))
+                Err(format!("unsupported backup location {scheme}://; use a directory or s3://bucket/prefix"))
             }
-            None if text.is_empty() => Err("name a folder, or s3://bucket/folder".to_owned()),
+            None if text.is_empty() => Err("specify a directory or s3://bucket/prefix".to_owned()),
             None => Ok(Self::Folder(text.into())),
         }
     }

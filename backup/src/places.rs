@@ -34,7 +34,8 @@ impl Places<'_> {
         for (group, offsets) in self.groups() {
             if !self.has_groups {
                 notes.push(format!(
-                    "consumer groups such as {} were left alone; --groups would give them their places in {}",
+                    "offsets of consumer groups such as {} were not restored; use --groups to restore \
+                         them in {}",
                     group.name, self.is
                 ));
                 break;
@@ -44,7 +45,7 @@ impl Places<'_> {
         let live: BTreeSet<String> = self.live_queues().await?.into_iter().map(|queue| queue.name).collect();
         for queue in self.run.queues.iter().filter(|queue| reads(&queue.settings.topics, self.was)) {
             if self.is != self.was && !reads(&queue.settings.topics, self.is) {
-                notes.push(format!("queue {} does not read {}, and was left alone", queue.name, self.is));
+                notes.push(format!("queue {} does not consume {} and was not changed", queue.name, self.is));
                 continue;
             }
             let is_new = !live.contains(&queue.name);
@@ -64,7 +65,8 @@ impl Places<'_> {
             match &queue.settings.push {
                 // It may have written there what was read after the backup.
                 Some(push) if is_new && push.url.starts_with("topic:") => notes.push(format!(
-                    "subscription {0}, which writes to another topic, is paused: altair-cli sub resume {0}",
+                    "subscription {0}, which writes to another topic, is paused. To resume it: \
+                     altair-cli sub resume {0}",
                     queue.name
                 )),
                 Some(push) if is_new => {
@@ -73,7 +75,8 @@ impl Places<'_> {
                         false => format!(", and set its headers {} again", push.headers.join(", ")),
                     };
                     notes.push(format!(
-                        "subscription {0} is paused and has a new secret. Give that to its endpoint{headers}: altair-cli sub rotate-secret {0}; altair-cli sub resume {0}",
+                        "subscription {0} is paused and has a new secret. Configure the secret on its \
+                         endpoint{headers}: altair-cli sub rotate-secret {0}; altair-cli sub resume {0}",
                         queue.name
                     ));
                 }

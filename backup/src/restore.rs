@@ -35,7 +35,7 @@ const RESTORING: &str = "restoring";
 /// Time for the leaders of a new topic. Unit: ms.
 const LED_WITHIN_MS: u32 = 30_000;
 
-const EARLIER: &str = "restore an earlier moment, or bring the file back from another copy";
+const EARLIER: &str = "restore to an earlier time, or recover the file from another copy of the backup";
 
 /// What is wanted back.
 #[derive(Debug, Clone, Default)]
@@ -86,7 +86,7 @@ pub async fn restore(
     if let Some(name) = &wish.rename {
         topic_name::validate(name)?;
         if picked.len() != 1 {
-            let message = format!("one name does not fit {} topics", picked.len());
+            let message = format!("cannot restore {} topics under a single new name", picked.len());
             return Err(ApiError::new(ErrorCode::InvalidRequest, message).hint("restore one topic at a time"));
         }
     }
@@ -100,7 +100,7 @@ pub async fn restore(
         );
         if let Some(unfit) = runs::unfit(store, &wish.name, &picked.topic).await? {
             let file = format!("{}/{unfit}", layout::topic(&wish.name, &picked.topic.id));
-            return Err(runs::damaged(&file, "it is missing, or was cut short").hint(EARLIER));
+            return Err(runs::damaged(&file, "the file is missing or truncated").hint(EARLIER));
         }
         let topic = Topic { cluster, store, wish, progress, name, mark, picked };
         let begun = topic.find().await?;
@@ -163,11 +163,11 @@ impl Topic<'_> {
         {
             return Ok(true);
         }
-        let exists = ApiError::new(ErrorCode::TopicExists, format!("there is a topic {:?}", self.name));
+        let exists = ApiError::new(ErrorCode::TopicExists, format!("topic {:?} already exists", self.name));
         Err(match is_restoring {
             true => exists
-                .reason(format!("it is {description}"))
-                .hint("end that restore with the same moment, or delete the topic first"),
+                .reason(format!("the topic is {description}"))
+                .hint("finish that restore with the same point in time, or delete the topic first"),
             false => exists.hint("restore it under another name, or delete the topic first"),
         })
     }
@@ -264,7 +264,9 @@ impl Topic<'_> {
             reset.retain(|key| key != "retention_bytes");
             set.insert("retention_bytes".to_owned(), "none".to_owned());
             notes.push(format!(
-                "{0} kept {limit} bytes of each partition, and has more now. To let the oldest records go: altair-cli topic update {0} --retention-bytes {limit}",
+                "{0} had a retention limit of {limit} bytes per partition, which the restored data exceeds, \
+                 so the limit was removed. To apply it and delete the oldest records: \
+                 altair-cli topic update {0} --retention-bytes {limit}",
                 self.name
             ));
         }

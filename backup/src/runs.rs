@@ -94,10 +94,13 @@ pub(crate) async fn all_there(store: &dyn Store, backup: &str, run: &Run) -> Res
     let each = run.topics.iter().map(|topic| async move {
         let Some(gone) = unfit(store, backup, topic).await? else { return Ok(()) };
         let of = time_text(run.moment_ms);
-        let message = format!("the run of {of} lacks the file {gone} of topic {:?}", topic.name);
+        let message = format!("the run taken at {of} is missing file {gone} of topic {:?}", topic.name);
         Err(ApiError::new(ErrorCode::Conflict, message)
-            .reason("two runs of the same backup were made at the same time, and one removed old moments")
-            .hint("run it again, and one at a time"))
+            .reason(
+                "two runs of the same backup were active at the same time, and one of them deleted old \
+                 restore points",
+            )
+            .hint("run the backup again, with only one run active at a time"))
     });
     stream::iter(each).buffer_unordered(AT_ONCE).try_collect().await
 }
@@ -116,8 +119,9 @@ pub(crate) async fn newest(store: &dyn Store, backup: &str) -> Result<Option<Kep
 /// Writes a run, if all of its files are there. From then on it can be restored, and no other run removes them.
 pub(crate) async fn keep(store: &dyn Store, backup: &str, run: Run) -> Result<KeptRun, ApiError> {
     all_there(store, backup, &run).await?;
-    let content = serde_json::to_vec(&run)
-        .map_err(|error| ApiError::new(ErrorCode::Internal, format!("a run cannot be written: {error}")))?;
+    let content = serde_json::to_vec(&run).map_err(|error| {
+        ApiError::new(ErrorCode::Internal, format!("failed to serialize the manifest: {error}"))
+    })?;
     let file = format!("{}/{}", layout::runs(backup), RunName::new(run.moment_ms, &content));
     store.put(file.clone(), Bytes::from(content)).await?;
     // Whoever looked for old files before the run was there may have removed some since.
@@ -141,17 +145,17 @@ pub(crate) async fn names(store: &dyn Store, backup: &str) -> Result<Vec<RunName
 pub(crate) async fn read(store: &dyn Store, backup: &str, name: RunName) -> Result<KeptRun, ApiError> {
     let file = format!("{}/{name}", layout::runs(backup));
     let content = store.get(file.clone()).await.map_err(|error| match error {
-        StoreError::Missing(_) => damaged(&file, "it is not there any more"),
+        StoreError::Missing(_) => damaged(&file, "the file no longer exists"),
         error => error.into(),
     })?;
     if crc32c::crc32c(&content) != name.crc() {
-        return Err(damaged(&file, "its checksum is another one than when it was written"));
+        return Err(damaged(&file, "checksum mismatch"));
     }
     let run: Run = serde_json::from_slice(&content).map_err(|error| damaged(&file, &error.to_string()))?;
     if run.format > FORMAT {
-        let message = format!("{file} was written by a newer version of this program");
+        let message = format!("{file} was written by a newer version of Altair");
         return Err(
-            ApiError::new(ErrorCode::UnsupportedVersion, message).hint("use that version, or a newer one")
+            ApiError::new(ErrorCode::UnsupportedVersion, message).hint("use that version or a newer one")
         );
     }
     Ok(KeptRun { file, run: Arc::new(run) })
@@ -159,12 +163,12 @@ pub(crate) async fn read(store: &dyn Store, backup: &str, name: RunName) -> Resu
 
 /// There is no run under the name.
 pub(crate) fn unknown(store: &dyn Store, backup: &str) -> ApiError {
-    let message = format!("there is no backup {backup:?} at {}", store.place());
+    let message = format!("backup {backup:?} does not exist at {}", store.place());
     ApiError::new(ErrorCode::UnknownBackup, message)
 }
 
 pub(crate) fn damaged(file: &str, why: &str) -> ApiError {
-    ApiError::new(ErrorCode::DamagedBackup, format!("{file} cannot be used")).reason(why)
+    ApiError::new(ErrorCode::DamagedBackup, format!("backup file {file} is unusable")).reason(why)
 }
 
 #[cfg(test)]

@@ -41,7 +41,7 @@ pub struct Stored {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum StoreError {
     /// There is no such file.
-    #[error("{0} is not there")]
+    #[error("{0} does not exist")]
     Missing(String),
     /// The place cannot be reached, or refuses.
     #[error("{what}: {reason}")]
@@ -56,7 +56,9 @@ pub enum StoreError {
 impl From<StoreError> for ApiError {
     fn from(error: StoreError) -> Self {
         match error {
-            StoreError::Missing(name) => Self::new(ErrorCode::DamagedBackup, format!("{name} is not there")),
+            StoreError::Missing(name) => {
+                Self::new(ErrorCode::DamagedBackup, format!("{name} does not exist"))
+            }
             StoreError::Failed { what, reason } => Self::new(ErrorCode::BackupStore, what).reason(reason),
         }
     }

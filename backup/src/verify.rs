@@ -88,7 +88,8 @@ fn collect(backup: &str, name: &str, run: &Run, needed: &mut Needed) -> Vec<Faul
         let folder = layout::topic(backup, &topic.id);
         for (index, partition) in (0..).zip(&topic.partitions) {
             if !is_whole(partition) {
-                faults.insert(format!("it does not have all files of {}/{index}", topic.name));
+                faults
+                    .insert(format!("the manifest does not list all record files of {}/{index}", topic.name));
             }
             let files = needed.entry((folder.clone(), index)).or_default();
             files.extend(partition.files.iter().map(|file| (layout::records(index, file), *file)));

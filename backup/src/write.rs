@@ -41,18 +41,15 @@ impl Source<'_> {
     pub(crate) async fn read(&self, file: &FileCopy) -> Result<Bytes, ApiError> {
         let name = format!("{}/{}", self.folder, layout::records(self.index, file));
         let content = self.store.get(name.clone()).await.map_err(|error| match error {
-            StoreError::Missing(_) => damaged(&name, "it is not there"),
+            StoreError::Missing(_) => damaged(&name, "the file does not exist"),
             error => error.into(),
         })?;
         let bytes = u64::try_from(content.len()).unwrap_or(u64::MAX);
         if bytes != file.bytes {
-            return Err(damaged(
-                &name,
-                &format!("it has {bytes} bytes, and had {} when it was written", file.bytes),
-            ));
+            return Err(damaged(&name, &format!("the file has {bytes} bytes, expected {}", file.bytes)));
         }
         if crc32c::crc32c(&content) != file.crc {
-            return Err(damaged(&name, "its checksum is another one than when it was written"));
+            return Err(damaged(&name, "checksum mismatch"));
         }
         Ok(content)
     }
@@ -185,7 +182,7 @@ impl Writer<'_> {
 
 fn changed(partition: &Partition, at: u64) -> ApiError {
     let name = partition.name();
-    ApiError::new(ErrorCode::Conflict, format!("{name} was written by somebody else while it was restored"))
-        .reason(format!("it goes up to offset {at}, which the backup does not explain"))
-        .hint("stop whoever writes to the topic, delete it, and restore it again")
+    ApiError::new(ErrorCode::Conflict, format!("another client wrote to {name} during the restore"))
+        .reason(format!("the partition ends at offset {at}, which does not match the backup"))
+        .hint("stop the producers of the topic, delete the topic, and restore it again")
 }

@@ -25,13 +25,13 @@ fn main() -> Result<(), Box<dyn Error>> {
     let (assets, out) = (variable("CARGO_MANIFEST_DIR")?.join("assets"), variable("OUT_DIR")?);
     let mut files = BTreeMap::new();
     for entry in fs::read_dir(&assets)? {
-        let name = entry?.file_name().into_string().map_err(|_| "a file's name is no text")?;
+        let name = entry?.file_name().into_string().map_err(|_| "asset file name is not valid UTF-8")?;
         if !name.starts_with('.') {
             files.insert(name.clone(), fs::read(assets.join(name))?);
         }
     }
     let folder = hash(&files);
-    let page = String::from_utf8(files.remove(PAGE).ok_or("there is no page")?)?;
+    let page = String::from_utf8(files.remove(PAGE).ok_or("assets/index.html is missing")?)?;
     let modules: String = first_modules(&files)
         .iter()
         .map(|name| format!("  <link rel=\"modulepreload\" href=\"console/{name}\">\n  "))

@@ -13,7 +13,7 @@ const LOOK_EVERY: Duration = Duration::from_secs(5);
 
 fn read(config: &TlsConfig) -> Result<TlsFiles> {
     let file = |key, path: &String| {
-        std::fs::read(path).with_context(|| format!("{key} names {path:?}, which cannot be read"))
+        std::fs::read(path).with_context(|| format!("cannot read {path:?} (set by {key})"))
     };
     let for_clients = if config.clients_cert.is_empty() {
         None
@@ -55,7 +55,9 @@ pub(crate) fn watch(config: &TlsConfig, (tls, api): (&Arc<Tls>, &Api), tasks: &T
             // Once when its end is near, and once when it has come.
             if warned != trouble.as_ref().map(|(health, _)| *health) {
                 if let Some((_, message)) = &trouble {
-                    tracing::warn!("{message}; a new one in that file is used without a restart");
+                    tracing::warn!(
+                        "{message}; replace the file and the new certificate is loaded without a restart"
+                    );
                 }
                 warned = trouble.map(|(health, _)| health);
             }
@@ -68,7 +70,7 @@ pub(crate) fn watch(config: &TlsConfig, (tls, api): (&Arc<Tls>, &Api), tasks: &T
             let renewed = read(&config).and_then(|files| {
                 if known.as_ref() != Some(&files) {
                     tls.renew(&files)?;
-                    tracing::info!("new connections use other certificates");
+                    tracing::info!("reloaded TLS certificates; new connections will use them");
                     known = Some(files);
                 }
                 Ok(())
@@ -76,7 +78,7 @@ pub(crate) fn watch(config: &TlsConfig, (tls, api): (&Arc<Tls>, &Api), tasks: &T
             // Halfway through a change the files may not fit together.
             let error = renewed.err().map(|error| error.to_string()).unwrap_or_default();
             if !error.is_empty() && error != told {
-                tracing::warn!(%error, "changed certificates are not used");
+                tracing::warn!(%error, "failed to reload TLS certificates; keeping the previous ones");
             }
             told = error;
         }

@@ -21,10 +21,11 @@ const AGAIN_AFTER: Duration = Duration::from_secs(5);
 enum NoKeys {
     #[error(transparent)]
     NoAnswer(#[from] NoAnswer),
-    #[error("{} answered something else: {source}", redact(.address))]
+    #[error("invalid response from {}: {source}", redact(.address))]
     Strange { address: String, source: serde_json::Error },
     #[error(
-        "the issuer calls itself {0:?}, and so do its tokens: set security.oidc.issuer to that, and security.oidc.jwks_url if it cannot be reached there"
+        "issuer mismatch: the provider and its tokens use {0:?}; set security.oidc.issuer to that \
+             value, and set security.oidc.jwks_url if the broker cannot reach that URL"
     )]
     OtherName(String),
 }
@@ -51,7 +52,7 @@ pub(crate) fn watch(config: &OidcConfig, api: &Api, tasks: &Tasks) {
                 let fetched = fetch(&config).await;
                 let error = fetched.as_ref().err().map(ToString::to_string).unwrap_or_default();
                 if !error.is_empty() && error != told {
-                    tracing::warn!(%error, "the keys of the issuer of tokens cannot be had");
+                    tracing::warn!(%error, "failed to fetch the OIDC issuer's JWKS");
                 }
                 told = error;
                 let pause = if fetched.is_ok() { FETCH_EVERY } else { AGAIN_AFTER };

@@ -82,13 +82,13 @@ impl From<DiskError> for StartError {
             DiskError::NotFound { .. } => ErrorCode::InvalidDataDirectory,
             _ => ErrorCode::StorageFault,
         };
-        Self::because(Some(code), "the data directory cannot be used")(error)
+        Self::because(Some(code), "cannot use the data directory")(error)
     }
 }
 
 impl From<IdentityError> for StartError {
     fn from(error: IdentityError) -> Self {
-        let what = "the data directory's identity cannot be used";
+        let what = "cannot use the node identity in the data directory";
         Self::because(Some(ErrorCode::InvalidDataDirectory), what)(error)
     }
 }
@@ -185,7 +185,8 @@ impl Node {
         let began = Instant::now();
         let settings = Arc::new(config.engine());
         let storage = open_storage(&config, &seams).await?;
-        let insecure = StartError::because(Some(ErrorCode::InvalidConfig), "connections cannot be encrypted");
+        let insecure =
+            StartError::because(Some(ErrorCode::InvalidConfig), "cannot load the TLS configuration");
         let tls = certificates::load(&config.tls).map_err(insecure)?;
         let among_brokers = among_brokers(&seams, tls.as_ref());
         let bound = listen(doors, &config, (&seams, &among_brokers)).await?;
@@ -205,7 +206,7 @@ impl Node {
             node: identity,
         })
         .await
-        .map_err(StartError::because(None, "the metadata group cannot be started"))?;
+        .map_err(StartError::because(None, "cannot start the metadata group"))?;
         let partitions = Partitions::start(PartitionsArgs {
             seams: seams.clone(),
             wal: wal.clone(),
@@ -325,7 +326,7 @@ impl Node {
         // Nothing more can be refused or changed, and what was is written while partitions still take it.
         let mut clean = self.security.shutdown(left() / 4).await;
         if let Err(error) = self.partitions.shutdown(left() / 2).await {
-            tracing::warn!(%error, "the partitions were not closed cleanly");
+            tracing::warn!(%error, "failed to close partitions cleanly");
             clean = false;
         }
         self.groups.shutdown(left() / 2).await;
@@ -355,7 +356,7 @@ impl Node {
         let deadline = Instant::now() + within;
         let kept = self.partitions.hand_over(deadline).await;
         if kept > 0 && self.metadata.image().brokers.len() > 1 {
-            tracing::warn!(kept, "leaderships could not be handed over");
+            tracing::warn!(kept, "failed to transfer some partition leaderships");
         }
         let left = deadline.saturating_duration_since(Instant::now()).max(METADATA_HAND_OVER_AT_LEAST);
         self.metadata.hand_over(left).await;
@@ -372,12 +373,12 @@ async fn open_storage(config: &BrokerConfig, seams: &Seams) -> Result<Storage, S
         .run(move || {
             disk::create_dir_durably(disk.as_ref(), &root, 1)?;
             if let Some(peculiarity) = disk.peculiarity(&root) {
-                tracing::warn!(data_dir = %root.display(), peculiarity, "a broker is safest on ext4 or xfs");
+                tracing::warn!(data_dir = %root.display(), peculiarity, "data directory is not on a recommended file system; use ext4 or xfs");
             }
             let lock = match disk.lock(&layout::lock_file(&root)) {
                 Err(DiskError::Locked { .. }) => {
                     let what = format!(
-                        "another broker runs in {}: each needs a storage.data_dir of its own",
+                        "another broker is running in {}: each broker needs its own storage.data_dir",
                         root.display()
                     );
                     return Err(StartError::new(Some(ErrorCode::DirectoryLocked), what));
@@ -387,7 +388,8 @@ async fn open_storage(config: &BrokerConfig, seams: &Seams) -> Result<Storage, S
             let found = match NodeIdentity::load(disk.as_ref(), &root)? {
                 Some(found) if found.broker_id != broker => {
                     let what = format!(
-                        "{} belongs to broker {}, but node.id is {broker}: one of the two is wrong",
+                        "{} belongs to broker {}, but node.id is {broker}: correct node.id or \
+                             storage.data_dir",
                         root.display(),
                         found.broker_id
                     );
@@ -395,8 +397,9 @@ async fn open_storage(config: &BrokerConfig, seams: &Seams) -> Result<Storage, S
                 }
                 None if has_log(disk.as_ref(), &root)? => {
                     let what = format!(
-                        "{} has a write-ahead log but no meta.properties, which says whose it is: put that file back; or, if other \
-                         brokers hold replicas of all that was here, empty the directory, and this one copies them again",
+                        "{} has a write-ahead log but no meta.properties, which identifies the broker: \
+                             restore that file, or, if other brokers hold replicas of all its data, empty \
+                             the directory so that this broker replicates the data again",
                         root.display()
                     );
                     return Err(StartError::new(Some(ErrorCode::InvalidDataDirectory), what));
@@ -407,7 +410,7 @@ async fn open_storage(config: &BrokerConfig, seams: &Seams) -> Result<Storage, S
             let last_time = read_last_time(disk.as_ref(), &root)?;
             let (wal, writer, recovery) =
                 Wal::open(disk, io_of_wal, &root, wal_config, move || random.u64()).map_err(
-                    StartError::because(Some(ErrorCode::StorageFault), "the write-ahead log cannot be opened"),
+                    StartError::because(Some(ErrorCode::StorageFault), "cannot open the write-ahead log"),
                 )?;
             let last_time = (!recovery.groups.is_empty()).then_some(last_time);
             report_recovery(&recovery);
@@ -456,10 +459,12 @@ fn start_push(
 
 fn tell_of_start(config: &BrokerConfig, addresses: &Addresses, began: Instant) {
     if !config.security.enabled {
-        tracing::warn!("this broker is open: whoever reaches a port may do everything (docs/security.md)");
+        tracing::warn!(
+            "security is disabled: any client that can reach a port has full access (see docs/security.md)"
+        );
     }
     let memory = memory_limit();
-    tracing::info!(bytes = memory.bytes, set_by = %memory, "memory that this process may use");
+    tracing::info!(bytes = memory.bytes, set_by = %memory, "detected memory limit");
     tracing::info!(
         broker = config.node.id,
         grpc = %addresses.grpc,
@@ -484,7 +489,7 @@ fn has_log(disk: &dyn Disk, root: &Path) -> Result<bool, DiskError> {
 fn drive(tasks: &Tasks, driver: WalDriver, writer: WalWriter) -> Result<Option<WalThread>, StartError> {
     match driver {
         WalDriver::Thread => {
-            let what = "the operating system refuses to start the thread of the write-ahead log";
+            let what = "cannot spawn the write-ahead log thread";
             raft_store::drive_in_thread(writer).map(Some).map_err(StartError::because(None, what))
         }
         WalDriver::Task => {
@@ -503,14 +508,15 @@ fn report_recovery(recovery: &Recovery) {
         bytes = report.bytes,
         torn_tail = report.torn_tail,
         mended_frames = report.mended_frames,
-        "the write-ahead log is recovered"
+        "recovered the write-ahead log"
     );
     if !report.lost.is_empty() || report.damaged_checkpoints > 0 {
         tracing::error!(
             lost = ?report.lost,
             damaged_groups = ?report.damaged_groups,
             damaged_checkpoints = report.damaged_checkpoints,
-            "durable parts of the write-ahead log are damaged: their replicas are rebuilt from the other brokers"
+            "synced parts of the write-ahead log are corrupt; the affected replicas will be rebuilt \
+                 from other brokers"
         );
     }
 }
@@ -572,7 +578,7 @@ fn open_doors(
     }
     let open = |door: BoundDoor| {
         let name = door.name();
-        let refused = StartError::because(None, format!("the door {name} cannot be opened"));
+        let refused = StartError::because(None, format!("cannot start the {name} frontend"));
         door.open(api, tls.clone(), tasks.child(name)).map_err(refused)
     };
     doors.into_iter().map(open).collect()
@@ -597,7 +603,8 @@ async fn listen(
         match door.bind(seams.net.as_ref()).await {
             Ok(door) => bound.push(door),
             Err(error) if is_optional && error.kind() == std::io::ErrorKind::AddrInUse => {
-                tracing::warn!(%address, "another process has this port: no {listener} clients here ({setting} sets another)");
+                tracing::warn!(%address, "port is in use by another process; starting without the {listener} listener (set \
+                     {setting} to use another port)");
             }
             Err(error) => return Err(refused(setting, address)(error)),
         }

@@ -54,8 +54,8 @@ const CRATES: [&str; 25] = [
 /// What is wrong, with what is allowed.
 pub fn check(level: &str) -> Result<(), String> {
     let wrong = |what: &str| {
-        let allowed = "error, warn, info, debug or off, also by module: info,engine::raft=debug";
-        Err(format!("{what:?} is no level: allowed are {allowed}"))
+        let allowed = "error, warn, info, debug or off, optionally per module: info,engine::raft=debug";
+        Err(format!("invalid log level {what:?}: must be {allowed}"))
     };
     let parts: Vec<&str> = level.split(',').map(str::trim).filter(|part| !part.is_empty()).collect();
     let is_module = |word: &str| word.contains("::") || CRATES.contains(&word);
@@ -77,7 +77,7 @@ pub fn missing(level: &str, most: LevelFilter) -> Option<String> {
         level.split(',').filter_map(|part| part.rsplit('=').next()?.trim().parse::<LevelFilter>().ok());
     let asked = levels.max().filter(|asked| *asked > most)?;
     Some(
-        format!("{asked} is asked for, and this program logs nothing more detailed than {most}")
+        format!("level {asked} was requested, but the most verbose level in this build is {most}")
             .to_lowercase(),
     )
 }
@@ -137,7 +137,7 @@ fn quieted(level: &str) -> String {
 /// If the level is no filter, or logging was started before.
 pub fn init(format: LogFormat, level: &str) -> anyhow::Result<()> {
     let filter = EnvFilter::try_new(quieted(level))
-        .with_context(|| format!("log level {level:?} is not a level or filter"))?;
+        .with_context(|| format!("invalid log level or filter {level:?}"))?;
     let colours = io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none();
     let lines = tracing_subscriber::fmt()
         .with_env_filter(filter)
@@ -147,7 +147,7 @@ pub fn init(format: LogFormat, level: &str) -> anyhow::Result<()> {
         LogFormat::Text => lines.try_init(),
         LogFormat::Json => lines.json().flatten_event(true).try_init(),
     };
-    installed.map_err(|_| anyhow::anyhow!("logging was started twice"))
+    installed.map_err(|_| anyhow::anyhow!("logging is already initialized"))
 }
 
 /// The last events of this process, the newest last; those that were logged, in the form in which they were.
@@ -265,7 +265,7 @@ mod tests {
             kept.bytes == all.len() && all.len() <= KEPT_MAX && all.ends_with("xd") && !all.contains('a')
         );
         kept.keep(&"y".repeat(KEPT_MAX + 1));
-        assert_eq!((kept.events.len(), kept.bytes), (0, 0), "one that is larger than the room is not kept");
+        assert_eq!((kept.events.len(), kept.bytes), (0, 0), "an event larger than the buffer is dropped");
     }
 
     #[test]

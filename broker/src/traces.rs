@@ -73,10 +73,10 @@ pub(crate) fn is_address(text: &str) -> bool {
 /// Takes spans, and sends them until the scope ends, if the configuration or the environment names a collector.
 pub(crate) fn start(config: &TelemetryConfig, broker: u32, seams: &Seams, registry: &mut Registry) -> Spans {
     let metrics = TraceMetrics::default();
-    registry.register("altair_spans_sent", "Spans of traces that the collector took", metrics.sent.clone());
+    registry.register("altair_spans_sent", "Trace spans accepted by the collector", metrics.sent.clone());
     registry.register(
         "altair_spans_dropped",
-        "Spans of traces that the collector refused, or that had no room while it was away",
+        "Trace spans rejected by the collector, or dropped because the export queue was full",
         metrics.dropped.clone(),
     );
     let Some(collector) = Collector::named(config, |name| std::env::var(name).ok()) else {
@@ -85,13 +85,13 @@ pub(crate) fn start(config: &TelemetryConfig, broker: u32, seams: &Seams, regist
     let web = match Web::to(&collector.address) {
         Ok(web) => web,
         Err(error) => {
-            tracing::warn!(%error, "no traces are sent");
+            tracing::warn!(%error, "trace export is disabled: failed to create the HTTP client");
             return Spans::default();
         }
     };
-    tracing::info!(address = redact(&collector.address), "sampled traces are sent to a collector");
+    tracing::info!(address = redact(&collector.address), "exporting sampled traces to the collector");
     for variable in &collector.ignored {
-        tracing::warn!(%variable, "the trace exporter does not support this value and ignores it");
+        tracing::warn!(%variable, "ignoring environment variable: its value is not supported by the trace exporter");
     }
     let (spans, told) =
         Spans::open((seams.random.clone(), seams.clock.clone()), WAITING_MAX, metrics.dropped.clone());
@@ -125,7 +125,8 @@ impl Collector {
         let address = whole.or_else(|| base.or_else(|| set("OTEL_EXPORTER_OTLP_ENDPOINT")).map(below))?;
         if !is_address(&address) {
             tracing::warn!(
-                "the environment names no collector such as http://127.0.0.1:4318, and no traces are sent"
+                "trace export is disabled: the OTLP endpoint in the environment is not a URL such as \
+                     http://127.0.0.1:4318"
             );
             return None;
         }
@@ -213,7 +214,7 @@ impl Exporter {
             Err(error) => (count, error.to_string()),
         };
         if !trouble.is_empty() && trouble != self.trouble {
-            tracing::warn!(error = trouble, "the trace export reported a problem");
+            tracing::warn!(error = trouble, "trace export failed or returned a warning");
         }
         self.trouble = trouble;
         let delay = sent.err().and_then(|error| retry_delay(&error, self.clock.now_ms()));
@@ -275,10 +276,10 @@ mod tests {
         ] {
             assert_eq!(named(endpoint, variables).unwrap().address, address);
         }
-        assert_eq!(named("", &[(BASE, "localhost:4317")]), None, "no address");
+        assert_eq!(named("", &[(BASE, "localhost:4317")]), None, "not a URL");
         for off in [("OTEL_SDK_DISABLED", "true"), ("OTEL_TRACES_EXPORTER", "none")] {
             assert_eq!(named("", &[(BASE, "http://b"), off]), None);
-            assert!(named("http://a", &[off]).is_some(), "what is set for the broker counts");
+            assert!(named("http://a", &[off]).is_some(), "the broker's configuration takes precedence");
         }
         let told = [(BASE, "http://b"), ("OTEL_EXPORTER_OTLP_HEADERS", "x-key=a%20b, bad name=1,x-two=2")];
         let headers = named("", &told).unwrap().headers;

@@ -33,17 +33,17 @@ const ANSWER_BYTES_MAX: usize = 1 << 20;
 /// Why a document cannot be had.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum NoAnswer {
-    #[error("this machine has no root certificates, with which others could prove their names")]
+    #[error("no root CA certificates found on this machine, so server certificates cannot be verified")]
     NoRoots(#[source] io::Error),
-    #[error("{0:?} is no address")]
+    #[error("invalid URL {0:?}")]
     NoAddress(String),
-    #[error("{uri} did not answer in time")]
+    #[error("request to {uri} timed out")]
     Silent { uri: Uri },
-    #[error("{uri} cannot be reached: {why}")]
+    #[error("cannot connect to {uri}: {why}")]
     Unreachable { uri: Uri, why: String },
-    #[error("{uri} answered {status}")]
+    #[error("{uri} returned HTTP {status}")]
     Refused { uri: Uri, status: StatusCode, retry_after: Option<String> },
-    #[error("the answer of {uri} broke off, or is longer than 1 MiB")]
+    #[error("response from {uri} is incomplete or larger than 1 MiB")]
     Broken { uri: Uri },
 }
 
@@ -185,7 +185,8 @@ impl Service<Uri> for Connector {
         let connecting = async move {
             let tunnel = proxy.as_ref().and_then(|proxy| proxy.tunnel(&TcpNet, &uri.to_string()));
             if let Some(tunnel) = tunnel {
-                let refused = |error| io::Error::other(format!("the proxy does not connect: {error}"));
+                let refused =
+                    |error| io::Error::other(format!("failed to connect through the proxy: {error}"));
                 return Ok(TokioIo::new(Way(tunnel.await.map_err(refused)?)));
             }
             let connected = direct.oneshot(uri).await;

@@ -4,7 +4,7 @@
     clippy::unwrap_used,
     clippy::expect_used,
     unreachable_pub,
-    reason = "helpers of tests fail the test that uses them"
+    reason = "test helpers panic on unexpected results"
 )]
 
 mod support;
@@ -31,13 +31,13 @@ fn cli(broker: &TestBroker, args: &[&str]) -> Command {
 
 /// Runs a command to its end beside the broker, which lives in this process.
 async fn run(mut command: Command) -> Output {
-    let ended = tokio::task::spawn_blocking(move || command.output().expect("altair runs"));
-    tokio::time::timeout(PATIENCE * 2, ended).await.expect("it ends").unwrap()
+    let ended = tokio::task::spawn_blocking(move || command.output().expect("altair should start"));
+    tokio::time::timeout(PATIENCE * 2, ended).await.expect("command should exit").unwrap()
 }
 
 /// Runs it with this on its standard input.
 async fn fed(mut command: Command, input: Vec<u8>) -> Output {
-    let mut child = command.stdin(Stdio::piped()).spawn().expect("altair runs");
+    let mut child = command.stdin(Stdio::piped()).spawn().expect("altair should start");
     let mut stdin = child.stdin.take().unwrap();
     // It may end before it has read everything.
     std::thread::spawn(move || drop(stdin.write_all(&input)));
@@ -59,7 +59,7 @@ fn numbers(count: u32) -> Vec<u8> {
 /// Starts a reader and waits for its first line.
 async fn reading(mut command: Command) -> (Child, BufReader<std::process::ChildStdout>, String) {
     tokio::task::spawn_blocking(move || {
-        let mut child = command.spawn().expect("altair runs");
+        let mut child = command.spawn().expect("altair should start");
         let mut out = BufReader::new(child.stdout.take().unwrap());
         let mut line = String::new();
         out.read_line(&mut line).unwrap();
@@ -156,7 +156,7 @@ async fn a_reader_that_follows_goes_on_where_it_was_once_its_topic_is_back() {
         std::io::Read::read_to_string(&mut out, &mut rest).unwrap();
         (rest, child.wait().unwrap())
     });
-    let (rest, status) = tokio::time::timeout(PATIENCE, rest).await.expect("it ends").unwrap();
+    let (rest, status) = tokio::time::timeout(PATIENCE, rest).await.expect("command should exit").unwrap();
     assert_eq!((first + &rest, status.code()), ("a\nb\nc\nd\ne\n".to_owned(), Some(0)));
     broker.stop().await;
 }
@@ -175,7 +175,7 @@ async fn a_slow_writer_that_is_interrupted_ends_and_names_the_first_record_that_
     let pid = Pid::from_raw(i32::try_from(child.id()).unwrap()).unwrap();
     kill_process(pid, Signal::INT).unwrap();
     let ended = tokio::task::spawn_blocking(move || child.wait_with_output().unwrap());
-    let output = tokio::time::timeout(support::PATIENCE, ended).await.expect("it ends").unwrap();
+    let output = tokio::time::timeout(support::PATIENCE, ended).await.expect("command should exit").unwrap();
     drop(writing.await);
     let summary: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
     let written = summary["written"].as_u64().unwrap();
@@ -194,7 +194,7 @@ async fn a_reader_whose_pipe_is_closed_leaves_without_a_new_record() {
     let (mut child, out, _) = reading(cli(&broker, &["consume", "t", "--group", "g", "--follow"])).await;
     drop(out);
     let ended = tokio::task::spawn_blocking(move || child.wait().unwrap());
-    let status = tokio::time::timeout(SOON, ended).await.expect("it notices").unwrap();
+    let status = tokio::time::timeout(SOON, ended).await.expect("closed pipe should be detected").unwrap();
     assert_eq!(status.code(), Some(0));
     assert_eq!(members(&broker, "g").await, 0);
     broker.stop().await;
@@ -212,7 +212,7 @@ async fn a_benchmark_that_is_ended_takes_its_topic_with_it() {
     };
     let deadline = Instant::now() + PATIENCE;
     while topics().await == 0 {
-        assert!(Instant::now() < deadline, "the topic is made");
+        assert!(Instant::now() < deadline, "timed out waiting for the benchmark topic");
     }
     let pid = Pid::from_raw(i32::try_from(child.id()).unwrap()).unwrap();
     kill_process(pid, Signal::TERM).unwrap();
@@ -226,7 +226,7 @@ fn contents(output: &Output) -> Vec<serde_json::Value> {
     let record = |line: String| {
         let mut record: serde_json::Value = serde_json::from_str(&line).unwrap();
         for field in ["topic", "offset", "partitions"] {
-            record.as_object_mut().unwrap().remove(field).expect("it is said");
+            record.as_object_mut().unwrap().remove(field).expect("field should be present");
         }
         record
     };

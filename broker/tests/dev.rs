@@ -1,6 +1,6 @@
 //! `altair dev` and the commands that people run beside it, and every `altair …` that the product or its documents propose.
 
-#![expect(clippy::expect_used, reason = "helpers of tests fail the test that uses them")]
+#![expect(clippy::expect_used, reason = "test helpers panic on unexpected results")]
 
 #[path = "../../cli/src/tests/found.rs"]
 mod found;
@@ -15,7 +15,7 @@ use rustix::process::{Pid, Signal, kill_process};
 /// Runs in a folder of its own, as a user whose home is `home`.
 fn altair(home: &Path, args: &[&str]) -> Command {
     let folder = home.join("elsewhere");
-    std::fs::create_dir_all(&folder).expect("a folder");
+    std::fs::create_dir_all(&folder).expect("directory should be created");
     let mut command = Command::new(env!("CARGO_BIN_EXE_altair"));
     command.args(args).current_dir(folder).env("HOME", home).stdin(Stdio::null());
     for variable in ["XDG_STATE_HOME", "ALTAIR_ADDR", "ALTAIR_CONFIG", "ALTAIR_DEV_DIR", "ALTAIR_OUTPUT"] {
@@ -32,19 +32,19 @@ fn said(output: &Output) -> String {
 /// environment says which is the first broker's; it is 7400 otherwise.
 #[test]
 fn what_altair_dev_runs_is_found_from_any_folder_while_one_broker_lives() {
-    let home = tempfile::tempdir().expect("a folder");
+    let home = tempfile::tempdir().expect("temp dir should be created");
     let dir = home.path().join("dev");
-    let dir = dir.to_str().expect("a name");
+    let dir = dir.to_str().expect("path should be UTF-8");
     let mut console = altair(home.path(), &["dev", "--free-ports", "--dir", dir]);
-    let mut console = console.stdout(Stdio::piped()).spawn().expect("altair runs");
+    let mut console = console.stdout(Stdio::piped()).spawn().expect("altair should start");
     let mut greeting = String::new();
-    let mut out = BufReader::new(console.stdout.take().expect("its output"));
-    out.read_line(&mut greeting).expect("a line");
+    let mut out = BufReader::new(console.stdout.take().expect("stdout should be piped"));
+    out.read_line(&mut greeting).expect("banner should be readable");
     let brokers = greeting.trim().rsplit(' ').next().unwrap_or_default().to_owned();
     let first = brokers.split(',').next().unwrap_or_default();
 
     let run = |args: &[&str]| {
-        altair(home.path(), args).env("ALTAIR_GRPC__ADDR", first).output().expect("altair runs")
+        altair(home.path(), args).env("ALTAIR_GRPC__ADDR", first).output().expect("altair should start")
     };
     let lost = said(&run(&["dev", "broker", "kill", "1"]));
     let advice = lost.lines().last().unwrap_or_default().trim();
@@ -67,9 +67,10 @@ fn what_altair_dev_runs_is_found_from_any_folder_while_one_broker_lives() {
     assert!(alone.contains("waits for a majority") && alone.contains("broker start 2"), "{alone}");
     assert!(broker("start", "2").contains("broker 2 ready"));
 
-    let pid = Pid::from_raw(i32::try_from(console.id()).expect("a number")).expect("a process");
-    kill_process(pid, Signal::TERM).expect("signalled");
-    assert!(console.wait().expect("a status").success());
+    let pid = Pid::from_raw(i32::try_from(console.id()).expect("pid should fit i32"))
+        .expect("pid should be nonzero");
+    kill_process(pid, Signal::TERM).expect("SIGTERM should be sent");
+    assert!(console.wait().expect("process should exit").success());
     let after = said(&run(&["dev", "status"]));
     assert!(after.contains("try: altair dev --dir .altair-dev"), "{after}");
 }
@@ -93,8 +94,8 @@ fn console_words<'w>(rest: &[&'w str]) -> Vec<&'w str> {
 
 #[test]
 fn every_command_that_is_proposed_is_understood() {
-    let home = tempfile::tempdir().expect("a folder");
-    let run = |args: &[&str]| altair(home.path(), args).output().expect("altair runs");
+    let home = tempfile::tempdir().expect("temp dir should be created");
+    let run = |args: &[&str]| altair(home.path(), args).output().expect("altair should start");
     let proposed: BTreeSet<Vec<String>> =
         found::commands("altair").into_iter().map(|(_, words)| words).collect();
     let mut checked = 0;
@@ -121,8 +122,8 @@ fn every_command_that_is_proposed_is_understood() {
         let flags =
             rest.iter().filter_map(|word| word.split('=').next().filter(|flag| flag.starts_with("--")));
         for flag in flags.filter(|_| told.status.success()) {
-            assert!(text.contains(flag), "{words:?}: {flag} is not in the help");
+            assert!(text.contains(flag), "{words:?}: {flag} is missing from the help");
         }
     }
-    assert!(checked > 8, "only {checked} commands are found");
+    assert!(checked > 8, "found only {checked} commands");
 }

@@ -4,7 +4,7 @@
     clippy::unwrap_used,
     clippy::expect_used,
     unreachable_pub,
-    reason = "helpers of tests fail the test that uses them"
+    reason = "test helpers panic on unexpected results"
 )]
 
 mod support;
@@ -33,7 +33,10 @@ impl Lines {
 
     async fn read(&mut self) -> String {
         let mut answer = String::new();
-        tokio::time::timeout(PATIENCE, self.0.read_line(&mut answer)).await.expect("an answer").unwrap();
+        tokio::time::timeout(PATIENCE, self.0.read_line(&mut answer))
+            .await
+            .expect("should get a response")
+            .unwrap();
         answer.trim_end().to_owned()
     }
 }
@@ -45,7 +48,7 @@ async fn a_door_is_a_crate_and_a_line() {
     doors.push(text_door::door("127.0.0.1:0".parse().unwrap()));
     let broker = start_behind(doors, config).await;
     broker.topic("orders", 1).await;
-    let mut client = Lines::open(broker.node.address_of("text").expect("the door is open")).await;
+    let mut client = Lines::open(broker.node.address_of("text").expect("frontend should be listening")).await;
     assert_eq!(client.ask("PUT orders customer-7 two coffees").await, "OK 0 0");
     assert_eq!(client.ask("PUT orders customer-8 a cake\r").await, "OK 0 1");
     assert_eq!(client.ask("GET orders 0 1").await, "RECORD 1 customer-8 a cake");
@@ -67,11 +70,15 @@ async fn a_door_is_a_crate_and_a_line() {
     client.0.write_all(b"GET \xff\xfe\n").await.unwrap();
     assert!(client.read().await.contains("UTF-8"));
     assert_eq!(client.ask("GET orders 0 0").await, "RECORD 0 customer-7 two coffees");
-    assert_eq!(broker.get("/health/live").await.0, 200, "the other doors are open, too");
+    assert_eq!(broker.get("/health/live").await.0, 200, "the other frontends should also be listening");
     let asker = RequestContext::anonymous("text", Instant::now() + PATIENCE);
     let brokers = broker.node.api().metadata(&asker, &[]).unwrap().brokers;
     let told = broker.node.address_of("text").map(|address| address.to_string());
-    assert_eq!(brokers[0].listeners.address("text"), told.as_deref(), "everybody is told where the door is");
+    assert_eq!(
+        brokers[0].listeners.address("text"),
+        told.as_deref(),
+        "metadata should advertise the frontend's address"
+    );
     broker.stop().await;
 }
 
@@ -86,7 +93,7 @@ async fn connections_of_one_address_are_bounded_over_all_doors() {
     let accepted = async |address, request: &[u8]| {
         let mut stream = TcpStream::connect(address).await.unwrap();
         stream.write_all(request).await.unwrap();
-        tokio::time::timeout(PATIENCE, stream.read_u8()).await.expect("a response").unwrap();
+        tokio::time::timeout(PATIENCE, stream.read_u8()).await.expect("response should arrive").unwrap();
         stream
     };
     let open = [
@@ -99,7 +106,9 @@ async fn connections_of_one_address_are_bounded_over_all_doors() {
     assert!(body.contains("limits.connections_per_address"), "{body}");
     let mut refused = TcpStream::connect(grpc).await.unwrap();
     let mut nothing = Vec::new();
-    let _ = tokio::time::timeout(PATIENCE, refused.read_to_end(&mut nothing)).await.expect("it is closed");
+    let _ = tokio::time::timeout(PATIENCE, refused.read_to_end(&mut nothing))
+        .await
+        .expect("connection should close");
     assert_eq!(nothing, b"");
     drop(open);
     let metrics = loop {
@@ -109,7 +118,7 @@ async fn connections_of_one_address_are_bounded_over_all_doors() {
         }
     };
     let refused = "altair_connections_refused_total{limit=\"connections_per_address\"} ";
-    let count = metrics.lines().find_map(|line| line.strip_prefix(refused)).expect("the counter");
+    let count = metrics.lines().find_map(|line| line.strip_prefix(refused)).expect("metric should exist");
     assert!(count.parse::<u64>().unwrap() >= 2, "{count}");
     assert!(metrics.contains("altair_connections_refused_total{limit=\"connections\"} 0\n"), "{metrics}");
     broker.stop().await;

@@ -4,7 +4,7 @@
     clippy::unwrap_used,
     clippy::expect_used,
     unreachable_pub,
-    reason = "helpers of tests fail the test that uses them"
+    reason = "test helpers panic on unexpected results"
 )]
 
 mod support;
@@ -24,14 +24,29 @@ async fn produce(broker: &TestBroker, value: &str) -> pb::ProduceResult {
         ..Default::default()
     };
     let request = pb::ProduceRequest { partitions: vec![item], timeout_ms: 5_000, ..Default::default() };
-    broker.broker().await.produce(request).await.expect("an answer").into_inner().results.remove(0)
+    broker
+        .broker()
+        .await
+        .produce(request)
+        .await
+        .expect("should get a response")
+        .into_inner()
+        .results
+        .remove(0)
 }
 
 async fn read(broker: &TestBroker) -> usize {
     let item = pb::PartitionFetch { topic: "t".into(), ..Default::default() };
     let request = pb::FetchRequest { partitions: vec![item], plain: true, ..Default::default() };
-    let fetched =
-        broker.broker().await.fetch(request).await.expect("an answer").into_inner().partitions.remove(0);
+    let fetched = broker
+        .broker()
+        .await
+        .fetch(request)
+        .await
+        .expect("should get a response")
+        .into_inner()
+        .partitions
+        .remove(0);
     assert_eq!(fetched.error, None);
     fetched.records.len()
 }
@@ -47,7 +62,7 @@ async fn produce_until(broker: &TestBroker, name: &str) -> usize {
         if error == name {
             return stored;
         }
-        assert!(tokio::time::Instant::now() < deadline, "still {error:?}");
+        assert!(tokio::time::Instant::now() < deadline, "timed out; last error: {error:?}");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }
@@ -56,7 +71,7 @@ async fn produce_until(broker: &TestBroker, name: &str) -> usize {
 async fn a_full_disk_refuses_produces_serves_reads_and_recovers_with_space() {
     let disk = FaultyDisk::quiet();
     disk.set_capacity(100 << 30);
-    let broker = start_on(config(), Arc::new(disk.clone())).await.expect("starts");
+    let broker = start_on(config(), Arc::new(disk.clone())).await.expect("broker should start");
     broker.topic("t", 1).await;
     let mut stored = produce_until(&broker, "").await;
     // 2.5 % are free, below the 5 % that are the smaller of the two marks on so small a disk.
@@ -64,7 +79,12 @@ async fn a_full_disk_refuses_produces_serves_reads_and_recovers_with_space() {
     stored += produce_until(&broker, "storage_full").await;
     assert_eq!(read(&broker).await, stored);
     assert_eq!(broker.get("/health").await.0, 503);
-    let status = broker.admin().await.cluster_status(pb::ClusterStatusRequest {}).await.expect("a status");
+    let status = broker
+        .admin()
+        .await
+        .cluster_status(pb::ClusterStatusRequest {})
+        .await
+        .expect("status should be available");
     let status = status.into_inner();
     assert_eq!(status.verdict, "unhealthy");
     assert!(status.reasons.iter().any(|why| why.starts_with("broker 1 refuses records")), "{status:?}");
@@ -79,19 +99,20 @@ async fn a_full_disk_refuses_produces_serves_reads_and_recovers_with_space() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_failed_fsync_stops_the_broker_and_acknowledges_nothing_after() {
     let disk = FaultyDisk::new(7);
-    let broker = start_on(config(), Arc::new(disk.clone())).await.expect("starts");
+    let broker = start_on(config(), Arc::new(disk.clone())).await.expect("broker should start");
     broker.topic("t", 1).await;
     assert_eq!(produce(&broker, "before").await.error, None);
     // Else the next sync may be that of a spare file of the write-ahead log, which holds nothing and is thrown away.
     let deadline = tokio::time::Instant::now() + PATIENCE;
     while !broker.get("/metrics").await.1.lines().any(|line| line == "altair_wal_pool_files 2") {
-        assert!(tokio::time::Instant::now() < deadline, "the spare files are not made");
+        assert!(tokio::time::Instant::now() < deadline, "timed out waiting for the spare WAL files");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     disk.fail_sync(1);
-    let answer = tokio::time::timeout(PATIENCE, produce(&broker, "after")).await.expect("an answer");
-    assert!(answer.error.is_some(), "nothing is acknowledged after a failed fsync");
-    let reason = tokio::time::timeout(PATIENCE, broker.fatal.stopped()).await.expect("the broker stops");
+    let answer =
+        tokio::time::timeout(PATIENCE, produce(&broker, "after")).await.expect("should get a response");
+    assert!(answer.error.is_some(), "no write may be acknowledged after a failed fsync");
+    let reason = tokio::time::timeout(PATIENCE, broker.fatal.stopped()).await.expect("broker should stop");
     assert!(!reason.is_empty());
     broker.node.kill();
 }

@@ -4,7 +4,7 @@
     clippy::unwrap_used,
     clippy::expect_used,
     unreachable_pub,
-    reason = "helpers of tests fail the test that uses them"
+    reason = "test helpers panic on unexpected results"
 )]
 
 mod support;
@@ -29,7 +29,9 @@ use wire::pb;
 const SOON: Duration = Duration::from_millis(300);
 
 async fn client(broker: &TestBroker) -> Client {
-    Client::connect(ClientConfig::new([broker.node.addresses().grpc.to_string()])).await.expect("connects")
+    Client::connect(ClientConfig::new([broker.node.addresses().grpc.to_string()]))
+        .await
+        .expect("should connect")
 }
 
 /// Quick to commit and quick to be missed.
@@ -66,7 +68,7 @@ async fn read(consumer: &mut GroupConsumer, count: usize) -> Vec<ConsumedRecord>
     let until = Instant::now() + PATIENCE;
     let mut out = Vec::new();
     while out.len() < count {
-        assert!(Instant::now() < until, "{} of {count} records", out.len());
+        assert!(Instant::now() < until, "timed out after {} of {count} records", out.len());
         out.extend(consumer.poll(SOON).await.unwrap());
     }
     out
@@ -88,7 +90,7 @@ async fn settle(members: &mut [&mut GroupConsumer], wanted: &[usize]) -> Vec<Con
         if counts == wanted {
             return out;
         }
-        assert!(Instant::now() < until, "{counts:?} instead of {wanted:?}");
+        assert!(Instant::now() < until, "partition counts are {counts:?}, expected {wanted:?}");
     }
 }
 
@@ -117,7 +119,7 @@ async fn until_committed(client: &Client, group: &str, wanted: &[(u32, u64)]) {
         if now == wanted {
             return;
         }
-        assert!(Instant::now() < until, "{now:?} instead of {wanted:?}");
+        assert!(Instant::now() < until, "committed offsets are {now:?}, expected {wanted:?}");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
 }
@@ -134,7 +136,7 @@ fn listen(consumer: &mut GroupConsumer) -> Arc<Mutex<Vec<Rebalance>>> {
 }
 
 fn code<T: std::fmt::Debug>(result: Result<T, ClientError>) -> ErrorCode {
-    result.expect_err("an error").code()
+    result.expect_err("should be rejected").code()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -154,7 +156,7 @@ async fn members_share_the_partitions_and_every_record_is_read_once() {
     let mut two = member(&client, patient()).await;
     records.extend(settle(&mut [&mut one, &mut two], &[2, 2]).await);
     let (kept, given) = (one.assignment(), two.assignment());
-    assert_eq!(heard.lock().unwrap()[1..], [Rebalance::Revoked(given)], "it keeps the others without a word");
+    assert_eq!(heard.lock().unwrap()[1..], [Rebalance::Revoked(given)], "only moved partitions are revoked");
     assert_eq!(kept.len(), 2);
     produce(&client, 4, 100, 200).await;
     records.extend(read(&mut one, 200).await);
@@ -166,7 +168,11 @@ async fn members_share_the_partitions_and_every_record_is_read_once() {
     records.extend(read(&mut one, 40).await);
     nothing_comes(&mut one).await;
     for partition in 0..4 {
-        assert_eq!(offsets(&records, partition), (0..210).collect::<Vec<_>>(), "once, in order");
+        assert_eq!(
+            offsets(&records, partition),
+            (0..210).collect::<Vec<_>>(),
+            "expected each record once, in order"
+        );
     }
     one.close().await.unwrap();
     assert_eq!(committed(&client, "g").await, (0..4).map(|partition| (partition, 210)).collect());
@@ -221,7 +227,7 @@ async fn a_member_with_a_filter_gets_what_passes_and_has_no_lag() {
     let mut wrong = self::member(&client, with("wrong", "region = eu")).await;
     let until = Instant::now() + PATIENCE;
     let refused = loop {
-        assert!(Instant::now() < until, "the filter is refused");
+        assert!(Instant::now() < until, "the invalid filter was not rejected");
         if let Err(error) = wrong.poll(SOON).await {
             break error;
         }
@@ -247,7 +253,11 @@ async fn at_least_once_repeats_what_was_not_committed_and_loses_nothing() {
     let mut two = member(&client, config("g")).await;
     let records = read(&mut two, 20).await;
     assert_eq!(offsets(&records, 0), (10..30).collect::<Vec<_>>());
-    assert!(died.elapsed() > Duration::from_millis(500), "its session had to end: {:?}", died.elapsed());
+    assert!(
+        died.elapsed() > Duration::from_millis(500),
+        "took over before session expiry: {:?}",
+        died.elapsed()
+    );
     broker.stop().await;
 }
 
@@ -261,7 +271,7 @@ async fn at_most_once_loses_what_was_taken_and_repeats_nothing() {
     let most = GroupConfig { consumer: ten, guarantee: Guarantee::AtMostOnce, ..config("g") };
     let mut one = member(&client, most.clone()).await;
     assert_eq!(read(&mut one, 10).await.len(), 10);
-    assert_eq!(committed(&client, "g").await, BTreeMap::from([(0, 10)]), "before it was processed");
+    assert_eq!(committed(&client, "g").await, BTreeMap::from([(0, 10)]), "should commit before processing");
     drop(one);
     let mut two = member(&client, most).await;
     assert_eq!(offsets(&read(&mut two, 10).await, 0), (10..20).collect::<Vec<_>>());
@@ -278,7 +288,7 @@ async fn manual_commits_are_the_applications_own_and_a_reset_fences_what_was_rea
     let mut one = member(&client, GroupConfig { guarantee: Guarantee::Manual, ..config("g") }).await;
     read(&mut one, 40).await;
     nothing_comes(&mut one).await;
-    assert_eq!(committed(&client, "g").await, BTreeMap::new(), "nobody asked for it");
+    assert_eq!(committed(&client, "g").await, BTreeMap::new(), "manual mode must not auto-commit");
     let commit = |partition, offset| OffsetCommit { at: at(partition), offset, metadata: "mine".into() };
     let committer = one.committer();
     committer.commit([commit(0, 5)]).await.unwrap();
@@ -295,7 +305,7 @@ async fn manual_commits_are_the_applications_own_and_a_reset_fences_what_was_rea
     let reset = pb::ResetOffsetsRequest { group_id: "g".into(), scope, to, dry_run: false };
     client.groups().reset_offsets(reset).await.unwrap();
     let stale = committer.commit([commit(0, 20)]).await;
-    assert_eq!(code(stale), ErrorCode::StaleGeneration, "the consumer has not heard of the reset yet");
+    assert_eq!(code(stale), ErrorCode::StaleGeneration, "the consumer has not observed the reset yet");
     let again = read(&mut one, 13).await;
     assert_eq!(offsets(&again, 0), (7..20).collect::<Vec<_>>());
     assert_eq!(*heard.lock().unwrap(), [Rebalance::Assigned(vec![at(0)])]);
@@ -361,7 +371,7 @@ async fn a_partition_or_the_whole_group_can_be_paused() {
     nothing_comes(&mut one).await;
     produce(&client, 2, 20, 25).await;
     nothing_comes(&mut one).await;
-    assert_eq!(one.assignment().len(), 2, "it keeps what it has");
+    assert_eq!(one.assignment().len(), 2, "a paused member keeps its assignment");
     client.groups().pause_group(pause(false)).await.unwrap();
     let records = read(&mut one, 10).await;
     assert_eq!((offsets(&records, 0), offsets(&records, 1)), ((20..25).collect(), (20..25).collect()));
@@ -399,7 +409,11 @@ async fn a_handler_that_fails_is_tried_again_skipped_or_stopped() {
     assert!(matches!(ended, Err(HandlerError::Record("fatal"))), "{ended:?}");
     assert_eq!(*seen.lock().unwrap(), [0, 1, 2, 2, 2, 3, 4, 4, 5, 6, 7]);
     one.close().await.unwrap();
-    assert_eq!(committed(&client, "g").await, BTreeMap::from([(0, 7)]), "the record that failed is not done");
+    assert_eq!(
+        committed(&client, "g").await,
+        BTreeMap::from([(0, 7)]),
+        "failed record must not be committed"
+    );
 
     // A handler that ends in the middle of its records leaves the rest to the next one.
     let mut two = member(&client, config("g")).await;
@@ -461,7 +475,7 @@ async fn an_application_that_is_stuck_loses_its_partitions_and_hears_of_it() {
     let mut other = member(&client, config("g")).await;
     // It does not poll any more, although its session lives.
     let records = read(&mut other, 10).await;
-    assert_eq!(records.len(), 10, "nothing of it was done");
+    assert_eq!(records.len(), 10, "the stuck consumer committed nothing");
     settle(&mut [&mut stuck, &mut other], &[1, 1]).await;
     let heard = heard.lock().unwrap().clone();
     // The other one may have been promised one of them before the time was up.
@@ -493,7 +507,7 @@ async fn a_subscription_can_change_and_patterns_find_topics_that_come_later() {
     one.subscribe(["pay.us", "later"]).unwrap();
     settle(&mut [&mut one], &[2]).await;
     assert_eq!(one.subscription(), ["later", "pay.us"]);
-    assert_eq!(one.member().unwrap().0, member, "it stays the same member");
+    assert_eq!(one.member().unwrap().0, member, "the member ID should not change");
     one.close().await.unwrap();
     broker.stop().await;
 }
@@ -541,12 +555,12 @@ async fn readers_of_a_topic_that_comes_back_go_on_where_they_were() {
     let mut expect = async |offsets_wanted: std::ops::Range<u64>| {
         let count = usize::try_from(offsets_wanted.end - offsets_wanted.start).unwrap();
         let wanted: Vec<u64> = offsets_wanted.collect();
-        assert_eq!(offsets(&read(&mut one, count).await, 0), wanted, "the member of a group");
+        assert_eq!(offsets(&read(&mut one, count).await, 0), wanted, "group consumer");
         let mut others = Vec::new();
         while others.len() < count {
             others.extend(plain.poll(PATIENCE).await.unwrap());
         }
-        assert_eq!(offsets(&others, 0), wanted, "the plain consumer");
+        assert_eq!(offsets(&others, 0), wanted, "standalone consumer");
         one.commit().await.unwrap();
     };
     expect(0..10).await;
@@ -586,7 +600,7 @@ async fn what_cannot_work_is_named() {
     one.close().await.unwrap();
     let mut odd = member(&client, config(" g ")).await;
     assert_eq!(code(odd.poll(PATIENCE).await), ErrorCode::InvalidGroupId);
-    assert_eq!(code(odd.poll(PATIENCE).await), ErrorCode::InvalidGroupId, "each poll tries again");
+    assert_eq!(code(odd.poll(PATIENCE).await), ErrorCode::InvalidGroupId, "each poll should retry the join");
     odd.close().await.unwrap();
     broker.stop().await;
 }

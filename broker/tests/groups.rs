@@ -4,7 +4,7 @@
     clippy::unwrap_used,
     clippy::expect_used,
     unreachable_pub,
-    reason = "helpers of tests fail the test that uses them"
+    reason = "test helpers panic on unexpected results"
 )]
 
 mod support;
@@ -50,9 +50,9 @@ impl Member {
     async fn join(broker: &TestBroker, request: pb::JoinGroupRequest) -> Self {
         let mut groups = GroupsClient::new(broker.channel().await);
         let group = request.group_id.clone();
-        let joined = groups.join_group(request).await.expect("joins").into_inner();
+        let joined = groups.join_group(request).await.expect("join should succeed").into_inner();
         let valid = Duration::from_millis(u64::from(joined.valid_ms));
-        let assignment = joined.assignment.expect("an assignment");
+        let assignment = joined.assignment.expect("assignment should be set");
         Self { groups, group, id: joined.member_id, epoch: joined.member_epoch, assignment, valid }
     }
 
@@ -69,7 +69,7 @@ impl Member {
     /// One heartbeat; true if there was news.
     async fn beat(&mut self, wait_ms: u32, released: Vec<pb::PartitionRef>) -> bool {
         let request = pb::HeartbeatRequest { released, ..self.heartbeat(wait_ms) };
-        let answer = self.groups.heartbeat(request).await.expect("a heartbeat").into_inner();
+        let answer = self.groups.heartbeat(request).await.expect("heartbeat should succeed").into_inner();
         self.epoch = answer.member_epoch;
         let news = answer.assignment.is_some();
         self.assignment = answer.assignment.unwrap_or(std::mem::take(&mut self.assignment));
@@ -108,7 +108,7 @@ impl Member {
     /// Names of the errors of the partitions that were refused.
     async fn commit(&mut self, offsets: &[(&str, u32, u64)]) -> Vec<String> {
         let request = self.commit_of(offsets);
-        refusals(self.groups.commit_offsets(request).await.expect("a commit"))
+        refusals(self.groups.commit_offsets(request).await.expect("commit should succeed"))
     }
 
     async fn leave(&mut self) {
@@ -117,32 +117,38 @@ impl Member {
             member_id: self.id.clone(),
             keep_place: false,
         };
-        self.groups.leave_group(request).await.expect("leaves");
+        self.groups.leave_group(request).await.expect("leave should succeed");
     }
 }
 
 fn refusals(response: Response<pb::CommitOffsetsResponse>) -> Vec<String> {
     let refused = response.into_inner().refused.into_iter();
-    refused.map(|refused| refused.error.expect("a reason").name).collect()
+    refused.map(|refused| refused.error.expect("error should be set").name).collect()
 }
 
 async fn committed(broker: &TestBroker, group: &str) -> Vec<(String, u32, Option<u64>)> {
     let request =
         pb::FetchOffsetsRequest { group_id: group.into(), linearizable: true, ..Default::default() };
-    let found = GroupsClient::new(broker.channel().await).fetch_offsets(request).await.expect("offsets");
+    let found = GroupsClient::new(broker.channel().await)
+        .fetch_offsets(request)
+        .await
+        .expect("offset request should succeed");
     let offset = |at: pb::CommittedOffset| (at.topic, at.partition, at.offset);
     found.into_inner().partitions.into_iter().map(offset).collect()
 }
 
 async fn describe(broker: &TestBroker, group: &str) -> pb::GroupDescription {
     let request = pb::DescribeGroupsRequest { group_ids: vec![group.into()], lag: true };
-    let answer = GroupsClient::new(broker.channel().await).describe_groups(request).await.expect("described");
+    let answer = GroupsClient::new(broker.channel().await)
+        .describe_groups(request)
+        .await
+        .expect("describe should succeed");
     answer.into_inner().groups.remove(0)
 }
 
 /// Name of the error that a call ended with.
 fn name_of<T: std::fmt::Debug>(result: Result<Response<T>, Status>) -> String {
-    ApiError::from_status(&result.expect_err("an error")).code.name().to_owned()
+    ApiError::from_status(&result.expect_err("should be rejected")).code.name().to_owned()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -157,11 +163,11 @@ async fn two_members_share_and_a_waiting_heartbeat_hears_of_it_at_once() {
     let asked = Instant::now();
     let (news, mut two) =
         tokio::join!(groups.heartbeat(waiting), Member::join(&broker, join("billing", &["orders"])));
-    assert_eq!(two.reads(), [], "nothing before the first one lets go");
-    let news = news.expect("news").into_inner();
+    assert_eq!(two.reads(), [], "the first member has not released any partition yet");
+    let news = news.expect("heartbeat should succeed").into_inner();
     // It may wait for a third of the session.
-    assert!(asked.elapsed() < Duration::from_secs(15), "the wait ends with the news: {:?}", asked.elapsed());
-    let assignment = news.assignment.expect("an assignment");
+    assert!(asked.elapsed() < Duration::from_secs(15), "heartbeat returned late: {:?}", asked.elapsed());
+    let assignment = news.assignment.expect("assignment should be set");
     assert_eq!((assignment.partitions.len(), assignment.revoked.len()), (2, 2));
     one.settle().await;
     two.settle().await;
@@ -183,7 +189,7 @@ async fn two_members_share_and_a_waiting_heartbeat_hears_of_it_at_once() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn commits_are_fenced_and_survive_a_restart_with_their_group() {
     let disk: Arc<dyn disk::Disk> = Arc::new(disk::faulty::FaultyDisk::quiet());
-    let broker = start_on(config(), disk.clone()).await.expect("starts");
+    let broker = start_on(config(), disk.clone()).await.expect("broker should start");
     broker.topic("orders", 2).await;
     let mut one = Member::join(&broker, join("billing", &["orders"])).await;
     assert_eq!(one.commit(&[("orders", 0, 5), ("orders", 1, 7)]).await, [""; 0]);
@@ -199,12 +205,12 @@ async fn commits_are_fenced_and_survive_a_restart_with_their_group() {
     assert_eq!(name_of(one.groups.commit_offsets(early).await), "fenced_member_epoch");
     broker.stop().await;
 
-    let broker = start_on(config(), disk).await.expect("starts again");
+    let broker = start_on(config(), disk).await.expect("broker should restart");
     let kept = [("orders".to_owned(), 0, Some(5)), ("orders".to_owned(), 1, Some(8))];
     assert_eq!(committed(&broker, "billing").await, kept);
     // The member is still one: its session began anew with the coordinator.
     let mut groups = GroupsClient::new(broker.channel().await);
-    let answer = groups.heartbeat(one.heartbeat(0)).await.expect("still a member").into_inner();
+    let answer = groups.heartbeat(one.heartbeat(0)).await.expect("membership should survive").into_inner();
     assert_eq!((answer.member_epoch, answer.assignment), (one.epoch, None));
     one.groups = groups;
     assert_eq!(one.commit(&[("orders", 0, 6)]).await, [""; 0]);
@@ -220,17 +226,21 @@ async fn a_silent_member_is_expelled_and_its_late_messages_change_nothing() {
     let mut silent = Member::join(&broker, short).await;
     let mut other = Member::join(&broker, join("billing", &["orders"])).await;
     while other.reads().len() < 2 {
-        assert!(began.elapsed() < PATIENCE, "the silent one keeps its partitions");
+        assert!(began.elapsed() < PATIENCE, "the silent member was not evicted");
         other.beat(3_000, Vec::new()).await;
     }
-    assert!(began.elapsed() > Duration::from_millis(800), "it had its session: {:?}", began.elapsed());
+    assert!(
+        began.elapsed() > Duration::from_millis(800),
+        "evicted before session expiry: {:?}",
+        began.elapsed()
+    );
     assert_eq!(name_of(silent.groups.heartbeat(silent.heartbeat(0)).await), "unknown_member");
     let late = silent.commit_of(&[("orders", 0, 1)]);
     assert_eq!(name_of(silent.groups.commit_offsets(late).await), "unknown_member");
     assert_eq!(committed(&broker, "billing").await, []);
     assert!(describe(&broker, "billing").await.last_rebalance.unwrap().reason.contains("silent"));
     silent.leave().await;
-    assert_eq!(other.reads().len(), 2, "leaving twice is fine");
+    assert_eq!(other.reads().len(), 2, "leaving after eviction should have no effect");
     broker.stop().await;
 }
 
@@ -248,7 +258,7 @@ async fn a_static_member_keeps_its_place_and_its_id_is_guarded() {
     assert_eq!(name_of(refused), "instance_id_in_use");
     let keep =
         pb::LeaveGroupRequest { group_id: "billing".into(), member_id: first.id.clone(), keep_place: true };
-    first.groups.leave_group(keep).await.expect("goes away");
+    first.groups.leave_group(keep).await.expect("leave should succeed");
     assert!(describe(&broker, "billing").await.members[0].away);
     let second = Member::join(&broker, named()).await;
     assert_eq!(second.reads().len(), 2);
@@ -277,7 +287,7 @@ async fn topics_that_appear_and_grow_are_shared_out() {
     broker.topic("pay.us", 2).await;
     broker.topic("later", 1).await;
     let grow = pb::UpdateTopicRequest { name: "pay.eu".into(), partitions: 3, ..Default::default() };
-    broker.admin().await.update_topic(grow).await.expect("grows");
+    broker.admin().await.update_topic(grow).await.expect("partitions should be added");
     let began = Instant::now();
     while one.reads().len() < 6 {
         assert!(began.elapsed() < PATIENCE, "{:?}", one.reads());
@@ -309,15 +319,18 @@ async fn lag_counts_partitions_without_a_commit_while_no_member_runs() {
         }],
         ..Default::default()
     };
-    broker.broker().await.produce(send(0, 1)).await.expect("produced");
+    broker.broker().await.produce(send(0, 1)).await.expect("produce should succeed");
     let commit = pb::PartitionCommit { topic: "orders".into(), offset: 1, ..Default::default() };
     let request =
         pb::CommitOffsetsRequest { group_id: "g".into(), partitions: vec![commit], ..Default::default() };
-    GroupsClient::new(broker.channel().await).commit_offsets(request).await.expect("committed");
+    GroupsClient::new(broker.channel().await).commit_offsets(request).await.expect("commit should succeed");
     assert_eq!(describe(&broker, "g").await.lag_records, Some(0));
-    broker.broker().await.produce(send(1, 1_000)).await.expect("produced");
+    broker.broker().await.produce(send(1, 1_000)).await.expect("produce should succeed");
     let group = describe(&broker, "g").await;
-    assert_eq!((group.lag_records, group.summary.expect("a summary").partitions), (Some(1_000), 3));
+    assert_eq!(
+        (group.lag_records, group.summary.expect("summary should be set").partitions),
+        (Some(1_000), 3)
+    );
     let metrics = broker.get("/metrics").await.1;
     assert!(metrics.contains("altair_group_lag_messages{group=\"g\",topic=\"orders\"} 1000"), "{metrics}");
 
@@ -329,8 +342,8 @@ async fn lag_counts_partitions_without_a_commit_while_no_member_runs() {
         pb::PartitionCommit { topic: "orders".into(), partition: 1, offset: 100, ..Default::default() };
     let request =
         pb::CommitOffsetsRequest { group_id: "g".into(), partitions: vec![commit], ..Default::default() };
-    GroupsClient::new(broker.channel().await).commit_offsets(request).await.expect("committed");
-    api.delete_records(&context(), orders(1), Some(Offset(600))).await.expect("deleted");
+    GroupsClient::new(broker.channel().await).commit_offsets(request).await.expect("commit should succeed");
+    api.delete_records(&context(), orders(1), Some(Offset(600))).await.expect("delete should succeed");
     let group = describe(&broker, "g").await;
     assert_eq!((group.lag_records, group.lost_records), (Some(400), Some(500)));
     let metrics = broker.get("/metrics").await.1;
@@ -339,9 +352,9 @@ async fn lag_counts_partitions_without_a_commit_while_no_member_runs() {
     // The total outlasts the commit with which a consumer skips the gap, and later losses add to it.
     commit_as_tool(&broker, 1, 700).await;
     assert_eq!(describe(&broker, "g").await.lost_records, Some(500));
-    api.delete_records(&context(), orders(1), Some(Offset(750))).await.expect("deleted");
+    api.delete_records(&context(), orders(1), Some(Offset(750))).await.expect("delete should succeed");
     commit_as_tool(&broker, 1, 1_000).await;
-    api.delete_records(&context(), orders(1), Some(Offset(900))).await.expect("deleted");
+    api.delete_records(&context(), orders(1), Some(Offset(900))).await.expect("delete should succeed");
     assert_eq!(describe(&broker, "g").await.lost_records, Some(550));
     let answer = explain(&broker, api::Kind::Group, "g").await.answer;
     assert!(answer.causes.iter().any(|cause| cause.text.starts_with("550 records of orders")), "{answer:?}");
@@ -350,9 +363,9 @@ async fn lag_counts_partitions_without_a_commit_while_no_member_runs() {
 
     // Whoever reads the topic by its name begins at the beginning of the one that has it now.
     let delete = pb::DeleteTopicRequest { name: "orders".into(), dry_run: false };
-    broker.admin().await.delete_topic(delete).await.expect("deleted");
+    broker.admin().await.delete_topic(delete).await.expect("delete should succeed");
     broker.topic("orders", 1).await;
-    broker.broker().await.produce(send(0, 7)).await.expect("produced");
+    broker.broker().await.produce(send(0, 7)).await.expect("produce should succeed");
     assert_eq!(describe(&broker, "g").await.lag_records, Some(7));
     broker.stop().await;
 }
@@ -362,7 +375,7 @@ async fn commit_as_tool(broker: &TestBroker, partition: u32, offset: u64) {
     let commit = pb::PartitionCommit { topic: "orders".into(), partition, offset, ..Default::default() };
     let request =
         pb::CommitOffsetsRequest { group_id: "g".into(), partitions: vec![commit], ..Default::default() };
-    GroupsClient::new(broker.channel().await).commit_offsets(request).await.expect("committed");
+    GroupsClient::new(broker.channel().await).commit_offsets(request).await.expect("commit should succeed");
 }
 
 async fn explain(broker: &TestBroker, kind: api::Kind, name: &str) -> api::Explained {
@@ -372,7 +385,7 @@ async fn explain(broker: &TestBroker, kind: api::Kind, name: &str) -> api::Expla
         .api()
         .explain(&context, api::Subject { kind, name: name.to_owned() })
         .await
-        .expect("explained")
+        .expect("explain should succeed")
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -384,11 +397,13 @@ async fn markers_and_aborted_records_are_no_lag_time_but_an_open_transaction_is_
     let context = RequestContext::anonymous("test", Instant::now() + PATIENCE * 3);
     for (id, outcome) in [("a", Commit), ("b", Abort), ("c", Abort)] {
         let by = open_transaction(api, &context, id, "orders").await;
-        api.end_transaction(&context, (id.to_owned(), by), (outcome, false)).await.expect("ended");
+        api.end_transaction(&context, (id.to_owned(), by), (outcome, false))
+            .await
+            .expect("should end cleanly");
     }
     commit_as_tool(&broker, 0, 1).await;
     while describe(&broker, "g").await.lag_records != Some(5) {
-        assert!(Instant::now() < context.deadline, "the markers are not written");
+        assert!(Instant::now() < context.deadline, "timed out waiting for the transaction markers");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     let unread = async || {
@@ -403,7 +418,7 @@ async fn markers_and_aborted_records_are_no_lag_time_but_an_open_transaction_is_
 
     let wishes = api::QueueWishes { topics: vec!["orders".to_owned()], ..Default::default() };
     let queue = api::PutQueueRequest { name: "q".to_owned(), wishes, dry_run: false };
-    api.create_queue(&context, queue).await.expect("created");
+    api.create_queue(&context, queue).await.expect("create should succeed");
     open_transaction(api, &context, "hung", "orders").await;
     assert!(unread().await, "the record of the open transaction follows the markers");
     let lines = explain(&broker, api::Kind::Queue, "q").await.answer.lines.join(" ");
@@ -413,7 +428,10 @@ async fn markers_and_aborted_records_are_no_lag_time_but_an_open_transaction_is_
     );
     // The console's chart shows the same lag as its table.
     loop {
-        let hour = api.last_hour(&context, api::HourOf::Group("g".to_owned())).await.expect("counted");
+        let hour = api
+            .last_hour(&context, api::HourOf::Group("g".to_owned()))
+            .await
+            .expect("time series should load");
         if hour.series.iter().any(|series| series.name == "lag" && series.counts.last() == Some(&Some(6))) {
             break;
         }
@@ -437,13 +455,13 @@ async fn resets_show_where_they_go_and_owners_begin_again_there() {
             ..Default::default()
         };
         let request = pb::ProduceRequest { partitions: vec![item], ..Default::default() };
-        broker.broker().await.produce(request).await.expect("produced");
+        broker.broker().await.produce(request).await.expect("produce should succeed");
     }
     let mut one = Member::join(&broker, join("billing", &["orders"])).await;
     assert_eq!(one.commit(&[("orders", 0, 8)]).await, [""; 0]);
     let lag = describe(&broker, "billing").await;
     assert_eq!(lag.lag_records, Some(2));
-    assert!(lag.lag_ms.unwrap() < 1_000_000, "they wait since they came, whatever time they carry");
+    assert!(lag.lag_ms.unwrap() < 1_000_000, "time lag should use append time, not record timestamps");
     let metrics = broker.get("/metrics").await.1;
     assert!(metrics.contains("altair_group_lag_messages{group=\"billing\",topic=\"orders\"} 2"), "{metrics}");
 
@@ -463,16 +481,17 @@ async fn resets_show_where_they_go_and_owners_begin_again_there() {
         (To::TimestampMs(then + 4), 4),
         (To::ShiftBy(-2), 6),
     ] {
-        let preview = groups.reset_offsets(reset(to, true)).await.expect("a preview").into_inner();
+        let preview =
+            groups.reset_offsets(reset(to, true)).await.expect("dry run should succeed").into_inner();
         let one = &preview.partitions[0];
         assert_eq!((one.before, one.after, one.high_watermark), (Some(8), after, 10), "{to:?}");
     }
-    assert_eq!(committed(&broker, "billing").await[0].2, Some(8), "previews change nothing");
-    groups.reset_offsets(reset(To::Offset(3), false)).await.expect("reset");
+    assert_eq!(committed(&broker, "billing").await[0].2, Some(8), "a dry run must not change offsets");
+    groups.reset_offsets(reset(To::Offset(3), false)).await.expect("reset should succeed");
     assert_eq!(
         one.commit(&[("orders", 0, 9)]).await,
         ["stale_generation"],
-        "it did not hear of the reset yet"
+        "the member has not observed the reset yet"
     );
     assert!(one.beat(0, Vec::new()).await);
     assert_eq!(one.assignment.partitions[0].committed_offset, Some(3));
@@ -485,11 +504,11 @@ async fn resets_show_where_they_go_and_owners_begin_again_there() {
     };
     assert_eq!(name_of(groups.delete_offsets(offsets.clone()).await), "group_not_empty");
     one.leave().await;
-    groups.delete_offsets(offsets).await.expect("deleted");
+    groups.delete_offsets(offsets).await.expect("delete should succeed");
     assert_eq!(committed(&broker, "billing").await, []);
     let delete = |dry_run| pb::DeleteGroupRequest { group_id: "billing".into(), dry_run };
-    groups.delete_group(delete(true)).await.expect("could be");
-    groups.delete_group(delete(false)).await.expect("deleted");
+    groups.delete_group(delete(true)).await.expect("dry run should succeed");
+    groups.delete_group(delete(false)).await.expect("delete should succeed");
     assert_eq!(name_of(groups.delete_group(delete(true)).await), "unknown_group");
     assert!(
         groups.list_groups(pb::ListGroupsRequest::default()).await.unwrap().into_inner().groups.is_empty()
@@ -505,10 +524,10 @@ async fn a_paused_group_is_told_and_offsets_of_forgotten_groups_expire() {
     broker.topic("orders", 1).await;
     let mut one = Member::join(&broker, join("billing", &["orders"])).await;
     let pause = |paused| pb::PauseGroupRequest { group_id: "billing".into(), paused };
-    one.groups.pause_group(pause(true)).await.expect("paused");
+    one.groups.pause_group(pause(true)).await.expect("pause should succeed");
     assert!(one.beat(1_000, Vec::new()).await && one.assignment.paused);
-    assert_eq!(one.commit(&[("orders", 0, 0)]).await, [""; 0], "what is done may be committed");
-    one.groups.pause_group(pause(false)).await.expect("resumed");
+    assert_eq!(one.commit(&[("orders", 0, 0)]).await, [""; 0], "a paused group can still commit");
+    one.groups.pause_group(pause(false)).await.expect("resume should succeed");
     assert!(one.beat(1_000, Vec::new()).await && !one.assignment.paused);
     one.leave().await;
     let began = Instant::now();
@@ -587,8 +606,9 @@ async fn who_is_not_there_is_named_and_nothing_comes_to_be() {
     let fetch = pb::FetchOffsetsRequest { group_id: "g".into(), ..Default::default() };
     assert_eq!(name_of(groups.fetch_offsets(fetch).await), "unknown_group");
     let described = pb::DescribeGroupsRequest { group_ids: vec!["g".into()], lag: true };
-    let described = groups.describe_groups(described).await.expect("described").into_inner().groups;
-    assert_eq!(described[0].error.as_ref().expect("an error").name, "unknown_group");
+    let described =
+        groups.describe_groups(described).await.expect("describe should succeed").into_inner().groups;
+    assert_eq!(described[0].error.as_ref().expect("error should be set").name, "unknown_group");
     assert_eq!(
         name_of(groups.describe_groups(pb::DescribeGroupsRequest::default()).await),
         "invalid_request"
@@ -640,6 +660,6 @@ async fn a_partition_that_came_after_the_group_has_an_offset_for_members_that_as
     let request =
         pb::LeaveGroupRequest { group_id: "g".into(), member_id: member.id.clone(), keep_place: false };
     member.groups.clone().leave_group(request).await.unwrap();
-    assert_eq!(asked(true).await, [None, None], "nobody is about to read");
+    assert_eq!(asked(true).await, [None, None], "an empty group should get no start offset");
     broker.stop().await;
 }

@@ -4,7 +4,7 @@
     clippy::unwrap_used,
     clippy::expect_used,
     unreachable_pub,
-    reason = "helpers of tests fail the test that uses them"
+    reason = "test helpers panic on unexpected results"
 )]
 
 mod support;
@@ -26,7 +26,7 @@ use wire::record::{Compression, RecordBatchBuilder};
 fn batch(values: &[&str]) -> bytes::Bytes {
     let mut builder = RecordBatchBuilder::new(Compression::None);
     values.iter().for_each(|value| builder.push(1_700_000_000_000, Some(b"k"), Some(value.as_bytes()), &[]));
-    builder.build().expect("a batch")
+    builder.build().expect("batch should encode")
 }
 
 fn produce(topic: &str, partition: Option<u32>, batches: bytes::Bytes) -> pb::ProduceRequest {
@@ -38,10 +38,10 @@ fn produce(topic: &str, partition: Option<u32>, batches: bytes::Bytes) -> pb::Pr
 fn packed(compression: Compression, block: impl Fn(&[u8]) -> Vec<u8>) -> bytes::Bytes {
     let mut builder = RecordBatchBuilder::new(compression);
     builder.push(1_700_000_000_000, None, Some(&[0; 1_000 << 10]), &[]);
-    let whole = builder.build().expect("a batch");
+    let whole = builder.build().expect("batch should encode");
     let (header, records) = whole.split_at(wire::record::BATCH_HEADER_LEN);
     let mut batch = [header, &block(records)].concat();
-    let length = i32::try_from(batch.len() - 12).expect("a length");
+    let length = i32::try_from(batch.len() - 12).expect("length should fit i32");
     batch[8..12].copy_from_slice(&length.to_be_bytes());
     wire::record::seal(&mut batch);
     batch.into()
@@ -55,7 +55,7 @@ fn fetch(topic: &str, partition: u32, offset: u64) -> pb::FetchRequest {
 fn values(fetched: &pb::PartitionFetched) -> Vec<String> {
     let value = |stored: &pb::StoredRecord| {
         let record = stored.record.clone().unwrap_or_default();
-        String::from_utf8(record.value.unwrap_or_default().to_vec()).expect("text")
+        String::from_utf8(record.value.unwrap_or_default().to_vec()).expect("should be UTF-8")
     };
     fetched.records.iter().map(value).collect()
 }
@@ -70,29 +70,32 @@ async fn what_is_produced_is_fetched_with_a_receipt_at_every_level() {
     broker.topic("orders", 1).await;
     let mut client = broker.broker().await;
 
-    let all =
-        client.produce(produce("orders", Some(0), batch(&["a", "b"]))).await.expect("acks=all").into_inner();
+    let all = client
+        .produce(produce("orders", Some(0), batch(&["a", "b"])))
+        .await
+        .expect("acks=all should succeed")
+        .into_inner();
     let receipt = &all.results[0];
     assert_eq!((receipt.base_offset, receipt.record_count, receipt.provisional), (Some(0), 2, false));
     let disks = receipt.on_disk_brokers.as_slice();
-    assert_eq!((receipt.level, disks), (pb::Acks::All.into(), &[][..]), "all is in memory");
+    assert_eq!((receipt.level, disks), (pb::Acks::All.into(), &[][..]), "acks=all does not wait for disk");
     assert!(receipt.leader_epoch > 0 && receipt.raft_index > 0);
 
     let leader =
         pb::ProduceRequest { acks: pb::Acks::Leader.into(), ..produce("orders", Some(0), batch(&["c"])) };
-    let leader = client.produce(leader).await.expect("acks=leader").into_inner();
+    let leader = client.produce(leader).await.expect("acks=leader should succeed").into_inner();
     assert_eq!((leader.results[0].base_offset, leader.results[0].provisional), (None, true));
 
     let none =
         pb::ProduceRequest { acks: pb::Acks::None.into(), ..produce("orders", Some(0), batch(&["d"])) };
-    let none = client.produce(none).await.expect("acks=0").into_inner();
+    let none = client.produce(none).await.expect("acks=0 should succeed").into_inner();
     assert_eq!((none.results[0].raft_index, none.results[0].error.clone()), (0, None));
 
     // The long poll waits until both later records are committed.
     let request = pb::FetchRequest { max_wait_ms: 10_000, ..fetch("orders", 0, 3) };
-    let last = client.fetch(request).await.expect("a fetch").into_inner();
+    let last = client.fetch(request).await.expect("fetch should succeed").into_inner();
     assert_eq!(values(&last.partitions[0]), ["d"]);
-    let whole = client.fetch(fetch("orders", 0, 0)).await.expect("a fetch").into_inner();
+    let whole = client.fetch(fetch("orders", 0, 0)).await.expect("fetch should succeed").into_inner();
     assert_eq!(values(&whole.partitions[0]), ["a", "b", "c", "d"]);
     assert_eq!(whole.partitions[0].high_watermark, 4);
     broker.stop().await;
@@ -104,7 +107,7 @@ async fn write_keys(broker: &TestBroker, keys: &[&str]) {
     let item =
         pb::PartitionProduce { topic: "orders".into(), partition: Some(0), records, ..Default::default() };
     let request = pb::ProduceRequest { partitions: vec![item], ..Default::default() };
-    broker.broker().await.produce(request).await.expect("produced");
+    broker.broker().await.produce(request).await.expect("produce should succeed");
 }
 
 /// Goal: what does not pass wakes no reader, and a reader that got nothing knows where to go on.
@@ -122,9 +125,21 @@ async fn a_reader_with_a_filter_waits_for_what_passes() {
     };
     let mut client = broker.broker().await;
     for gaps in [false, true] {
-        let first = client.fetch(with(0, gaps, 0)).await.expect("a fetch").into_inner().partitions.remove(0);
+        let first = client
+            .fetch(with(0, gaps, 0))
+            .await
+            .expect("fetch should succeed")
+            .into_inner()
+            .partitions
+            .remove(0);
         assert_eq!((first.next_offset, first.high_watermark), (Some(3), 3));
-        let none = client.fetch(with(1, gaps, 0)).await.expect("a fetch").into_inner().partitions.remove(0);
+        let none = client
+            .fetch(with(1, gaps, 0))
+            .await
+            .expect("fetch should succeed")
+            .into_inner()
+            .partitions
+            .remove(0);
         assert_eq!((none.next_offset, none.records.len()), (Some(3), 0));
     }
     let mut waiting = broker.broker().await;
@@ -135,13 +150,13 @@ async fn a_reader_with_a_filter_waits_for_what_passes() {
         write_keys(&broker, &["b", "a"]).await;
     };
     let (came, ()) = tokio::join!(waiting.fetch(with(1, false, 30_000)), writes);
-    let came = came.expect("a fetch").into_inner().partitions.remove(0);
+    let came = came.expect("fetch should succeed").into_inner().partitions.remove(0);
     assert_eq!(
         (values(&came), came.records[0].offset, came.next_offset),
         (vec!["a".to_owned()], 24, Some(25))
     );
     let refused = client.fetch(pb::FetchRequest { filter: "a".into(), ..fetch("orders", 0, 0) }).await;
-    assert_eq!(refused.expect_err("no filter").code(), tonic::Code::InvalidArgument);
+    assert_eq!(refused.expect_err("filter should be invalid").code(), tonic::Code::InvalidArgument);
     broker.stop().await;
 }
 
@@ -152,13 +167,16 @@ async fn plain_records_go_to_the_partition_of_their_key() {
     let records = (0..20).map(|n| record(&format!("key-{n}"), "v")).collect();
     let item = pb::PartitionProduce { topic: "keyed".into(), partition: None, records, ..Default::default() };
     let request = pb::ProduceRequest { partitions: vec![item], ..Default::default() };
-    let results = broker.broker().await.produce(request).await.expect("produced").into_inner().results;
+    let results =
+        broker.broker().await.produce(request).await.expect("produce should succeed").into_inner().results;
     assert_eq!(results.iter().map(|result| result.record_count).sum::<u32>(), 20);
     let mut client = broker.broker().await;
     for partition in 0..4 {
-        let read = client.fetch(fetch("keyed", partition, 0)).await.expect("a fetch").into_inner();
+        let read =
+            client.fetch(fetch("keyed", partition, 0)).await.expect("fetch should succeed").into_inner();
         for stored in &read.partitions[0].records {
-            let key = stored.record.as_ref().and_then(|record| record.key.clone()).expect("a key");
+            let key =
+                stored.record.as_ref().and_then(|record| record.key.clone()).expect("key should be set");
             assert_eq!(wire::murmur2::partition_for_key(&key, 4).0, partition);
         }
     }
@@ -177,12 +195,12 @@ async fn a_stream_keeps_the_order_of_a_partition_and_answers_everything() {
         .collect();
     let mut client = broker.broker().await;
     let mut answers =
-        client.produce_stream(tokio_stream::iter(requests)).await.expect("a stream").into_inner();
+        client.produce_stream(tokio_stream::iter(requests)).await.expect("stream should open").into_inner();
     let mut seen = std::collections::BTreeMap::new();
     while let Some(answer) = answers.next().await {
-        let answer = answer.expect("an answer");
+        let answer = answer.expect("should get a response");
         assert_eq!(answer.results[0].error, None);
-        seen.insert(answer.correlation_id, answer.results[0].base_offset.expect("an offset"));
+        seen.insert(answer.correlation_id, answer.results[0].base_offset.expect("offset should be set"));
     }
     assert_eq!(seen.len(), 200);
     for (correlation, offset) in seen {
@@ -196,17 +214,18 @@ async fn a_fetch_stream_goes_on_from_record_to_record() {
     let broker = start().await;
     broker.topic("follow", 1).await;
     let mut client = broker.broker().await;
-    client.produce(produce("follow", Some(0), batch(&["1", "2"]))).await.expect("produced");
-    let mut stream = client.fetch_stream(fetch("follow", 0, 1)).await.expect("a stream").into_inner();
-    let first = stream.next().await.expect("more").expect("a response");
+    client.produce(produce("follow", Some(0), batch(&["1", "2"]))).await.expect("produce should succeed");
+    let mut stream =
+        client.fetch_stream(fetch("follow", 0, 1)).await.expect("stream should open").into_inner();
+    let first = stream.next().await.expect("stream should stay open").expect("response should arrive");
     assert_eq!(values(&first.partitions[0]), ["2"]);
-    client.produce(produce("follow", Some(0), batch(&["3"]))).await.expect("produced");
+    client.produce(produce("follow", Some(0), batch(&["3"]))).await.expect("produce should succeed");
     loop {
         let next = tokio::time::timeout(PATIENCE, stream.next())
             .await
-            .expect("in time")
-            .expect("more")
-            .expect("a response");
+            .expect("should not time out")
+            .expect("stream should stay open")
+            .expect("response should arrive");
         let read = values(&next.partitions[0]);
         if !read.is_empty() {
             assert_eq!(read, ["3"]);
@@ -222,7 +241,7 @@ async fn each_mistake_of_a_producer_has_its_name() {
     broker.topic("t", 1).await;
     let mut client = broker.broker().await;
     let mut damaged = batch(&["x"]).to_vec();
-    *damaged.last_mut().expect("a byte") ^= 1;
+    *damaged.last_mut().expect("batch should not be empty") ^= 1;
     let mut lying = batch(&["x"]).to_vec();
     lying[57..61].copy_from_slice(&1_000_000_i32.to_be_bytes());
     let crc = crc32c::crc32c(&lying[21..]);
@@ -236,7 +255,10 @@ async fn each_mistake_of_a_producer_has_its_name() {
         (produce("t", Some(0), damaged.into()), "corrupt_batch"),
         (produce("t", Some(0), lying.into()), "corrupt_batch"),
         (produce("t", Some(0), batch(&["x"]).slice(0..40)), "corrupt_batch"),
-        (produce("t", Some(0), batch(&[std::str::from_utf8(&large).expect("text")])), "record_too_large"),
+        (
+            produce("t", Some(0), batch(&[std::str::from_utf8(&large).expect("should be UTF-8")])),
+            "record_too_large",
+        ),
         // Nobody could read these.
         (
             produce("t", Some(0), packed(Compression::Gzip, |_| b"says gzip and is none".to_vec())),
@@ -250,22 +272,23 @@ async fn each_mistake_of_a_producer_has_its_name() {
         (produce("t", Some(0), packed(Compression::Zstd, |block| block.repeat(20))), "invalid_record"),
     ];
     for (request, name) in cases {
-        let result = client.produce(request).await.expect("an answer").into_inner().results.remove(0);
+        let result =
+            client.produce(request).await.expect("should get a response").into_inner().results.remove(0);
         assert_eq!(code_of(&result), name);
-        assert!(result.error.expect("an error").definite);
+        assert!(result.error.expect("error should be set").definite);
     }
     let taken = client.produce(produce("t", Some(0), packed(Compression::Gzip, <[u8]>::to_vec))).await;
     assert_eq!(
-        taken.expect("an answer").into_inner().results[0].base_offset,
+        taken.expect("should get a response").into_inner().results[0].base_offset,
         Some(0),
-        "nothing else was stored"
+        "rejected batches must not be stored"
     );
     // One partition fails, the other succeeds.
     let mut both = produce("nope", Some(0), batch(&["x"]));
     both.partitions.extend(produce("t", Some(0), batch(&["y"])).partitions);
-    let results = client.produce(both).await.expect("an answer").into_inner().results;
+    let results = client.produce(both).await.expect("should get a response").into_inner().results;
     assert_eq!((code_of(&results[0]).as_str(), code_of(&results[1]).as_str()), ("unknown_topic", ""));
-    let empty = client.produce(pb::ProduceRequest::default()).await.expect_err("no partitions");
+    let empty = client.produce(pb::ProduceRequest::default()).await.expect_err("empty request should fail");
     assert_eq!(ApiError::from_status(&empty).code, ErrorCode::InvalidRequest);
     broker.stop().await;
 }
@@ -275,19 +298,19 @@ async fn each_mistake_of_a_consumer_has_its_name() {
     let broker = start().await;
     broker.topic("t", 1).await;
     let mut client = broker.broker().await;
-    client.produce(produce("t", Some(0), batch(&["x"]))).await.expect("produced");
+    client.produce(produce("t", Some(0), batch(&["x"]))).await.expect("produce should succeed");
     for (request, name) in [
         (fetch("nope", 0, 0), "unknown_topic"),
         (fetch("t", 9, 0), "unknown_partition"),
         (fetch("t", 0, 77), "offset_out_of_range"),
     ] {
-        let read = client.fetch(request).await.expect("an answer").into_inner();
-        assert_eq!(read.partitions[0].error.clone().expect("an error").name, name);
+        let read = client.fetch(request).await.expect("should get a response").into_inner();
+        assert_eq!(read.partitions[0].error.clone().expect("error should be set").name, name);
     }
     let mut fenced = fetch("t", 0, 0);
     fenced.partitions[0].leader_epoch = 1_000;
-    let read = client.fetch(fenced).await.expect("an answer").into_inner();
-    assert_eq!(read.partitions[0].error.clone().expect("an error").name, "unknown_leader_epoch");
+    let read = client.fetch(fenced).await.expect("should get a response").into_inner();
+    assert_eq!(read.partitions[0].error.clone().expect("error should be set").name, "unknown_leader_epoch");
     broker.stop().await;
 }
 
@@ -301,17 +324,17 @@ async fn an_idempotent_retry_is_stored_once_and_told_its_first_offset() {
         client.init_producer(pb::InitProducerRequest::default()).await,
     ]
     .into_iter()
-    .map(|id| id.expect("an id").into_inner().producer_id)
+    .map(|id| id.expect("ID should be issued").into_inner().producer_id)
     .collect();
     assert!(ids[0] > 0 && ids[1] == ids[0] + 1, "{ids:?}");
     let mut builder = RecordBatchBuilder::new(Compression::Zstd).producer(ProducerId(ids[0]), 0, 0);
     builder.push(1, None, Some(b"x"), &[]);
-    let batch = builder.build().expect("a batch");
+    let batch = builder.build().expect("batch should encode");
     for duplicate in [false, true] {
         let result = client
             .produce(produce("once", Some(0), batch.clone()))
             .await
-            .expect("an answer")
+            .expect("should get a response")
             .into_inner()
             .results
             .remove(0);
@@ -328,7 +351,7 @@ async fn what_a_producer_may_not_send_is_named_and_nothing_moves() {
     let id = client
         .init_producer(pb::InitProducerRequest::default())
         .await
-        .expect("an id")
+        .expect("ID should be issued")
         .into_inner()
         .producer_id;
     // Incarnation, sequence, and how it ends: the newer incarnation fences the older, gaps are refused, forged ids too.
@@ -350,14 +373,14 @@ async fn what_a_producer_may_not_send_is_named_and_nothing_moves() {
             RecordBatchBuilder::new(Compression::None).producer(ProducerId(id), epoch, sequence);
         let value = format!("{epoch}:{sequence}");
         builder.push(1_700_000_000_000, None, Some(value.as_bytes()), &[]);
-        let request = produce("t", Some(0), builder.build().expect("a batch"));
-        let answer = client.produce(request).await.expect("an answer").into_inner();
+        let request = produce("t", Some(0), builder.build().expect("batch should encode"));
+        let answer = client.produce(request).await.expect("should get a response").into_inner();
         assert_eq!(code_of(&answer.results[0]), expected, "producer {id}, {value}");
         if expected.is_empty() {
             written.push(value);
         }
     }
-    let fetched = client.fetch(fetch("t", 0, 0)).await.expect("an answer").into_inner();
+    let fetched = client.fetch(fetch("t", 0, 0)).await.expect("should get a response").into_inner();
     assert_eq!(values(&fetched.partitions[0]), written);
     broker.stop().await;
 }
@@ -368,7 +391,7 @@ async fn offsets_are_listed_by_place_and_by_time() {
     let broker = start().await;
     broker.topic("t", 1).await;
     let mut client = broker.broker().await;
-    client.produce(produce("t", Some(0), batch(&["a", "b"]))).await.expect("produced");
+    client.produce(produce("t", Some(0), batch(&["a", "b"]))).await.expect("produce should succeed");
     let cases = [
         (At::Earliest(true), 0),
         (At::Latest(true), 2),
@@ -379,8 +402,13 @@ async fn offsets_are_listed_by_place_and_by_time() {
         for (at, offset) in cases {
             let query = pb::PartitionOffsetQuery { topic: "t".into(), partition: 0, at: Some(at) };
             let request = pb::ListOffsetsRequest { partitions: vec![query], linearizable };
-            let listed =
-                client.list_offsets(request).await.expect("an answer").into_inner().partitions.remove(0);
+            let listed = client
+                .list_offsets(request)
+                .await
+                .expect("should get a response")
+                .into_inner()
+                .partitions
+                .remove(0);
             assert_eq!((listed.offset, listed.error), (offset, None), "{at:?}");
         }
     }
@@ -399,26 +427,32 @@ async fn topics_are_created_changed_described_and_deleted() {
         ..Default::default()
     };
     let dry = pb::CreateTopicRequest { dry_run: true, ..request.clone() };
-    let planned = admin.create_topic(dry).await.expect("a plan").into_inner().topic.expect("a topic");
+    let planned = admin
+        .create_topic(dry)
+        .await
+        .expect("dry run should succeed")
+        .into_inner()
+        .topic
+        .expect("topic should be set");
     assert_eq!((planned.partitions.len(), planned.replication_factor), (2, 1));
     assert!(
         admin
             .describe_topics(pb::DescribeTopicsRequest::default())
             .await
-            .expect("topics")
+            .expect("should list topics")
             .into_inner()
             .topics
             .is_empty()
     );
 
-    let created = admin.create_topic(request.clone()).await.expect("created").into_inner();
-    let topic = created.topic.expect("a topic");
+    let created = admin.create_topic(request.clone()).await.expect("create should succeed").into_inner();
+    let topic = created.topic.expect("topic should be set");
     assert_eq!(topic.config["retention_ms"], (3 * 86_400_000_u64).to_string());
     assert_eq!(topic.overridden, ["retention_ms"]);
     assert!(topic.partitions.iter().all(|partition| partition.leader == Some(1)));
-    assert!(!created.warnings.is_empty(), "one replica is worth a warning");
+    assert!(!created.warnings.is_empty(), "a single replica should cause a warning");
 
-    let again = admin.create_topic(request).await.expect_err("exists");
+    let again = admin.create_topic(request).await.expect_err("topic should already exist");
     assert_eq!(
         (again.code(), ApiError::from_status(&again).code),
         (tonic::Code::AlreadyExists, ErrorCode::TopicExists)
@@ -431,18 +465,24 @@ async fn topics_are_created_changed_described_and_deleted() {
         reset: vec!["retention_ms".into()],
         ..Default::default()
     };
-    let updated = admin.update_topic(update).await.expect("updated").into_inner().topic.expect("a topic");
+    let updated = admin
+        .update_topic(update)
+        .await
+        .expect("update should succeed")
+        .into_inner()
+        .topic
+        .expect("topic should be set");
     let leaders: Vec<_> = updated.partitions.iter().map(|partition| partition.leader).collect();
-    assert_eq!(leaders, [Some(1); 3], "a topic that grew is as ready as a new one");
+    assert_eq!(leaders, [Some(1); 3], "added partitions should have leaders immediately");
     assert_eq!(updated.config["retention_ms"], (7 * 86_400_000_u64).to_string());
 
     admin
         .delete_topic(pb::DeleteTopicRequest { name: "orders".into(), dry_run: false })
         .await
-        .expect("deleted");
+        .expect("delete should succeed");
     let described = admin.describe_topics(pb::DescribeTopicsRequest { names: vec!["orders".into()] }).await;
-    let described = described.expect("an answer").into_inner().topics.remove(0);
-    assert_eq!(described.error.expect("an error").name, "unknown_topic");
+    let described = described.expect("should get a response").into_inner().topics.remove(0);
+    assert_eq!(described.error.expect("error should be set").name, "unknown_topic");
     broker.stop().await;
 }
 
@@ -474,19 +514,23 @@ async fn each_mistake_of_an_administrator_has_its_name() {
         ),
     ];
     for (request, code) in cases {
-        let refused = admin.create_topic(request.clone()).await.expect_err("refused");
+        let refused = admin.create_topic(request.clone()).await.expect_err("should be rejected");
         let error = ApiError::from_status(&refused);
         assert_eq!((error.code, error.definite()), (code, true), "{:?}: {error}", request.name);
     }
     let refused = admin.delete_topic(pb::DeleteTopicRequest { name: "nope".into(), dry_run: false }).await;
-    assert_eq!(ApiError::from_status(&refused.expect_err("refused")).code, ErrorCode::UnknownTopic);
+    assert_eq!(
+        ApiError::from_status(&refused.expect_err("should be rejected")).code,
+        ErrorCode::UnknownTopic
+    );
     let shrink = pb::UpdateTopicRequest { name: "t".into(), partitions: 1, ..Default::default() };
-    let refused = admin.update_topic(shrink).await.expect_err("refused");
+    let refused = admin.update_topic(shrink).await.expect_err("should be rejected");
     assert_eq!(ApiError::from_status(&refused).code, ErrorCode::InvalidPartitionCount);
-    let refused = admin.describe_broker(pb::DescribeBrokerRequest { id: 9 }).await.expect_err("refused");
+    let refused =
+        admin.describe_broker(pb::DescribeBrokerRequest { id: 9 }).await.expect_err("should be rejected");
     assert_eq!(ApiError::from_status(&refused).code, ErrorCode::UnknownBroker);
     let transfer = pb::TransferLeaderRequest { topic: "t".into(), to_broker: Some(9), ..Default::default() };
-    let refused = admin.transfer_leader(transfer).await.expect_err("refused");
+    let refused = admin.transfer_leader(transfer).await.expect_err("should be rejected");
     assert_eq!(ApiError::from_status(&refused).code, ErrorCode::UnknownBroker);
     broker.stop().await;
 }
@@ -496,15 +540,21 @@ async fn the_cluster_of_one_is_described() {
     let broker = start().await;
     broker.topic("t", 2).await;
     let mut admin = broker.admin().await;
-    let status = admin.cluster_status(pb::ClusterStatusRequest {}).await.expect("status").into_inner();
+    let status =
+        admin.cluster_status(pb::ClusterStatusRequest {}).await.expect("status should load").into_inner();
     assert_eq!((status.verdict.as_str(), status.controller_id, status.partitions), ("healthy", Some(1), 2));
-    let brokers = admin.list_brokers(pb::ListBrokersRequest {}).await.expect("brokers").into_inner().brokers;
+    let brokers = admin
+        .list_brokers(pb::ListBrokersRequest {})
+        .await
+        .expect("should list brokers")
+        .into_inner()
+        .brokers;
     assert_eq!((brokers.len(), brokers[0].leaders, brokers[0].metadata_role.as_str()), (1, 2, "voter"));
     assert_eq!(brokers[0].grpc_address, broker.node.addresses().grpc.to_string());
     let replicas = admin
         .describe_partitions(pb::DescribePartitionsRequest::default())
         .await
-        .expect("replicas")
+        .expect("describe should succeed")
         .into_inner()
         .replicas;
     assert_eq!(replicas.len(), 2);
@@ -513,13 +563,13 @@ async fn the_cluster_of_one_is_described() {
         "{replicas:?}"
     );
     let transfer = pb::TransferLeaderRequest { topic: "t".into(), ..Default::default() };
-    assert_eq!(admin.transfer_leader(transfer).await.expect("no move").into_inner().leader, 1);
+    assert_eq!(admin.transfer_leader(transfer).await.expect("no-op should succeed").into_inner().leader, 1);
     let metadata = broker
         .broker()
         .await
         .get_metadata(pb::GetMetadataRequest::default())
         .await
-        .expect("metadata")
+        .expect("metadata should load")
         .into_inner();
     assert_eq!((metadata.topics.len(), metadata.controller_id), (1, Some(1)));
     broker.stop().await;
@@ -536,20 +586,25 @@ async fn what_was_acknowledged_survives_a_restart() {
         },
         ..config()
     };
-    let broker = start_on(config(), disk.clone()).await.expect("starts");
+    let broker = start_on(config(), disk.clone()).await.expect("broker should start");
     broker.topic("kept", 1).await;
-    broker.broker().await.produce(produce("kept", Some(0), batch(&["x"]))).await.expect("produced");
-    assert!(start_on(config(), disk.clone()).await.is_err(), "a second broker on the directory");
+    broker
+        .broker()
+        .await
+        .produce(produce("kept", Some(0), batch(&["x"])))
+        .await
+        .expect("produce should succeed");
+    assert!(start_on(config(), disk.clone()).await.is_err(), "the data directory should be locked");
     broker.stop().await;
 
-    let broker = start_on(config(), disk).await.expect("starts again");
+    let broker = start_on(config(), disk).await.expect("broker should restart");
     let mut client = broker.broker().await;
     let deadline = tokio::time::Instant::now() + PATIENCE;
     loop {
         let read = client
             .fetch(pb::FetchRequest { max_wait_ms: 1_000, ..fetch("kept", 0, 0) })
             .await
-            .expect("a fetch")
+            .expect("fetch should succeed")
             .into_inner();
         if values(&read.partitions[0]) == ["x"] {
             break;
@@ -594,22 +649,22 @@ async fn a_default_answer_is_not_larger_than_clients_take() {
     for partition in 0..10 {
         let mut builder = RecordBatchBuilder::new(Compression::Zstd);
         builder.push(1, None, Some(value.as_bytes()), &[]);
-        let compressed = builder.build().expect("a batch");
+        let compressed = builder.build().expect("batch should encode");
         for batches in [batch(&[&value]), compressed] {
             let stored = client.produce(produce("large", Some(partition), batches)).await;
-            assert_eq!(code_of(&stored.expect("an answer").into_inner().results[0]), "");
+            assert_eq!(code_of(&stored.expect("should get a response").into_inner().results[0]), "");
         }
     }
     for plain in [false, true] {
         let from = |partition| fetch("large", partition, u64::from(plain)).partitions.remove(0);
         let partitions = (0..10).map(from).collect();
         let request = pb::FetchRequest { partitions, plain, ..Default::default() };
-        let answer = client.fetch(request.clone()).await.expect("not too large").into_inner();
+        let answer = client.fetch(request.clone()).await.expect("should fit the limit").into_inner();
         let read =
             answer.partitions.iter().filter(|read| !read.batches.is_empty() || !read.records.is_empty());
         assert!((3..10).contains(&read.count()), "{plain}");
-        let mut stream = client.fetch_stream(request).await.expect("a stream").into_inner();
-        let first = stream.next().await.expect("an answer").expect("not too large");
+        let mut stream = client.fetch_stream(request).await.expect("stream should open").into_inner();
+        let first = stream.next().await.expect("should get a response").expect("should fit the limit");
         assert_eq!(first, answer);
     }
     broker.stop().await;
@@ -625,13 +680,13 @@ async fn every_partition_of_a_stream_has_its_turn() {
     let value = "x".repeat(1_000_000);
     for partition in [0, 1, 2, 3, 4].repeat(2) {
         let stored = client.produce(produce("large", Some(partition), batch(&[&value]))).await;
-        assert_eq!(code_of(&stored.expect("an answer").into_inner().results[0]), "");
+        assert_eq!(code_of(&stored.expect("should get a response").into_inner().results[0]), "");
     }
     let partitions = (0..5).map(|partition| fetch("large", partition, 0).partitions.remove(0)).collect();
     let request = pb::FetchRequest { partitions, ..Default::default() };
-    let mut stream = client.fetch_stream(request).await.expect("a stream").into_inner();
+    let mut stream = client.fetch_stream(request).await.expect("stream should open").into_inner();
     for has_the_last in [false, true] {
-        let answer = stream.next().await.expect("an answer").expect("no error");
+        let answer = stream.next().await.expect("should get a response").expect("fetch should succeed");
         assert_eq!(!answer.partitions[4].batches.is_empty(), has_the_last);
     }
     broker.stop().await;
@@ -639,9 +694,10 @@ async fn every_partition_of_a_stream_has_its_turn() {
 
 /// Sends one call as bytes and returns the flags of the frame of headers that answers it.
 async fn headers_of_answer(address: std::net::SocketAddr, path: &str, message: &[u8]) -> u8 {
-    let text = |text: &str| [&[u8::try_from(text.len()).expect("short")], text.as_bytes()].concat();
+    let text =
+        |text: &str| [&[u8::try_from(text.len()).expect("length should fit")], text.as_bytes()].concat();
     let frame = |kind: u8, flags: u8, stream: u8, payload: &[u8]| {
-        let length = u32::try_from(payload.len()).expect("short").to_be_bytes();
+        let length = u32::try_from(payload.len()).expect("length should fit").to_be_bytes();
         [&length[1..], &[kind, flags, 0, 0, 0, stream], payload].concat()
     };
     // HPACK without its table of past headers: POST, http, then names by number or as text.
@@ -653,20 +709,20 @@ async fn headers_of_answer(address: std::net::SocketAddr, path: &str, message: &
         &[0x00, 0x02, b't', b'e'],
         &text("trailers"),
     ];
-    let message = [&[0, 0, 0, 0, u8::try_from(message.len()).expect("short")], message].concat();
+    let message = [&[0, 0, 0, 0, u8::try_from(message.len()).expect("length should fit")], message].concat();
     let sent = [
         b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec(),
         frame(4, 0, 0, &[]),
         frame(1, 0x4, 1, &fields.concat()),
         frame(0, 0x1, 1, &message),
     ];
-    let mut stream = tokio::net::TcpStream::connect(address).await.expect("connected");
-    stream.write_all(&sent.concat()).await.expect("sent");
+    let mut stream = tokio::net::TcpStream::connect(address).await.expect("should connect");
+    stream.write_all(&sent.concat()).await.expect("write should succeed");
     loop {
         let mut head = [0; 9];
-        stream.read_exact(&mut head).await.expect("a frame");
+        stream.read_exact(&mut head).await.expect("frame should arrive");
         let mut payload = vec![0; usize::from(head[1]) << 8 | usize::from(head[2])];
-        stream.read_exact(&mut payload).await.expect("all of it");
+        stream.read_exact(&mut payload).await.expect("payload should be complete");
         if head[3] == 1 {
             return head[4];
         }
@@ -682,7 +738,7 @@ async fn an_error_is_one_frame_that_ends_the_stream() {
     let address = broker.node.addresses().grpc;
     let flags = async |path, message| {
         let answered = tokio::time::timeout(PATIENCE, headers_of_answer(address, path, message));
-        answered.await.expect("an answer") & END_STREAM
+        answered.await.expect("should get a response") & END_STREAM
     };
     let errors: [(&str, &[u8]); 5] = [
         ("/altair.v1.Admin/DeleteTopic", b"\x0a\x04nope"),
@@ -694,7 +750,7 @@ async fn an_error_is_one_frame_that_ends_the_stream() {
     for (path, message) in errors {
         assert_eq!(flags(path, message).await, END_STREAM, "{path}");
     }
-    assert_eq!(flags("/altair.v1.Admin/ListBrokers", b"").await, 0, "an answer comes before its end");
+    assert_eq!(flags("/altair.v1.Admin/ListBrokers", b"").await, 0, "success must not end the stream early");
     broker.stop().await;
 }
 
@@ -704,9 +760,9 @@ async fn an_oversized_message_is_refused_and_the_connection_lives_on() {
     broker.topic("t", 1).await;
     let mut client = broker.broker().await.max_encoding_message_size(64 << 20);
     let huge = produce("t", Some(0), vec![0_u8; 17 << 20].into());
-    let refused = client.produce(huge).await.expect_err("17 MiB");
+    let refused = client.produce(huge).await.expect_err("17 MiB should be too large");
     assert_eq!(ApiError::from_status(&refused).code, ErrorCode::RequestTooLarge, "{refused:?}");
-    client.produce(produce("t", Some(0), batch(&["x"]))).await.expect("the connection lives on");
+    client.produce(produce("t", Some(0), batch(&["x"]))).await.expect("connection should stay usable");
     broker.stop().await;
 }
 
@@ -716,7 +772,8 @@ async fn a_call_ends_with_its_own_deadline() {
     broker.topic("t", 1).await;
     let mut request = tonic::Request::new(pb::FetchRequest { max_wait_ms: 60_000, ..fetch("t", 0, 0) });
     request.set_timeout(Duration::from_secs(2));
-    let read = broker.broker().await.fetch(request).await.expect("an empty answer in time").into_inner();
+    let read =
+        broker.broker().await.fetch(request).await.expect("should return before deadline").into_inner();
     assert!(read.partitions[0].records.is_empty());
     broker.stop().await;
 }
@@ -728,7 +785,7 @@ async fn a_request_after_its_deadline_is_refused_at_once_and_changes_nothing() {
     let api = broker.node.api();
     let late = RequestContext::anonymous("test", tokio::time::Instant::now());
     let refused = |answer: Option<ApiError>| {
-        let error = answer.expect("refused at the first look");
+        let error = answer.expect("should be rejected on the first poll");
         assert_eq!((error.code, error.definite()), (ErrorCode::Timeout, true), "{error}");
     };
     let topic = CreateTopicRequest { name: "late".into(), ..Default::default() };
@@ -743,9 +800,15 @@ async fn a_request_after_its_deadline_is_refused_at_once_and_changes_nothing() {
     refused(api.list_brokers(&late).err());
 
     let in_time = late.until(tokio::time::Instant::now() + PATIENCE);
-    let stored = api.produce(&in_time, records).await.expect("taken").remove(0).result.expect("stored");
-    assert_eq!(stored.base_offset, Some(0.into()), "nothing stands before it");
-    assert_eq!(api.describe_topics(&in_time, &[]).expect("topics").len(), 1);
+    let stored = api
+        .produce(&in_time, records)
+        .await
+        .expect("produce should succeed")
+        .remove(0)
+        .result
+        .expect("record should be stored");
+    assert_eq!(stored.base_offset, Some(0.into()), "the expired request must not have written anything");
+    assert_eq!(api.describe_topics(&in_time, &[]).expect("should list topics").len(), 1);
     broker.stop().await;
 }
 
@@ -759,15 +822,15 @@ async fn a_killed_broker_breaks_the_calls_and_connections_that_are_open() {
     let waiting = pb::FetchRequest { max_wait_ms: 60_000, ..fetch("t", 0, 0) };
     let mut call = Box::pin(client.fetch(waiting));
     let early = tokio::time::timeout(Duration::from_millis(200), call.as_mut()).await;
-    assert!(early.is_err(), "there is nothing to fetch yet");
+    assert!(early.is_err(), "the fetch should still be waiting for records");
     broker.node.kill();
-    let ended = tokio::time::timeout(PATIENCE, call).await.expect("the call ends with its broker");
+    let ended = tokio::time::timeout(PATIENCE, call).await.expect("call should end when the broker dies");
     assert!(ended.is_err(), "{ended:?}");
     let mut rest = Vec::new();
     let closed = tokio::io::AsyncReadExt::read_to_end(&mut idle, &mut rest);
     // Closed or reset, but not left to dangle.
-    let _ = tokio::time::timeout(PATIENCE, closed).await.expect("the connection ends with its broker");
-    assert!(tokio::net::TcpStream::connect(address).await.is_err(), "nobody listens any more");
+    let _ = tokio::time::timeout(PATIENCE, closed).await.expect("connection should close");
+    assert!(tokio::net::TcpStream::connect(address).await.is_err(), "the listener should be closed");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -791,7 +854,7 @@ async fn garbage_on_the_grpc_port_closes_the_connection_and_nothing_else() {
         broker.raw(address, &bytes).await;
     }
     assert_eq!(broker.fatal.reason(), None);
-    broker.admin().await.list_brokers(pb::ListBrokersRequest {}).await.expect("still answers");
+    broker.admin().await.list_brokers(pb::ListBrokersRequest {}).await.expect("broker should still respond");
     broker.stop().await;
 }
 
@@ -806,7 +869,7 @@ async fn health_and_reflection_answer() {
         if serving {
             break;
         }
-        assert!(tokio::time::Instant::now() < deadline, "the broker never serves");
+        assert!(tokio::time::Instant::now() < deadline, "timed out waiting for SERVING status");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     use tonic_reflection::pb::v1::{
@@ -818,9 +881,17 @@ async fn health_and_reflection_answer() {
         ..Default::default()
     };
     let mut reflection = ServerReflectionClient::new(broker.channel().await);
-    let mut answers =
-        reflection.server_reflection_info(tokio_stream::iter([list])).await.expect("a stream").into_inner();
-    let answer = answers.next().await.expect("an answer").expect("services").message_response;
+    let mut answers = reflection
+        .server_reflection_info(tokio_stream::iter([list]))
+        .await
+        .expect("stream should open")
+        .into_inner();
+    let answer = answers
+        .next()
+        .await
+        .expect("should get a response")
+        .expect("reflection should succeed")
+        .message_response;
     let Some(MessageResponse::ListServicesResponse(services)) = answer else { panic!("{answer:?}") };
     let names: Vec<_> = services.service.into_iter().map(|service| service.name).collect();
     assert!(

@@ -4,7 +4,7 @@
     clippy::unwrap_used,
     clippy::expect_used,
     unreachable_pub,
-    reason = "helpers of tests fail the test that uses them"
+    reason = "test helpers panic on unexpected results"
 )]
 
 mod support;
@@ -23,7 +23,7 @@ async fn a_ready_broker_is_healthy_in_every_component() {
     let broker = start().await;
     broker.topic("t", 2).await;
     let (status, body) = broker.get("/health").await;
-    let document: serde_json::Value = serde_json::from_str(&body).expect("JSON");
+    let document: serde_json::Value = serde_json::from_str(&body).expect("should be valid JSON");
     assert_eq!((status, document["status"].as_str()), (200, Some("healthy")), "{body}");
     for component in [
         "wal",
@@ -65,14 +65,14 @@ async fn a_broker_without_its_cluster_is_alive_and_not_ready() {
         io: engine::runtime::disk_io(),
         net: std::sync::Arc::new(engine::runtime::TcpNet),
         clock: engine::runtime::Clock::system(),
-        random: engine::runtime::Random::from_os().expect("randomness"),
+        random: engine::runtime::Random::from_os().expect("OS RNG should be available"),
         tasks: engine::runtime::Tasks::root(fatal.clone()),
         fatal: fatal.clone(),
         wal: engine::runtime::WalDriver::Thread,
         probe: engine::runtime::Probe::default(),
     };
     let disk = seams.disk.clone();
-    let node = broker::node::Node::start(config, seams).await.expect("it starts");
+    let node = broker::node::Node::start(config, seams).await.expect("broker should start");
     let broker = support::TestBroker { node, disk, fatal };
     assert_eq!(broker.get("/health/live").await.0, 200);
     for path in ["/health/ready", "/health/startup", "/health"] {
@@ -80,10 +80,10 @@ async fn a_broker_without_its_cluster_is_alive_and_not_ready() {
     }
     let (mut admin, mut client) = (broker.admin().await, broker.broker().await);
     let refusals = [
-        admin.describe_topics(pb::DescribeTopicsRequest::default()).await.expect_err("no topics are known"),
-        admin.list_brokers(pb::ListBrokersRequest {}).await.expect_err("no brokers are known"),
-        admin.cluster_status(pb::ClusterStatusRequest {}).await.expect_err("no cluster is known"),
-        client.get_metadata(pb::GetMetadataRequest::default()).await.expect_err("nothing is known"),
+        admin.describe_topics(pb::DescribeTopicsRequest::default()).await.expect_err("should not be ready"),
+        admin.list_brokers(pb::ListBrokersRequest {}).await.expect_err("should not be ready"),
+        admin.cluster_status(pb::ClusterStatusRequest {}).await.expect_err("should not be ready"),
+        client.get_metadata(pb::GetMetadataRequest::default()).await.expect_err("should not be ready"),
     ];
     for refusal in refusals {
         let error = ApiError::from_status(&refusal);
@@ -92,19 +92,19 @@ async fn a_broker_without_its_cluster_is_alive_and_not_ready() {
     let waits = async {
         loop {
             let request = pb::ListBrokersRequest {};
-            let refusal = ApiError::from_status(&admin.list_brokers(request).await.expect_err("still alone"));
+            let refusal = ApiError::from_status(&admin.list_brokers(request).await.expect_err("not ready"));
             if refusal.reason.contains("1 of 3 brokers are here") {
                 return;
             }
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, waits).await.expect("it says what it waits for");
+    tokio::time::timeout(PATIENCE, waits).await.expect("error should report the bootstrap progress");
     let mut kafka = support::kafka::Client::of(&broker).await;
     assert_eq!(
         kafka.hear().await,
         None,
-        "Kafka's clients ask another broker only if this one sends them away"
+        "Kafka clients try another broker only if this one closes the connection"
     );
     broker.stop().await;
 }
@@ -139,7 +139,7 @@ async fn metrics_carry_their_promised_names() {
 async fn what_is_not_there_is_a_problem_document() {
     let broker = start().await;
     let (status, body) = broker.get("/nope").await;
-    let problem: serde_json::Value = serde_json::from_str(&body).expect("JSON");
+    let problem: serde_json::Value = serde_json::from_str(&body).expect("should be valid JSON");
     assert_eq!(
         (status, problem["status"].as_u64(), problem["code"].as_str()),
         (404, Some(404), Some("ALT-1001"))
@@ -217,11 +217,11 @@ async fn garbage_is_refused_or_closed_and_the_door_stays_open() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_that_never_finishes_its_head_is_cut_off() {
     let broker = start().await;
-    let mut stream = TcpStream::connect(broker.node.addresses().http).await.expect("connected");
-    stream.write_all(b"GET /health HTTP/1.1\r\nHo").await.expect("sent");
+    let mut stream = TcpStream::connect(broker.node.addresses().http).await.expect("should connect");
+    stream.write_all(b"GET /health HTTP/1.1\r\nHo").await.expect("write should succeed");
     let mut answer = Vec::new();
     let cut = tokio::time::timeout(Duration::from_secs(25), stream.read_to_end(&mut answer)).await;
-    let _ = cut.expect("the connection ends by itself");
+    let _ = cut.expect("broker should close the connection");
     broker.stop().await;
 }
 
@@ -231,11 +231,12 @@ async fn a_connection_that_says_nothing_is_no_error() {
     let broker = start().await;
     let addresses = broker.node.addresses();
     for address in [addresses.http, addresses.grpc] {
-        let mut probe = TcpStream::connect(address).await.expect("connected");
-        probe.shutdown().await.expect("ended");
+        let mut probe = TcpStream::connect(address).await.expect("should connect");
+        probe.shutdown().await.expect("should end cleanly");
         // The broker has seen the end when it ends its side.
         let mut rest = Vec::new();
-        let _ = tokio::time::timeout(PATIENCE, probe.read_to_end(&mut rest)).await.expect("it ends, too");
+        let _ =
+            tokio::time::timeout(PATIENCE, probe.read_to_end(&mut rest)).await.expect("broker should close");
     }
     let (_, metrics) = broker.get("/metrics").await;
     assert!(metrics.contains("altair_connection_errors_total 0\n"), "{metrics}");

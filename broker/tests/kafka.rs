@@ -4,7 +4,7 @@
     clippy::unwrap_used,
     clippy::expect_used,
     unreachable_pub,
-    reason = "helpers of tests fail the test that uses them"
+    reason = "test helpers panic on unexpected results"
 )]
 
 mod support;
@@ -41,15 +41,15 @@ async fn what_nobody_can_read_closes_its_connection_and_disturbs_no_other() {
     let billion = 1_000_000_000_i32.to_be_bytes();
     let half = request(PRODUCE, 3, 1, &produce("orders", 0, -1, &batch(&["a"], Compression::None)));
     let frames: [(&str, Vec<u8>); 9] = [
-        ("a length of 0", vec![0; 8]),
-        ("a length below 0", [&(-5_i32).to_be_bytes()[..], &[0; 8]].concat()),
-        ("a length over the limit", [&i32::MAX.to_be_bytes()[..], &[0; 8]].concat()),
-        ("an API that nobody knows", request(999, 0, 1, &[])),
-        ("an API for brokers only", request(4, 0, 1, &[])),
-        ("a version that is no more", request(PRODUCE, 2, 1, &[])),
+        ("zero length", vec![0; 8]),
+        ("negative length", [&(-5_i32).to_be_bytes()[..], &[0; 8]].concat()),
+        ("length over the limit", [&i32::MAX.to_be_bytes()[..], &[0; 8]].concat()),
+        ("unknown API key", request(999, 0, 1, &[])),
+        ("inter-broker API", request(4, 0, 1, &[])),
+        ("obsolete API version", request(PRODUCE, 2, 1, &[])),
         ("a billion topics", request(METADATA, 4, 1, &billion)),
-        ("half a body", request(PRODUCE, 3, 1, &[0, 1])),
-        ("words for another door", b"GET / HTTP/1.1\r\nHost: altair\r\n\r\n".to_vec()),
+        ("truncated body", request(PRODUCE, 3, 1, &[0, 1])),
+        ("HTTP request", b"GET / HTTP/1.1\r\nHost: altair\r\n\r\n".to_vec()),
     ];
     let mut silent = Client::of(&broker).await;
     silent.say(&half[..half.len() / 2]).await;
@@ -88,7 +88,7 @@ async fn answers_come_in_the_order_of_the_requests_and_records_too() {
     client.say(&all).await;
     let (mut offset, mut wanted) = (0, Vec::new());
     for at in 0..60 {
-        let (correlation, mut answer) = client.hear().await.expect("an answer");
+        let (correlation, mut answer) = client.hear().await.expect("should get a response");
         assert_eq!(correlation, at);
         if at % 7 != 6 {
             answer.advance(4 + 2 + "orders".len() + 4 + 4);
@@ -122,32 +122,32 @@ async fn a_batch_that_no_consumer_could_read_is_refused_as_kafka_does() {
     const CORRUPT: i16 = 2;
     const INVALID_RECORD: i16 = 87;
     let cases = [
-        ("another checksum", changed(17, 0xff, false), CORRUPT),
+        ("wrong checksum", changed(17, 0xff, false), CORRUPT),
         ("no records", Vec::new(), INVALID_RECORD),
-        ("half a batch", good[..good.len() - 3].to_vec(), INVALID_RECORD),
-        ("a count that is not true", changed(60, 3, true), INVALID_RECORD),
-        ("a last offset that is not true", changed(26, 5, true), INVALID_RECORD),
-        ("a control batch", changed(22, 1 << 5, true), INVALID_RECORD),
-        ("a transaction", changed(22, 1 << 4, true), INVALID_RECORD),
-        ("gzip that is none", changed(22, 1, true), INVALID_RECORD),
-        ("the format before this one", changed(16, 1, false), INVALID_RECORD),
+        ("truncated batch", good[..good.len() - 3].to_vec(), INVALID_RECORD),
+        ("wrong record count", changed(60, 3, true), INVALID_RECORD),
+        ("wrong last offset delta", changed(26, 5, true), INVALID_RECORD),
+        ("control batch", changed(22, 1 << 5, true), INVALID_RECORD),
+        ("transactional flag", changed(22, 1 << 4, true), INVALID_RECORD),
+        ("gzip flag on uncompressed data", changed(22, 1, true), INVALID_RECORD),
+        ("message format v1", changed(16, 1, false), INVALID_RECORD),
     ];
     for (what, records, error) in cases {
         assert_eq!(client.produce("orders", 0, -1, &records).await, (error, -1), "{what}");
     }
-    assert_eq!(client.produce("orders", 0, 5, &good).await, (21, -1), "acks of a kind that is not there");
-    assert_eq!(client.produce("orders", 9, -1, &good).await.0, 3, "a partition that is not there");
-    assert_eq!(client.produce("elsewhere", 0, -1, &good).await.0, 3, "a topic that is not there");
-    assert_eq!(client.produce("orders", 0, 1, &good).await, (0, 0), "nothing was written before");
+    assert_eq!(client.produce("orders", 0, 5, &good).await, (21, -1), "invalid acks value");
+    assert_eq!(client.produce("orders", 9, -1, &good).await.0, 3, "unknown partition");
+    assert_eq!(client.produce("elsewhere", 0, -1, &good).await.0, 3, "unknown topic");
+    assert_eq!(client.produce("orders", 0, 1, &good).await, (0, 0), "rejected batches must not be stored");
     assert_eq!(client.produce("orders", 0, -1, &batch(&["c"], Compression::Gzip)).await, (0, 2));
     let mut without_producer = batch(&["d"], Compression::None);
     set_producer(&mut without_producer, ProducerId(u64::MAX), 0, 0);
     assert_eq!(
         client.produce("orders", 0, -1, &without_producer).await,
         (0, 3),
-        "some clients leave a 0 there"
+        "some clients send epoch and sequence 0 without a producer ID"
     );
-    assert_eq!(client.fetch("orders", 5).await.0, 1, "behind the end");
+    assert_eq!(client.fetch("orders", 5).await.0, 1, "offset past the log end");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -183,9 +183,9 @@ async fn a_producer_goes_on_in_a_topic_that_was_made_again() {
     let api = broker.node.api();
     let context = RequestContext::anonymous("test", Instant::now() + support::PATIENCE);
     api.delete_topic(&context, DeleteTopicRequest { name: "orders".into(), dry_run: false }).await.unwrap();
-    assert_eq!(client.produce("orders", 0, -1, &numbered(3)).await.0, 3, "there is no such topic");
+    assert_eq!(client.produce("orders", 0, -1, &numbered(3)).await.0, 3, "the topic was deleted");
     broker.topic("orders", 1).await;
-    assert_eq!(client.produce("orders", 0, -1, &numbered(4)).await.0, 6, "the one before it comes first");
+    assert_eq!(client.produce("orders", 0, -1, &numbered(4)).await.0, 6, "sequence 3 must be written first");
     // Several are on their way before the first is answered.
     let rest = (3..9).flat_map(|at| {
         let records = numbered(u32::try_from(at).unwrap());
@@ -193,12 +193,16 @@ async fn a_producer_goes_on_in_a_topic_that_was_made_again() {
     });
     client.say(&rest.collect::<Vec<u8>>()).await;
     for offset in 0..6_i64 {
-        let (_, mut answer) = client.hear().await.expect("an answer");
+        let (_, mut answer) = client.hear().await.expect("should get a response");
         answer.advance(4 + 2 + "orders".len() + 4 + 4);
         assert_eq!((answer.get_i16(), answer.get_i64()), (0, offset));
     }
-    assert_eq!(client.produce("orders", 0, -1, &numbered(8)).await, (0, 5), "sent again, it is written once");
-    assert_eq!(client.produce("orders", 0, -1, &numbered(20)).await.0, 45, "a gap is one, as ever");
+    assert_eq!(client.produce("orders", 0, -1, &numbered(8)).await, (0, 5), "a retry is deduplicated");
+    assert_eq!(
+        client.produce("orders", 0, -1, &numbered(20)).await.0,
+        45,
+        "a sequence gap is still rejected"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -226,7 +230,7 @@ async fn the_records_of_a_leader_that_wrote_none_end_where_the_log_starts() {
         assert_eq!((answer.get_i16(), answer.get_i32()), (0, 0));
         (answer.get_i32(), answer.get_i64())
     };
-    assert_eq!((end_of(0).await, end_of(9).await), ((0, 0), (9, 0)), "nobody has written anything");
+    assert_eq!((end_of(0).await, end_of(9).await), ((0, 0), (9, 0)), "the log is empty");
     let mut writer = Client::of(&broker).await;
     let records = batch(&["a", "b", "c", "d"], Compression::None);
     assert_eq!(writer.produce("orders", 0, -1, &records).await, (0, 0));
@@ -234,7 +238,7 @@ async fn the_records_of_a_leader_that_wrote_none_end_where_the_log_starts() {
     let of = TopicPartition { topic: "orders".into(), partition: PartitionIndex(0) };
     let context = RequestContext::anonymous("test", Instant::now() + support::PATIENCE);
     assert_eq!(broker.node.api().delete_records(&context, of, Some(Offset(3))).await.unwrap(), Offset(3));
-    assert_eq!((end_of(0).await, end_of(9).await.1), ((0, 3), 4), "the log begins inside a batch");
+    assert_eq!((end_of(0).await, end_of(9).await.1), ((0, 3), 4), "the log starts inside a batch");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -269,7 +273,7 @@ async fn nobody_waits_for_more_than_an_answer_takes_or_for_himself() {
     let context = RequestContext::anonymous("test", began + wait);
     let fetched = broker.node.api().fetch(&context, request).await.unwrap();
     assert_eq!(fetched[0].result.as_ref().unwrap().batches.len(), 2);
-    assert!(began.elapsed() < wait / 2, "a third batch does not fit, however long it waits");
+    assert!(began.elapsed() < wait / 2, "the fetch should not wait for a third batch that cannot fit");
 }
 
 /// Kafka's tools know no other way to change the number of replicas.
@@ -292,7 +296,7 @@ async fn a_topic_gets_as_many_replicas_as_all_its_partitions_are_given() {
         answer.advance(1 + 4 + 2 + 1 + 1 + 7 + 1 + 4);
         answer.get_i16()
     };
-    assert_eq!(reassign(&[0]).await, 39, "only a topic as a whole has a number of replicas");
+    assert_eq!(reassign(&[0]).await, 39, "the replication factor can change only for a whole topic");
     assert_eq!(reassign(&[0, 1]).await, 0);
     let until = Instant::now() + support::PATIENCE;
     loop {

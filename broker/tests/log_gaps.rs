@@ -4,7 +4,7 @@
     clippy::unwrap_used,
     clippy::expect_used,
     unreachable_pub,
-    reason = "helpers of tests fail the test that uses them"
+    reason = "test helpers panic on unexpected results"
 )]
 
 mod support;
@@ -33,7 +33,7 @@ async fn run_cli(broker: &TestBroker, line: &str) -> Output {
     let mut command = Command::new(env!("CARGO_BIN_EXE_altair"));
     command.args(["cli", "--addr", &broker.node.addresses().grpc.to_string()]).args(line.split(' '));
     command.env_remove("ALTAIR_OUTPUT");
-    tokio::task::spawn_blocking(move || command.output().expect("altair runs")).await.unwrap()
+    tokio::task::spawn_blocking(move || command.output().expect("altair should start")).await.unwrap()
 }
 
 /// Standard output and standard error of a command that must succeed.
@@ -80,7 +80,7 @@ async fn transact(broker: &TestBroker, partition: u16, times: &[i64], outcome: O
         api.end_transaction(&context(), (id, by), (outcome, false)).await.unwrap();
         let until = Instant::now() + PATIENCE;
         while list_offset(broker, partition, true, -1).await <= base {
-            assert!(Instant::now() < until, "the marker is written");
+            assert!(Instant::now() < until, "timed out waiting for the transaction marker");
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     }
@@ -205,7 +205,7 @@ async fn the_max_lag_compacts_a_small_partition_and_only_a_delete_policy_allows_
     assert_eq!(alter_configs(&broker, &settings).await, 0);
     let until = Instant::now() + PATIENCE;
     while rest_values(&broker, "from=earliest").await != "gone" {
-        assert!(Instant::now() < until, "the deadline makes a round due");
+        assert!(Instant::now() < until, "max.compaction.lag.ms should trigger a compaction");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
     assert_eq!(delete_records(&broker, -1).await, (3, 0));

@@ -4,7 +4,7 @@
     clippy::unwrap_used,
     clippy::expect_used,
     unreachable_pub,
-    reason = "helpers of tests fail the test that uses them"
+    reason = "test helpers panic on unexpected results"
 )]
 
 mod support;
@@ -51,7 +51,8 @@ async fn every_command_of_the_documentation_works_as_typed() {
         );
         let run =
             tokio::task::spawn_blocking(|| std::process::Command::new("bash").arg("-c").arg(script).output());
-        let output = tokio::time::timeout(PATIENCE, run).await.expect("it ends").unwrap().unwrap();
+        let output =
+            tokio::time::timeout(PATIENCE, run).await.expect("command should exit").unwrap().unwrap();
         let said = String::from_utf8_lossy(&output.stdout);
         assert!(output.status.success(), "{command}\n{said}\n{}", String::from_utf8_lossy(&output.stderr));
     }
@@ -80,12 +81,12 @@ async fn brokers_are_emptied_and_taken_back() {
         loop {
             let (_, jobs) = get(other, "/api/v1/jobs").await;
             let known = jobs["jobs"].as_array().unwrap().iter().find(|known| known["job"] == job).cloned();
-            if known.expect("each broker knows it at once")["state"] == "done" {
+            if known.expect("job should be visible on every broker")["state"] == "done" {
                 return;
             }
         }
     };
-    tokio::time::timeout(PATIENCE, done).await.expect("the broker is emptied");
+    tokio::time::timeout(PATIENCE, done).await.expect("drain should finish");
     assert_eq!(get(other, "/api/v1/brokers/3").await.1["replicas"], 0);
     assert_eq!(send(other, "POST /api/v1/brokers/3/undrain", json!({})).await.0, 200);
 
@@ -140,7 +141,7 @@ async fn concurrent_single_messages_each_get_their_own_offset() {
         assert_eq!(status, 200, "{said}");
         places.insert(said["offset"].as_u64().unwrap(), number.to_string());
     }
-    assert_eq!(places.len(), COUNT, "no two messages have one place");
+    assert_eq!(places.len(), COUNT, "every message should have its own offset");
     for (offset, value) in places.iter().step_by(7) {
         let (_, page) =
             get(one, &format!("/api/v1/topics/t/messages?partition=0&from={offset}&limit=1")).await;
@@ -160,7 +161,7 @@ async fn a_broker_that_leads_nothing_writes_and_reads_all_the_same() {
     assert_eq!((status, topic["status"].as_str()), (201, Some("ready")), "{topic}");
     let leader = usize::try_from(topic["partitions"][0]["leader"].as_u64().unwrap() - 1).unwrap();
     let others: Vec<SocketAddr> = (0..3).filter(|at| *at != leader).map(|at| http(&brokers[at])).collect();
-    let [one, other] = others[..] else { panic!("three brokers, one leader") };
+    let [one, other] = others[..] else { panic!("expected two non-leaders") };
     let mark = &topic["topic_id"].as_str().unwrap()[..8];
 
     let new = json!({"topic": "t", "key": "7", "value": {"cakes": 1}, "headers": {"via": "test"}, "timestamp_ms": 5});
@@ -186,11 +187,14 @@ async fn a_broker_that_leads_nothing_writes_and_reads_all_the_same() {
     );
     assert!(
         live.contains(&format!("retry: 1000\nid: t~{mark}:0-0\n\n")),
-        "who lost it before the first message misses none: {live}"
+        "an event ID should precede the first message, so that a reconnect misses nothing: {live}"
     );
     let headers = "accept: text/event-stream\r\nlast-event-id: t:0-1\r\n";
     let (_, _, live) = call(one, "GET /api/v1/topics/t/messages?from=0&limit=1", headers, "").await;
-    assert!(live.contains("a cake") && !live.contains("cakes"), "it goes on behind the event: {live}");
+    assert!(
+        live.contains("a cake") && !live.contains("cakes"),
+        "should resume after the last event ID: {live}"
+    );
     for id in 1..=3 {
         let (status, health) = get(one, &format!("/api/v1/brokers/{id}/health")).await;
         assert_eq!((status, &health["broker"]), (200, &json!(id)), "{health}");
@@ -209,7 +213,7 @@ async fn a_broker_that_leads_nothing_writes_and_reads_all_the_same() {
         say(&mut frames, json!({"ack": delivery["ack"]})).await;
     }
     let read = fetched_bytes(&brokers[leader]).await - before;
-    assert!(read < 4 * count * value.len(), "{read} bytes are read");
+    assert!(read < 4 * count * value.len(), "the leader read {read} bytes");
     drop(frames);
     let (_, stats) = get(one, "/api/v1/stats").await;
     assert!(stats["history"].is_array() && stats["records_in_per_second"].is_number(), "{stats}");
@@ -227,7 +231,7 @@ async fn a_key_stands_for_what_came_with_it_first(one: SocketAddr, other: Socket
         (serde_json::from_str(&stored).unwrap(), serde_json::from_str(&again).unwrap());
     assert_eq!((&stored["offset"], &stored["duplicate"]), (&json!(1), &json!(false)));
     stored["duplicate"] = json!(true);
-    assert_eq!(again, stored, "the first answer, at another broker");
+    assert_eq!(again, stored, "another broker should return the original response");
     let batch = json!({"topic": "t", "messages": [{"value": "b"}, {"value": "c"}]}).to_string();
     let (status, _, refused) = call(one, "POST /api/v1/messages/batch", &keyed, &batch).await;
     assert!(status == 422 && refused.contains("used for other records"), "{refused}");
@@ -235,7 +239,7 @@ async fn a_key_stands_for_what_came_with_it_first(one: SocketAddr, other: Socket
     let (status, _, refused) = call(one, "POST /api/v1/messages", &keyed, &pie).await;
     assert!(
         status == 422 && refused.contains("ALT-3011"),
-        "nothing that was asked for is dropped: {refused}"
+        "a different record must not be dropped as a duplicate: {refused}"
     );
 }
 
@@ -258,8 +262,11 @@ async fn live_events_begin_without_a_leader(
     let mut lines = BufReader::new(stream).lines();
     for wanted in ["event: error", "event: message"] {
         while !said.contains(wanted) {
-            let line = tokio::time::timeout(PATIENCE, lines.next_line()).await.expect("a line").unwrap();
-            said.push_str(&line.expect("it goes on"));
+            let line = tokio::time::timeout(PATIENCE, lines.next_line())
+                .await
+                .expect("line should be read")
+                .unwrap();
+            said.push_str(&line.expect("stream should stay open"));
         }
         send(one, "POST /api/v1/messages", json!({"topic": "u", "partition": led, "value": "a cake"})).await;
     }
@@ -280,7 +287,7 @@ async fn an_idempotency_key_holds_when_the_leader_is_gone() {
     let (status, _, stored) = call(first, "POST /api/v1/messages", &keyed, &body).await;
     assert_eq!(status, 200, "{stored}");
     let (_, topic) = get(first, "/api/v1/topics/t").await;
-    let leader = topic["partitions"][0]["leader"].as_u64().expect("a leader");
+    let leader = topic["partitions"][0]["leader"].as_u64().expect("leader should be known");
     brokers.remove(usize::try_from(leader - 1).unwrap()).stop().await;
     let wanted = stored.replace("\"duplicate\":false", "\"duplicate\":true");
     for broker in &brokers {
@@ -354,9 +361,9 @@ async fn messages_are_found_by_place_time_and_what_they_hold() {
         read.push_str(&values(&page).concat());
         from = page["next"].clone();
     }
-    assert_eq!(read, "012345678", "page by page");
+    assert_eq!(read, "012345678", "paging should return every message");
     let (_, page) = get(address, "/api/v1/topics/t/messages?from=earliest&limit=2&wait=5s").await;
-    assert_eq!((values(&page).len(), &page["next"]), (2, &page["cursor"]), "more is there: {page}");
+    assert_eq!((values(&page).len(), &page["next"]), (2, &page["cursor"]), "expected a next page: {page}");
     let (_, _, lines) =
         call(address, "GET /api/v1/topics/t/messages", "accept: application/x-ndjson\r\n", "").await;
     assert_eq!(lines.lines().count(), 9);
@@ -367,7 +374,7 @@ async fn messages_are_found_by_place_time_and_what_they_hold() {
             _ = send(address, "POST /api/v1/messages", json!({"topic": "t", "value": "late"})) => {}
         }
     };
-    assert!(values(&page).contains(&"late"), "it waits for what comes: {page}");
+    assert!(values(&page).contains(&"late"), "long poll should return the new message: {page}");
 
     let (_, page) = get(address, "/api/v1/topics/t/messages").await;
     let cursor = page["cursor"].as_str().unwrap();
@@ -376,7 +383,7 @@ async fn messages_are_found_by_place_time_and_what_they_hold() {
     let messages: Vec<Value> = (0..90).map(|n| json!({"value": n.to_string(), "partition": n % 3})).collect();
     send(address, "POST /api/v1/messages/batch", json!({"topic": "t", "messages": messages})).await;
     let (_, page) = get(address, &format!("/api/v1/topics/t/messages?from={cursor}")).await;
-    assert_eq!(values(&page).len(), 90, "another topic of the same name begins with its first message");
+    assert_eq!(values(&page).len(), 90, "a recreated topic should be read from its start");
     broker.stop().await;
 }
 
@@ -495,14 +502,17 @@ async fn bad_input_is_refused_and_the_answer_says_where() {
     ] {
         let (found, head, answer) = call(address, line, headers, body).await;
         let body: String = body.chars().take(80).collect();
-        assert!(found == status && answer.contains(said), "{line} {body}: {found}, not {status}: {answer}");
+        assert!(
+            found == status && answer.contains(said),
+            "{line} {body}: got {found}, expected {status}: {answer}"
+        );
         assert!(head.contains("application/problem+json"), "{head}");
     }
     let form = format!("{own}content-type: text/plain\r\n");
     let form = call(address, post, &form, r#"{"topic":"t","value":1}"#).await;
-    assert_eq!(form.0, 403, "a form of the own page");
+    assert_eq!(form.0, 403, "same-origin form post");
     let page = call(address, post, &format!("{own}{JSON}"), r#"{"topic":"t","value":1}"#).await;
-    assert_eq!(page.0, 200, "the own page");
+    assert_eq!(page.0, 200, "same-origin JSON request");
     assert_eq!(get(address, "/api/openapi.json").await.1["openapi"], "3.1.0");
     broker.stop().await;
 }
@@ -512,11 +522,11 @@ async fn a_request_without_end_is_cut_off() {
     let broker = start().await;
     let address = http(&broker);
     let headers = "x-more: 1\r\n".repeat(100);
-    assert_eq!(call(address, "GET /api/v1/topics", &headers, "").await.0, 431, "headers without number");
+    assert_eq!(call(address, "GET /api/v1/topics", &headers, "").await.0, 431, "too many headers");
     let long = b"POST /api/v1/messages/batch HTTP/1.1\r\nhost: x\r\ncontent-length: 99999999\r\n\r\n";
     let refused = broker.raw(address, long).await;
     assert!(String::from_utf8_lossy(&refused).contains("at most 16777216 bytes"));
-    let refused = tokio::time::timeout(PATIENCE, endless(address)).await.expect("it is cut off");
+    let refused = tokio::time::timeout(PATIENCE, endless(address)).await.expect("body should be rejected");
     assert!(refused.starts_with("HTTP/1.1 413") && refused.contains("problem+json"), "{refused}");
     broker.stop().await;
 }
@@ -536,13 +546,13 @@ async fn endless(address: SocketAddr) -> String {
     let reading = async {
         let mut head = String::new();
         while !head.ends_with("\r\n\r\n") {
-            head.push(answer.read_u8().await.expect("an answer").into());
+            head.push(answer.read_u8().await.expect("should get a response").into());
         }
         head
     };
     tokio::select! {
         head = reading => head,
-        () = sending => unreachable!("it has no end"),
+        () = sending => unreachable!("the sender never finishes"),
     }
 }
 
@@ -565,13 +575,13 @@ async fn a_body_that_comes_too_slowly_is_refused_as_such() {
         };
         let mut status = [0; 12];
         tokio::select! {
-            read = answer.read_exact(&mut status) => read.expect("an answer"),
-            () = sending => unreachable!("it has no end"),
+            read = answer.read_exact(&mut status) => read.expect("should get a response"),
+            () = sending => unreachable!("the sender never finishes"),
         };
         assert_eq!(&status, b"HTTP/1.1 408", "{line}");
     };
     let both = async { tokio::join!(trickle("POST /api/v1/messages"), trickle("GET /api/v1/topics")) };
-    tokio::time::timeout(PATIENCE, both).await.expect("both are answered");
+    tokio::time::timeout(PATIENCE, both).await.expect("both should get a response");
     broker.stop().await;
 }
 
@@ -600,10 +610,13 @@ async fn a_stream_that_nobody_reads_holds_up_nobody_else() {
     send(address, "POST /api/v1/messages", json!({"topic": "t", "value": "a cake"})).await;
     assert_eq!(values(&get(address, "/api/v1/topics/t/messages?from=-1").await.1), ["a cake"]);
     let fetched = fetched_bytes(&broker).await;
-    assert!(fetched < 2 * MESSAGES * BYTES, "{fetched} bytes are read for clients that took next to none");
+    assert!(fetched < 2 * MESSAGES * BYTES, "read {fetched} bytes for stalled clients");
 
     let mut all = String::new();
-    tokio::time::timeout(PATIENCE, events.read_to_string(&mut all)).await.expect("the end").unwrap();
+    tokio::time::timeout(PATIENCE, events.read_to_string(&mut all))
+        .await
+        .expect("stream should end")
+        .unwrap();
     assert_eq!(all.matches("event: message").count(), MESSAGES);
     for offset in 1..MESSAGES {
         assert_eq!(heard(&mut frames, "message").await["message"]["offset"], offset);
@@ -665,7 +678,7 @@ async fn the_oldest_messages_of_all_partitions_come_first() {
 async fn fetched_bytes(broker: &TestBroker) -> usize {
     let metrics = broker.get("/metrics").await.1;
     let fetched = metrics.lines().find_map(|line| line.strip_prefix("altair_fetched_bytes_total "));
-    fetched.expect("the metric").parse().unwrap()
+    fetched.expect("metric should exist").parse().unwrap()
 }
 
 type Socket = WebSocketStream<TcpStream>;
@@ -675,19 +688,24 @@ async fn socket(address: SocketAddr, query: &str) -> Socket {
     let stream = TcpStream::connect(address).await.unwrap();
     let url = format!("ws://{address}/ws/v1/consume?{query}");
     let config = WebSocketConfig::default().max_frame_size(Some(1 << 16));
-    tokio_tungstenite::client_async_with_config(url, stream, Some(config)).await.expect("a socket").0
+    tokio_tungstenite::client_async_with_config(url, stream, Some(config))
+        .await
+        .expect("handshake should succeed")
+        .0
 }
 
 /// The next frame.
 async fn frame(socket: &mut Socket) -> Value {
     let looking = async {
         loop {
-            if let Message::Text(text) = socket.next().await.expect("open").expect("a frame") {
+            if let Message::Text(text) =
+                socket.next().await.expect("socket should be open").expect("frame should arrive")
+            {
                 return serde_json::from_str(&text).unwrap();
             }
         }
     };
-    tokio::time::timeout(PATIENCE, looking).await.expect("a frame in time")
+    tokio::time::timeout(PATIENCE, looking).await.expect("frame should arrive in time")
 }
 
 /// The next frame that has a field.
@@ -701,7 +719,7 @@ async fn heard(socket: &mut Socket, field: &str) -> Value {
             assert!(frame.get("error").is_none(), "{frame}");
         }
     };
-    tokio::time::timeout(PATIENCE, looking).await.unwrap_or_else(|_| panic!("no {field}"))
+    tokio::time::timeout(PATIENCE, looking).await.unwrap_or_else(|_| panic!("timed out waiting for {field}"))
 }
 
 async fn say(socket: &mut Socket, what: Value) {
@@ -752,7 +770,7 @@ async fn a_socket_reads_writes_and_remembers_for_its_group() {
     second.close(Some(CloseFrame { code: CloseCode::Normal, reason: "".into() })).await.unwrap();
     let mut last = None;
     while let Some(frame) = second.next().await {
-        last = Some(frame.expect("a clean end"));
+        last = Some(frame.expect("socket should close cleanly"));
     }
     assert!(matches!(last, Some(Message::Close(Some(end))) if end.code == CloseCode::Normal));
     let mut third = socket(address, "topic=t&group=g").await;
@@ -825,12 +843,14 @@ async fn a_socket_that_breaks_the_protocol_is_told_how() {
         frames.get_mut().write_all(bytes).await.unwrap();
         let ending = async {
             loop {
-                if let Message::Close(Some(close)) = frames.next().await.expect("a farewell").unwrap() {
+                if let Message::Close(Some(close)) =
+                    frames.next().await.expect("close frame should arrive").unwrap()
+                {
                     return close;
                 }
             }
         };
-        let close = tokio::time::timeout(PATIENCE, ending).await.expect("the end");
+        let close = tokio::time::timeout(PATIENCE, ending).await.expect("socket should close");
         assert!(u16::from(close.code) == code && close.reason.contains(said), "{code}: {close:?}");
     }
     broker.stop().await;
@@ -902,9 +922,9 @@ async fn readers_hear_at_once_that_their_topic_is_deleted() {
             assert_eq!(frame(frames).await["error"]["code"], "ALT-2001");
         }
     };
-    tokio::time::timeout(AT_ONCE, hearing).await.expect("they hear of it");
+    tokio::time::timeout(AT_ONCE, hearing).await.expect("consumers should be notified");
     send(address, "POST /api/v1/messages", json!({"topic": "old.b", "value": "a cake"})).await;
-    assert_eq!(frame(&mut all).await["message"]["topic"], "old.b", "who reads a pattern goes on");
+    assert_eq!(frame(&mut all).await["message"]["topic"], "old.b", "a pattern consumer should continue");
     broker.stop().await;
 }
 
@@ -922,7 +942,7 @@ async fn an_offset_beyond_the_end_is_not_committed() {
     };
     let (status, refused) = commit([4, 1]).await;
     assert_eq!((status, refused["code"].as_str()), (416, Some("ALT-4001")), "{refused}");
-    assert_eq!(commit([3, 0]).await.0, 200, "the ends themselves");
+    assert_eq!(commit([3, 0]).await.0, 200, "the end offsets are valid");
     let (status, mixed) = commit([3, 1]).await;
     assert_eq!((status, &mixed["offsets"][0]["offset"]), (207, &json!(3)), "{mixed}");
     assert_eq!(mixed["refused"][0]["error"]["code"], "ALT-4001", "{mixed}");
@@ -1022,7 +1042,7 @@ async fn what_was_acknowledged_does_not_come_again_at_another_member() {
     assert_eq!(
         frame(&mut second).await,
         json!({"caught_up": true}),
-        "it has a partition, and nothing to read"
+        "the new member should have a partition with nothing left to read"
     );
     broker.stop().await;
 }
@@ -1044,7 +1064,7 @@ async fn a_socket_finds_a_new_topic_while_another_is_busy() {
             }
         }
     };
-    tokio::time::timeout(PATIENCE, looking).await.expect("it reads the new topic");
+    tokio::time::timeout(PATIENCE, looking).await.expect("new topic should be consumed");
     broker.stop().await;
 }
 
@@ -1111,7 +1131,7 @@ async fn readers_learn_what_they_have_missed() {
         assert_eq!(heard(&mut frames, "message").await["message"]["offset"], 5, "{query}");
     }
     let (_, page) = get(address, "/api/v1/topics/t/messages").await;
-    assert_eq!((page.get("missed"), values(&page).len()), (None, 4), "who begins has missed nothing");
+    assert_eq!((page.get("missed"), values(&page).len()), (None, 4), "a new consumer has missed nothing");
     broker.stop().await;
 }
 
@@ -1141,7 +1161,8 @@ async fn events_come_live_and_end_with_the_broker() {
     stream.write_all(request.as_bytes()).await.unwrap();
     let mut lines = BufReader::new(stream).lines();
     let mut until = async |wanted: &str| loop {
-        let line = tokio::time::timeout(PATIENCE, lines.next_line()).await.expect("a line").unwrap();
+        let line =
+            tokio::time::timeout(PATIENCE, lines.next_line()).await.expect("line should be read").unwrap();
         match line {
             Some(line) if line.contains(wanted) => return true,
             Some(_) => {}
@@ -1164,7 +1185,7 @@ async fn events_come_live_and_end_with_the_broker() {
                 _ = send(address, "POST /api/v1/messages", busy.clone()) => {}
             }
         };
-        assert!(is_found, "a partition that the topic got later");
+        assert!(is_found, "the stream should include a partition that was added later");
     }
     let ((), ended) = tokio::join!(broker.stop(), until("nothing says this"));
     assert!(!ended);

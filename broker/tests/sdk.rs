@@ -4,7 +4,7 @@
     clippy::unwrap_used,
     clippy::expect_used,
     unreachable_pub,
-    reason = "helpers of tests fail the test that uses them"
+    reason = "test helpers panic on unexpected results"
 )]
 
 mod support;
@@ -45,7 +45,7 @@ async fn produce(client: &Client, count: u64) {
 }
 
 fn code<T: std::fmt::Debug>(result: Result<T, ClientError>) -> ErrorCode {
-    result.expect_err("it must be refused").code()
+    result.expect_err("should be rejected").code()
 }
 
 #[tokio::test]
@@ -226,7 +226,7 @@ async fn a_deleted_topic_comes_back_with_its_records_and_the_offsets_of_groups()
     admin.delete_topic("orders").await.unwrap();
     let newest = pb::UndeleteTopicRequest { dry_run: true, ..request() };
     let newest = admin.undelete_topic(newest).await.unwrap().topic.unwrap().topic_id;
-    assert_ne!(newest, first.id.to_string(), "the one that was deleted last");
+    assert_ne!(newest, first.id.to_string(), "should pick the most recently deleted topic");
 
     let oldest = pb::UndeleteTopicRequest { topic_id: first.id.to_string(), ..request() };
     assert_eq!(admin.undelete_topic(oldest).await.unwrap().topic.unwrap().topic_id, first.id.to_string());
@@ -238,7 +238,11 @@ async fn a_deleted_topic_comes_back_with_its_records_and_the_offsets_of_groups()
         read += consumer.poll(PATIENCE).await.unwrap().len();
     }
     produce(&client, 1).await;
-    assert_eq!(groups.describe("billing").await.unwrap().lag_records, Some(4), "11 records, and 7 are done");
+    assert_eq!(
+        groups.describe("billing").await.unwrap().lag_records,
+        Some(4),
+        "11 records, committed offset 7"
+    );
     let unknown = pb::UndeleteTopicRequest { name: "never".into(), ..Default::default() };
     assert_eq!(code(admin.undelete_topic(unknown).await), ErrorCode::UnknownTopic);
 }
@@ -294,7 +298,7 @@ async fn a_compacted_topic_keeps_the_newest_record_of_each_key() {
     );
 
     let mut consumer = client.consumer(ConsumerConfig::default()).unwrap();
-    consumer.on_notice(|notice| panic!("nothing is missed: {notice:?}"));
+    consumer.on_notice(|notice| panic!("unexpected notice: {notice:?}"));
     consumer.assign_topic("prices").await.unwrap();
     let mut left = BTreeMap::new();
     while left.len() < 8 {

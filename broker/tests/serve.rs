@@ -1,6 +1,6 @@
 //! The binary `altair` as an operator meets it: exit codes, signals, last lines.
 
-#![expect(clippy::expect_used, reason = "helpers of tests fail the test that uses them")]
+#![expect(clippy::expect_used, reason = "test helpers panic on unexpected results")]
 
 use std::io::{BufRead as _, BufReader, Read as _};
 use std::path::Path;
@@ -20,7 +20,7 @@ fn altair(args: &[&str]) -> Command {
 }
 
 fn run(args: &[&str]) -> Output {
-    altair(args).output().expect("altair runs")
+    altair(args).output().expect("altair should start")
 }
 
 fn said(output: &Output) -> String {
@@ -29,12 +29,15 @@ fn said(output: &Output) -> String {
 
 /// A broker on free ports that has said that it started, and what is left to read of its log.
 fn serve(dir: &Path) -> (Child, BufReader<std::process::ChildStderr>, String) {
-    let mut child = serve_command(dir).stderr(Stdio::piped()).spawn().expect("altair runs");
-    let mut log = BufReader::new(child.stderr.take().expect("its log"));
+    let mut child = serve_command(dir).stderr(Stdio::piped()).spawn().expect("altair should start");
+    let mut log = BufReader::new(child.stderr.take().expect("stderr should be piped"));
     let mut line = String::new();
     while !line.contains("the broker has started") {
         line.clear();
-        assert!(log.read_line(&mut line).expect("a line") > 0, "the broker ended instead of starting");
+        assert!(
+            log.read_line(&mut line).expect("line should be read") > 0,
+            "the broker exited during startup"
+        );
     }
     (child, log, line)
 }
@@ -55,8 +58,9 @@ fn serve_command(dir: &Path) -> Command {
 }
 
 fn signal(child: &Child, signal: Signal) {
-    let pid = Pid::from_raw(i32::try_from(child.id()).expect("a pid")).expect("a pid");
-    kill_process(pid, signal).expect("signalled");
+    let pid =
+        Pid::from_raw(i32::try_from(child.id()).expect("pid should be valid")).expect("pid should be valid");
+    kill_process(pid, signal).expect("signal should be sent");
 }
 
 /// Looks until there is something to see.
@@ -67,11 +71,11 @@ fn wait_for<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
         }
         std::thread::sleep(BETWEEN_LOOKS);
     }
-    panic!("{what} never happens");
+    panic!("timed out waiting for {what}");
 }
 
 fn wait(child: &mut Child) -> std::process::ExitStatus {
-    wait_for("the end of the broker", || child.try_wait().expect("a status"))
+    wait_for("the broker to exit", || child.try_wait().expect("status should be available"))
 }
 
 #[test]
@@ -95,7 +99,7 @@ fn a_wrong_config_is_refused_with_exit_code_2_file_line_and_nearest_name() {
 fn check_config_prints_values_and_origins() {
     let printed = run(&["check-config", "--id", "7", "-o", "json"]);
     assert_eq!(printed.status.code(), Some(0));
-    let document: serde_json::Value = serde_json::from_slice(&printed.stdout).expect("JSON");
+    let document: serde_json::Value = serde_json::from_slice(&printed.stdout).expect("should be valid JSON");
     let id = &document["settings"]["node.id"];
     assert_eq!((id["value"].as_str(), id["origin"].as_str()), (Some("7"), Some("flag")));
     let table = run(&["check-config"]);
@@ -106,7 +110,7 @@ fn check_config_prints_values_and_origins() {
 fn check_config_prints_effective_addresses_and_no_passwords() {
     let collector = "telemetry.otlp_endpoint=http://user:s3cret@127.0.0.1:4318";
     let printed = run(&["check-config", "--grpc-addr", "127.0.0.1:7401", "--set", collector, "-o", "json"]);
-    let document: serde_json::Value = serde_json::from_slice(&printed.stdout).expect("JSON");
+    let document: serde_json::Value = serde_json::from_slice(&printed.stdout).expect("should be valid JSON");
     let value = |key: &str| document["settings"][key]["value"].as_str().unwrap();
     assert_eq!((value("kafka.addr"), value("kafka.internal_addr")), ("127.0.0.1:9093", "none"));
     assert_eq!(value("telemetry.otlp_endpoint"), "http://***@127.0.0.1:4318");
@@ -120,7 +124,7 @@ fn a_broker_stops_cleanly_on_sigterm_and_its_directory_can_be_used_again() {
         signal(&child, Signal::TERM);
         assert_eq!(wait(&mut child).code(), Some(0));
         let mut rest = String::new();
-        log.read_to_string(&mut rest).expect("the rest of the log");
+        log.read_to_string(&mut rest).expect("log should be readable");
         assert!(rest.contains("the broker has stopped"), "{rest}");
     }
 }
@@ -129,15 +133,15 @@ fn a_broker_stops_cleanly_on_sigterm_and_its_directory_can_be_used_again() {
 fn a_second_broker_on_one_directory_is_refused_and_the_first_lives_on() {
     let dir = tempfile::tempdir().unwrap();
     let (mut child, _log, _) = serve(dir.path());
-    let second = serve_command(dir.path()).output().expect("altair runs");
+    let second = serve_command(dir.path()).output().expect("altair should start");
     assert_eq!(second.status.code(), Some(1));
     let last = said(&second).lines().last().unwrap_or_default().to_owned();
     assert!(last.starts_with("error[ALT-6003]: another broker runs in"), "{last}");
-    assert!(child.try_wait().expect("a status").is_none());
+    assert!(child.try_wait().expect("status should be available").is_none());
     let mut other = serve_command(dir.path());
     signal(&child, Signal::INT);
     assert_eq!(wait(&mut child).code(), Some(0));
-    let wrong_id = other.args(["--id", "2"]).output().expect("altair runs");
+    let wrong_id = other.args(["--id", "2"]).output().expect("altair should start");
     assert!(said(&wrong_id).contains("belongs to broker 1, but node.id is 2"), "{}", said(&wrong_id));
 }
 
@@ -146,7 +150,8 @@ fn a_taken_port_is_said_with_its_key() {
     let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let address = taken.local_addr().unwrap().to_string();
     let dir = tempfile::tempdir().unwrap();
-    let refused = serve_command(dir.path()).args(["--grpc-addr", &address]).output().expect("altair runs");
+    let refused =
+        serve_command(dir.path()).args(["--grpc-addr", &address]).output().expect("altair should start");
     // The flag stands twice: clap refuses that, so the environment says it.
     assert_eq!(refused.status.code(), Some(2));
     let refused = altair(&["serve", "--http-addr", "127.0.0.1:0", "--peer-addr", "127.0.0.1:0"])
@@ -154,7 +159,7 @@ fn a_taken_port_is_said_with_its_key() {
         .arg(dir.path())
         .env("ALTAIR_GRPC__ADDR", &address)
         .output()
-        .expect("altair runs");
+        .expect("altair should start");
     assert_eq!(refused.status.code(), Some(1));
     assert!(
         said(&refused).contains(&format!("cannot listen on {address} (grpc.addr)")),
@@ -166,7 +171,7 @@ fn a_taken_port_is_said_with_its_key() {
 /// What the doctor says of a check, each with its state.
 fn found(document: &serde_json::Value, check: &str) -> Vec<(String, String)> {
     let text = |value: &serde_json::Value| value.as_str().unwrap_or_default().to_owned();
-    let checks = document["checks"].as_array().expect("a list").iter();
+    let checks = document["checks"].as_array().expect("checks should be an array").iter();
     checks
         .filter(|about| about["check"] == check)
         .map(|about| (text(&about["state"]), text(&about["seen"])))
@@ -177,22 +182,26 @@ fn found(document: &serde_json::Value, check: &str) -> Vec<(String, String)> {
 fn the_doctor_knows_the_broker_beside_it_and_leaves_nothing_behind() {
     let dir = tempfile::tempdir().unwrap();
     let (mut child, _log, started) = serve(dir.path());
-    let started: serde_json::Value = serde_json::from_str(&started).expect("JSON");
+    let started: serde_json::Value = serde_json::from_str(&started).expect("should be valid JSON");
     let mut doctor = altair(&["doctor", "-o", "json"]);
     for door in ["grpc", "http", "peer"] {
-        doctor.arg(format!("--{door}-addr")).arg(started[door].as_str().expect("an address"));
+        doctor.arg(format!("--{door}-addr")).arg(started[door].as_str().expect("address should be logged"));
     }
-    doctor.arg("--set").arg(format!("kafka.addr={}", started["kafka"].as_str().expect("an address")));
-    let output = doctor.arg("--data-dir").arg(dir.path()).output().expect("altair runs");
-    let document: serde_json::Value = serde_json::from_slice(&output.stdout).expect("JSON");
-    let [(state, seen)] = &found(&document, "data directory")[..] else { panic!("one line: {document:#}") };
+    doctor
+        .arg("--set")
+        .arg(format!("kafka.addr={}", started["kafka"].as_str().expect("address should be logged")));
+    let output = doctor.arg("--data-dir").arg(dir.path()).output().expect("altair should start");
+    let document: serde_json::Value = serde_json::from_slice(&output.stdout).expect("should be valid JSON");
+    let [(state, seen)] = &found(&document, "data directory")[..] else {
+        panic!("expected one result: {document:#}")
+    };
     assert!(state == "ok" && seen.contains(&format!("runs as process {}", child.id())), "{seen}");
     let ports = found(&document, "port");
     assert!(ports.len() == 4 && ports.iter().all(|(state, _)| state == "ok"), "{ports:?}");
     let names = std::fs::read_dir(dir.path()).unwrap().flatten().map(|entry| entry.file_name());
     assert!(!names.into_iter().any(|name| name.to_string_lossy().contains("doctor")));
     signal(&child, Signal::TERM);
-    assert_eq!(wait(&mut child).code(), Some(0), "it lived on, and ends in order");
+    assert_eq!(wait(&mut child).code(), Some(0), "the broker should survive and exit cleanly");
 }
 
 #[test]
@@ -208,7 +217,7 @@ fn the_doctor_names_what_would_keep_a_broker_from_its_start() {
         .args(["--http-addr", "127.0.0.1:0", "--peer-addr", "127.0.0.1:0", "--data-dir"])
         .arg(dir.path())
         .output()
-        .expect("altair runs");
+        .expect("altair should start");
     let text = String::from_utf8_lossy(&output.stdout);
     assert_eq!(output.status.code(), Some(10), "{text}");
     for seen in ["belongs to broker 1, but node.id is 2", "is taken by another program", "-> set grpc.addr"] {
@@ -223,8 +232,8 @@ fn health_tells_a_dead_broker_by_its_exit_code() {
     assert_eq!(run(&["health", "--addr", &closed]).status.code(), Some(1));
     let dir = tempfile::tempdir().unwrap();
     let (mut child, _log, started) = serve(dir.path());
-    let line: serde_json::Value = serde_json::from_str(&started).expect("a log line");
-    let http = line["http"].as_str().expect("the address").to_owned();
+    let line: serde_json::Value = serde_json::from_str(&started).expect("log line should be JSON");
+    let http = line["http"].as_str().expect("address should be logged").to_owned();
     wait_for("readiness", || (run(&["health", "--addr", &http]).status.code() == Some(0)).then_some(()));
     signal(&child, Signal::TERM);
     wait(&mut child);
@@ -235,16 +244,19 @@ fn a_bare_broker_works_in_memory() {
     let dir = tempfile::tempdir().unwrap();
     let mut command = serve_command(dir.path());
     let mut child =
-        command.args(["--storage", "memory"]).stderr(Stdio::piped()).spawn().expect("altair runs");
-    let mut log = BufReader::new(child.stderr.take().expect("its log"));
+        command.args(["--storage", "memory"]).stderr(Stdio::piped()).spawn().expect("altair should start");
+    let mut log = BufReader::new(child.stderr.take().expect("stderr should be piped"));
     let (mut line, mut is_warned) = (String::new(), false);
     while !line.contains("cluster formed") {
         line.clear();
-        assert!(log.read_line(&mut line).expect("a line") > 0, "the broker ended");
+        assert!(
+            log.read_line(&mut line).expect("line should be read") > 0,
+            "the broker exited during startup"
+        );
         is_warned |= line.contains("nothing is kept when this process ends");
     }
-    assert!(is_warned, "who keeps nothing says so");
-    assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0, "memory leaves nothing on the disk");
+    assert!(is_warned, "memory storage should log a data loss warning");
+    assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0, "memory storage must not write to disk");
     signal(&child, Signal::TERM);
     assert_eq!(wait(&mut child).code(), Some(0));
 }

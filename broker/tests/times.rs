@@ -4,7 +4,7 @@
     clippy::unwrap_used,
     clippy::expect_used,
     unreachable_pub,
-    reason = "helpers of tests fail the test that uses them"
+    reason = "test helpers panic on unexpected results"
 )]
 
 mod support;
@@ -30,7 +30,7 @@ async fn create(broker: &TestBroker, name: &str, config: &[(&str, &str)]) {
         wait_ms: 10_000,
         ..Default::default()
     };
-    broker.admin().await.create_topic(request).await.expect("the topic");
+    broker.admin().await.create_topic(request).await.expect("topic should be created");
 }
 
 async fn produce(broker: &TestBroker, topic: &str, record: pb::Record) {
@@ -41,14 +41,15 @@ async fn produce(broker: &TestBroker, topic: &str, record: pb::Record) {
         ..Default::default()
     };
     let request = pb::ProduceRequest { partitions: vec![item], timeout_ms: 10_000, ..Default::default() };
-    let answer = broker.broker().await.produce(request).await.expect("an answer").into_inner();
+    let answer = broker.broker().await.produce(request).await.expect("should get a response").into_inner();
     assert_eq!(answer.results[0].error, None);
 }
 
 async fn log_start(broker: &TestBroker, topic: &str) -> u64 {
     let query = pb::PartitionOffsetQuery { topic: topic.into(), partition: 0, at: Some(At::Earliest(true)) };
     let request = pb::ListOffsetsRequest { partitions: vec![query], linearizable: false };
-    let answer = broker.broker().await.list_offsets(request).await.expect("an answer").into_inner();
+    let answer =
+        broker.broker().await.list_offsets(request).await.expect("should get a response").into_inner();
     answer.partitions[0].offset
 }
 
@@ -57,7 +58,7 @@ async fn log_start(broker: &TestBroker, topic: &str) -> u64 {
 async fn removed(broker: &TestBroker, topic: &str) {
     let deadline = tokio::time::Instant::now() + 2 * PATIENCE;
     while log_start(broker, topic).await == 0 {
-        assert!(tokio::time::Instant::now() < deadline, "nothing of {topic} was removed");
+        assert!(tokio::time::Instant::now() < deadline, "retention deleted nothing from {topic}");
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
 }
@@ -65,7 +66,7 @@ async fn removed(broker: &TestBroker, topic: &str) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn records_and_groups_outlive_wrong_times() {
     let disk: Arc<dyn disk::Disk> = Arc::new(FaultyDisk::quiet());
-    let broker = start_on(config(), disk.clone()).await.expect("starts");
+    let broker = start_on(config(), disk.clone()).await.expect("broker should start");
     let now_ms = Clock::system().now_ms();
     create(&broker, "import", &[]).await;
     produce(&broker, "import", pb::Record { timestamp_ms: now_ms - 8 * DAY_MS, ..record("k", "old") }).await;
@@ -77,26 +78,32 @@ async fn records_and_groups_outlive_wrong_times() {
         to: Some(To::Latest(true)),
         dry_run: false,
     };
-    GroupsClient::new(broker.channel().await).reset_offsets(commit).await.expect("offsets");
+    GroupsClient::new(broker.channel().await)
+        .reset_offsets(commit)
+        .await
+        .expect("offset request should succeed");
     removed(&broker, "brief").await;
-    assert_eq!(log_start(&broker, "import").await, 0, "it was taken a moment ago");
+    assert_eq!(log_start(&broker, "import").await, 0, "the record was appended just now");
     broker.stop().await;
 
     // The machine boots with a clock that is eight days ahead. Bounds by size hold all the same.
     let ahead = Clock::simulated(|| Clock::system().now_ms() + 8 * DAY_MS);
-    let broker = start_at(config(), disk, ahead).await.expect("starts again");
+    let broker = start_at(config(), disk, ahead).await.expect("broker should restart");
     create(&broker, "large", &[("retention_bytes", "1MiB"), ("segment_bytes", "1MiB")]).await;
     for _ in 0..4 {
         produce(&broker, "large", record("k", &"v".repeat(900_000))).await;
     }
     removed(&broker, "large").await;
-    assert_eq!(log_start(&broker, "import").await, 0, "nobody confirms that a week has passed");
+    assert_eq!(log_start(&broker, "import").await, 0, "no other clock confirms the jump");
     let request = pb::FetchOffsetsRequest { group_id: "billing".into(), ..Default::default() };
-    let offsets = GroupsClient::new(broker.channel().await).fetch_offsets(request).await.expect("offsets");
+    let offsets = GroupsClient::new(broker.channel().await)
+        .fetch_offsets(request)
+        .await
+        .expect("offset request should succeed");
     assert_eq!(offsets.into_inner().partitions[0].offset, Some(1));
     let health: serde_json::Value = serde_json::from_str(&broker.get("/health").await.1).unwrap();
     let clock = &health["components"]["clock"];
-    assert_eq!(clock["status"], "healthy", "a long stop is no fault to report");
+    assert_eq!(clock["status"], "healthy", "long downtime is not a clock fault");
     assert!(clock["details"]["removal_waits_seconds"].as_u64().unwrap() > 3_000);
     broker.stop().await;
 }

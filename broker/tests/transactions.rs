@@ -4,7 +4,7 @@
     clippy::unwrap_used,
     clippy::expect_used,
     unreachable_pub,
-    reason = "helpers of tests fail the test that uses them"
+    reason = "test helpers panic on unexpected results"
 )]
 
 mod support;
@@ -113,7 +113,7 @@ async fn seen(api: &Api, topic: &str) -> Vec<String> {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_open_transaction_outlives_a_restart_and_ends_behind_it() {
     let disk: Arc<dyn disk::Disk> = Arc::new(FaultyDisk::quiet());
-    let broker = start_on(config(), disk.clone()).await.expect("starts");
+    let broker = start_on(config(), disk.clone()).await.expect("broker should start");
     broker.topic("credits", 1).await;
     let api = broker.node.api();
     let by = begin(api, "bank", 60_000).await;
@@ -122,11 +122,11 @@ async fn an_open_transaction_outlives_a_restart_and_ends_behind_it() {
     let request =
         ProduceRequest { acks: Acks::All, items: vec![plain("credits", "behind")], idempotency_key: None };
     api.produce(&context(), request).await.unwrap().pop().unwrap().result.unwrap();
-    assert_eq!(seen(api, "credits").await, [""; 0], "nothing is shown behind what is not decided");
+    assert_eq!(seen(api, "credits").await, [""; 0], "records after an open transaction must be hidden");
     assert_eq!(read(api, "credits", Isolation::Uncommitted).await.0, ["10", "behind"]);
     broker.stop().await;
 
-    let broker = start_on(config(), disk).await.expect("starts again");
+    let broker = start_on(config(), disk).await.expect("broker should restart");
     let api = broker.node.api();
     write_when_led(api, by, "credits", "20", 1).await;
     assert_eq!(seen(api, "credits").await, [""; 0]);
@@ -135,7 +135,7 @@ async fn an_open_transaction_outlives_a_restart_and_ends_behind_it() {
         read(api, "credits", Isolation::Committed).await,
         (vec!["10".into(), "behind".into(), "20".into()], 4)
     );
-    end(api, "bank", by, TransactionOutcome::Commit).await.expect("the same answer again");
+    end(api, "bank", by, TransactionOutcome::Commit).await.expect("commit should be idempotent");
     let refused = end(api, "bank", by, TransactionOutcome::Abort).await.unwrap_err();
     assert_eq!(refused.code, ErrorCode::TransactionNotOpen);
     assert_eq!(write(api, by, "credits", "late", 2).await.unwrap_err().code, ErrorCode::TransactionNotOpen);
@@ -212,7 +212,7 @@ async fn a_queue_passes_what_was_aborted_and_has_nothing_left() {
         if open == 0 {
             return;
         }
-        assert!(Instant::now() < until, "{open} records are left");
+        assert!(Instant::now() < until, "{open} records are still pending");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }

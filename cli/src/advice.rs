@@ -277,7 +277,7 @@ mod tests {
             (&["topic", "list"], ErrorCode::NoLeader, None),
             (&["topic", "list"], ErrorCode::InvalidRequest, None),
         ] {
-            let advised = advised(line, code, "topic \"b\" exists already");
+            let advised = advised(line, code, "topic \"b\" already exists");
             assert_eq!(advised.as_deref(), command, "{line:?}");
         }
         assert_eq!(word("-g"), None);
@@ -308,7 +308,7 @@ mod tests {
             ),
             (r#"user "a\"b" may not read topic "orders""#, None),
             (r#"user "alice" may not read topic "orders" today"#, None),
-            ("another broker's words", None),
+            ("a message in an unknown format", None),
         ] {
             let advised = advised(&["topic", "list"], ErrorCode::Denied, message);
             assert_eq!(advised.as_deref(), command, "{message}");

@@ -44,8 +44,9 @@ use crate::watch::Watch;
     max_term_width = 110
 )]
 #[command(
-    after_help = "Exit codes: 0 ok, 1 error, 2 usage, 3 not found, 4 conflict, 5 denied, 6 unavailable (retry), \
-    7 timeout or outcome unknown, 10 unhealthy, or explain found a cause.\nTo see what an error code means: altair-cli error <code>"
+    after_help = "Exit codes: 0 success, 1 error, 2 usage error, 3 not found, 4 conflict, 5 permission denied, \
+    6 unavailable (retry), 7 timeout or outcome unknown, 10 unhealthy, or explain found a cause.\n\
+    To look up an error code: altair-cli error <code>"
 )]
 pub(crate) struct Cli {
     #[command(flatten)]
@@ -231,11 +232,13 @@ pub(crate) enum Command {
     /// Measure how many records per second the cluster can handle, and how long each takes
     #[command(
         subcommand,
-        after_help = "Records go through the SDK that applications use. Their values are random bytes: compression shows its cost, not its gain.\n\n\
-        As fast as possible, what counts is the rate: the times are mostly those of waiting in the client. With --rate, the time of a record \
-        counts from when it was due, so that a stall is not hidden by the records that were not sent during it. Records that are answered \
-        after the measured time count for times and failures, not for rates.\n\n\
-        Processor time and memory are those of every `altair serve` on this machine, and 0 for brokers elsewhere."
+        after_help = "The benchmark uses the same SDK as applications. Record values are random bytes, so compression \
+        shows its cost but no benefit.\n\n\
+        Without --rate, the result that matters is throughput, because latency is mostly queueing in the \
+        client. With --rate, latency is measured from the time a record was scheduled, so a stall is not \
+        hidden by the records that were not sent during it (coordinated omission). Records that complete \
+        after the measurement period count towards latency and failures, but not throughput.\n\n\
+        CPU time and memory cover every `altair serve` process on this machine, and are 0 for remote brokers."
     )]
     Bench(Bench),
     /// Test a running cluster: write and read records, and check that none is lost, duplicated or reordered
@@ -492,17 +495,19 @@ pub(crate) enum Partition {
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
-Text: UTF-8 and UTF-16 are recognized, with or without byte-order mark; another encoding needs --encoding. `lines` keeps every byte.\n\n\
-CSV: what stands in quotes is taken exactly, and a quote in it is written twice. An empty cell is an empty value, but no key and no \
-header. Columns that are not named are not written.\n\n\
-JSON: an object has key, value, headers, timestamp_ms (or timestamp) and partition; bytes that are no text are in key_base64 and \
-value_base64. null is a record without a value, and a value that is no text is written as JSON. topic and offset are passed over, any \
-other field is refused. What `consume -o json` printed goes to the partitions that it came from if the topic has as many, else to \
-those of its keys.\n\n\
-Failures: the first record that fails ends the input, and nothing behind it is written to its partition. Records for other \
-partitions that were under way may be written. The error says how many, and names the line from which --start-at sends the \
-rest. Ctrl-C ends it in the same way, after what was read is written. A record may have as many bytes as its topic takes \
-(max_batch_bytes), and 8 MiB at most.\n\n\
+Text: UTF-8 and UTF-16 are detected, with or without a byte-order mark; other encodings need --encoding. \
+The `lines` format keeps every byte.\n\n\
+CSV: quoted text is taken literally, and a quote inside it is doubled. An empty cell gives an empty value, \
+but no key and no header. Columns that are not selected are ignored.\n\n\
+JSON: an object has the fields key, value, headers, timestamp_ms (or timestamp) and partition; binary data \
+goes in key_base64 and value_base64. A null value is a tombstone, and a value that is not a string is \
+written as JSON. The fields topic and offset are ignored, and any other field is rejected. Output of \
+`consume -o json` keeps its original partitions if the topic has the same number of partitions; otherwise \
+it is partitioned by key.\n\n\
+Failures: the first record that fails stops the input, and no later record is written to its partition. \
+Records in flight to other partitions may still be written. The error reports how many, and gives the line \
+to pass to --start-at to resume. Ctrl-C stops in the same way, after writing the records already read. A \
+record is limited by the topic's max_batch_bytes, and to 8 MiB.\n\n\
 Examples:\n  \
     altair-cli produce orders --key a hello\n  \
     seq 1000 | altair-cli produce numbers\n  \
@@ -570,15 +575,17 @@ pub(crate) struct Produce {
 
 #[derive(Debug, Args)]
 #[command(
-    after_help = "A PLACE is earliest, latest, an offset (4711), -100 (the last 100 records of each partition), a time in UTC (@2026-11-20T10:00Z), or a \
-    time ago (@-15m). Seconds and the time of day may be left out. A range is two of them: 100..200, without the record at its end.\n\n\
-    A partition without a leader holds up no others: it is named at the end, and the exit code is 6; with --follow it is read as soon \
-    as it has a leader. --follow also reads partitions that are added, and a topic that is deleted and created again, from their first \
-    record. If retention removed records before they were read, a line on standard error says how many.\n\n\
-    With --group, what was printed counts as done, and what is beyond -n is left to the group. --from earliest or latest is only for \
-    partitions without a committed offset. \
-    Ctrl-C commits and leaves the group. If nobody reads the output any more (| head), nothing more is committed, and the next member \
-    gets those records again.\n\n\
+    after_help = "A POSITION is earliest, latest, an offset (4711), -100 (the last 100 records of each partition), \
+    a time in UTC (@2026-11-20T10:00Z), or a relative time (@-15m). Seconds and the time of day are \
+    optional. A range is two positions, such as 100..200, and excludes its end.\n\n\
+    A partition without a leader does not block the others: it is reported at the end, and the exit code is \
+    6. With --follow it is read as soon as it has a leader. --follow also reads added partitions, and a \
+    topic that is deleted and recreated, from their first record. If retention deletes records before they \
+    are read, their number is reported on standard error.\n\n\
+    With --group, the offsets of printed records are committed (at-least-once), and records beyond -n stay \
+    unconsumed. --from earliest or latest applies only to partitions without a committed offset. Ctrl-C \
+    commits and leaves the group. If the output pipe is closed (| head), nothing more is committed, and the \
+    next member receives those records again.\n\n\
     Examples:\n  \
     altair-cli consume orders --from earliest\n  \
     altair-cli consume orders --follow -o json\n  \
@@ -591,10 +598,10 @@ pub(crate) struct Consume {
     #[arg(add = ArgValueCompleter::new(candidates::topics))]
     pub(crate) topic: String,
     /// Where to start, or a range such as 100..200 [default: earliest, or latest with --follow; of a group: where it stands]
-    #[arg(long, value_name = "PLACE", allow_hyphen_values = true)]
+    #[arg(long, value_name = "POSITION", allow_hyphen_values = true)]
     pub(crate) from: Option<Range>,
     /// Where to stop; the record at this place is not read [default: the end of the log when reading started]
-    #[arg(long, value_name = "PLACE", allow_hyphen_values = true, conflicts_with = "follow")]
+    #[arg(long, value_name = "POSITION", allow_hyphen_values = true, conflicts_with = "follow")]
     pub(crate) to: Option<Place>,
     /// Wait for new records until Ctrl-C
     #[arg(long, short)]

@@ -37,7 +37,7 @@ use crate::context::Context;
 use crate::exit::Failure;
 
 /// Runs a parsed command line.
-#[expect(clippy::cognitive_complexity, reason = "one line for each command")]
+#[expect(clippy::cognitive_complexity, reason = "one match arm per command")]
 pub(crate) async fn execute(cli: Cli, named: Named) -> Result<(), Failure> {
     let context = Context::new(cli.global, named);
     match cli.command {

@@ -23,14 +23,19 @@ pub(crate) fn answer_shell(args: &[OsString]) -> Result<bool, Failure> {
     CompleteEnv::with_factory(Cli::command)
         .var(VARIABLE)
         .try_complete(args.to_vec(), directory.as_deref())
-        .map_err(|error| Failure::usage(format!("cannot complete: {error}"), "altair-cli completion --help"))
+        .map_err(|error| {
+            Failure::usage(format!("shell completion failed: {error}"), "altair-cli completion --help")
+        })
 }
 
 /// The script for a shell.
 pub(crate) fn script(shell: &str) -> Result<Vec<u8>, Failure> {
     let shells = Shells::builtins();
     let completer = shells.completer(shell).ok_or_else(|| {
-        Failure::usage(format!("no completion for {shell}"), "bash, zsh, fish or powershell")
+        Failure::usage(
+            format!("completion is not supported for {shell}"),
+            "use bash, zsh, fish or powershell",
+        )
     })?;
     let name = "altair-cli";
     let program = std::env::current_exe().ok().and_then(|path| path.to_str().map(str::to_owned));

@@ -119,7 +119,7 @@ impl Context {
             }
             if !matches!(&end, Err(Failure::Api(error)) if is_about_one(error)) {
                 if let Some(rest @ [_, ..]) = names.get(at + 1..) {
-                    terminal::note(&format!("not tried: {}", rest.join(", ")));
+                    terminal::note(&format!("not attempted: {}", rest.join(", ")));
                 }
                 break;
             }

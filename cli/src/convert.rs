@@ -21,7 +21,7 @@ pub(crate) fn duration_ms(text: &str) -> Result<u64, String> {
 /// `7d`, `90s`, `1h30m`.
 pub(crate) fn duration(text: &str) -> Result<Duration, String> {
     humantime::parse_duration(text)
-        .map_err(|_| format!("{text:?} is not a duration; examples are 500ms, 30s, 12h and 7d"))
+        .map_err(|_| format!("invalid duration {text:?}; examples: 500ms, 30s, 12h, 7d"))
 }
 
 /// A duration, or zero for `none`.
@@ -32,20 +32,21 @@ pub(crate) fn duration_or_none(text: &str) -> Result<Duration, String> {
 /// A point in time, written as in places but also without the `@`: `2026-11-20T10:00Z`, or `-15m` for a time ago.
 pub(crate) fn time(text: &str) -> Result<Place, String> {
     let place = format!("@{}", text.strip_prefix('@').unwrap_or(text)).parse::<Place>();
-    place.map_err(|_| format!("{text:?} is not a time; examples are 2026-11-20T10:00Z (UTC) and -15m"))
+    place.map_err(|_| format!("invalid time {text:?}; examples: 2026-11-20T10:00Z (UTC), -15m"))
 }
 
 /// `64MiB`, `1GB`, `4096`; in bytes.
 pub(crate) fn size(text: &str) -> Result<u64, String> {
     text.parse::<bytesize::ByteSize>()
         .map(|size| size.as_u64())
-        .map_err(|_| format!("{text:?} is not a size; examples are 4096, 64MiB and 1GB"))
+        .map_err(|_| format!("invalid size {text:?}; examples: 4096, 64MiB, 1GB"))
 }
 
 /// One `key=value` of a topic setting as the broker takes it: sizes and durations become numbers, and `retention.ms`,
 /// `retention-ms` and `retention` mean `retention_ms`.
 pub(crate) fn topic_setting(text: &str) -> Result<(String, String), String> {
-    let (key, value) = text.split_once('=').ok_or_else(|| format!("{text:?} is not key=value"))?;
+    let (key, value) =
+        text.split_once('=').ok_or_else(|| format!("invalid setting {text:?}; expected key=value"))?;
     let key = setting_key(key);
     let value = value.trim();
     let unlimited = ["none", "-1", "unlimited"].contains(&value);
@@ -88,7 +89,8 @@ pub(crate) fn setting_key(key: &str) -> String {
 
 /// A label of a topic, `team=shop`.
 pub(crate) fn label(text: &str) -> Result<(String, String), String> {
-    let (key, value) = text.split_once('=').ok_or_else(|| format!("{text:?} is not KEY=VALUE"))?;
+    let (key, value) =
+        text.split_once('=').ok_or_else(|| format!("invalid label {text:?}; expected KEY=VALUE"))?;
     topic_label::validate_key(key).and_then(|()| topic_label::validate_value(key, value)).map_err(why)?;
     Ok((key.to_owned(), value.to_owned()))
 }
@@ -100,7 +102,9 @@ pub(crate) fn label_change(text: &str) -> Result<(String, Option<String>), Strin
             topic_label::validate_key(key).map_err(why)?;
             Ok((key.to_owned(), None))
         }
-        None if !text.contains('=') => Err(format!("write {text}=VALUE to set it, or {text}- to remove it")),
+        None if !text.contains('=') => {
+            Err(format!("use {text}=VALUE to set the label, or {text}- to remove it"))
+        }
         None => label(text).map(|(key, value)| (key, Some(value))),
     }
 }
@@ -123,14 +127,14 @@ pub(crate) fn word(value: impl ValueEnum) -> String {
 pub(crate) fn header(text: &str) -> Result<(String, String), String> {
     match text.split_once('=') {
         Some((key, value)) if !key.is_empty() => Ok((key.to_owned(), value.to_owned())),
-        _ => Err(format!("{text:?} is not key=value")),
+        _ => Err(format!("invalid header {text:?}; expected key=value")),
     }
 }
 
 /// `orders/3`.
 pub(crate) fn partition_name(text: &str) -> Result<(String, u32), Failure> {
     text.rsplit_once('/').and_then(|(topic, index)| Some((topic.to_owned(), index.parse().ok()?))).ok_or_else(
-        || Failure::usage(format!("{text:?} is not a partition"), "write TOPIC/NUMBER, for example orders/3"),
+        || Failure::usage(format!("invalid partition {text:?}"), "use TOPIC/NUMBER, for example orders/3"),
     )
 }
 
@@ -141,7 +145,10 @@ pub(crate) fn record_name(text: &str) -> Result<(String, u32, u64), Failure> {
         Some((topic, index, offset.parse().ok()?))
     });
     parts.ok_or_else(|| {
-        Failure::usage(format!("{text:?} is not the place of a record"), "write it as in orders/3@4711")
+        Failure::usage(
+            format!("invalid record position {text:?}"),
+            "use TOPIC/PARTITION@OFFSET, for example orders/3@4711",
+        )
     })
 }
 

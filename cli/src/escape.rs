@@ -20,9 +20,11 @@ pub(crate) fn unescape(text: &str) -> Result<Vec<u8>, String> {
             Some('\\') => out.push(b'\\'),
             Some('x') => out.push(hex_byte(&mut chars)?),
             Some(other) => {
-                return Err(format!("unknown escape \\{other}; known are \\n \\t \\r \\0 \\\\ \\xNN"));
+                return Err(format!(
+                    "unknown escape \\{other}; supported escapes are \\n \\t \\r \\0 \\\\ \\xNN"
+                ));
             }
-            None => return Err("a single backslash at the end; write \\\\ for a backslash".to_owned()),
+            None => return Err("trailing backslash; use \\\\ for a literal backslash".to_owned()),
         }
     }
     Ok(out)

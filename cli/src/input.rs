@@ -124,15 +124,15 @@ fn open_file(path: &Path) -> Result<(Box<dyn Read + Send>, Option<u64>), Failure
         return Ok((open(path).map_err(failed)?, about.is_file().then_some(about.len())));
     }
     if !path.starts_with("/dev") {
-        terminal::note(&format!(
-            "{} is a named pipe: waiting for a program that writes to it",
-            path.display()
-        ));
+        terminal::note(&format!("{} is a named pipe: waiting for a writer", path.display()));
     }
     Ok((Box::new(NamedPipe { path: path.to_owned(), opened: None }), None))
 }
 
-#[expect(clippy::disallowed_types, reason = "the user's own file, not a broker's data: Disk is not for it")]
+#[expect(
+    clippy::disallowed_types,
+    reason = "reads the user's input file; the Disk abstraction is only for broker data"
+)]
 fn open(path: &Path) -> io::Result<Box<dyn Read + Send>> {
     Ok(Box::new(std::fs::File::open(path)?))
 }
@@ -278,7 +278,7 @@ pub(crate) mod tests {
     pub(crate) fn plain(piece: Piece) -> bytes::Bytes {
         match piece.content {
             Content::Plain(record) => record,
-            Content::Parts(parts) => panic!("{parts:?} has parts"),
+            Content::Parts(parts) => panic!("expected a raw record, found {parts:?}"),
         }
     }
 

@@ -92,7 +92,7 @@ impl View {
     /// After something was `done` ("changed"), or only tried: how to do it, or else the next useful command.
     pub(crate) fn next(self, done: &str, dry_run: bool, command: impl Display) -> Self {
         self.note(match dry_run {
-            true => format!("nothing was {done}; run it without --dry-run to do it"),
+            true => format!("nothing was {done}; run the command without --dry-run to apply it"),
             false => format!("next: {command}"),
         })
     }
@@ -143,7 +143,11 @@ impl Output {
 
     /// Prints a view.
     pub(crate) fn show(self, view: View) -> Result<(), Failure> {
-        debug_assert!(fields_are_documented(&view), "every JSON field of {} is in its list", view.kind.many);
+        debug_assert!(
+            fields_are_documented(&view),
+            "every JSON field of {} must be listed in its schema",
+            view.kind.many
+        );
         let mut out = io::stdout().lock();
         match self.format {
             Format::Table | Format::Wide => {
@@ -173,7 +177,7 @@ impl Output {
             }
             Format::Value | Format::Help => {
                 return Err(Failure::usage(
-                    "-o value works only with consume",
+                    "-o value is supported only by consume",
                     "use table, wide, json, yaml, ndjson or name",
                 ));
             }

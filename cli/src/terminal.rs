@@ -83,8 +83,8 @@ pub(crate) fn confirm(question: &str, yes: bool, otherwise: &str) -> Result<(), 
     }
     if !io::stdin().is_terminal() {
         return Err(Failure::usage(
-            format!("{question}: this needs a confirmation, but standard input is not a terminal"),
-            ["confirm it with --yes", otherwise]
+            format!("{question}: confirmation required, but standard input is not a terminal"),
+            ["pass --yes to confirm", otherwise]
                 .map(str::to_owned)
                 .into_iter()
                 .filter(|part| !part.is_empty())
@@ -110,7 +110,7 @@ pub(crate) fn confirm(question: &str, yes: bool, otherwise: &str) -> Result<(), 
 /// file.
 #[expect(
     deprecated,
-    reason = "its successor is unsafe for the sake of borrowed descriptors; this one is owned"
+    reason = "the replacement is unsafe because of borrowed descriptors, but this descriptor is owned"
 )]
 pub(crate) async fn abandoned() {
     let watched = io::stdout().as_fd().try_clone_to_owned();

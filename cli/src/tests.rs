@@ -33,8 +33,8 @@ fn every_command_that_is_proposed_is_understood() {
             }
         }
     }
-    assert!(checked > 80, "only {checked} commands are found");
-    assert!(wrong.is_empty(), "proposed, and refused: {wrong:#?}");
+    assert!(checked > 80, "only {checked} commands were found");
+    assert!(wrong.is_empty(), "suggested commands that do not parse: {wrong:#?}");
 }
 
 /// True for a sentence that says what a command is called, such as `altair-cli group delete`.

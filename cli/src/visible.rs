@@ -12,8 +12,8 @@ fn steers(c: char) -> bool {
 
 /// Text of any number of lines; tabs and line ends stay.
 #[must_use]
-pub fn text(text: &str) -> Cow<'_, str> {
-    replaced(text, |c| steers(c) && !matches!(c, '\n' | '\t'), |out, c| out.extend(c.escape_default()))
+pub fn escape_text(input: &str) -> Cow<'_, str> {
+    replaced(input, |c| steers(c) && !matches!(c, '\n' | '\t'), |out, c| out.extend(c.escape_default()))
 }
 
 /// Text on one line.

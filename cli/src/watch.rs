@@ -10,6 +10,6 @@ use crate::convert;
 #[derive(Debug, Clone, Args)]
 pub(crate) struct Watch {
     /// Repeat the output until Ctrl-C, every 2 seconds unless another time is given
-    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "2s", value_name = "EVERY", value_parser = convert::duration)]
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "2s", value_name = "INTERVAL", value_parser = convert::duration)]
     pub(crate) watch: Option<Duration>,
 }

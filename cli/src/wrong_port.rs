@@ -12,11 +12,11 @@ const WITHIN: Duration = Duration::from_millis(500);
 /// Asked for nothing but the kind of the server.
 const QUESTION: &[u8] = b"GET / HTTP/1.0\r\n\r\n";
 
-const HTTP: &str =
-    "an HTTP/1.1 server answers there, such as the one of each broker for the console, health and metrics";
+const HTTP: &str = "an HTTP/1.1 server is listening there, such as a broker's listener for the console, health checks \
+         and metrics";
 /// What it can mean that a connection is ended without a word.
-const CLOSED: &str = "ends each connection at once, as a broker does if it has too many or if the port is one for Kafka's clients or for \
-                      other brokers, and a proxy if its broker is gone";
+const CLOSED: &str = "closes every connection immediately; it may be a broker at its connection limit, a broker's Kafka or \
+     peer port, or a proxy whose broker is down";
 
 /// The error of a command that found no broker, with what answers in place of one if that can be told.
 pub(crate) async fn explained(error: ApiError, addresses: &[String]) -> ApiError {
@@ -28,9 +28,11 @@ pub(crate) async fn explained(error: ApiError, addresses: &[String]) -> ApiError
     for address in addresses {
         match tokio::time::timeout(WITHIN, answer(address)).await {
             Ok(Ok(answer)) if answer.contains("altair-tls: required") => {
-                let message = format!("{address} speaks TLS only");
-                return ApiError::new(ErrorCode::ConnectionFailed, message)
-                    .hint("name the authority of its certificate: --ca FILE, or ALTAIR_CA");
+                let message = format!("{address} requires TLS");
+                return ApiError::new(ErrorCode::ConnectionFailed, message).hint(
+                    "specify the certificate authority (CA) of its certificate with --ca FILE or \
+                         ALTAIR_CA",
+                );
             }
             Ok(Ok(answer)) if answer.starts_with("HTTP/1.") => http.push(address),
             Ok(Ok(answer)) if answer.is_empty() => closed.push(address),
@@ -83,15 +85,19 @@ mod tests {
         };
         let lost = || ApiError::new(ErrorCode::ConnectionLost, "lost");
         let asking = async {
-            let unreached = ApiError::new(ErrorCode::ConnectionFailed, "nobody is there");
+            let unreached = ApiError::new(ErrorCode::ConnectionFailed, "connection refused");
             for told in [explained(unreached, &addresses).await, explained(lost(), &addresses[1..]).await] {
                 assert!(told.message.starts_with(&addresses[1]), "{told}");
             }
-            assert_eq!(explained(lost(), &addresses).await, lost(), "the other one may have done the work");
+            assert_eq!(
+                explained(lost(), &addresses).await,
+                lost(),
+                "the other address may have processed the request"
+            );
         };
         let ((), _streams) = tokio::join!(asking, serving);
         assert_eq!(explained(lost(), &addresses[..1]).await, lost());
-        let refused = ApiError::new(ErrorCode::UnknownTopic, "there is no topic");
+        let refused = ApiError::new(ErrorCode::UnknownTopic, "the topic does not exist");
         assert_eq!(explained(refused.clone(), &addresses).await, refused);
     }
 

@@ -1,6 +1,6 @@
 //! The program as a shell sees it, without a cluster: exit codes, where output goes, the shape of errors.
 
-#![expect(clippy::unwrap_used, reason = "helpers of tests: a failure there fails the test")]
+#![expect(clippy::unwrap_used, reason = "a panic in a test helper fails the calling test")]
 
 use std::io::Write;
 use std::process::{Command, Output, Stdio};
@@ -42,7 +42,7 @@ fn an_error_has_code_cause_and_next_step_on_standard_error() {
     assert!(lines[0].starts_with("error[ALT-7001]: "), "{said}");
     assert!(lines.last().unwrap().starts_with("  try: "), "{said}");
     assert!(lines[1..].iter().all(|line| line.starts_with("  ")), "{said}");
-    assert!(!said.contains('\u{1b}'), "no colours in a pipe: {said}");
+    assert!(!said.contains('\u{1b}'), "piped output should not be colored: {said}");
 }
 
 /// `script` gives a program a terminal, which has no size where `script` itself has none.
@@ -51,7 +51,7 @@ fn a_terminal_without_a_size_gets_whole_lines() {
     let line = format!("'{}' error", env!("CARGO_BIN_EXE_altair-cli"));
     let terminal = Command::new("script").args(["-qec", &line, "/dev/null"]).stdin(Stdio::null()).output();
     let Ok(output) = terminal else {
-        eprintln!("skipped: this test needs script, of util-linux");
+        eprintln!("skipped: this test requires `script` from util-linux");
         return;
     };
     let said = text(&output.stdout);
@@ -208,7 +208,11 @@ fn a_directory_that_is_no_data_directory_is_refused() {
     let output = run(&["log", "dump", dir.path().to_str().unwrap()]);
     assert_eq!(code(&output), 4);
     assert!(text(&output.stderr).starts_with("error[ALT-6004]: "), "{}", text(&output.stderr));
-    assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0, "nothing may be made in it");
+    assert_eq!(
+        std::fs::read_dir(dir.path()).unwrap().count(),
+        0,
+        "the command should not create files in the directory"
+    );
 }
 
 /// Goal: whoever wants the program to end twice is not kept waiting, and hears what may be left behind. Method: a port that takes

@@ -9,7 +9,7 @@ use std::time::Duration;
 use altair_client::{Client, ClientConfig, ConsumerConfig, Position};
 
 #[tokio::main]
-#[expect(clippy::print_stdout, reason = "an example that talks to its user")]
+#[expect(clippy::print_stdout, reason = "the example prints its results")]
 async fn main() -> anyhow::Result<()> {
     let mut arguments = std::env::args().skip(1);
     let topic = arguments.next().unwrap_or_else(|| "orders".to_owned());

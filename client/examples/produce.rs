@@ -8,12 +8,12 @@ use altair_client::{Client, ClientConfig, DeliveryError, ProducerConfig, Produce
 use anyhow::Context;
 
 #[tokio::main]
-#[expect(clippy::print_stdout, reason = "an example that talks to its user")]
+#[expect(clippy::print_stdout, reason = "the example prints its results")]
 async fn main() -> anyhow::Result<()> {
     let mut arguments = std::env::args().skip(1);
     let topic = arguments.next().unwrap_or_else(|| "orders".to_owned());
     let count: usize =
-        arguments.next().map_or(Ok(10), |text| text.parse()).context("the count is not a number")?;
+        arguments.next().map_or(Ok(10), |text| text.parse()).context("the record count must be a number")?;
 
     let client = Client::connect(ClientConfig::from_env()?).await?;
     let producer = client.producer(ProducerConfig::default())?;
@@ -30,7 +30,9 @@ async fn main() -> anyhow::Result<()> {
         match delivery.await {
             Ok(receipt) => println!("{}/{} offset {:?}", receipt.topic, receipt.partition, receipt.offset),
             Err(DeliveryError::Failed(error)) => println!("not written: {error:#}"),
-            Err(DeliveryError::Unknown(error)) => println!("perhaps written: {error:#}"),
+            Err(DeliveryError::Unknown(error)) => {
+                println!("outcome unknown (may have been written): {error:#}")
+            }
         }
     }
     producer.close().await?;

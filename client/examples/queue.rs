@@ -9,7 +9,7 @@ use altair_client::{Client, ClientConfig, ErrorCode, NewQueue, Outcome, QueueRec
 use tokio::signal::unix::{SignalKind, signal};
 
 #[tokio::main]
-#[expect(clippy::print_stdout, reason = "an example that talks to its user")]
+#[expect(clippy::print_stdout, reason = "the example prints its results")]
 async fn main() -> anyhow::Result<()> {
     let mut arguments = std::env::args().skip(1);
     let queue = arguments.next().unwrap_or_else(|| "billing".to_owned());

@@ -14,7 +14,7 @@ use altair_client::{
 };
 
 #[tokio::main]
-#[expect(clippy::print_stdout, reason = "an example that talks to its user")]
+#[expect(clippy::print_stdout, reason = "the example prints its results")]
 async fn main() -> anyhow::Result<()> {
     let client = Client::connect(ClientConfig::from_env()?).await?;
     let producer = client.producer(ProducerConfig::default())?;
@@ -28,7 +28,7 @@ async fn main() -> anyhow::Result<()> {
             for order in orders.poll(Duration::from_secs(1)).await? {
                 let text = String::from_utf8_lossy(order.value.as_deref().unwrap_or_default()).into_owned();
                 let [from, to, amount] = text.split(' ').collect::<Vec<_>>()[..] else {
-                    println!("no transfer: {text}");
+                    println!("skipping invalid transfer order: {text}");
                     continue;
                 };
                 transfer.send(ProducerRecord::new("debits", amount.to_owned()).key(from.to_owned()))?;
@@ -44,7 +44,7 @@ async fn main() -> anyhow::Result<()> {
                 break error;
             }
         };
-        println!("taken back: {failed}");
+        println!("transaction aborted: {failed}");
         orders.abandon().await?;
     }
 }

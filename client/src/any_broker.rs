@@ -155,7 +155,8 @@ fn unsent(failure: CallFailure) -> CallFailure {
     if failure.definite {
         return failure;
     }
-    let error = ApiError::new(ErrorCode::ConnectionFailed, "no broker answered, so nothing was sent")
-        .reason(format!("{:#}", failure.error));
+    let error =
+        ApiError::new(ErrorCode::ConnectionFailed, "no broker responded, so the request was not sent")
+            .reason(format!("{:#}", failure.error));
     CallFailure::definite(error)
 }

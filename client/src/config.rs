@@ -75,7 +75,10 @@ impl fmt::Debug for Clock {
     }
 }
 
-#[expect(clippy::disallowed_methods, reason = "the one door of the client to the wall clock, behind Clock")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "the client's only access to the system time, wrapped by Clock"
+)]
 fn system_time_ms() -> i64 {
     std::time::SystemTime::now()
         .duration_since(std::time::UNIX_EPOCH)
@@ -192,22 +195,18 @@ impl ClientConfig {
         let mut check = Check::default();
         let mut file = |name: &'static str| {
             let read = std::fs::read(text(name)?);
-            let problem = read.as_ref().err().map(|error| format!("the file cannot be read: {error}"));
+            let problem = read.as_ref().err().map(|error| format!("cannot read the file: {error}"));
             check.that(read.is_ok(), name, &problem.unwrap_or_default());
             read.ok()
         };
         let (roots, own, key) = (file("ALTAIR_CA"), file("ALTAIR_CERT"), file("ALTAIR_KEY"));
-        check.that(
-            own.is_some() == key.is_some(),
-            "ALTAIR_CERT",
-            "a certificate and ALTAIR_KEY belong together",
-        );
+        check.that(own.is_some() == key.is_some(), "ALTAIR_CERT", "must be set together with ALTAIR_KEY");
         let is_wanted = text("ALTAIR_TLS").is_some_and(|text| text == "true" || text == "1");
         let login = match (text("ALTAIR_TOKEN"), text("ALTAIR_USER")) {
             (Some(token), _) => Some(Login::token(token)),
             (None, Some(user)) => {
                 let password = text("ALTAIR_PASSWORD");
-                check.that(password.is_some(), "ALTAIR_PASSWORD", "the user has no password here");
+                check.that(password.is_some(), "ALTAIR_PASSWORD", "must be set when ALTAIR_USER is set");
                 Some(Login::password(user, password.unwrap_or_default()))
             }
             (None, None) => None,
@@ -236,7 +235,7 @@ impl ClientConfig {
         check.that(
             !self.bootstrap.is_empty(),
             "bootstrap",
-            "no address of a broker is given, such as 127.0.0.1:7400",
+            "at least one broker address is required, such as 127.0.0.1:7400",
         );
         for address in &self.bootstrap {
             check.that(is_address(address), "bootstrap", &format!("`{address}` is not host:port"));
@@ -362,7 +361,8 @@ impl ProducerConfig {
         check.that(
             self.idempotent != Some(true) || self.acks == Acks::All,
             "idempotent",
-            "needs acks=all: the weaker levels are answered before duplicates are known",
+            "requires acks=all: the other levels are acknowledged before the broker checks for \
+                 duplicates",
         );
         self.check_ranges(&mut check);
         check.that(

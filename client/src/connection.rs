@@ -223,7 +223,7 @@ impl Connections {
                 // next attempt.
                 self.give_up(address, generation);
                 self.distrust(address);
-                let message = format!("broker {address} did not answer within {} ms", timeout.as_millis());
+                let message = format!("broker {address} did not respond within {} ms", timeout.as_millis());
                 Err(CallFailure::unknown(ApiError::new(ErrorCode::OutcomeUnknown, message)))
             }
         }
@@ -270,7 +270,7 @@ pub(crate) fn failure_of(status: &Status, address: &str) -> CallFailure {
                 ApiError::new(ErrorCode::ConnectionLost, format!("lost the connection to broker {address}"))
                     .reason(status.message());
         } else {
-            error = error.reason(format!("answered by broker {address}"));
+            error = error.reason(format!("returned by broker {address}"));
         }
     }
     // If an answer is too large to be read, the call has already had its effect.
@@ -301,7 +301,7 @@ fn open(config: &ClientConfig, sessions: &Sessions, address: &str) -> Opening {
     let address = address.to_owned();
     async move {
         let endpoint = endpoint.map_err(|reason| {
-            ApiError::new(ErrorCode::ConnectionFailed, format!("`{address}` is not an address"))
+            ApiError::new(ErrorCode::ConnectionFailed, format!("invalid broker address `{address}`"))
                 .reason(reason)
         })?;
         let target = address.clone();
@@ -316,13 +316,13 @@ fn open(config: &ClientConfig, sessions: &Sessions, address: &str) -> Opening {
         let channel = match tokio::time::timeout(timeout, endpoint.connect_with_connector(connector)).await {
             Ok(Ok(channel)) => channel,
             Ok(Err(error)) => return Err(failed(root_cause(&error))),
-            Err(_elapsed) => return Err(failed(format!("no answer within {} ms", timeout.as_millis()))),
+            Err(_elapsed) => return Err(failed(format!("no response within {} ms", timeout.as_millis()))),
         };
         // Brokers take their time for who was wrong before.
         match tokio::time::timeout(patience, sessions.get(&channel, own.login())).await {
             Ok(session) => Ok((channel, session?)),
             Err(_elapsed) => {
-                Err(failed(format!("no answer to the login within {} ms", patience.as_millis())))
+                Err(failed(format!("no response to the login request within {} ms", patience.as_millis())))
             }
         }
     }
@@ -378,7 +378,7 @@ mod tests {
         connections.distrust("a");
         assert_eq!(order(), "bca");
         connections.distrust("b");
-        assert_eq!(order(), "cab", "the one that failed last comes last");
+        assert_eq!(order(), "cab", "the most recently failed address is tried last");
         connections.trust("a");
         assert_eq!(order(), "acb");
     }

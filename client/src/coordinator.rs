@@ -62,7 +62,7 @@ mod tests {
         coordinator.learn(Some(1));
         assert_eq!(coordinator.broker(now), None);
         coordinator.learn(Some(2));
-        assert_eq!(coordinator.broker(now), Some(2), "its successor is asked at once");
+        assert_eq!(coordinator.broker(now), Some(2), "a new coordinator is used immediately");
         coordinator.learn(Some(1));
         assert_eq!(coordinator.broker(now), None);
         assert_eq!(coordinator.broker(now + SHUNNED_FOR), Some(1));

@@ -62,7 +62,7 @@ pub enum SendError {
         waited_ms: u64,
     },
     /// The record alone exceeds what a request may hold.
-    #[error("the record takes {bytes} bytes, the limit is {limit}")]
+    #[error("record size of {bytes} bytes exceeds the limit of {limit} bytes")]
     RecordTooLarge {
         /// Size of the record as encoded, at most.
         bytes: usize,

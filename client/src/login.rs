@@ -81,7 +81,8 @@ impl Interceptor for Identity {
 impl Identity {
     fn bearer(token: &str) -> Result<Self, ApiError> {
         let value = MetadataValue::try_from(format!("Bearer {token}"));
-        let mut value = value.map_err(|_| failed("the token has signs that no header can have"))?;
+        let mut value = value
+            .map_err(|_| failed("the token contains characters that are not allowed in an HTTP header"))?;
         value.set_sensitive(true);
         Ok(Self(Some(value)))
     }
@@ -148,7 +149,11 @@ async fn log_in(
     Password { user, password, salted }: &Password,
 ) -> Result<Session, ApiError> {
     let mut security = SecurityClient::new(channel.clone());
-    let random = || SysRng.try_next_u64().map_err(|_| failed("this machine has no random numbers"));
+    let random = || {
+        SysRng
+            .try_next_u64()
+            .map_err(|_| failed("the operating system's random number generator is unavailable"))
+    };
     let nonce = format!("{:016x}{:016x}", random()?, random()?);
     let login = scram::Login::new(HASH, user, password, &nonce);
     let first = pb::LoginRequest {
@@ -170,7 +175,7 @@ async fn log_in(
     let last = pb::LoginRequest { last, ..first };
     let answer = security.login(last).await.map_err(|status| ApiError::from_status(&status))?.into_inner();
     if answer.message != expected {
-        return Err(failed("the broker does not know the password: it is not who it says"));
+        return Err(failed("invalid SCRAM server signature: the broker could not prove its identity"));
     }
     // Clocks of brokers and clients may differ, so the session's own time counts from now.
     let until = Instant::now() + SESSION.saturating_sub(RENEWED_BEFORE);

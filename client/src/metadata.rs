@@ -166,7 +166,7 @@ impl Metadata {
             // than the timeout.
             Err(_elapsed) => Err(self.published.borrow().failure.clone().map_or_else(
                 || {
-                    let why = "no broker answered a metadata request in time";
+                    let why = "timed out waiting for a broker to respond to a metadata request";
                     ClientError::Failed(ApiError::new(ErrorCode::ConnectionFailed, why))
                 },
                 Into::into,
@@ -196,7 +196,7 @@ impl Metadata {
 
     /// Why [`look`](Self::look) found no such topic: there is none, or the last broker could not tell.
     pub(crate) fn not_found(&self, topic: &str) -> ClientError {
-        let unknown = || ApiError::new(ErrorCode::UnknownTopic, format!("there is no topic \"{topic}\""));
+        let unknown = || ApiError::new(ErrorCode::UnknownTopic, format!("topic \"{topic}\" does not exist"));
         ClientError::Failed(self.view().doubt(topic).unwrap_or_else(unknown))
     }
 

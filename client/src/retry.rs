@@ -116,18 +116,18 @@ mod tests {
 
     #[test]
     fn a_question_without_an_answer_has_no_unknown_outcome() {
-        let silent = ApiError::new(ErrorCode::OutcomeUnknown, "broker a:1 did not answer").retry_after_ms(7);
+        let silent = ApiError::new(ErrorCode::OutcomeUnknown, "broker a:1 did not respond").retry_after_ms(7);
         let told = unanswered(silent.clone());
         assert_eq!((told.code, &told.message), (ErrorCode::Unavailable, &silent.message));
         assert!(told.retriable() && told.definite());
-        let refused = ApiError::new(ErrorCode::UnknownTopic, "there is none");
+        let refused = ApiError::new(ErrorCode::UnknownTopic, "topic does not exist");
         assert_eq!(unanswered(refused.clone()), refused);
     }
 
     #[test]
     fn a_change_without_an_answer_has_an_unknown_outcome() {
         let silent =
-            CallFailure::unknown(ApiError::new(ErrorCode::OutcomeUnknown, "broker a:1 did not answer"));
+            CallFailure::unknown(ApiError::new(ErrorCode::OutcomeUnknown, "broker a:1 did not respond"));
         assert!(told(silent.clone(), Repeat::Always).definite);
         for change in [Repeat::Idempotent, Repeat::IfDefinite] {
             assert!(!told(silent.clone(), change).definite, "{change:?}");
@@ -139,8 +139,8 @@ mod tests {
         let config = RetryConfig::default();
         let deadline = Instant::now() + Duration::from_secs(60);
         let silent =
-            CallFailure::unknown(ApiError::new(ErrorCode::OutcomeUnknown, "broker a:1 did not answer"));
-        let refused = CallFailure::definite(ApiError::new(ErrorCode::UnknownTopic, "there is none"));
+            CallFailure::unknown(ApiError::new(ErrorCode::OutcomeUnknown, "broker a:1 did not respond"));
+        let refused = CallFailure::definite(ApiError::new(ErrorCode::UnknownTopic, "topic does not exist"));
         let answers = [silent, refused.clone()];
         for (first, definite) in [(0, false), (1, true)] {
             let call = |attempt: u32| {
@@ -163,7 +163,7 @@ mod tests {
             } else {
                 ErrorCode::NotEnoughBrokers
             };
-            Err::<(), _>(CallFailure::definite(ApiError::new(code, "the topic wants 5 replicas")))
+            Err::<(), _>(CallFailure::definite(ApiError::new(code, "the topic requires 5 replicas")))
         };
         let deadline = begun + Duration::from_secs(60);
         let random = Random::new(Some(1));

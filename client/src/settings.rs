@@ -169,9 +169,9 @@ fn unknown(wanted: &str) -> String {
         .min_by_key(|(distance, _)| *distance);
     match nearest {
         Some((distance, [name, ..])) if distance <= 3 || distance * 3 <= wanted.len() => {
-            format!("no such setting; did you mean `{name}`?")
+            format!("unknown setting; did you mean `{name}`?")
         }
-        _ => "no such setting".to_owned(),
+        _ => "unknown setting".to_owned(),
     }
 }
 
@@ -185,7 +185,7 @@ fn put<T: FromStr>(field: &mut T, value: &str) -> Result<(), String> {
             *field = parsed;
             Ok(())
         }
-        Err(_) => Err(format!("`{value}` is not a {}", std::any::type_name::<T>())),
+        Err(_) => Err(format!("`{value}` is not a valid {}", std::any::type_name::<T>())),
     }
 }
 

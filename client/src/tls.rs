@@ -24,7 +24,7 @@ pub struct Tls {
 
 impl fmt::Debug for Tls {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Tls(own roots: {}, own certificate: {})", self.roots.is_some(), self.own.is_some())
+        write!(f, "Tls(custom CA: {}, client certificate: {})", self.roots.is_some(), self.own.is_some())
     }
 }
 
@@ -51,12 +51,12 @@ impl Tls {
         let wrong = |what: &str| io::Error::new(io::ErrorKind::InvalidInput, what.to_owned());
         let certificates = |pem: &[u8]| CertificateDer::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>();
         let trusted = match &self.roots {
-            Some(pem) => certificates(pem).map_err(|_| wrong("the trusted certificates are no PEM"))?,
+            Some(pem) => certificates(pem).map_err(|_| wrong("the CA certificates are not valid PEM"))?,
             None => rustls_native_certs::load_native_certs().certs,
         };
         let mut roots = RootCertStore::empty();
         if roots.add_parsable_certificates(trusted).0 == 0 {
-            return Err(wrong("no certificate authority is trusted: name that of the cluster"));
+            return Err(wrong("no trusted certificate authority: provide the cluster's CA certificate"));
         }
         let config = ClientConfig::builder_with_provider(Arc::new(default_provider()))
             .with_safe_default_protocol_versions()
@@ -65,8 +65,10 @@ impl Tls {
         let mut config = match &self.own {
             None => config.with_no_client_auth(),
             Some((certificate, key)) => {
-                let chain = certificates(certificate).map_err(|_| wrong("the own certificate is no PEM"))?;
-                let key = PrivateKeyDer::from_pem_slice(key).map_err(|_| wrong("the own key is no PEM"))?;
+                let chain = certificates(certificate)
+                    .map_err(|_| wrong("the client certificate is not valid PEM"))?;
+                let key = PrivateKeyDer::from_pem_slice(key)
+                    .map_err(|_| wrong("the client key is not valid PEM"))?;
                 config.with_client_auth_cert(chain, key).map_err(io::Error::other)?
             }
         };

@@ -94,13 +94,13 @@ impl Transfers {
             return Ok(0);
         }
         let end = Instant::now() + patience;
-        let mut found = Err("nothing was read".to_owned());
+        let mut found = Err("no records were read".to_owned());
         while found.is_err() && Instant::now() < end {
             let _ = self.live(config, end.min(Instant::now() + LIVES)).await;
             found = match timeout(patience, read(config)).await {
                 Ok(Ok([orders, debits, credits])) => self.compare(&orders, [debits, credits]),
-                Ok(Err(error)) => Err(format!("transfers cannot be read at the end: {error}")),
-                Err(_) => Err("the end of the transfers never comes".to_owned()),
+                Ok(Err(error)) => Err(format!("final read of the transfers failed: {error}")),
+                Err(_) => Err("final read of the transfers timed out".to_owned()),
             };
         }
         found
@@ -169,15 +169,16 @@ impl Transfers {
         let ordered = sorted(orders);
         for (side, (now, seen)) in accounts.iter().zip(&self.lock().seen).enumerate() {
             if let Some(odd) = seen.iter().find(|(offset, value)| now.get(offset) != Some(value)) {
-                return Err(format!("{ACCOUNTS}/{side}: somebody saw {odd:?}, which does not count"));
+                return Err(format!("{ACCOUNTS}/{side}: a consumer observed uncommitted record {odd:?}"));
             }
             let made = sorted(now);
             if made != ordered {
                 let (few, many) = (made.len(), ordered.len());
                 let odd = made.iter().zip(&ordered).find(|(made, ordered)| made != ordered);
-                let odd = odd
-                    .map_or("the last ones are missing".to_owned(), |pair| format!("{pair:?} are no pair"));
-                return Err(format!("{ACCOUNTS}/{side} has {few} transfers of {many}: {odd}"));
+                let odd = odd.map_or("the last records are missing".to_owned(), |pair| {
+                    format!("first mismatch (actual, expected): {pair:?}")
+                });
+                return Err(format!("{ACCOUNTS}/{side} has {few} transfers, expected {many}: {odd}"));
             }
         }
         Ok(ordered.len())

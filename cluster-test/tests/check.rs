@@ -1,7 +1,7 @@
 //! The program `check`: histories of a model cluster in files, broken in every way that it detects, and
 //! invalid files.
 
-#![expect(clippy::unwrap_used, reason = "helpers of tests: a failure there fails the test")]
+#![expect(clippy::unwrap_used, reason = "test helpers may panic to fail the test")]
 
 #[path = "../../verify/tests/planted/mod.rs"]
 mod planted;
@@ -65,9 +65,9 @@ fn clean_histories_end_with_0_and_a_report() {
         assert!(said.starts_with("verdict      clean: nothing acknowledged is lost"), "{said}");
         let json = json(&output);
         assert_eq!((&json["verdict"], &json["violations"]), (&"clean".into(), &0.into()));
-        assert!(json["lines"].as_u64().unwrap() >= events, "{json} of {events} lines");
+        assert!(json["lines"].as_u64().unwrap() >= events, "expected at least {events} lines: {json}");
     }
-    assert!(merged > 5, "only {merged} of these runs had several files");
+    assert!(merged > 5, "only {merged} runs had more than one history file");
 }
 
 #[test]
@@ -75,7 +75,8 @@ fn every_planted_anomaly_is_found_in_files_too() {
     for (way, (name, anomaly)) in planted::ways().into_iter().enumerate() {
         let dir = tempfile::tempdir().unwrap();
         let broken = (0..SEEDS).find_map(|seed| planted::broken(way, seed, STEPS));
-        keep(broken.unwrap_or_else(|| panic!("no history has a place for: {name}")), dir.path()).unwrap();
+        keep(broken.unwrap_or_else(|| panic!("no history is suitable for injecting: {name}")), dir.path())
+            .unwrap();
         let output = check(&[dir.path()]);
         let said = text(&output.stdout);
         assert_eq!(output.status.code(), Some(1), "{name}: {said}{}", text(&output.stderr));
@@ -83,7 +84,7 @@ fn every_planted_anomaly_is_found_in_files_too() {
         assert!(json["findings"][anomaly.name()].as_u64() > Some(0), "{name}: {json}");
         assert!(said.starts_with("verdict      VIOLATED, "), "{name}: {said}");
         assert!(said.contains(&format!("\n{anomaly}: {}\n", anomaly.meaning())), "{name}: {said}");
-        assert!(said.lines().count() < 60, "{name}: more than a screen: {said}");
+        assert!(said.lines().count() < 60, "{name}: the report is longer than one screen: {said}");
     }
 }
 
@@ -125,7 +126,7 @@ fn first(lines: &[String], parts: &[&str]) -> usize {
 
 const SPOILT: &[Spoilt] = &[
     (
-        "a call that never began",
+        "missing invocation",
         |mut all| {
             all.remove(first(&all, &["\"e\":\"invoke\""]));
             lines(&all)
@@ -133,7 +134,7 @@ const SPOILT: &[Spoilt] = &[
         "lines are missing",
     ),
     (
-        "an outcome taken away",
+        "missing outcome",
         |mut all| {
             all.remove(first(&all, &["\"e\":\"ok\""]));
             lines(&all)
@@ -141,26 +142,26 @@ const SPOILT: &[Spoilt] = &[
         "lines are missing",
     ),
     (
-        "a last line cut off",
+        "truncated last line",
         |all| {
             let whole = lines(&all);
             whole[..whole.len() - 5].to_owned()
         },
         "delete that line",
     ),
-    ("the first lines cut off", |all| lines(&all[5..]), "the beginning is missing"),
+    ("missing first lines", |all| lines(&all[5..]), "the beginning is missing"),
     (
-        "another version",
+        "unsupported version",
         |all| lines(&all).replacen("\"version\":1", "\"version\":99", 1),
         "check it with the version of Altair that recorded it",
     ),
     (
-        "an operation that nobody knows",
+        "unknown operation",
         |all| lines(&all).replacen("\"op\":\"poll\"", "\"op\":\"dance\"", 1),
         "unknown variant `dance`",
     ),
     (
-        "an id given twice",
+        "duplicate call ID",
         |mut all| {
             let at = first(&all, &["\"e\":\"invoke\"", "\"id\":3,"]);
             all[at] = all[at].replacen("\"id\":3,", "\"id\":2,", 1);
@@ -169,7 +170,7 @@ const SPOILT: &[Spoilt] = &[
         "call #2 begins where call #3 is due",
     ),
     (
-        "a second outcome",
+        "duplicate outcome",
         |mut all| {
             let at = first(&all, &["\"e\":\"ok\""]);
             all.insert(at, all[at].clone());
@@ -178,7 +179,7 @@ const SPOILT: &[Spoilt] = &[
         "a second outcome",
     ),
     (
-        "time that goes back",
+        "decreasing timestamps",
         |mut all| {
             let (early, late) = (all[3].clone(), all.len() - 2);
             all[late] = early;
@@ -186,8 +187,8 @@ const SPOILT: &[Spoilt] = &[
         },
         "time goes back",
     ),
-    ("no history at all", |_| "hello\n".to_owned(), "expected value"),
-    ("an empty file", |_| String::new(), "no line at all"),
+    ("not a history file", |_| "hello\n".to_owned(), "expected value"),
+    ("empty file", |_| String::new(), "no line at all"),
 ];
 
 #[test]

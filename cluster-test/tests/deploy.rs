@@ -1,6 +1,6 @@
 //! What people need to watch and to deploy brokers: each file of `deploy/` is read by the program that it is written for.
 
-#![expect(clippy::unwrap_used, reason = "tests: what cannot be is a failure")]
+#![expect(clippy::unwrap_used, reason = "test helpers may panic to fail the test")]
 
 #[path = "deploy/dashboards.rs"]
 mod dashboards;

@@ -187,7 +187,7 @@ fn crates_depend_downwards_only() {
             }
         }
     }
-    assert!(wrong.is_empty(), "crates that import upwards or sideways: {wrong:#?}");
+    assert!(wrong.is_empty(), "crates with disallowed dependencies: {wrong:#?}");
 }
 
 #[test]
@@ -206,7 +206,7 @@ fn modules_import_downwards_only() {
         }
     }
     wrong.dedup();
-    assert!(wrong.is_empty(), "modules that import upwards or sideways: {wrong:#?}");
+    assert!(wrong.is_empty(), "modules with disallowed imports: {wrong:#?}");
 }
 
 #[test]
@@ -218,7 +218,7 @@ fn the_cli_opens_data_directories_in_log_commands_only() {
             wrong.push(source.path.clone());
         }
     }
-    assert!(wrong.is_empty(), "only cli/src/command/log.rs reads data directories: {wrong:#?}");
+    assert!(wrong.is_empty(), "only cli/src/command/log.rs may read data directories: {wrong:#?}");
 }
 
 #[test]
@@ -229,7 +229,7 @@ fn confined_crates_stay_where_they_are() {
             let at_home = places.iter().any(|place| source.path.starts_with(place));
             let is_this_test = source.path.starts_with("cluster-test/tests/tidy");
             if !at_home && !is_this_test && names_crate(&source, name) {
-                wrong.push(format!("{} names {name}", source.path));
+                wrong.push(format!("{} uses {name}", source.path));
             }
         }
     }
@@ -244,13 +244,13 @@ fn files_clocks_and_tasks_go_through_their_seam() {
         let in_tests = source.path.contains("/tests/") || source.path.contains("/benches/");
         let code = source.code();
         if !outside && !in_tests && code.contains("std::fs") {
-            wrong.push(format!("{}: std::fs, go through disk::Disk", source.path));
+            wrong.push(format!("{}: use disk::Disk instead of std::fs", source.path));
         }
         let is_seam = source.path.starts_with("broker/engine/src/runtime/");
         if !in_tests && !is_seam {
             for (word, instead) in [("thread_rng(", "runtime::Random"), ("Uuid::new_v4", "runtime::Random")] {
                 if code.contains(word) {
-                    wrong.push(format!("{}: {word}, use {instead}", source.path));
+                    wrong.push(format!("{}: use {instead} instead of {word}", source.path));
                 }
             }
         }
@@ -266,7 +266,7 @@ fn files_stay_short_enough_to_read() {
         let bound = if source.path.ends_with("/main.rs") { MAIN_LINES_MAX } else { FILE_LINES_MAX };
         let is_test = source.path.contains("/tests/") || source.path.ends_with("tests.rs");
         if lines > bound && !is_test {
-            wrong.push(format!("{}: {lines} lines, at most {bound}", source.path));
+            wrong.push(format!("{}: {lines} lines exceed the limit of {bound}", source.path));
         }
     }
     assert!(wrong.is_empty(), "{wrong:#?}");
@@ -318,7 +318,10 @@ fn texts_for_every_client_name_no_command_line() {
             wrong.extend(lines.map(|line| format!("{}: {}", source.path, line.trim())));
         }
     }
-    assert!(wrong.is_empty(), "say it in words that fit every client: {wrong:#?}");
+    assert!(
+        wrong.is_empty(),
+        "these messages reach all clients and must not mention the CLI or its flags: {wrong:#?}"
+    );
 }
 
 #[test]
@@ -330,7 +333,7 @@ fn every_module_says_what_it_is() {
             wrong.push(source.path);
         }
     }
-    assert!(wrong.is_empty(), "no module doc at the top of {wrong:#?}");
+    assert!(wrong.is_empty(), "missing module doc comment in {wrong:#?}");
 }
 
 #[test]
@@ -345,7 +348,7 @@ fn links_in_the_docs_lead_somewhere() {
             }
         }
     }
-    assert!(wrong.is_empty(), "links to nothing: {wrong:#?}");
+    assert!(wrong.is_empty(), "broken links: {wrong:#?}");
 }
 
 #[test]
@@ -360,7 +363,7 @@ fn every_dependency_has_a_reason_in_the_docs() {
             wrong.push(name.trim().to_owned());
         }
     }
-    assert!(wrong.is_empty(), "no line in docs/dependencies.md for {wrong:#?}");
+    assert!(wrong.is_empty(), "docs/dependencies.md has no entry for {wrong:#?}");
 }
 
 /// Names under `[dependencies]` and `[build-dependencies]` of a manifest.

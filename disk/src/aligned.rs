@@ -21,7 +21,7 @@ impl AlignedBuf {
     pub fn with_capacity(capacity: usize) -> Self {
         let storage = vec![0; capacity.saturating_add(DIRECT_ALIGN)];
         let start = storage.as_ptr().align_offset(DIRECT_ALIGN);
-        assert!(start < DIRECT_ALIGN, "a byte pointer can always be aligned");
+        assert!(start < DIRECT_ALIGN, "a byte pointer must be alignable");
         Self { storage, start, len: 0, capacity }
     }
 
@@ -104,7 +104,7 @@ impl AlignedBuf {
         grown.storage[grown.start..grown.start + self.len].copy_from_slice(self.as_slice());
         grown.len = self.len;
         *self = grown;
-        assert!(wanted <= self.capacity, "what is appended next fits");
+        assert!(wanted <= self.capacity, "the grown buffer must have the required capacity");
     }
 }
 

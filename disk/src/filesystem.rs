@@ -8,11 +8,11 @@ use crate::{Disk, OpenOptions, Result};
 ///
 /// Numbers: linux/magic.h, and the sources of ZFS, bcachefs, Lustre and VirtualBox.
 pub(crate) fn peculiarity(magic: u64) -> Option<&'static str> {
-    const COPY_ON_WRITE: &str = "it copies on write, so the write-ahead log needs new room for each round and waits when there is \
-                                 none; keep snapshots of it short-lived";
-    const NETWORK: &str = "it is on the network: that two hosts do not use one data directory is not certain, and each \
-                           acknowledgement waits for its server";
-    const NO_LINKS: &str = "it has no hard links, so large batches are written twice";
+    const COPY_ON_WRITE: &str = "the filesystem is copy-on-write, so the write-ahead log needs free space each time it reuses a \
+         file and stalls when there is none; keep filesystem snapshots short-lived";
+    const NETWORK: &str = "the filesystem is on the network, so two hosts may not be prevented from using the same data \
+         directory, and every acknowledgement waits for the file server";
+    const NO_LINKS: &str = "the filesystem does not support hard links, so large batches are written twice";
     match magic {
         0x9123_683e | 0x2fc1_2fc1 | 0xca45_1a4e => Some(COPY_ON_WRITE),
         0x6969 | 0x0bd0_0bd0 | 0x517b | 0xff53_4d42 | 0xfe53_4d42 => Some(NETWORK),

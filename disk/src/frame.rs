@@ -31,7 +31,7 @@ pub enum FrameError {
         path: PathBuf,
     },
     /// The file is not what was written.
-    #[error("{path} is damaged: {what}")]
+    #[error("{path} is corrupt: {what}")]
     Damaged {
         /// The file.
         path: PathBuf,
@@ -39,7 +39,7 @@ pub enum FrameError {
         what: &'static str,
     },
     /// The disk failed.
-    #[error("using a framed file")]
+    #[error("failed to access framed file")]
     Disk(#[source] DiskError),
 }
 
@@ -53,7 +53,11 @@ pub fn encode(magic: [u8; 8], version: u16, payload: &[u8]) -> Vec<u8> {
     bytes.extend_from_slice(&[0; 4]);
     bytes.extend_from_slice(&(payload.len() as u64).to_le_bytes());
     bytes.extend_from_slice(payload);
-    assert_eq!(bytes.len(), FRAME_HEADER_LEN + payload.len(), "the payload follows the header");
+    assert_eq!(
+        bytes.len(),
+        FRAME_HEADER_LEN + payload.len(),
+        "the frame must consist of exactly the header and the payload"
+    );
     let crc = checksum(&bytes);
     bytes[12..16].copy_from_slice(&crc.to_le_bytes());
     bytes
@@ -64,19 +68,20 @@ pub fn encode(magic: [u8; 8], version: u16, payload: &[u8]) -> Vec<u8> {
 /// # Errors
 /// The name of the check that failed.
 pub fn decode(bytes: &[u8], magic: [u8; 8]) -> Result<(u16, &[u8]), &'static str> {
-    let (header, payload) = bytes.split_first_chunk::<FRAME_HEADER_LEN>().ok_or("shorter than its header")?;
+    let (header, payload) =
+        bytes.split_first_chunk::<FRAME_HEADER_LEN>().ok_or("file is shorter than its header")?;
     let [m0, m1, m2, m3, m4, m5, m6, m7, v0, v1, h0, h1, c0, c1, c2, c3, length @ ..] = *header;
     if [m0, m1, m2, m3, m4, m5, m6, m7] != magic {
-        return Err("wrong magic");
+        return Err("invalid magic bytes");
     }
     if u16::from_le_bytes([h0, h1]) != HEADER_LEN_FIELD {
-        return Err("wrong header length");
+        return Err("invalid header length");
     }
     if u64::from_le_bytes(length) != payload.len() as u64 {
-        return Err("length does not match");
+        return Err("payload length mismatch");
     }
     if u32::from_le_bytes([c0, c1, c2, c3]) != checksum(bytes) {
-        return Err("checksum does not match");
+        return Err("checksum mismatch");
     }
     Ok((u16::from_le_bytes([v0, v1]), payload))
 }
@@ -97,7 +102,11 @@ pub fn write_framed(
     let file = disk.open(&temporary, OpenOptions { create: true, write: true, ..OpenOptions::default() })?;
     file.set_len(0)?;
     let bytes = encode(magic, version, payload);
-    debug_assert_eq!(decode(&bytes, magic), Ok((version, payload)), "the next start reads what is written");
+    debug_assert_eq!(
+        decode(&bytes, magic),
+        Ok((version, payload)),
+        "the encoded frame must decode to the same payload"
+    );
     file.write_at(&bytes, 0)?;
     file.sync_data()?;
     drop(file);
@@ -116,7 +125,7 @@ pub fn read_framed(disk: &dyn Disk, path: &Path, magic: [u8; 8]) -> Result<(u16,
         other => FrameError::Disk(other),
     })?;
     let len = file.len().map_err(FrameError::Disk)?;
-    let len = usize::try_from(len).map_err(|_| damaged("larger than memory"))?;
+    let len = usize::try_from(len).map_err(|_| damaged("file is too large to load into memory"))?;
     let mut bytes = vec![0; len];
     file.read_exact_at(&mut bytes, 0).map_err(FrameError::Disk)?;
     let (version, payload) = decode(&bytes, magic).map_err(damaged)?;

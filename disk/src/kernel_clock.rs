@@ -18,7 +18,7 @@ pub struct KernelClock {
 /// The operating system's: some sandboxes refuse the question.
 pub fn kernel_clock() -> io::Result<KernelClock> {
     // SAFETY: the structure consists of integers, for which zeros are values; no mode is set, so nothing is to be changed.
-    #[expect(unsafe_code, reason = "a system call that no safe crate offers")]
+    #[expect(unsafe_code, reason = "no crate offers a safe wrapper for this system call")]
     let (state, asked) = unsafe {
         let mut asked: libc::timex = std::mem::zeroed();
         (libc::adjtimex(&raw mut asked), asked)

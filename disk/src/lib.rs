@@ -55,7 +55,8 @@ pub struct OpenOptions {
 
 /// Alignment in bytes of buffers, offsets and lengths of direct I/O.
 pub const DIRECT_ALIGN: usize = 4096;
-const _: () = assert!(DIRECT_ALIGN.is_power_of_two(), "blocks of any device divide it");
+const _: () =
+    assert!(DIRECT_ALIGN.is_power_of_two(), "the alignment must be a multiple of every device block size");
 
 /// One entry of a directory.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -91,7 +92,7 @@ pub enum DiskError {
         path: PathBuf,
     },
     /// The process has reached its limit of open files.
-    #[error("too many open files: {path} cannot be opened, the limit is {limit} (ulimit -n)")]
+    #[error("too many open files: cannot open {path}, the limit is {limit} (ulimit -n)")]
     TooManyOpen {
         /// The file or directory.
         path: PathBuf,
@@ -105,7 +106,7 @@ pub enum DiskError {
         path: PathBuf,
     },
     /// `create_new` found an existing file.
-    #[error("{path} exists already")]
+    #[error("{path} already exists")]
     AlreadyExists {
         /// The file.
         path: PathBuf,
@@ -118,7 +119,8 @@ pub enum DiskError {
     },
     /// The filesystem has no locks, so nothing keeps two processes from using one directory.
     #[error(
-        "the filesystem of {path} locks no files: mount it with locks (Lustre: -o flock), or use another one"
+        "the filesystem of {path} does not support file locks: mount it with locking enabled (Lustre: \
+             -o flock), or use another filesystem"
     )]
     LockRefused {
         /// The lock file.
@@ -128,13 +130,15 @@ pub enum DiskError {
         source: std::io::Error,
     },
     /// The filesystem refuses direct I/O.
-    #[error("the filesystem of {path} refuses direct I/O")]
+    #[error("the filesystem of {path} does not support direct I/O")]
     DirectRefused {
         /// The file.
         path: PathBuf,
     },
     /// The file has fewer bytes than requested.
-    #[error("{path} ends at {len}, wanted {wanted} bytes at {offset}")]
+    #[error(
+        "short read from {path}: requested {wanted} bytes at offset {offset}, but the file ends at {len}"
+    )]
     ShortRead {
         /// The file.
         path: PathBuf,

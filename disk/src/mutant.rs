@@ -140,73 +140,74 @@ pub const ALL: &[Description] = &[
     describe(
         Mutant::AckBeforeFsync,
         "ack-before-fsync",
-        "the write-ahead log answers first and syncs before its next write",
+        "the write-ahead log acknowledges a write first and only syncs it before the next write",
         "I2 ack before fsync",
     ),
     describe(
         Mutant::SkipFsync,
         "skip-fsync",
-        "every 64th write of the write-ahead log is answered without an fsync",
+        "every 64th write to the write-ahead log is acknowledged without an fsync",
         "I2 ack before fsync",
     ),
     describe(
         Mutant::VoteNotPersisted,
         "vote-not-persisted",
-        "a vote is answered without a frame in the write-ahead log",
+        "a vote is granted without being written to the write-ahead log",
         "I2 two votes in one term",
     ),
     describe(
         Mutant::TruncateNotPersisted,
         "truncate-not-persisted",
         "neither a truncation nor the append after it removes entries when the log is replayed",
-        "I2 truncated entries come back",
+        "I2 truncated entries reappear",
     ),
     describe(
         Mutant::CommittedTooFar,
         "committed-too-far",
-        "the committed position that a restart applies up to is the last entry of the log",
+        "after a restart, entries are applied up to the last entry of the log instead of the commit \
+             index",
         "I9 uncommitted entries applied",
     ),
     describe(
         Mutant::BadCrcAccepted,
         "bad-crc-accepted",
-        "recovery of the write-ahead log takes frames whose body fails its checksum",
-        "I4 damage accepted",
+        "WAL recovery accepts frames whose body fails its checksum",
+        "I4 corruption accepted",
     ),
     describe(
         Mutant::DamageAsTornTail,
         "damage-as-torn-tail",
-        "damage in the newest file of the write-ahead log cuts the log there without a word",
-        "I4 durable entries forgotten",
+        "corruption in the newest WAL file silently truncates the log",
+        "I4 durable entries lost",
     ),
     describe(
         Mutant::FsyncErrorRetried,
         "fsync-error-retried",
-        "a failed fsync of the write-ahead log is tried once more and believed",
+        "a failed WAL fsync is retried once and the result is trusted",
         "I3 fsync retried",
     ),
     describe(
         Mutant::PurgeOneTooFar,
         "purge-one-too-far",
-        "a purge takes the first entry that the state on disk does not cover",
+        "a purge removes the first entry that the persisted state does not cover",
         "I7 purge beyond the snapshot",
     ),
     describe(
         Mutant::WalReleasedEarly,
         "wal-released-early",
-        "the oldest file of the write-ahead log that is needed is released",
+        "the oldest WAL file that is still needed is released",
         "I7 log released before it is covered",
     ),
     describe(
         Mutant::ResumeAsLeader,
         "resume-as-leader",
-        "a leader that restarts leads on in its old term",
+        "a restarted leader continues to lead in its old term",
         "I9 no election after a restart",
     ),
     describe(
         Mutant::ApplyBeforeCommit,
         "apply-before-commit",
-        "a follower takes the last entry of each request as committed",
+        "a follower treats the last entry of each request as committed",
         "I5 apply before commit",
     ),
     describe(
@@ -218,32 +219,33 @@ pub const ALL: &[Description] = &[
     describe(
         Mutant::ProducersNotInSnapshot,
         "producers-not-in-snapshot",
-        "state files and snapshots leave the producers out",
+        "state files and snapshots omit the producer state",
         "I7 producer state lost",
     ),
     describe(
         Mutant::CheckpointBeforeSegmentSync,
         "checkpoint-before-segment-sync",
-        "checkpoints name segments that were not synced, and the log is purged behind them",
+        "checkpoints reference segments that were not synced, and the Raft log is purged up to them",
         "I7 checkpoint before data",
     ),
     describe(
         Mutant::StaleLeaderReads,
         "stale-leader-reads",
-        "a leader tells the end of its partition without asking a quorum",
+        "a leader reports the end offset of its partition without confirming its leadership with a \
+             quorum",
         "I9 stale read",
     ),
     describe(
         Mutant::IsrIgnoresLag,
         "isr-ignores-lag",
-        "every voter counts as in sync, however far behind or dead",
-        "min.insync.replicas void",
+        "every voter counts as in sync, even if it is lagging or dead",
+        "min.insync.replicas not enforced",
     ),
     describe(
         Mutant::ReplicaIdReused,
         "replica-id-reused",
-        "a broker that comes back without its disk carries on under its old replica ids",
-        "I4 forgotten votes and entries",
+        "a broker that restarts with an empty disk keeps its old replica ids",
+        "I4 lost votes and entries",
     ),
     describe(
         Mutant::DuplicatesAfterFailover,
@@ -254,20 +256,21 @@ pub const ALL: &[Description] = &[
     describe(
         Mutant::AppliedNotAtomic,
         "applied-not-atomic",
-        "the applied position in state files lags one entry behind the data at times",
+        "the applied index in state files sometimes lags one entry behind the data",
         "I7 entries applied twice",
     ),
     describe(
         Mutant::UnknownToldAsFailure,
         "unknown-told-as-failure",
-        "a produce whose outcome is unknown is answered as certainly not written",
-        "C16 definite for unknown",
+        "a produce request with an unknown outcome is reported as definitely not written",
+        "C16 unknown outcome reported as definite",
     ),
     describe(
         Mutant::SequenceGapAccepted,
         "sequence-gap-accepted",
-        "any sequence of a known producer is appended unless it is a remembered one",
-        "C7 reordered or repeated batches",
+        "a batch of a known producer is appended with any sequence number, unless it is a tracked \
+             duplicate",
+        "C7 reordered or duplicated batches",
     ),
     describe(
         Mutant::EpochOfReplica,
@@ -278,168 +281,170 @@ pub const ALL: &[Description] = &[
     describe(
         Mutant::InstallWithoutCheckpoint,
         "install-without-checkpoint",
-        "an installed snapshot is not named by a checkpoint before the log is purged",
-        "I7 installed snapshot forgotten",
+        "the Raft log is purged before a checkpoint references the installed snapshot",
+        "I7 installed snapshot lost",
     ),
     describe(
         Mutant::ProducerIdsReused,
         "producer-ids-reused",
-        "the counter of producer ids does not move",
+        "the producer id counter does not advance",
         "C7 two producers with one id",
     ),
     describe(
         Mutant::OrphanDeleted,
         "orphan-deleted",
-        "a replica whose topic the metadata do not know yet is deleted",
+        "a replica is deleted because its topic is not in the metadata yet",
         "I11 deletion without a command",
     ),
     describe(
         Mutant::LaggingOutOfRange,
         "lagging-out-of-range",
-        "a replica that has not caught up calls an offset out of range",
-        "I5 watermark seen to go back",
+        "a replica that has not caught up reports an offset as out of range",
+        "I5 high watermark appears to move backwards",
     ),
     describe(
         Mutant::GrantBeforeRelease,
         "grant-before-release",
-        "a partition of a group goes to its next member before the one that has it let go",
+        "a partition is assigned to the next group member before the current owner has released it",
         "I12 two owners",
     ),
     describe(
         Mutant::AssignedOneTooFar,
         "assigned-one-too-far",
-        "a member begins one record behind the committed offset",
+        "a group member starts one record past the committed offset",
         "C8 a record skipped",
     ),
     describe(
         Mutant::CommitNotAwaited,
         "commit-not-awaited",
-        "a commit of offsets is answered before it is committed",
+        "an offset commit is acknowledged before Raft has committed it",
         "I12 committed offset lost",
     ),
     describe(
         Mutant::PartitionLeftOut,
         "partition-left-out",
-        "a rebalance leaves the last partition to nobody",
-        "C9 a partition without a reader",
+        "a rebalance leaves the last partition unassigned",
+        "C9 a partition without a consumer",
     ),
     describe(
         Mutant::SessionsNeverEnd,
         "sessions-never-end",
-        "members that are silent keep their partitions for ever",
-        "C9 a partition without a reader",
+        "members that stop sending heartbeats keep their partitions forever",
+        "C9 a partition without a consumer",
     ),
     describe(
         Mutant::ExpelledEarly,
         "expelled-early",
-        "a member that is silent for a fifth of its session is expelled, whatever its lease says",
+        "a member is evicted after a fifth of its session timeout without a heartbeat, regardless of \
+             its lease",
         "I12 two owners",
     ),
     describe(
         Mutant::ExtentsNotSynced,
         "extents-not-synced",
-        "a checkpoint names segments whose places in the write-ahead log's files were not synced",
+        "a checkpoint references segments whose WAL extent tables were not synced",
         "I7 checkpoint before data",
     ),
     describe(
         Mutant::SharedFileRecycled,
         "shared-file-recycled",
-        "the write-ahead log uses a file again that segments have batches in",
+        "the write-ahead log reuses a file while segments still reference batches in it",
         "I7 log released before it is covered",
     ),
     describe(
         Mutant::KeysOvertake,
         "keys-overtake",
-        "a keyed queue hands out the next record of a key before the one before it is done",
-        "queues: order of each key",
+        "a key-ordered queue delivers the next record of a key before the previous one is acknowledged",
+        "queues: per-key ordering",
     ),
     describe(
         Mutant::DoneNotAwaited,
         "done-not-awaited",
-        "a worker is told that its record is done before a majority has it in the ledger",
-        "queues: no record after its confirmed end",
+        "an acknowledgement is confirmed to the worker before a majority has stored it",
+        "queues: no redelivery after a confirmed acknowledgement",
     ),
     describe(
         Mutant::LedgersNotInSnapshot,
         "ledgers-not-in-snapshot",
-        "state files and snapshots of a partition lack the ledgers of its queues",
-        "queues: the ledger survives any broker",
+        "state files and snapshots of a partition omit the ack state of its queues",
+        "queues: the ack state survives the loss of any broker",
     ),
     describe(
         Mutant::DoneOneTooFar,
         "done-one-too-far",
-        "the ledger takes one record more for done than its worker said",
+        "the ack state marks one more record as acknowledged than the worker requested",
         "queues: no record is lost",
     ),
     describe(
         Mutant::LeasesNeverEnd,
         "leases-never-end",
-        "a record whose worker is gone is given to nobody else",
+        "a record whose worker has disappeared is never redelivered",
         "queues: no record is lost",
     ),
     describe(
         Mutant::DeskFromOldLedger,
         "desk-from-old-ledger",
-        "a new leader hands out records before it has applied what the last one confirmed",
-        "queues: no record after its confirmed end",
+        "a new leader delivers records before it has applied the acknowledgements that the previous \
+             leader confirmed",
+        "queues: no redelivery after a confirmed acknowledgement",
     ),
     describe(
         Mutant::PutBackAsDone,
         "put-back-as-done",
-        "a record that its worker gives back counts as done",
+        "a record that its worker releases is treated as acknowledged",
         "queues: no record is lost",
     ),
     describe(
         Mutant::DeadLettersRepeat,
         "dead-letters-repeat",
-        "a dead letter is written again by a leader that finds its record still open",
-        "queues: dead letters once",
+        "a leader that finds a record still pending writes its dead letter again",
+        "queues: each dead letter is written once",
     ),
     describe(
         Mutant::GoneWorkersServed,
         "gone-workers-served",
-        "a worker that hung up is served for as long as it would have waited",
-        "queues: who is gone gets nothing",
+        "a disconnected worker keeps receiving records until its wait time elapses",
+        "queues: no delivery to disconnected workers",
     ),
     describe(
         Mutant::LaterFromLatest,
         "later-from-latest",
-        "a group that reads from the latest record begins so in partitions that come later",
+        "a group that starts from the latest offset also does so in partitions that are added later",
         "C8 a record skipped",
     ),
     describe(
         Mutant::TombstoneEarly,
         "tombstone-early",
-        "compaction removes a deletion in the round that finds it",
-        "I11 a deleted key comes back",
+        "compaction removes a tombstone in the first round that sees it",
+        "I11 a deleted key reappears",
     ),
     describe(
         Mutant::OldestKept,
         "oldest-kept",
-        "of each key compaction keeps the oldest record",
-        "I11 the newest record of a key is gone",
+        "compaction keeps the oldest record of each key",
+        "I11 the newest record of a key is lost",
     ),
     describe(
         Mutant::AbortedSeen,
         "aborted-seen",
-        "readers get the records of aborted transactions",
-        "transactions: a record that does not count",
+        "consumers receive records of aborted transactions",
+        "transactions: an uncommitted record is visible",
     ),
     describe(
         Mutant::UndecidedSeen,
         "undecided-seen",
-        "readers get records before it is decided whether they count",
-        "transactions: a record that does not count",
+        "consumers receive records of transactions that are still open",
+        "transactions: an uncommitted record is visible",
     ),
 ];
 
-const _: () = assert!(ALL.len() == Mutant::UndecidedSeen as usize, "every mutant has a description");
+const _: () = assert!(ALL.len() == Mutant::UndecidedSeen as usize, "every mutant must have an entry in ALL");
 
 /// True if this process has the bug.
 #[cfg(not(feature = "mutants"))]
 #[must_use]
 #[inline(always)]
-pub const fn on(_mutant: Mutant) -> bool {
+pub const fn is_active(_mutant: Mutant) -> bool {
     false
 }
 
@@ -461,10 +466,10 @@ mod chosen {
     #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
     pub enum Refused {
         /// There is no mutant with that name.
-        #[error("there is no mutant {0:?}")]
+        #[error("unknown mutant {0:?}")]
         Unknown(String),
         /// This process already has one.
-        #[error("this process carries a mutant already")]
+        #[error("a mutant is already active in this process")]
         Chosen,
     }
 

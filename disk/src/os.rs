@@ -20,7 +20,7 @@ use crate::{
     filesystem, writeback,
 };
 
-#[expect(clippy::disallowed_types, reason = "this module is the door to files")]
+#[expect(clippy::disallowed_types, reason = "this is the only module that may use std::fs")]
 type File = std::fs::File;
 
 /// Buffers of one vectored write; the kernel's own limit (`IOV_MAX`).
@@ -30,7 +30,7 @@ const VECTORS_MAX: usize = 1024;
 const ZERO_CHUNK: usize = 256 << 10;
 /// Pause after each of them: whoever syncs meanwhile is in a hurry.
 const ZERO_PAUSE: Duration = Duration::from_millis(2);
-const _: () = assert!(ZERO_CHUNK.is_multiple_of(DIRECT_ALIGN), "zeros are written past the page cache too");
+const _: () = assert!(ZERO_CHUNK.is_multiple_of(DIRECT_ALIGN), "zeroing must also work with direct I/O");
 
 /// The operating system's files.
 #[derive(Debug, Clone, Copy, Default)]
@@ -200,7 +200,7 @@ impl OsFile {
                 std::thread::sleep(pause);
             }
         }
-        assert_eq!(at, end, "every byte of the range is a written zero");
+        assert_eq!(at, end, "the entire range must have been zeroed");
         Ok(())
     }
 
@@ -288,7 +288,7 @@ impl DiskFile for OsFile {
             }
         }
         let length: usize = bufs.iter().map(|buf| buf.len()).sum();
-        assert_eq!(at, offset + length as u64, "a short write was continued to its end");
+        assert_eq!(at, offset + length as u64, "all bytes must have been written");
         Ok(())
     }
 

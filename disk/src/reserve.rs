@@ -19,7 +19,7 @@ impl Reserve {
     #[must_use]
     pub fn on(&self, total: u64) -> u64 {
         let by_percent = u128::from(total) * u128::from(self.percent.min(100)) / 100;
-        assert!(by_percent <= u128::from(total), "a share is no more than the whole");
+        assert!(by_percent <= u128::from(total), "the reserve must not exceed the filesystem size");
         self.bytes.min(u64::try_from(by_percent).unwrap_or(u64::MAX))
     }
 
@@ -41,6 +41,9 @@ mod tests {
         assert_eq!((reserve.on(1 << 40), reserve.on(2000), reserve.on(0)), (1000, 100, 0));
         assert!(reserve.allows(Space { free: 150, total: 2000 }, 100));
         assert!(!reserve.allows(Space { free: 150, total: 2000 }, 101));
-        assert!(Reserve::default().allows(Space { free: 1, total: 2000 }, 1), "no reserve is wanted");
+        assert!(
+            Reserve::default().allows(Space { free: 1, total: 2000 }, 1),
+            "the default reserve should be zero"
+        );
     }
 }

@@ -10,7 +10,7 @@ use rustix::io::Errno;
 /// Starts writing the dirty pages of a range; they stay in the page cache.
 pub(crate) fn start(file: &impl AsRawFd, offset: u64, len: u64) -> Result<(), Errno> {
     let (Ok(offset), Ok(len)) = (i64::try_from(offset), i64::try_from(len)) else { return Err(Errno::INVAL) };
-    #[expect(unsafe_code, reason = "a system call that no safe crate offers")]
+    #[expect(unsafe_code, reason = "no crate offers a safe wrapper for this system call")]
     // SAFETY: the call takes integers only, and the borrow keeps the descriptor open until it returns.
     let done = unsafe { libc::sync_file_range(file.as_raw_fd(), offset, len, libc::SYNC_FILE_RANGE_WRITE) };
     match done {

@@ -1,6 +1,6 @@
 //! One suite for every disk: the simulated disk must behave like the operating system's.
 
-#![expect(clippy::unwrap_used, reason = "a step that fails is a failed test")]
+#![expect(clippy::unwrap_used, reason = "a failed step should fail the test")]
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -318,7 +318,7 @@ fn framed_files_are_replaced_whole(place: &Place) {
     write_framed(disk, &path, *b"ALTRTEST", 1, &[9; 10_000]).unwrap();
     write_framed(disk, &path, *b"ALTRTEST", 2, b"short").unwrap();
     assert_eq!(read_framed(disk, &path, *b"ALTRTEST").unwrap(), (2, b"short".to_vec()));
-    assert_eq!(disk.list(&place.root).unwrap().len(), 1, "the temporary file stayed");
+    assert_eq!(disk.list(&place.root).unwrap().len(), 1, "the temporary file should have been removed");
 }
 
 fn a_damaged_framed_file_is_refused(place: &Place) {

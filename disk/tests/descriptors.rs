@@ -20,9 +20,12 @@ fn lasting_files_leave_descriptors_for_everything_else() {
             Err(error) => break error,
         }
     };
-    assert!((30..=48).contains(&kept.len()), "{} lasting files", kept.len());
+    assert!((30..=48).contains(&kept.len()), "{} long-lived files", kept.len());
     assert!(refused.is_shortage() && refused.to_string().contains("the limit is 64"), "{refused}");
-    assert!(!place.path().join(kept.len().to_string()).exists(), "what is refused is not created");
+    assert!(
+        !place.path().join(kept.len().to_string()).exists(),
+        "a rejected open should not create the file"
+    );
     // Short-lived files and connections still get a descriptor.
     for number in 0..10 {
         kept.push(open(100 + number, false).unwrap());

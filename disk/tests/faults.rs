@@ -1,6 +1,6 @@
 //! What the simulated disk loses, keeps and refuses.
 
-#![expect(clippy::unwrap_used, reason = "a step that fails is a failed test")]
+#![expect(clippy::unwrap_used, reason = "a failed step should fail the test")]
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -107,7 +107,7 @@ fn durably_removed_directory_frees_its_files_and_they_never_return() {
         disk.sync_dir(parent).unwrap();
         open(&disk, "sub/unsynced").write_at(&[2; 5000], 0).unwrap();
         disk.remove_dir_all(directory).unwrap();
-        assert!(disk.bytes_used() > 0, "a crash may still undo the removal");
+        assert!(disk.bytes_used() > 0, "the files should be kept while a crash can still undo the removal");
         disk.sync_dir(parent).unwrap();
         assert_eq!(disk.bytes_used(), 0);
         disk.create_dir_all(directory).unwrap();
@@ -227,7 +227,7 @@ fn planned_failures_and_hooks_hit_the_operation_they_name() {
     assert!(matches!(file.write_at(b"4", 0), Err(DiskError::Full { .. })));
     assert!(disk.remove(Path::new("/d/a")).is_err());
     disk.clear_hook();
-    assert!(file.sync_data().is_err(), "the power is off");
+    assert!(file.sync_data().is_err(), "the sync should fail while the power is off");
     disk.crash();
     open(&disk, "a").sync_data().unwrap();
 }

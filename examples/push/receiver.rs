@@ -48,9 +48,9 @@ struct Receiver {
 
 impl Receiver {
     fn new(secret: &str) -> Result<Self> {
-        let key = secret.strip_prefix("whsec_").context("WEBHOOK_SECRET does not begin with whsec_")?;
-        let key = BASE64_STANDARD.decode(key).context("reading WEBHOOK_SECRET")?;
-        ensure!(!key.is_empty(), "WEBHOOK_SECRET is empty: anybody could sign with it");
+        let key = secret.strip_prefix("whsec_").context("WEBHOOK_SECRET must start with whsec_")?;
+        let key = BASE64_STANDARD.decode(key).context("failed to decode WEBHOOK_SECRET")?;
+        ensure!(!key.is_empty(), "WEBHOOK_SECRET is empty, so anyone could forge signatures");
         Ok(Self { key: hmac::Key::new(hmac::HMAC_SHA256, &key), seen: Mutex::default() })
     }
 
@@ -66,9 +66,14 @@ impl Receiver {
         let mut signatures =
             signatures.filter_map(|one| BASE64_STANDARD.decode(one.strip_prefix("v1,")?).ok());
         if !signatures.any(|signature| hmac::verify(&self.key, &signed, &signature).is_ok()) {
-            return (401, "webhook-signature does not fit: is WEBHOOK_SECRET the one of this subscription?");
+            return (
+                401,
+                "invalid webhook-signature: check that WEBHOOK_SECRET is this subscription's secret",
+            );
         }
-        let Some(records) = records(headers, body) else { return (400, "these are no records") };
+        let Some(records) = records(headers, body) else {
+            return (400, "the request does not contain valid records");
+        };
         let mut seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
         let [last, before] = &mut *seen;
         for Record { id, topic, partition, offset, value, value_base64 } in records {
@@ -77,7 +82,7 @@ impl Receiver {
             }
             let value = value.or(value_base64).unwrap_or_default();
             if writeln!(out, "{topic}/{partition}@{offset} {value:?}").is_err() {
-                return (500, "nobody reads what is printed here");
+                return (500, "failed to write to standard output");
             }
             last.insert(id);
             if last.len() >= IDS_MAX {
@@ -117,12 +122,12 @@ async fn answer(receiver: &Receiver, request: Request<Incoming>) -> Result<Respo
 }
 
 #[tokio::main]
-#[expect(clippy::disallowed_methods, clippy::print_stderr, reason = "an example that talks to its user")]
+#[expect(clippy::disallowed_methods, clippy::print_stderr, reason = "an example that prints status messages")]
 async fn main() -> Result<()> {
-    let port: u16 = std::env::args().nth(1).context("which port?")?.parse()?;
+    let port: u16 = std::env::args().nth(1).context("missing port argument")?.parse()?;
     let receiver = Arc::new(Receiver::new(&std::env::var("WEBHOOK_SECRET").unwrap_or_default())?);
     let listener = TcpListener::bind(("127.0.0.1", port)).await?;
-    eprintln!("waits for records on port {port}");
+    eprintln!("listening for records on port {port}");
     loop {
         let (stream, _) = listener.accept().await?;
         let receiver = Arc::clone(&receiver);

@@ -1,7 +1,7 @@
 //! Cost of applying and fetching in the log itself, without Raft and network: `cargo bench -p partition-log`.
 //! Batches of 64 KiB, in a fresh directory under `ALTAIR_BENCH_DIR` or the system's temporary directory.
-#![expect(clippy::unwrap_used, reason = "a bench that cannot run should say where")]
-#![expect(clippy::disallowed_methods, reason = "a bench measures real time, and no simulation drives it")]
+#![expect(clippy::unwrap_used, reason = "a benchmark that cannot run should panic at the failing step")]
+#![expect(clippy::disallowed_methods, reason = "benchmarks measure real time and never run in simulation")]
 
 use std::path::Path;
 use std::sync::Arc;
@@ -77,7 +77,7 @@ fn log(criterion: &mut Criterion) {
         group.bench_function(name, |bench| {
             bench.iter(|| {
                 let ReadOutcome::Data(read) = reader.read(at, end, FETCH, false).unwrap() else {
-                    unreachable!("a read that may wait does");
+                    unreachable!("a blocking read never returns WouldBlock");
                 };
                 at = Offset((at.0 + RECORDS * read.len() as u64) % end.0);
                 read

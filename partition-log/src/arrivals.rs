@@ -126,7 +126,7 @@ mod tests {
             times.push(time_ms);
             arrivals.note(offset, time_ms, 0);
         }
-        assert!(arrivals.spells.len() < 400, "{} spells", arrivals.spells.len());
+        assert!(arrivals.spells.len() < 400, "{} buckets", arrivals.spells.len());
         let again = Arrivals::open(&arrivals.with(SegmentTimes::new()), &[], 60_000);
         for (offset, came_ms) in (0..).zip(times) {
             let taken = again.of(offset).unwrap();
@@ -151,7 +151,11 @@ mod tests {
             (again.of(2), again.of(3), again.of(8)),
             (Some(whole), Some(Taken::at(5_000)), Some(behind))
         );
-        assert_eq!(Arrivals::open(&file, &[], 4).of(8), Some(Taken::at(5_000)), "it was cut");
+        assert_eq!(
+            Arrivals::open(&file, &[], 4).of(8),
+            Some(Taken::at(5_000)),
+            "buckets past the log end should be dropped"
+        );
     }
 
     #[test]

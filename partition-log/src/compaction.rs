@@ -466,7 +466,8 @@ impl Drop for Writer {
         // What took its place is not among them any more.
         for output in self.outputs.drain(..) {
             if let Err(error) = output.remove_files() {
-                tracing::warn!(%error, "files of a broken off compaction stay until the next start");
+                tracing::warn!(%error, "failed to delete files of an interrupted compaction; they will be deleted at the next \
+                     startup");
             }
         }
     }

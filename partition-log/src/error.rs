@@ -8,7 +8,7 @@ use wire::record::RecordError;
 #[derive(Debug, thiserror::Error)]
 pub enum LogError {
     /// The offset is not stored: below the log start or above the log end.
-    #[error("offset {wanted} is outside [{start}, {end})")]
+    #[error("offset {wanted} is out of range [{start}, {end})")]
     OffsetOutOfRange {
         /// Offset asked for.
         wanted: Offset,
@@ -18,7 +18,7 @@ pub enum LogError {
         end: Offset,
     },
     /// Stored bytes differ from what was written. The replica must be repaired from its peers.
-    #[error("segment {segment} is damaged at offset {at}: {what}")]
+    #[error("segment {segment} is corrupt at offset {at}: {what}")]
     Corrupt {
         /// First offset of the segment.
         segment: Offset,
@@ -28,10 +28,10 @@ pub enum LogError {
         what: &'static str,
     },
     /// The bytes to append are not one whole batch.
-    #[error("not a batch that can be appended")]
+    #[error("invalid record batch")]
     BadBatch(#[source] RecordError),
     /// The epoch of the append is older than the last one: entries came out of order.
-    #[error("epoch {epoch} is older than {current}")]
+    #[error("leader epoch {epoch} is older than the current epoch {current}")]
     StaleEpoch {
         /// Epoch of the append.
         epoch: LeaderEpoch,
@@ -40,7 +40,7 @@ pub enum LogError {
     },
     /// The files do not contain everything that the restored state names. The replica must be rebuilt from
     /// its peers (I4).
-    #[error("segment {segment} does not fit the state to restore: {what}")]
+    #[error("cannot restore segment {segment}: {what}")]
     Unrestorable {
         /// First offset of the segment.
         segment: Offset,
@@ -48,16 +48,16 @@ pub enum LogError {
         what: &'static str,
     },
     /// The segment does not exist, or is shorter.
-    #[error("no such range in segment {segment}")]
+    #[error("segment {segment} does not exist or does not contain the requested range")]
     NoSuchRange {
         /// First offset of the segment.
         segment: Offset,
     },
     /// An earlier write or sync failed. The content of the disk is unknown, so nothing more is written (I3).
-    #[error("the log failed before and takes no more writes")]
+    #[error("the log rejects writes because an earlier write or sync failed")]
     Failed,
     /// The disk failed.
-    #[error("the disk failed")]
+    #[error("disk operation failed")]
     Disk(#[from] DiskError),
 }
 

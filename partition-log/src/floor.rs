@@ -20,7 +20,7 @@ pub(crate) fn read_floor(disk: &dyn Disk, dir: &Path) -> Result<u64, LogError> {
         Err(FrameError::Missing { .. }) => Ok(0),
         // Without a floor, a missing segment counts as lost, which is the safe side.
         Err(FrameError::Damaged { path, what }) => {
-            tracing::warn!(path = %path.display(), what, "the floor of the log start is damaged");
+            tracing::warn!(path = %path.display(), what, "ignoring corrupt log start floor file");
             Ok(0)
         }
         Err(FrameError::Disk(error)) => Err(error.into()),

@@ -65,7 +65,10 @@ impl SegmentIndex {
     pub(crate) fn note(&mut self, relative: u32, position: u32, max_timestamp: i64, interval: u32) {
         let due = match self.entries.last() {
             Some(last) => {
-                assert!(relative > last.relative && position > last.position, "batches are added in order");
+                assert!(
+                    relative > last.relative && position > last.position,
+                    "batches must be added in order"
+                );
                 position - last.position >= interval
             }
             None => true,

@@ -223,7 +223,7 @@ impl Installation {
             } else if has_bytes(disk, &home(dir, info.generation), info)? {
                 held.push((info.base, home(dir, info.generation)));
             } else {
-                let what = "it was neither collected nor held";
+                let what = "the segment was not downloaded and is not present locally";
                 return Err(LogError::Unrestorable { segment: info.base, what });
             }
         }

@@ -109,7 +109,7 @@ mod tests {
             (epoch.0, end.0)
         };
         assert_eq!([end(2), end(4), end(5), end(9)], [(2, 20), (2, 20), (5, 30), (5, 30)]);
-        assert_eq!(end(1), (1, 12), "nothing that it wrote is left");
+        assert_eq!(end(1), (1, 12), "an epoch without remaining records should end at the log start");
     }
 
     #[test]

@@ -10,7 +10,7 @@
 //!   ┌── 0.log ───▼──────┐┌── 8120.log ───────┐┌── 16377.log (active) ──────────────▼
 //!   │ sealed            ││ sealed            ││ ……… synced …………│ page cache …… │tail cache│
 //!   └───────────────────┘└───────────────────┘└────────────────▲────────────────────
-//!    .index .timeindex .sealed                             mark (CutMark)
+//!    .index .timeindex .sealed                             RecoveryPoint
 //! ```
 //!
 //! | file, named by its first offset in 20 digits | content |

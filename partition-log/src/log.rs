@@ -95,7 +95,11 @@ impl PartitionLog {
         copy: Option<&DurableCopy>,
     ) -> Result<Appended, LogError> {
         self.shared.check()?;
-        debug_assert_eq!(BatchHeader::parse(&batch).ok(), Some(header), "the header is the batch's own");
+        debug_assert_eq!(
+            BatchHeader::parse(&batch).ok(),
+            Some(header),
+            "the header must belong to the batch"
+        );
         if header.total_len() != batch.len() {
             let (needed, have) = (header.total_len(), batch.len());
             return Err(LogError::BadBatch(RecordError::Truncated { needed, have }));
@@ -106,7 +110,7 @@ impl PartitionLog {
             (view.next_offset, epochs)
         };
         let next = base + (header.next_offset().0 - header.base_offset);
-        assert!(next > base, "a batch takes an offset");
+        assert!(next > base, "a batch must cover at least one offset");
         let new_epochs = epochs.map(|epochs| with_epoch(&epochs, epoch, Offset(base))).transpose()?;
         let stamped = StampedBatch { base, next, epoch, batch };
         let segment = self.segment_for(base, next, stamped.len() as u64, time_ms)?;
@@ -121,7 +125,10 @@ impl PartitionLog {
         self.unflushed_bytes += stamped.len() as u64;
         let mut view = self.shared.view();
         self.arrivals.note(base, time_ms, view.log_start);
-        assert_eq!(view.next_offset, base, "a log has one writer, so offsets are dense (I6)");
+        assert_eq!(
+            view.next_offset, base,
+            "offsets must be contiguous because the log has a single writer (I6)"
+        );
         if let Some(epochs) = new_epochs {
             view.epochs = Arc::new(epochs);
         }
@@ -253,9 +260,12 @@ impl PartitionLog {
         while let Some(first) = view.segments.first_entry().filter(|first| is_doomed(first.get())) {
             doomed.push(first.remove());
         }
-        assert!(view.log_start <= view.next_offset, "the log starts no later than it ends");
+        assert!(
+            view.log_start <= view.next_offset,
+            "the log start offset must not exceed the log end offset"
+        );
         let first = view.segments.keys().next();
-        assert!(first.is_none_or(|first| *first <= start), "everything readable is in a segment");
+        assert!(first.is_none_or(|first| *first <= start), "every readable offset must be in a segment");
         view.tail.drop_below(start);
         let mut epochs = view.epochs.as_ref().clone();
         epochs.trim(Offset(start));
@@ -355,7 +365,7 @@ impl PartitionLog {
             segments: view.segments.values().map(|s| s.info()).filter(|info| info.len > 0).collect(),
             producers,
         };
-        assert_eq!(state.check(), Ok(()), "the state is consistent");
+        assert_eq!(state.check(), Ok(()), "the state snapshot must be consistent");
         state
     }
 

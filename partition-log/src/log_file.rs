@@ -187,7 +187,7 @@ impl LogFile {
         head: [u8; HEAD],
         copy: &DurableCopy,
     ) -> Result<bool, DiskError> {
-        assert!(len >= HEAD, "an extent is at least as long as the part of it in the table");
+        assert!(len >= HEAD, "an extent must be at least as long as its head");
         let (Ok(position), Ok(len)) = (u32::try_from(position), u32::try_from(len)) else { return Ok(false) };
         let (is_copied, is_named) = {
             let state = self.lock();
@@ -206,7 +206,7 @@ impl LogFile {
             return Ok(false);
         }
         let end = state.extents.last().map_or(0, Extent::end);
-        assert!(end <= extent.position.into(), "extents do not overlap");
+        assert!(end <= extent.position.into(), "extents must not overlap");
         state.extents.push(extent);
         state.pending_sync.extents = true;
         Ok(true)
@@ -239,7 +239,7 @@ impl LogFile {
             }
             // The write-ahead log released it meanwhile, or the filesystem has no hard links.
             Err(error) => {
-                tracing::debug!(%error, "a batch is copied, because its WAL file cannot be linked");
+                tracing::debug!(%error, "failed to link WAL file; copying the batch instead");
                 Ok(false)
             }
         }
@@ -277,7 +277,7 @@ impl LogFile {
             },
             Err(error) => error,
         };
-        tracing::debug!(%error, "a segment still needs a file of the write-ahead log");
+        tracing::debug!(%error, "failed to copy extent; keeping the WAL file");
         Ok(false)
     }
 
@@ -369,7 +369,7 @@ impl LogFile {
                 }
                 Part::Own { upto } | Part::InWal { upto, .. } => upto,
             };
-            assert!(upto > at, "each part has at least one byte, so the loop ends");
+            assert!(upto > at, "each source must cover at least one byte, or the loop would not end");
             let wanted = memory_len(upto - at).min(rest.len());
             let (file, from) = match (part, wait) {
                 (Part::InWal { file, offset, .. }, Wait::Allowed) => match self.wal_file(file)? {
@@ -626,7 +626,11 @@ mod tests {
         let other = LogFile::open(&disk, Path::new("/log"), 0, OpenOptions::default()).unwrap();
         file.copy_from_wal(1).unwrap();
         file.copy_from_wal(2).unwrap();
-        assert_eq!(disk.list(Path::new("/log/00000000000000000000.extents")).unwrap().len(), 1, "the table");
+        assert_eq!(
+            disk.list(Path::new("/log/00000000000000000000.extents")).unwrap().len(),
+            1,
+            "only the table should remain"
+        );
         for file in [file, other, LogFile::open(&disk, Path::new("/log"), 0, OpenOptions::default()).unwrap()]
         {
             read_everywhere(&file, &whole);
@@ -696,7 +700,7 @@ mod tests {
             assert_eq!(read, [3; 30], "seed {seed}");
             assert_eq!(whole.len(), 150);
         }
-        assert!(lost > 0, "no name was lost");
+        assert!(lost > 0, "at least one seed should lose the link");
     }
 
     #[test]
@@ -705,7 +709,10 @@ mod tests {
         let (file, _) = mixed(&disk);
         assert!(append_in_wal(&disk, &file, 3, 150, &[3; 30]));
         file.copy_from_wal(3).unwrap();
-        assert!(!append_in_wal(&disk, &file, 3, 180, &[4; 30]), "it would be lost with the link");
+        assert!(
+            !append_in_wal(&disk, &file, 3, 180, &[4; 30]),
+            "the extent should be rejected because it would be lost with the link"
+        );
         file.write_at(&[4; 30], 180).unwrap();
         assert!(append_in_wal(&disk, &file, 4, 210, &[5; 30]));
         let mut read = [0; 90];

@@ -94,7 +94,10 @@ impl Batches {
                     batches.remove(0);
                 }
                 batches.push(batch);
-                assert!(batches.len() <= BATCHES_REMEMBERED, "at most BATCHES_REMEMBERED batches are kept");
+                assert!(
+                    batches.len() <= BATCHES_REMEMBERED,
+                    "at most MAX_TRACKED_BATCHES batches may be kept"
+                );
             }
         }
     }
@@ -381,7 +384,11 @@ mod tests {
         let who = (stamp(0, 0, 0).id, 0);
         state.adopt(who, 7, Offset(40), 1);
         assert_eq!(state.check(&stamp(0, 7, 9)), Verdict::Append);
-        assert_eq!(state.check(&stamp(0, 6, 6)), Verdict::OutOfOrder { expected: 7 }, "it is no repetition");
+        assert_eq!(
+            state.check(&stamp(0, 6, 6)),
+            Verdict::OutOfOrder { expected: 7 },
+            "the batch should not be treated as a duplicate"
+        );
         state.record(&stamp(0, 7, 9), Offset(40), 2);
         state.adopt(who, 3, Offset(43), 3);
         assert_eq!(state.check(&stamp(0, 10, 10)), Verdict::Append);
@@ -508,7 +515,7 @@ mod tests {
         assert_eq!(state.internal_len(), PRODUCERS_MAX + 1 - PRODUCERS_MAX / 16);
         let mut restored = ProducerState::default();
         state.iter().for_each(|(id, entry)| restored.push(id, entry.clone()));
-        assert!(restored == state, "a restart counts the same internal keys");
+        assert!(restored == state, "the restored state should count the same internal keys");
         assert_eq!(state.oldest_internal_ms(), Some(2));
         state.expire_internal(3);
         assert_eq!((state.len(), state.internal_len()), (clients.len(), 0));

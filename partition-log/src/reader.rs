@@ -54,8 +54,8 @@ struct Read {
 
 impl Read {
     fn take(&mut self, batch: Bytes, next: u64) {
-        assert!(next > self.at, "a read only moves forward");
-        assert!(next <= self.upto, "nothing above the bound is read (I5)");
+        assert!(next > self.at, "a read must only move forward");
+        assert!(next <= self.upto, "a read must not pass its end offset (I5)");
         self.room = self.room.saturating_sub(batch.len());
         self.at = next;
         self.out.push(batch);
@@ -65,7 +65,7 @@ impl Read {
     fn pass(&mut self, next: u64) {
         assert!(
             self.at < next && next <= self.upto,
-            "a read only moves forward, and not above its bound (I5)"
+            "a read must only move forward and must not pass its end offset (I5)"
         );
         self.at = next;
     }
@@ -160,7 +160,7 @@ impl LogReader {
             return Ok(Step::Done);
         }
         let Some(segment) = segment_of(&view, read.at) else {
-            let (segment, what) = (wanted, "no segment holds the offset");
+            let (segment, what) = (wanted, "no segment contains the offset");
             return Err(LogError::Corrupt { segment, at: wanted, what });
         };
         let epochs = view.epochs.clone();
@@ -309,9 +309,7 @@ impl LogReader {
         }
         match crc == written.crc {
             true => Ok(()),
-            false => {
-                Err(LogError::Corrupt { segment: base, at: base, what: "its bytes are not those written" })
-            }
+            false => Err(LogError::Corrupt { segment: base, at: base, what: "segment checksum mismatch" }),
         }
     }
 
@@ -417,7 +415,7 @@ fn read_segment(scan: &mut BatchScan, epochs: &LeaderEpochs, read: &mut Read) ->
     match scan.skip_below(read.at)? {
         Scanned::Batch(()) => {}
         Scanned::WouldBlock => return Ok(Step::WouldBlock),
-        Scanned::End => return Err(scan.corrupt("the segment ends before the offset")),
+        Scanned::End => return Err(scan.corrupt("the segment ends before the requested offset")),
     }
     loop {
         let header = match scan.peek()? {
@@ -439,7 +437,7 @@ fn read_segment(scan: &mut BatchScan, epochs: &LeaderEpochs, read: &mut Read) ->
         let known = epochs.epoch_at(header.last_offset());
         if known.is_none_or(|epoch| i64::from(epoch.0) != i64::from(header.leader_epoch)) {
             let (segment, at) = (scan.segment(), Offset(header.base_offset));
-            return Err(LogError::Corrupt { segment, at, what: "the batch has another leader epoch" });
+            return Err(LogError::Corrupt { segment, at, what: "batch has an unexpected leader epoch" });
         }
         let next = header.next_offset().0;
         if header.record_count == 0 {

@@ -67,7 +67,7 @@ pub(crate) fn open(
         && mark != state.mark()
         && !is_rewritten
     {
-        let what = "the mark was not taken with the state";
+        let what = "the recovery point does not match the state";
         return Err(LogError::Unrestorable { segment: mark.segment_base, what });
     }
     let floor = if fresh { remove_floor(&*disk, dir)? } else { read_floor(&*disk, dir)? };
@@ -247,7 +247,7 @@ fn open_whole(place: &Place, info: &SegmentInfo) -> Result<Arc<LogFile>, LogErro
     match place.open_log(info.base.0, disk::OpenOptions::default()) {
         Ok(file) if file.len()? >= info.len => Ok(file),
         Ok(_) | Err(DiskError::NotFound { .. }) => {
-            Err(LogError::Unrestorable { segment: info.base, what: "its log file is missing or too short" })
+            Err(LogError::Unrestorable { segment: info.base, what: "the log file is missing or too short" })
         }
         Err(error) => Err(error.into()),
     }

@@ -121,13 +121,13 @@ impl BatchScan {
             return Ok(Scanned::WouldBlock);
         }
         let Ok(header) = BatchHeader::parse(&self.chunk) else {
-            return Err(self.corrupt("no batch header where one must be"));
+            return Err(self.corrupt("invalid batch header"));
         };
         if header.base_offset != self.expected {
-            return Err(self.corrupt("the batch has another offset"));
+            return Err(self.corrupt("batch has an unexpected base offset"));
         }
         if header.total_len() as u64 > self.limit - self.position {
-            return Err(self.corrupt("the batch is longer than the segment"));
+            return Err(self.corrupt("batch extends past the end of the segment"));
         }
         Ok(Scanned::Batch(header))
     }
@@ -149,7 +149,7 @@ impl BatchScan {
         }
         let checked = self.chunk.get(CRC_START..header.total_len()).unwrap_or_default();
         if crc32c::crc32c(checked) != header.crc {
-            return Err(self.corrupt("the checksum of the batch does not match"));
+            return Err(self.corrupt("batch checksum mismatch"));
         }
         Ok(Some(self.take(header)))
     }
@@ -166,7 +166,7 @@ impl BatchScan {
     fn take(&mut self, header: &BatchHeader) -> Bytes {
         let batch = self.chunk.split_to(header.total_len());
         self.position += batch.len() as u64;
-        assert!(self.position <= self.limit, "what is handed out belongs to the log");
+        assert!(self.position <= self.limit, "a returned batch must not extend past the end of the log");
         self.expected = header.next_offset().0;
         batch
     }
@@ -178,12 +178,12 @@ impl BatchScan {
         }
         let left = memory_len(self.limit - self.position);
         if left < needed {
-            return Err(self.corrupt("the segment ends within a batch"));
+            return Err(self.corrupt("segment ends in the middle of a batch"));
         }
         let mut buf = vec![0; left.min(self.chunk_len.max(needed))];
         match self.wait {
             Wait::Allowed if self.file.read_at(&mut buf, self.position)? < buf.len() => {
-                return Err(self.corrupt("the file is shorter than the log"));
+                return Err(self.corrupt("log file is shorter than the segment"));
             }
             Wait::Never if !self.file.read_nowait(&mut buf, self.position)? => return Ok(false),
             Wait::Allowed | Wait::Never => {}

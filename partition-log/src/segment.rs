@@ -36,7 +36,7 @@ pub(crate) struct Place {
 impl Place {
     /// The place in this log of a segment of this generation.
     pub(crate) fn of(&self, generation: u32) -> Self {
-        assert_eq!(self.generation, 0, "generations lie in the log's own directory");
+        assert_eq!(self.generation, 0, "must be called on the log's top-level directory");
         Self { dir: home(&self.dir, generation), generation, ..self.clone() }
     }
 
@@ -216,7 +216,7 @@ impl Segment {
         let (header, rest) = batch.parts();
         let (file, len) = match &*self.lock() {
             Body { kind: Kind::Growing { file, .. }, len, next, .. } => {
-                assert_eq!(batch.base, *next, "batches of a segment follow each other");
+                assert_eq!(batch.base, *next, "the batches of a segment must be contiguous");
                 (file.clone(), *len)
             }
             Body { kind: Kind::Sealed(_), .. } => return Err(LogError::Failed),
@@ -266,12 +266,12 @@ impl Segment {
         assert_eq!(
             (body.len, body.next),
             (len, base),
-            "a segment has one writer, and its batches follow each other"
+            "a segment must have a single writer and contiguous batches"
         );
         let (relative, position) = (u32::try_from(base - self.base), u32::try_from(len));
         assert!(
             relative.is_ok() && position.is_ok(),
-            "a segment is full before its index has no number for it"
+            "a segment must be rolled before its offsets or positions overflow the index"
         );
         if let (Kind::Growing { index, .. }, Ok(relative), Ok(position)) =
             (&mut body.kind, relative, position)
@@ -319,7 +319,7 @@ impl Segment {
         }
         if let Kind::Growing { index, index_written, .. } = &mut self.lock().kind {
             *index_written = from + bytes.0.len() / OFFSET_ENTRY;
-            assert!(*index_written <= index.len(), "the index files are a prefix of the index in memory");
+            assert!(*index_written <= index.len(), "the index files must be a prefix of the in-memory index");
         }
         Ok(())
     }
@@ -332,7 +332,7 @@ impl Segment {
         }
         self.flush()?;
         let info = self.info();
-        assert!(info.len > 0 && info.base < info.next, "a segment that is full has records");
+        assert!(info.len > 0 && info.base < info.next, "a segment being sealed must not be empty");
         for (suffix, entry) in [("index", OFFSET_ENTRY), ("timeindex", TIME_ENTRY)] {
             let options = OpenOptions { create: true, write: true, ..OpenOptions::default() };
             let file = self.place.open(self.base, suffix, options)?;
@@ -459,7 +459,10 @@ impl Segment {
         let index = match load_index(&self.place, &info)? {
             Some(index) => index,
             None => {
-                tracing::warn!(segment = self.base, "index fails its check and is rebuilt from the log");
+                tracing::warn!(
+                    segment = self.base,
+                    "segment index is missing or corrupt; rebuilding it from the log file"
+                );
                 rebuild_index(file.clone(), &info, REBUILD_INTERVAL)?
             }
         };
@@ -530,7 +533,7 @@ pub(crate) fn rebuild_index(
         }
     }
     if scan.offset() != info.next.0 || crc != info.crc {
-        return Err(scan.corrupt("the segment is not the one that the state names"));
+        return Err(scan.corrupt("segment end offset or checksum does not match the persisted state"));
     }
     Ok(index)
 }

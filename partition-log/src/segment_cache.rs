@@ -81,7 +81,7 @@ impl SegmentCache {
             let Some((_, oldest)) = slots.by_use.pop_first() else { break };
             slots.by_key.remove(&oldest);
         }
-        assert_eq!(slots.by_key.len(), slots.by_use.len(), "both maps have the same segments");
+        assert_eq!(slots.by_key.len(), slots.by_use.len(), "both maps must contain the same segments");
     }
 
     pub(crate) fn remove(&self, key: u64) {

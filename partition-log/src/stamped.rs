@@ -25,7 +25,7 @@ impl StampedBatch {
     /// The header as stored in the log, and the bytes after it.
     pub(crate) fn parts(&self) -> ([u8; BATCH_HEADER_LEN], &[u8]) {
         let Some((header, rest)) = self.batch.split_first_chunk::<BATCH_HEADER_LEN>() else {
-            unreachable!("only whole batches are stamped");
+            unreachable!("a stamped batch always has a complete header");
         };
         let mut header = *header;
         stamp(&mut header, Offset(self.base), self.epoch);
@@ -53,13 +53,13 @@ mod tests {
     fn what_is_read_has_its_place_and_what_came_is_left_alone() {
         let mut builder = RecordBatchBuilder::new(Compression::None);
         builder.push(5, Some(b"key"), Some(&[7; 500]), &[]);
-        let batch = builder.build().expect("a batch");
+        let batch = builder.build().expect("the batch should build");
         let stamped = StampedBatch { base: 70, next: 71, epoch: LeaderEpoch(3), batch: batch.clone() };
         let joined = joined(std::slice::from_ref(&stamped));
-        let header = validate_batch(&joined).expect("the checksum leaves the place out");
+        let header = validate_batch(&joined).expect("the checksum should not cover the offset and epoch");
         assert_eq!((header.base_offset, header.leader_epoch), (70, 3));
         let (head, rest) = stamped.parts();
         assert_eq!([head.as_slice(), rest].concat(), joined);
-        assert_eq!(BatchHeader::parse(&batch).expect("whole").base_offset, 0);
+        assert_eq!(BatchHeader::parse(&batch).expect("the original batch should parse").base_offset, 0);
     }
 }

@@ -88,13 +88,16 @@ pub struct StateSnapshot {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum StateError {
     /// Written by a newer build.
-    #[error("partition state has version {0}, this build reads {VERSION} and {VERSION_COMPACTED}")]
+    #[error(
+        "unsupported partition state version {0}: this build reads versions {VERSION} and \
+         {VERSION_COMPACTED}"
+    )]
     Version(u8),
     /// It ends too early.
-    #[error("partition state is cut short")]
+    #[error("partition state is truncated")]
     Short,
     /// Bytes follow it.
-    #[error("bytes follow the partition state")]
+    #[error("unexpected trailing bytes after the partition state")]
     Trailing,
     /// Its parts contradict each other.
     #[error("partition state is inconsistent: {0}")]
@@ -157,7 +160,8 @@ impl StateSnapshot {
         for _ in 0..input.count(EPOCH_LEN)? {
             epochs.push(EpochStart { epoch: LeaderEpoch(input.u32()?), start: input.offset()? });
         }
-        let epochs = LeaderEpochs::from_entries(epochs).ok_or(StateError::Inconsistent("epochs go back"))?;
+        let epochs = LeaderEpochs::from_entries(epochs)
+            .ok_or(StateError::Inconsistent("leader epochs are not in ascending order"))?;
         let mut segments = Vec::new();
         for _ in 0..input.count(SEGMENT_LEN)? {
             let segment = input.segment()?;
@@ -185,28 +189,28 @@ impl StateSnapshot {
     pub(crate) fn check(&self) -> Result<(), StateError> {
         let wrong = |what| Err(StateError::Inconsistent(what));
         if self.log_start > self.next_offset {
-            return wrong("the log start lies above the log end");
+            return wrong("the log start offset is above the log end offset");
         }
         let Some((first, last)) = self.segments.first().zip(self.segments.last()) else {
             return if self.log_start == self.next_offset { Ok(()) } else { wrong("segments are missing") };
         };
         if first.base > self.log_start {
-            return wrong("the first segment lies above the log start");
+            return wrong("the first segment starts after the log start offset");
         }
         if last.next != self.next_offset {
-            return wrong("the last segment does not reach the log end");
+            return wrong("the last segment does not end at the log end offset");
         }
         if self.segments.iter().any(|segment| segment.base >= segment.next || segment.len == 0) {
             return wrong("a segment is empty");
         }
         let gap = |pair: &[SegmentInfo]| matches!(pair, [a, b] if a.next != b.base);
-        if self.segments.windows(2).any(gap) { wrong("segments leave a gap") } else { Ok(()) }
+        if self.segments.windows(2).any(gap) { wrong("segments are not contiguous") } else { Ok(()) }
     }
 }
 
 fn put_count(out: &mut Vec<u8>, count: usize) {
     let count = u32::try_from(count);
-    assert!(count.is_ok(), "counts in a state have 32 bits");
+    assert!(count.is_ok(), "counts in a state must fit in 32 bits");
     out.extend_from_slice(&count.unwrap_or_default().to_le_bytes());
 }
 
@@ -283,7 +287,7 @@ impl Input<'_> {
         let [count] = self.take()?;
         let count = usize::from(count);
         if count == 0 || count > BATCHES_REMEMBERED {
-            return Err(StateError::Inconsistent("a producer has no batch or too many"));
+            return Err(StateError::Inconsistent("a producer has no batches or too many"));
         }
         let mut batches = Vec::with_capacity(count);
         for _ in 0..count {
@@ -361,7 +365,11 @@ mod tests {
     fn a_cut_or_longer_state_is_refused() {
         let bytes = example().encode();
         for cut in 0..bytes.len() {
-            assert_eq!(StateSnapshot::decode(&bytes[..cut]), Err(StateError::Short), "cut at {cut}");
+            assert_eq!(
+                StateSnapshot::decode(&bytes[..cut]),
+                Err(StateError::Short),
+                "truncated to {cut} bytes"
+            );
         }
         assert_eq!(StateSnapshot::decode(&[&bytes[..], &[0]].concat()), Err(StateError::Trailing));
         assert_eq!(StateSnapshot::decode(&[3]), Err(StateError::Version(3)));

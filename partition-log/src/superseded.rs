@@ -175,7 +175,7 @@ impl Drop for Keys {
         if !self.files.is_empty()
             && let Err(error) = self.disk.remove_dir_all(&self.dir)
         {
-            tracing::warn!(%error, "files of a compaction stay until the next one");
+            tracing::warn!(%error, "failed to delete compaction spill files; the next compaction will delete them");
         }
     }
 }

@@ -106,7 +106,7 @@ impl TailCache {
             false => batch.batch,
         };
         let end = self.batches.back().map_or(batch.base, |last| last.next);
-        assert_eq!(end, batch.base, "the newest batches are one run");
+        assert_eq!(end, batch.base, "cached batches must be contiguous");
         self.bytes += bytes.len();
         self.room.0.bytes.fetch_add(bytes.len(), Ordering::Relaxed);
         self.batches.push_back(StampedBatch { batch: bytes, ..batch });
@@ -163,7 +163,7 @@ impl TailCache {
             self.bytes -= first.len();
             self.room.0.bytes.fetch_sub(first.len(), Ordering::Relaxed);
         }
-        assert!(self.bytes == 0 || !self.batches.is_empty(), "an empty cache takes no bytes");
+        assert!(self.bytes == 0 || !self.batches.is_empty(), "an empty cache must account for zero bytes");
     }
 }
 

@@ -7,8 +7,8 @@
 //! | offset | size | field |
 //! |---|---|---|
 //! | 0 | 8 | first offset of the segment |
-//! | 8 | 8 | time of its first entry, ms since 1970 |
-//! | 16 | 8 | upper bound for the time of its last entry, ms since 1970 |
+//! | 8 | 8 | time of its first entry, Unix milliseconds |
+//! | 16 | 8 | upper bound for the time of its last entry, Unix milliseconds |
 //!
 //! The upper bound is a little in the future, so that not every flush has to write the file. A replica that
 //! restarts keeps records longer by that margin, and never for a shorter time.
@@ -95,7 +95,7 @@ pub(crate) fn read(disk: &dyn Disk, dir: &Path) -> Result<SegmentTimes, LogError
         Ok((_, payload)) => Ok(decode_times(&payload)),
         Err(FrameError::Missing { .. }) => Ok(SegmentTimes::new()),
         Err(FrameError::Damaged { path, what }) => {
-            tracing::warn!(path = %path.display(), what, "the times of the segments are damaged and estimated anew");
+            tracing::warn!(path = %path.display(), what, "segment append times file is corrupt; the times will be estimated");
             Ok(SegmentTimes::new())
         }
         Err(FrameError::Disk(error)) => Err(error.into()),
@@ -161,7 +161,14 @@ mod tests {
         assert_eq!(due(&written, &times(&[(0, 10, 20), (5, 30, 140)]), retention), None);
         assert!(due(&written, &times(&[(0, 10, 20), (5, 30, 141)]), retention).is_some());
         assert!(due(&written, &times(&[(5, 30, 100), (9, 101, 101)]), retention).is_some());
-        assert!(due(&written, &times(&[(5, 30, 39)]), retention).is_some(), "a time was taken back");
-        assert_eq!(due(&written, &SegmentTimes::new(), retention), None, "segments that went cost nothing");
+        assert!(
+            due(&written, &times(&[(5, 30, 39)]), retention).is_some(),
+            "a time that moved backwards should be persisted"
+        );
+        assert_eq!(
+            due(&written, &SegmentTimes::new(), retention),
+            None,
+            "deleted segments should not cause a write"
+        );
     }
 }

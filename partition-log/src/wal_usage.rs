@@ -67,7 +67,7 @@ impl SegmentUsage {
     fn take_away(&self, file: u64, bytes: u64) {
         let mut sums = locked(&self.all.bytes);
         if let Some(sum) = sums.get_mut(&file) {
-            assert!(bytes <= *sum, "the total includes every segment");
+            assert!(bytes <= *sum, "the total must include every segment's bytes");
             *sum -= bytes;
             if *sum == 0 {
                 sums.remove(&file);
@@ -98,7 +98,7 @@ mod tests {
         b.add(8, 10);
         assert!(wal_usage.sparse(8, 90).is_empty());
         drop(a);
-        assert_eq!(wal_usage.sparse(8, 90), [7].into(), "the newest is not asked for");
+        assert_eq!(wal_usage.sparse(8, 90), [7].into(), "the newest file should be excluded");
         assert!(b.has(7) && !b.has(9));
         b.remove(7);
         assert_eq!((wal_usage.total(), wal_usage.sparse(9, 90)), (10, [8].into()));

@@ -1,6 +1,6 @@
 //! A lagging or new replica installs the segments of a peer, and readers keep working during retention.
 
-#![expect(clippy::unwrap_used, reason = "a step that fails is a failed test")]
+#![expect(clippy::unwrap_used, reason = "a failed step should fail the test")]
 
 mod common;
 
@@ -88,7 +88,7 @@ fn a_new_replica_holds_what_its_peer_held() {
         pull(&leader, &follower, info, info.len).finish(info).unwrap();
     }
     let (mut log, report) = install(&follower, &state).unwrap();
-    assert_eq!(report.segments_rescanned, 0, "the pulled indexes are good");
+    assert_eq!(report.segments_rescanned, 0, "the indexes of downloaded segments should be valid");
     assert_eq!(read_all(&log).unwrap(), read_all(&leader).unwrap());
     assert_eq!(log.state(), state);
     assert_eq!(log.producers().check(&stamp_of(39)), Verdict::Duplicate { base_offset: Offset(39) });
@@ -170,15 +170,19 @@ fn segments_with_extents_are_whole_until_those_of_a_peer_replace_them() {
         }
         follower.disk.power_off_at(cut);
         if let Ok((installed, _)) = install(&follower, &state) {
-            assert!(cut > 10, "the installation is too short to mean anything");
+            assert!(cut > 10, "the installation has too few operations for a meaningful test");
             assert_eq!(read_all(&installed).unwrap(), read_all(&leader).unwrap());
-            assert_eq!(read_all(&log).unwrap(), before, "a reader of the previous log can continue");
+            assert_eq!(
+                read_all(&log).unwrap(),
+                before,
+                "a reader of the previous log should be able to continue"
+            );
             return;
         }
         drop(log);
         follower.disk.crash();
         let (log, _) = follower.open().unwrap();
-        assert_eq!(read_all(&log).unwrap(), before, "cut {cut}");
+        assert_eq!(read_all(&log).unwrap(), before, "power failure at operation {cut}");
     }
 }
 
@@ -201,7 +205,11 @@ fn power_cut_during_a_journaled_installation_leaves_the_old_or_the_new_log() {
         let is_complete = installation(&follower, &state).with_journal(state.encode()).run().is_ok();
         follower.disk.crash();
         let Some(snapshot) = Installation::pending(&follower.disk, &follower.dir).unwrap() else {
-            assert_eq!(read_all(&follower.open().unwrap().0).unwrap(), before, "cut {cut}");
+            assert_eq!(
+                read_all(&follower.open().unwrap().0).unwrap(),
+                before,
+                "power failure at operation {cut}"
+            );
             continue;
         };
         // The broker's encoding of a snapshot has no times.
@@ -212,12 +220,15 @@ fn power_cut_during_a_journaled_installation_leaves_the_old_or_the_new_log() {
         drop(resume());
         follower.disk.crash();
         let (log, _) = resume().unwrap();
-        assert_eq!(read_all(&log).unwrap(), read_all(&leader).unwrap(), "cut {cut}");
-        assert_eq!(log.times(), leader.times(), "cut {cut}");
+        assert_eq!(read_all(&log).unwrap(), read_all(&leader).unwrap(), "power failure at operation {cut}");
+        assert_eq!(log.times(), leader.times(), "power failure at operation {cut}");
         resumed += 1;
         if is_complete {
-            assert!(resumed > 10, "too few cuts fell after the journal was written");
-            assert!(matches!(follower.open(), Err(LogError::Unrestorable { .. })), "the old state is gone");
+            assert!(resumed > 10, "too few power failures happened after the journal was written");
+            assert!(
+                matches!(follower.open(), Err(LogError::Unrestorable { .. })),
+                "the old state should no longer be restorable"
+            );
             return;
         }
     }
@@ -252,14 +263,14 @@ fn an_installation_that_a_shortage_stopped_goes_on_where_it_stopped() {
                     begun.run().unwrap()
                 }
                 Ok(_) => {
-                    assert!(at > 10, "the installation is too short to mean anything");
+                    assert!(at > 10, "the installation has too few operations for a meaningful test");
                     break;
                 }
             };
             assert_eq!(read_all(&installed).unwrap(), read_all(&leader).unwrap(), "{shortage:?} at {at}");
             discard_incoming(&follower.disk, &follower.dir).unwrap();
             let names = follower.disk.list(&follower.dir).unwrap();
-            assert!(!names.iter().any(|entry| entry.is_dir), "something is left: {names:?}");
+            assert!(!names.iter().any(|entry| entry.is_dir), "unexpected leftover directory: {names:?}");
             drop(installed);
             follower.disk.crash();
             let (disk, config) = (Arc::new(follower.disk.clone()), follower.config.clone());
@@ -323,7 +334,7 @@ fn files_below_the_log_start_go_at_a_flush_and_stay_gone() {
     let first = host.dir.join(format!("{:020}.log", state.segments[0].base.0));
     let used = log.size_bytes();
     log.set_log_start(Offset(30)).unwrap();
-    assert!(host.disk.exists(&first), "nothing is removed before the flush");
+    assert!(host.disk.exists(&first), "no file should be deleted before the flush");
     host.flush(&mut log).unwrap();
     assert!(!host.disk.exists(&first) && log.size_bytes() < used);
     // The previous state still names the removed segments, and can be restored all the same.
@@ -488,5 +499,5 @@ fn readers_live_through_appends_seals_and_retention() {
     host.flush(&mut log).unwrap();
     let files =
         host.disk.list(&host.dir).unwrap().iter().filter(|entry| entry.name.ends_with(".log")).count();
-    assert_eq!(files, log.segment_count(), "files of dead segments stayed");
+    assert_eq!(files, log.segment_count(), "the files of deleted segments should be gone");
 }

@@ -1,6 +1,6 @@
 //! Logs that keep the newest record of each key, against a model of what must be left.
 
-#![expect(clippy::unwrap_used, reason = "a step that fails is a failed test")]
+#![expect(clippy::unwrap_used, reason = "a failed step should fail the test")]
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -51,7 +51,7 @@ fn read(log: &PartitionLog) -> Left {
     let (mut at, mut left) = (log.log_start(), Left::new());
     while at < end {
         let ReadOutcome::Data(batches) = reader.read(at, end, 500, false).unwrap() else {
-            panic!("it may wait")
+            panic!("a blocking read never returns WouldBlock")
         };
         let mut last = None;
         for record in batches.iter().flat_map(|batch| decode_records(batch, INFLATED_BYTES_MAX).unwrap()) {
@@ -61,7 +61,7 @@ fn read(log: &PartitionLog) -> Left {
                 left.insert(record.offset.0, (record.key.map(|key| key[0]), value));
             }
         }
-        assert!(last.is_some_and(|last| last >= at), "an answer at {at} brings the reader further");
+        assert!(last.is_some_and(|last| last >= at), "a read at offset {at} should make progress");
         at = Offset(last.unwrap().0 + 1);
     }
     left
@@ -174,10 +174,18 @@ fn a_log_of_few_keys_takes_little_room_once_no_state_names_the_rest() {
     };
     let before = segments().len();
     assert_eq!(compact(&mut log, Bounds { upto, ..Bounds::default() }), 3998);
-    assert_eq!((read(&log).len(), log.segment_count()), (2, 2), "one segment, and one for what comes next");
+    assert_eq!(
+        (read(&log).len(), log.segment_count()),
+        (2, 2),
+        "expected one compacted segment and one active segment"
+    );
     assert!(log.size_bytes() < 500, "{}", log.size_bytes());
     log.reader().remove_replaced(log.replacements()).unwrap();
-    assert_eq!(segments().len(), before + 2, "the last state on disk names what was replaced");
+    assert_eq!(
+        segments().len(),
+        before + 2,
+        "replaced segments should remain while the last persisted state references them"
+    );
     (0..2).for_each(|_| _ = save(&mut log));
     assert_eq!(segments(), ["00000000000000004000.log", "compacted-1"]);
     assert_eq!(read(&log).len(), 2);
@@ -203,7 +211,7 @@ fn records_expire_on_time_however_often_their_segments_are_rewritten() {
             (now_ms.min(8_000)..=9_000).contains(&age_ms),
             "the oldest record is {age_ms} ms old at {now_ms}"
         );
-        assert!(log.segment_count() <= 10, "segments of one roll interval are still merged");
+        assert!(log.segment_count() <= 10, "segments within one roll interval should still be merged");
     }
 }
 

@@ -1,7 +1,7 @@
 //! Cuts the power before every disk operation of a run. Everything that the newest state names must survive,
 //! and the rest must be writable again from the WAL.
 
-#![expect(clippy::unwrap_used, reason = "a step that fails is a failed test")]
+#![expect(clippy::unwrap_used, reason = "a failed step should fail the test")]
 
 mod common;
 
@@ -98,21 +98,22 @@ fn cut_before_any_operation(make: Make) {
     let (mut log, _) = whole.open().unwrap();
     run(&whole, &mut log, 0).unwrap();
     let operations = whole.disk.stats().changes - before;
-    assert!(operations > 200, "the run is too short to mean anything: {operations}");
+    assert!(operations > 200, "the workload has too few operations for a meaningful test: {operations}");
     assert!(log.segment_count() > 2 && log.log_start() > Offset(0));
     let has_extents = whole.config.wal_usage.total() > 0;
     assert_eq!(
         has_extents,
         whole.wal.is_some(),
-        "segments keep files of the write-ahead log if there is one"
+        "segments should reference WAL files exactly when there is a WAL"
     );
     for cut in 1..=operations {
         let host = start_as(make, cut);
         host.disk.power_off_at(cut);
         let ended = host.open().and_then(|(mut log, _)| run(&host, &mut log, 0));
-        assert!(ended.is_err(), "the power did not go off");
+        assert!(ended.is_err(), "the workload should have failed when the power was cut");
         host.disk.crash();
-        recover_and_go_on(&host).unwrap_or_else(|error| panic!("cut {cut}: {error:?}"));
+        recover_and_go_on(&host)
+            .unwrap_or_else(|error| panic!("power failure at operation {cut}: {error:?}"));
     }
 }
 
@@ -134,7 +135,8 @@ fn second_cut(make: Make) {
             host.disk.power_off_at(second);
             let _ = recover_and_go_on(&host);
             host.disk.crash();
-            recover_and_go_on(&host).unwrap_or_else(|error| panic!("cuts {cut}, {second}: {error:?}"));
+            recover_and_go_on(&host)
+                .unwrap_or_else(|error| panic!("power failures at operations {cut} and {second}: {error:?}"));
         }
     }
 }
@@ -153,7 +155,8 @@ fn fall_back(make: Make) {
         }
         host.disk.crash();
         host.fall_back().unwrap();
-        recover_and_go_on(&host).unwrap_or_else(|error| panic!("cut {cut}: {error:?}"));
+        recover_and_go_on(&host)
+            .unwrap_or_else(|error| panic!("power failure at operation {cut}: {error:?}"));
     }
 }
 

@@ -1,6 +1,6 @@
 //! Flips one bit anywhere in a segment: reads must report the damage or return the right bytes.
 
-#![expect(clippy::unwrap_used, reason = "a step that fails is a failed test")]
+#![expect(clippy::unwrap_used, reason = "a failed step should fail the test")]
 
 mod common;
 

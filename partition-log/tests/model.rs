@@ -1,7 +1,7 @@
 //! Any sequence of appends, flushes, trims, crashes and reopenings gives the same content as a vector of
 //! batches.
 
-#![expect(clippy::unwrap_used, reason = "a step that fails is a failed test")]
+#![expect(clippy::unwrap_used, reason = "a failed step should fail the test")]
 
 mod common;
 

@@ -1,7 +1,7 @@
 //! Compares the producer state with a table that forgets nothing, and tests it with a network that delays,
 //! repeats and loses packets.
 
-#![expect(clippy::unwrap_used, reason = "a step that fails is a failed test")]
+#![expect(clippy::unwrap_used, reason = "a failed step should fail the test")]
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -182,13 +182,13 @@ proptest! {
                         }
                         // Before its turn, or so late that it was answered long ago.
                         Verdict::OutOfOrder { .. } | Verdict::Unknown => {}
-                        Verdict::Fenced { current } => panic!("fenced by epoch {current}, which nobody has"),
+                        Verdict::Fenced { current } => panic!("unexpectedly fenced by epoch {current}"),
                     }
                 }
                 _ => {}
             }
         }
         prop_assert!(log.iter().copied().eq(0..u32::try_from(log.len()).unwrap()), "{:?}", log);
-        prop_assert!(window.iter().all(|waiting| !log.contains(waiting)), "answered and still waiting");
+        prop_assert!(window.iter().all(|waiting| !log.contains(waiting)), "an appended batch is still unacknowledged");
     }
 }

@@ -1,6 +1,6 @@
 //! The log on the operating system's files: append, roll, flush, reopen, trim.
 
-#![expect(clippy::unwrap_used, reason = "a step that fails is a failed test")]
+#![expect(clippy::unwrap_used, reason = "a failed step should fail the test")]
 
 mod common;
 

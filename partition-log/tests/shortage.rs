@@ -1,6 +1,6 @@
 //! A log that runs out of disk space or descriptors is unchanged by the failed call and continues later.
 
-#![expect(clippy::unwrap_used, reason = "a step that fails is a failed test")]
+#![expect(clippy::unwrap_used, reason = "a failed step should fail the test")]
 
 mod common;
 
@@ -58,6 +58,6 @@ fn what_a_shortage_refused_is_done_later_and_nothing_is_there_twice() {
         let (log, _) = PartitionLog::open(disk.clone(), dir, small(0), Some(state), Some(mark)).unwrap();
         assert_eq!(read_all(&log).unwrap(), all);
         let files = disk.list(dir).unwrap().iter().filter(|entry| entry.name.ends_with(".log")).count();
-        assert_eq!(files, log.segment_count(), "removed segments left their files");
+        assert_eq!(files, log.segment_count(), "the files of deleted segments should be gone");
     }
 }

@@ -9,7 +9,7 @@ const HEAD: usize = 4;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NotText {
     /// A byte that the encoding does not have at this place.
-    #[error("byte 0x{byte:02X} is not {encoding} text")]
+    #[error("byte 0x{byte:02X} is not valid {encoding}")]
     Byte {
         /// The byte.
         byte: u8,
@@ -17,16 +17,16 @@ pub enum NotText {
         encoding: &'static str,
     },
     /// Bytes that the encoding does not have, the first of which came earlier.
-    #[error("this is not {0} text")]
+    #[error("input is not valid {0}")]
     Bytes(&'static str),
     /// The last character is not whole.
-    #[error("the text ends within a character")]
+    #[error("input ends in the middle of a character")]
     Cut,
     /// An encoding that no editor writes by itself.
-    #[error("this is UTF-32")]
+    #[error("UTF-32 is not supported")]
     Utf32,
     /// A byte that no text has.
-    #[error("there is a NUL, which no text has")]
+    #[error("input contains a NUL character")]
     Nul,
 }
 

@@ -51,14 +51,14 @@ mod tests {
         let marked = format!("\u{feff}{text}");
         vec![
             ("plain", text.into()),
-            ("mark", marked.clone().into()),
+            ("UTF-8 with BOM", marked.clone().into()),
             ("Windows", text.replace('\n', "\r\n").into()),
             ("old Mac", text.replace('\n', "\r").into()),
             ("Notepad", marked.replace('\n', "\r\n").into()),
             ("UTF-16 LE", wide(&marked, u16::to_le_bytes)),
             ("UTF-16 BE", wide(&marked, u16::to_be_bytes)),
-            ("UTF-16 LE without mark", wide(text, u16::to_le_bytes)),
-            ("UTF-16 BE without mark", wide(text, u16::to_be_bytes)),
+            ("UTF-16 LE without BOM", wide(text, u16::to_le_bytes)),
+            ("UTF-16 BE without BOM", wide(text, u16::to_be_bytes)),
             ("UTF-16 LE, old Mac", wide(&marked.replace('\n', "\r"), u16::to_le_bytes)),
         ]
     }
@@ -75,17 +75,17 @@ mod tests {
     #[test]
     fn what_is_no_text_is_refused_with_its_place() {
         let cases: [(&[u8], u64, u64, &str); 8] = [
-            (b"a\r\nb\rc\n\xc3\xa4\xe4x", 4, 2, "byte 0xE4 is not UTF-8"),
-            (b"ab\xc3", 1, 3, "the text ends within a character"),
-            (b"\xff\xfea\0\n\0b", 2, 1, "the text ends within a character"),
-            (b"\xff\xfea\0\x00\xd8b\0", 1, 2, "not UTF-16LE"),
+            (b"a\r\nb\rc\n\xc3\xa4\xe4x", 4, 2, "byte 0xE4 is not valid UTF-8"),
+            (b"ab\xc3", 1, 3, "input ends in the middle of a character"),
+            (b"\xff\xfea\0\n\0b", 2, 1, "input ends in the middle of a character"),
+            (b"\xff\xfea\0\x00\xd8b\0", 1, 2, "not valid UTF-16LE"),
             (b"a\nb\0", 2, 2, "NUL"),
             (b"\xff\xfe\0\0a\0\0\0", 1, 1, "UTF-32"),
             (b"\0\0\0a", 1, 1, "UTF-32"),
             (b"\x1f\x8b\x08\0", 1, 2, "byte 0x8B"),
         ];
         for (bytes, line, column, said) in cases {
-            let misread = read(bytes).expect_err("no text");
+            let misread = read(bytes).expect_err("the input is invalid");
             assert_eq!(
                 (misread.place.line(), misread.place.column()),
                 (line, column),
@@ -99,7 +99,7 @@ mod tests {
     fn an_encoding_may_be_named_and_a_mark_knows_better() {
         let decoded = |name: &str, bytes: &[u8]| {
             let mut text = String::new();
-            let mut decoder = Decoder::named(name).expect("a known name");
+            let mut decoder = Decoder::named(name).expect("the encoding label is known");
             decoder.push(bytes, &mut text).and_then(|()| decoder.finish(&mut text)).map(|()| text)
         };
         assert_eq!(decoded("windows-1252", b"gr\xfcn \x80").as_deref(), Ok("grün €"));

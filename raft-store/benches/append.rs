@@ -6,8 +6,8 @@
 //! 3. Time to recover 1 GiB of WAL.
 //!
 //! The directory is a fresh one under `ALTAIR_BENCH_DIR`, or under the system's temporary directory.
-#![expect(clippy::print_stdout, reason = "a bench reports on the terminal")]
-#![expect(clippy::unwrap_used, reason = "a bench that cannot run should say where")]
+#![expect(clippy::print_stdout, reason = "benchmarks print their results to stdout")]
+#![expect(clippy::unwrap_used, reason = "benchmarks should panic at the point of failure")]
 
 #[path = "../tests/common/mod.rs"]
 mod common;
@@ -72,9 +72,9 @@ async fn one_group(root: &Path) {
         appends += count / begun.elapsed().as_secs_f64();
     }
     let (bare, appends) = (bare / TURNS as f64, appends / TURNS as f64);
-    println!("bare write + fdatasync      {bare:9.0} /s");
+    println!("raw write + fdatasync       {bare:9.0} /s");
     println!(
-        "one group, one in flight    {appends:9.0} appends/s   {:5.1} % of bare (wanted: 60 %)",
+        "one group, one in flight    {appends:9.0} appends/s   {:5.1} % of raw (target: 60 %)",
         appends / bare * 100.0
     );
 }
@@ -127,7 +127,8 @@ async fn many_groups(root: &Path) {
     let (writes, entries) = (metrics.writes.get() - writes, metrics.entries.get() - entries);
     let per_write = entries as f64 / writes as f64;
     println!(
-        "{GROUPS} groups, one each        {:9.0} appends/s   {per_write:5.1} appends per fsync (wanted: 20)",
+        "{GROUPS} groups, one each        {:9.0} appends/s   {per_write:5.1} appends per fsync \
+             (target: 20)",
         entries as f64 / seconds
     );
 }
@@ -157,7 +158,7 @@ async fn recovery(root: &Path) {
     let report = recovery.report;
     assert_eq!((recovery.groups.len(), report.damaged_groups.len()), (100, 0));
     println!(
-        "recovery of {:5.0} MiB       {seconds:9.2} s           {} frames (wanted: 3 s)",
+        "recovery of {:5.0} MiB       {seconds:9.2} s           {} frames (target: 3 s)",
         report.bytes as f64 / f64::from(1 << 20),
         report.frames
     );

@@ -70,7 +70,7 @@ impl Wal {
         let log: GroupLog<()> = self.any_log(of.group, of.replica)?;
         if let (_, Some(last)) = log.end() {
             return Err(WalError::Failed {
-                reason: format!("the group has begun: its log ends at {last:?}"),
+                reason: format!("the group is already initialized: its log ends at {last:?}"),
             });
         }
         let members = Membership::new(vec![members.keys().copied().collect()], members);

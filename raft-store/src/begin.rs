@@ -26,7 +26,8 @@ impl NodeIdentity {
                 let aside = set_aside(disk, root, &old)?;
                 tracing::warn!(
                     aside = %aside.display(),
-                    "the old copy of the data directory is set aside; remove it once this broker has its replicas again"
+                    "quarantined an outdated copy of the data directory; remove it once this broker \
+                         has recovered its replicas"
                 );
                 Self::create(broker_id, &mut random)
             }
@@ -39,7 +40,7 @@ impl NodeIdentity {
             // A broker must start in order to free space. The next start will detect copies made before this
             // one.
             (Err(IdentityError::Disk(error)), Some(known)) if error.is_shortage() => {
-                tracing::warn!(%error, "this start is not counted");
+                tracing::warn!(%error, "failed to record this start in meta.properties");
                 Ok(known)
             }
             (saved, _) => saved.map(|()| identity),
@@ -72,6 +73,6 @@ mod tests {
             true => disk::faulty::Verdict::Full,
             false => disk::faulty::Verdict::Proceed,
         });
-        assert_eq!(begin(Some(anew.clone())), anew, "a full disk does not keep a broker from starting");
+        assert_eq!(begin(Some(anew.clone())), anew, "a full disk must not prevent the broker from starting");
     }
 }

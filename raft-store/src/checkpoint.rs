@@ -108,7 +108,7 @@ impl Checkpoint {
         assert_eq!(
             out.len(),
             36 + self.groups.len() * GROUP_LEN,
-            "the encoded length of a group is GROUP_LEN"
+            "each group must encode to exactly ENCODED_GROUP_LEN bytes"
         );
         out
     }
@@ -284,7 +284,11 @@ mod tests {
     #[test]
     fn golden_bytes() {
         let bytes = sample().encode();
-        assert_eq!(crc32c::crc32c(&bytes), 0x34a1_578f, "the layout changed: that needs a new version");
+        assert_eq!(
+            crc32c::crc32c(&bytes),
+            0x34a1_578f,
+            "the checkpoint layout changed, which requires a new format version"
+        );
         assert_eq!(&bytes[..9], &[1, 0, 0, 0, 0, 0, 0, 0, 2]);
         assert_eq!(bytes[36], 7);
         assert_eq!(bytes[36 + 44], 0b1111);

@@ -23,7 +23,7 @@ const HEADER: usize = 12;
 #[derive(Debug, thiserror::Error)]
 pub enum CodecError {
     /// The bytes end before the envelope does, or go on after it.
-    #[error("the envelope says {declared} bytes, {there} are there")]
+    #[error("envelope length mismatch: declared {declared} bytes, got {there}")]
     Length {
         /// Bytes that the envelope declares, with its header.
         declared: usize,
@@ -31,13 +31,13 @@ pub enum CodecError {
         there: usize,
     },
     /// The magic bytes are wrong.
-    #[error("not an envelope")]
+    #[error("invalid envelope magic bytes")]
     Magic,
     /// The checksum is wrong.
-    #[error("the envelope fails its checksum")]
+    #[error("envelope checksum mismatch")]
     Checksum,
     /// Another kind of payload.
-    #[error("the envelope holds kind {found}, wanted {wanted}")]
+    #[error("unexpected envelope kind {found}, expected {wanted}")]
     Kind {
         /// Kind found.
         found: u8,
@@ -45,7 +45,7 @@ pub enum CodecError {
         wanted: u8,
     },
     /// A version of the payload that is not known here.
-    #[error("the envelope holds version {found} of its payload, known is {known}")]
+    #[error("unsupported envelope payload version {found}, expected {known}")]
     Version {
         /// Version found.
         found: u8,
@@ -53,13 +53,13 @@ pub enum CodecError {
         known: u8,
     },
     /// The payload is longer than [`PAYLOAD_MAX`].
-    #[error("the payload is longer than 16 MiB")]
+    #[error("payload exceeds the maximum size of 16 MiB")]
     TooLong,
     /// The value cannot be encoded.
-    #[error("the value cannot be encoded")]
+    #[error("failed to encode the value")]
     Encode(#[source] bincode::error::EncodeError),
     /// The payload is no value of the wanted type.
-    #[error("the payload cannot be decoded")]
+    #[error("failed to decode the payload")]
     Decode(#[source] bincode::error::DecodeError),
 }
 
@@ -86,7 +86,7 @@ pub fn encode<T: Serialize>(kind: u8, version: u8, value: &T) -> Result<Vec<u8>,
     out[4..8].copy_from_slice(&length.to_le_bytes());
     let crc = checksum(&out);
     out[8..12].copy_from_slice(&crc.to_le_bytes());
-    debug_assert!(open(&out, kind).is_ok(), "what is encoded can be opened");
+    debug_assert!(open(&out, kind).is_ok(), "a newly encoded envelope must pass validation");
     Ok(out)
 }
 

@@ -37,13 +37,13 @@ const MEMBERSHIP_VERSION: u8 = 1;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum EntryError {
     /// The bytes end before the layout does.
-    #[error("{what} ends early")]
+    #[error("{what} is truncated")]
     Short {
         /// What was being read.
         what: &'static str,
     },
     /// Bytes are left after the end of the layout.
-    #[error("{left} bytes after the end of {what}")]
+    #[error("{left} trailing bytes after {what}")]
     Trailing {
         /// What was being read.
         what: &'static str,
@@ -54,7 +54,7 @@ pub enum EntryError {
     #[error("unknown payload kind {0}")]
     UnknownKind(u8),
     /// A version that this build does not know.
-    #[error("unknown version {version} of {what}")]
+    #[error("unsupported {what} version {version}")]
     UnknownVersion {
         /// What was being read.
         what: &'static str,
@@ -62,7 +62,7 @@ pub enum EntryError {
         version: u8,
     },
     /// A flag byte that is neither 0 nor 1, or a membership whose parts contradict each other.
-    #[error("{what} contradicts itself")]
+    #[error("invalid {what}: its fields are inconsistent")]
     Invalid {
         /// What was being read.
         what: &'static str,
@@ -136,7 +136,7 @@ pub fn encode_membership(membership: &Membership, out: &mut impl BufMut) {
 
 /// The count cannot occur, so our own state is corrupt: stop rather than spread it.
 fn unreachable_size<T>(what: &str) -> T {
-    panic!("a membership has too many {what} to be encoded")
+    panic!("cannot encode membership: too many {what}")
 }
 
 /// Takes a membership off the front of `bytes`.

@@ -201,7 +201,7 @@ impl<C> GroupLog<C> {
         for entry in incoming {
             assert!(
                 entry.body.len() as u64 <= self.shared.config.body_max(),
-                "a write has room for each entry"
+                "each entry must fit into a single write"
             );
             let slot = Slot {
                 term: entry.position.term,
@@ -231,7 +231,7 @@ impl<C> GroupLog<C> {
     async fn read_range(&self, start: u64, end: u64, max_bytes: u64) -> Result<Vec<Entry>, WalError> {
         let entries = self.shared.read(&self.group, start, end, max_bytes).await?;
         let follows = |a: &Entry, b: &Entry| a.log_id.index + 1 == b.log_id.index;
-        assert!(entries.is_sorted_by(follows), "openraft applies the entries at consecutive indexes");
+        assert!(entries.is_sorted_by(follows), "openraft requires entries with consecutive indexes");
         Ok(entries)
     }
 

@@ -65,26 +65,48 @@ impl WalMetrics {
     /// Names the metrics in a registry.
     pub fn register(&self, registry: &mut Registry) {
         let wal = registry.sub_registry_with_prefix("altair_wal");
-        wal.register_with_unit("sync", "Time of each fdatasync", Unit::Seconds, self.sync_seconds.clone());
-        wal.register("write_frames", "Frames of groups in each write", self.frames_per_write.clone());
-        wal.register("writes", "Writes, each with one fdatasync", self.writes.clone());
-        wal.register("entries", "Entries written", self.entries.clone());
-        wal.register_with_unit("written", "Bytes written", Unit::Bytes, self.written_bytes.clone());
-        wal.register("relocated_entries", "Entries moved out of old files", self.relocated.clone());
+        wal.register_with_unit(
+            "sync",
+            "Duration of WAL fdatasync calls",
+            Unit::Seconds,
+            self.sync_seconds.clone(),
+        );
+        wal.register(
+            "write_frames",
+            "Number of Raft group frames per WAL write (group commit batch size)",
+            self.frames_per_write.clone(),
+        );
+        wal.register("writes", "Number of WAL writes, each with one fdatasync", self.writes.clone());
+        wal.register("entries", "Number of Raft entries written to the WAL", self.entries.clone());
+        wal.register_with_unit(
+            "written",
+            "Bytes written to the WAL",
+            Unit::Bytes,
+            self.written_bytes.clone(),
+        );
+        wal.register(
+            "relocated_entries",
+            "Number of entries rewritten so that old WAL files can be released",
+            self.relocated.clone(),
+        );
         wal.register_with_unit(
             "outstanding",
-            "Bytes in files that are not released",
+            "Bytes in WAL files that have not been released yet",
             Unit::Bytes,
             self.outstanding_bytes.clone(),
         );
-        wal.register("files", "Files that are not released", self.files.clone());
-        wal.register("pool_files", "Files that wait to be used", self.pool_files.clone());
+        wal.register("files", "Number of WAL files that have not been released yet", self.files.clone());
+        wal.register(
+            "pool_files",
+            "Number of spare WAL files that are ready for use",
+            self.pool_files.clone(),
+        );
         wal.register_with_unit(
             "cached",
-            "Bytes of entries kept in memory",
+            "Bytes of Raft entries cached in memory",
             Unit::Bytes,
             self.cached_bytes.clone(),
         );
-        wal.register("checkpoints", "Checkpoints written", self.checkpoints.clone());
+        wal.register("checkpoints", "Number of WAL checkpoints written", self.checkpoints.clone());
     }
 }

@@ -64,22 +64,22 @@ pub struct NodeIdentity {
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityError {
     /// The file exists but is not what this build wrote: the directory must not be used.
-    #[error("meta.properties is damaged: {reason}")]
+    #[error("meta.properties is corrupt: {reason}")]
     Damaged {
         /// What is wrong.
         reason: &'static str,
     },
     /// The directory was written by a newer version.
     #[error(
-        "the data directory has format {found}, this version knows up to {FORMAT}; start a version that is no older than the one that \
-         wrote it"
+        "the data directory has format {found}, but this version only supports formats up to {FORMAT}; \
+             run the version that wrote it, or a newer one"
     )]
     Format {
         /// Its format.
         found: u16,
     },
     /// The disk failed.
-    #[error("reading or writing meta.properties")]
+    #[error("failed to read or write meta.properties")]
     Disk(#[from] DiskError),
 }
 
@@ -121,7 +121,7 @@ impl NodeIdentity {
         };
         let length = file.len()?;
         if length > LENGTH_MAX {
-            return Err(IdentityError::Damaged { reason: "it is too long" });
+            return Err(IdentityError::Damaged { reason: "the file is too large" });
         }
         let mut text = vec![0; usize::try_from(length).unwrap_or(0)];
         file.read_exact_at(&mut text, 0)?;
@@ -138,9 +138,12 @@ impl NodeIdentity {
         let text = self.to_text();
         assert!(
             Self::parse(text.as_bytes()).is_ok_and(|read| read == *self),
-            "the identity reads back as it was written"
+            "the serialized identity must parse back to the same value"
         );
-        assert!(text.len() as u64 <= LENGTH_MAX, "the next start can read the whole file");
+        assert!(
+            text.len() as u64 <= LENGTH_MAX,
+            "the identity file must not exceed the size limit for reading"
+        );
         let file =
             disk.open(&temporary, OpenOptions { create: true, write: true, ..OpenOptions::default() })?;
         file.set_len(0)?;
@@ -179,23 +182,25 @@ impl NodeIdentity {
 
     fn parse(bytes: &[u8]) -> Result<Self, IdentityError> {
         let damaged = |reason| IdentityError::Damaged { reason };
-        let text = std::str::from_utf8(bytes).map_err(|_| damaged("it is not UTF-8"))?;
-        let (body, crc) = text.split_once("crc32c=").ok_or(damaged("it has no checksum"))?;
-        let crc = crc.strip_suffix('\n').ok_or(damaged("its checksum line ends early"))?;
+        let text = std::str::from_utf8(bytes).map_err(|_| damaged("the file is not valid UTF-8"))?;
+        let (body, crc) = text.split_once("crc32c=").ok_or(damaged("the checksum is missing"))?;
+        let crc = crc.strip_suffix('\n').ok_or(damaged("the checksum line is truncated"))?;
         if crc.len() != 8 || u32::from_str_radix(crc, 16) != Ok(crc32c::crc32c(body.as_bytes())) {
-            return Err(damaged("it fails its checksum"));
+            return Err(damaged("checksum mismatch"));
         }
         let keys: BTreeMap<&str, &str> = body.lines().filter_map(|line| line.split_once('=')).collect();
-        let key = |name| keys.get(name).copied().ok_or(damaged("a key is missing"));
+        let key = |name| keys.get(name).copied().ok_or(damaged("a required key is missing"));
         let format = key("format")?.parse().map_err(|_| damaged("format is not a number"))?;
         if format > FORMAT {
             return Err(IdentityError::Format { found: format });
         }
-        let uuid = |text: &str| Uuid::parse_str(text).map_err(|_| damaged("an id is not a UUID"));
+        let uuid = |text: &str| {
+            Uuid::parse_str(text).map_err(|_| damaged("cluster.id or incarnation is not a valid UUID"))
+        };
         let metadata_replica = u64::from_str_radix(key("metadata.replica")?, 16)
             .map_err(|_| damaged("metadata.replica is not a number"))?;
         if metadata_replica == 0 {
-            return Err(damaged("metadata.replica is 0"));
+            return Err(damaged("metadata.replica must not be 0"));
         }
         let starts = keys.get("starts").map_or(Ok(Starts::default()), |text| text.parse());
         let era = keys.get("era").map_or(Ok(Era::default()), |text| text.parse());
@@ -205,9 +210,9 @@ impl NodeIdentity {
             incarnation: uuid(key("incarnation")?)?,
             metadata_replica,
             format,
-            starts: starts.map_err(|()| damaged("starts is not a list of starts"))?,
+            starts: starts.map_err(|()| damaged("the value of starts is invalid"))?,
             outdated: keys.get("outdated") == Some(&"true"),
-            era: era.map_err(|()| damaged("era is none"))?,
+            era: era.map_err(|()| damaged("the value of era is invalid"))?,
             alone: keys.get("alone") == Some(&"true"),
         })
     }

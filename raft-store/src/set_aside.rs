@@ -92,7 +92,7 @@ mod tests {
         disk.rename(&layout::groups_dir(&aside), &layout::groups_dir(root)).unwrap();
 
         assert_eq!(set_aside(&disk, root, &identity).unwrap(), aside);
-        assert_eq!(disk.list(root).unwrap().len(), 1, "lost+quarantine alone");
+        assert_eq!(disk.list(root).unwrap().len(), 1, "only lost+quarantine must remain");
         for file in &files {
             assert!(disk.exists(&aside.join(file.strip_prefix(root).unwrap())));
         }

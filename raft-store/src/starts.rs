@@ -68,7 +68,7 @@ impl Starts {
         if self.tokens.len() < Self::KEPT_MAX {
             self.tokens.push_back(token);
         }
-        assert!(self.first > 0, "starts are numbered from 1");
+        assert!(self.first > 0, "start numbers must begin at 1");
     }
 
     /// Forgets the starts before a registered one: a directory that contains the registered start also went
@@ -78,7 +78,10 @@ impl Starts {
             self.tokens.pop_front();
             self.first += 1;
         }
-        assert!(self.tokens.len() <= Self::KEPT_MAX, "the next start accepts no more starts than this");
+        assert!(
+            self.tokens.len() <= Self::KEPT_MAX,
+            "the history must not exceed the length that can be loaded again"
+        );
     }
 
     /// True if these are the starts of a directory that is older than a registered start. A registered start
@@ -133,7 +136,7 @@ mod tests {
         assert!(copy.lack(registered) && !used.lack(registered));
         let mut back = copy;
         back.begin(99);
-        assert!(back.lack(registered), "a start of its own under the same number is another one");
+        assert!(back.lack(registered), "a start with the same number but a different token must not match");
         back.begin(98);
         assert!(back.lack(registered));
     }
@@ -146,12 +149,19 @@ mod tests {
         assert!(!starts.lack(Start { number: 1, token: 77 }));
         assert!(starts.lack(Start { number: 2, token: 77 }));
         starts.forget_before(Start { number: 9, token: 1 });
-        assert_eq!(starts.newest(), Some(Start { number: 3, token: 12 }), "the newest always stays");
+        assert_eq!(
+            starts.newest(),
+            Some(Start { number: 3, token: 12 }),
+            "the newest start must always be retained"
+        );
     }
 
     #[test]
     fn a_directory_that_did_not_count_begins_at_one() {
-        assert!(!Starts::default().lack(Start { number: 5, token: 5 }), "an older build says nothing");
+        assert!(
+            !Starts::default().lack(Start { number: 5, token: 5 }),
+            "an empty history from an older build must not count as outdated"
+        );
         assert!(begun(&[10]).lack(Start { number: 5, token: 5 }));
     }
 

@@ -3,7 +3,7 @@
 #![allow(
     clippy::unwrap_used,
     clippy::cast_possible_truncation,
-    reason = "a test that cannot go on must stop"
+    reason = "tests should panic on unexpected errors"
 )]
 
 mod common;
@@ -80,7 +80,7 @@ fn crash_at(seed: u64, nth: u64) {
 fn a_crash_at_any_operation_loses_nothing_acknowledged() {
     for seed in 1..=3 {
         let operations = operations(seed);
-        assert!(operations > 50, "the trace does too little: {operations}");
+        assert!(operations > 50, "the workload has too few disk operations: {operations}");
         for nth in 1..=operations {
             crash_at(seed, nth);
         }
@@ -177,15 +177,18 @@ async fn a_write_in_two_parts_is_acknowledged_only_with_both_and_torn_without_da
             writer.step(Wait::No);
             assert!(
                 nth < 40 || index > 0 || disk.stats().writes == before + 2,
-                "one part past the page cache, one through it"
+                "expected one direct write and one buffered write"
             );
             for (count, answer) in acknowledged.iter_mut().zip(answers) {
                 *count += usize::from(matches!(answer.now_or_never(), Some(Ok(Ok(())))));
             }
         }
-        assert_eq!(acknowledged[0], acknowledged[1], "they share each write");
+        assert_eq!(acknowledged[0], acknowledged[1], "both groups must share every write");
         was_cut |= (1..4).contains(&acknowledged[0]);
-        assert!(nth < 40 || acknowledged[0] == 4, "each operation was tried");
+        assert!(
+            nth < 40 || acknowledged[0] == 4,
+            "the last run must finish before the power failure, so that every operation is covered"
+        );
         drop((wal, writer));
         disk.crash();
         let (wal, _writer, recovery) = reopen(&disk);
@@ -193,11 +196,11 @@ async fn a_write_in_two_parts_is_acknowledged_only_with_both_and_torn_without_da
         for group in [1, 2] {
             let mut log: Log = wal.log(group, group + 100).unwrap();
             let entries = log.try_get_log_entries(0..).await.unwrap();
-            assert!(entries.len() >= acknowledged[0], "cut at {nth}");
+            assert!(entries.len() >= acknowledged[0], "power failure at operation {nth}");
             for (index, entry) in (0..).zip(entries) {
                 assert!(matches!(entry.payload, Payload::Normal(data) if data.body == body(group, index)));
             }
         }
     }
-    assert!(was_cut, "the power was cut between the first write and the last");
+    assert!(was_cut, "at least one run must lose power between the first and the last write");
 }

@@ -2,7 +2,7 @@
 #![allow(
     clippy::unwrap_used,
     clippy::cast_possible_truncation,
-    reason = "a test that cannot go on must stop"
+    reason = "tests should panic on unexpected errors"
 )]
 
 mod common;
@@ -84,18 +84,18 @@ fn a_flipped_bit_damages_at_most_the_group_whose_frame_it_hit() {
         let (damaged, found) = reopen(&disk);
         assert!(
             damaged.iter().all(|group| Some(*group) == expected),
-            "case {case}: {damaged:?} for {expected:?}"
+            "case {case}: groups {damaged:?} are marked as corrupt, expected at most {expected:?}"
         );
         told += damaged.len();
         for (group, (found, state)) in found.iter().zip(&states).enumerate() {
             let group = group as u64;
             assert!(
                 damaged.contains(&group) || found == state,
-                "case {case}: group {group} changed silently"
+                "case {case}: group {group} changed without being marked as corrupt"
             );
         }
     }
-    assert!(told > 20, "too few groups were hit: {told}");
+    assert!(told > 20, "too few corrupt groups were detected: {told}");
 }
 
 #[test]
@@ -127,11 +127,11 @@ fn lost_sectors_never_change_a_group_silently() {
             let group = group as u64;
             assert!(
                 damaged.contains(&group) || found == state,
-                "case {case}: group {group} changed silently"
+                "case {case}: group {group} changed without being marked as corrupt"
             );
         }
     }
-    assert!(told > 20, "too few groups were hit: {told}");
+    assert!(told > 20, "too few corrupt groups were detected: {told}");
 }
 
 #[test]

@@ -3,7 +3,7 @@
 #![allow(
     clippy::unwrap_used,
     clippy::cast_possible_truncation,
-    reason = "a test that cannot go on must stop"
+    reason = "tests should panic on unexpected errors"
 )]
 
 mod common;

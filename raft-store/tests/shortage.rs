@@ -1,5 +1,5 @@
 //! A full disk and missing descriptors delay the WAL; they neither end it nor lose anything.
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on must stop")]
+#![allow(clippy::unwrap_used, reason = "tests should panic on unexpected errors")]
 
 mod common;
 
@@ -37,7 +37,7 @@ fn refuse(disk: &FaultyDisk, kinds: &'static [OpKind], verdict: Verdict) -> Arc<
 async fn reaches(count: &AtomicU64, least: u64) {
     let deadline = Instant::now() + PATIENCE;
     while count.load(Ordering::SeqCst) < least {
-        assert!(Instant::now() < deadline, "the disk was not asked {least} times");
+        assert!(Instant::now() < deadline, "timed out waiting for {least} failed disk operations");
         tokio::task::yield_now().await;
     }
 }
@@ -147,7 +147,10 @@ async fn a_log_that_lacks_entries_is_not_taken_for_one_that_ends() {
     append(&mut log, (0..6).map(|index| entry(1, index, b"x")).collect()).await.unwrap();
     log.purge(LogPosition { term: 1, index: 2 }.log_id()).await.unwrap();
     let to_apply: Vec<_> = log.entries_stream(1..5).await.collect().await;
-    assert!(to_apply.last().unwrap().is_err(), "openraft would take 1..5 for applied");
+    assert!(
+        to_apply.last().unwrap().is_err(),
+        "the stream must fail, or openraft would treat 1..5 as applied"
+    );
     let whole: Vec<_> = log.entries_stream(3..9).await.collect().await;
     assert!(whole.len() == 3 && whole.iter().all(Result::is_ok));
     // A leader that is deposed while it reads gets an empty answer and asks again; meanwhile it learns that

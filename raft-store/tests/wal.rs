@@ -2,7 +2,7 @@
 #![allow(
     clippy::unwrap_used,
     clippy::cast_possible_truncation,
-    reason = "a test that cannot go on must stop"
+    reason = "tests should panic on unexpected errors"
 )]
 
 mod common;
@@ -60,7 +60,7 @@ async fn failed_sync_of_a_spare_file_ends_the_wal() {
         }
     });
     let (wal, _writer, _) = open(Arc::new(disk), root(), sim_config(), 1).unwrap();
-    let reason = wal.failed().borrow().clone().expect("the WAL has failed");
+    let reason = wal.failed().borrow().clone().expect("the WAL should have failed");
     assert!(reason.contains("fdatasync") && reason.contains("recycle-"), "{reason}");
     assert!(wal.create_group(spec(1)).await.is_err());
 }
@@ -213,7 +213,7 @@ async fn a_full_disk_refuses_new_bytes_and_not_votes() {
         while wal.budget().try_acquire(1000).is_some() {
             append(&mut log, vec![entry(1, index, &[1; 1000])]).await.unwrap();
             index += 1;
-            assert!(index < 1000, "the full disk is not noticed");
+            assert!(index < 1000, "the WAL did not detect the full disk");
         }
         assert!(wal.pressure().disk_full);
         log.save_vote(&Vote::new(9, 1)).await.unwrap();
@@ -243,7 +243,7 @@ async fn a_token_fires_when_the_entry_is_durable_and_is_not_stored() {
     log.append(vec![with_token], IOFlushed::signal(sender)).await.unwrap();
     // Readable at once, reported as durable later.
     let read = log.try_get_log_entries(0..).await.unwrap();
-    let Payload::Normal(data) = &read[0].payload else { panic!("a normal entry was written") };
+    let Payload::Normal(data) = &read[0].payload else { panic!("expected a normal entry") };
     assert!(data.durable.is_none());
     assert!(fired.try_recv().is_err());
     writer.step(Wait::No);
@@ -283,7 +283,7 @@ async fn reads_are_bounded_and_begin_where_they_shall_or_bring_nothing() {
     let all = collect(log.entries_stream(5..30).await).await;
     assert_eq!(all.len(), 25);
     for entry in all {
-        let Payload::Normal(data) = entry.payload else { panic!("normal entries were written") };
+        let Payload::Normal(data) = entry.payload else { panic!("expected a normal entry") };
         assert!(data.body.iter().all(|byte| u64::from(*byte) == entry.log_id.index));
     }
 }
@@ -306,7 +306,7 @@ async fn new_entries_stay_in_memory_when_a_file_is_full() {
     }
     let before = disk.stats().reads;
     assert_eq!(log.try_get_log_entries(0..1).await.unwrap().len(), 1);
-    assert!(disk.stats().reads > before, "the oldest ones were dropped");
+    assert!(disk.stats().reads > before, "the oldest entries should have been evicted");
 }
 
 // If creating the group was still under way, a second caller must wait for it: an early yes could be undone
@@ -411,13 +411,13 @@ async fn a_replica_that_only_voted_begins_its_group_with_the_members_that_it_is_
     let of = GroupReplica { group: 1, replica: 101 };
     let members = BTreeMap::from([(7, BrokerRef { broker: 1 }), (101, BrokerRef { broker: 2 })]);
     wal.begin_group(of, members.clone()).await.unwrap();
-    assert!(wal.begin_group(of, members).await.is_err(), "it has begun");
+    assert!(wal.begin_group(of, members).await.is_err(), "the group is already initialized");
     thread.close();
     disk.crash();
 
     let (wal, _thread, _) = open_with_thread(Arc::new(disk), root(), small_config());
     let mut log: Log = wal.log(1, 101).unwrap();
-    assert_eq!(log.read_vote().await.unwrap(), Some(vote), "what it promised holds");
+    assert_eq!(log.read_vote().await.unwrap(), Some(vote), "the earlier vote must be preserved");
     let entries = log.try_get_log_entries(0..9).await.unwrap();
     let [first] = entries.as_slice() else { panic!("{entries:?}") };
     let Payload::Membership(membership) = &first.payload else { panic!("{first:?}") };

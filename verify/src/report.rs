@@ -88,7 +88,7 @@ impl Report {
         });
         let mut notes = verdict.notes.clone();
         if counts.sends.acked() == 0 {
-            notes.push("no record was acknowledged: this history proves little".to_owned());
+            notes.push("no record was acknowledged, so this history is inconclusive".to_owned());
         }
         Self {
             verdict: if verdict.is_clean() { "clean" } else { "violated" },

@@ -41,7 +41,7 @@ fn every_planted_anomaly_is_found_by_its_name() {
             let found = verdict.findings.iter().find(|finding| finding.anomaly == anomaly);
             let Some(finding) = found else {
                 panic!(
-                    "{name} was not found as {anomaly}: {:?}, {}",
+                    "{name} was not detected as {anomaly}: {:?}, {}",
                     verdict.counts,
                     explain(seed, &verdict)
                 );
@@ -49,9 +49,13 @@ fn every_planted_anomaly_is_found_by_its_name() {
             assert!(!finding.evidence.contains('\n'), "{finding}");
             let names_a_call = finding.evidence.contains('#');
             assert!(names_a_call || name.contains("unread"), "{finding}");
-            assert_eq!(verdict, check(&history, &expectations), "the same history has one verdict");
+            assert_eq!(
+                verdict,
+                check(&history, &expectations),
+                "checking the same history twice must give the same result"
+            );
         }
-        assert!(planted * 3 > PLANTED, "{name} found a place in {planted} of {PLANTED} histories only");
+        assert!(planted * 3 > PLANTED, "{name} could be injected into only {planted} of {PLANTED} histories");
     }
 }
 
@@ -59,7 +63,10 @@ fn every_planted_anomaly_is_found_by_its_name() {
 fn every_anomaly_has_a_mutator_a_name_and_a_meaning() {
     let mut names = BTreeMap::new();
     for anomaly in Anomaly::ALL {
-        assert!(planted::ways().iter().any(|(_, planted)| planted == anomaly), "nothing plants {anomaly}");
+        assert!(
+            planted::ways().iter().any(|(_, planted)| planted == anomaly),
+            "no mutator injects {anomaly}"
+        );
         assert!(names.insert(anomaly.name(), anomaly.meaning()).is_none());
         assert_eq!(serde_json::to_string(anomaly).unwrap(), format!("\"{anomaly}\""));
     }
@@ -94,9 +101,9 @@ fn the_generator_makes_everything_that_may_happen() {
         let all = stored.len();
         stored.sort_unstable();
         stored.dedup();
-        saw("unknown but there", unknown.iter().any(|value| stored.binary_search(value).is_ok()));
+        saw("unknown outcome but stored", unknown.iter().any(|value| stored.binary_search(value).is_ok()));
         saw("written twice", stored.len() < all);
-        saw("retired", is_retired);
+        saw("deleted by retention", is_retired);
     }
     assert!(seen.len() == 9 && seen.values().all(|times| *times > 5), "{seen:?}");
 }
@@ -156,7 +163,7 @@ fn a_million_events_are_judged_in_seconds() {
     let begun = tokio::time::Instant::now();
     let verdict = check(&history, &expectations);
     let seconds = begun.elapsed().as_secs_f64();
-    println!("{} events judged in {seconds:.2} s", history.events);
+    println!("checked {} events in {seconds:.2} s", history.events);
     assert!(verdict.is_clean(), "{}", explain(7, &verdict));
     assert!(cfg!(debug_assertions) || (history.events > 1_000_000 && seconds < MILLION_MAX), "{seconds} s");
 }

@@ -107,11 +107,11 @@ pub(crate) fn put_in_order(facts: &Facts, subject: &Subject, found: Found) -> An
     let lines = match (lines.is_empty(), subject.kind, causes.first()) {
         (false, ..) => lines,
         (true, _, None) if !facts.unknown.is_empty() => {
-            vec!["Nothing is wrong with what is known.".to_owned()]
+            vec!["No problems found in the available facts.".to_owned()]
         }
-        (true, Kind::Cluster, None) => vec!["Everything works.".to_owned()],
-        (true, _, None) => vec!["Nothing is wrong with it.".to_owned()],
-        (true, Kind::Cluster, Some(_)) => vec!["All brokers are there.".to_owned()],
+        (true, Kind::Cluster, None) => vec!["The cluster is healthy.".to_owned()],
+        (true, _, None) => vec!["No problems found.".to_owned()],
+        (true, Kind::Cluster, Some(_)) => vec!["All brokers are up.".to_owned()],
         (true, ..) => Vec::new(),
     };
     let (kind, name, time_ms) = (subject.kind, subject.name.clone(), facts.time_ms);

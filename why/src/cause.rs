@@ -40,8 +40,8 @@ macro_rules! causes {
 
             /// What it usually does.
             #[must_use]
-            pub const fn weight(self) -> Weight {
-                match self { $(Self::$kind => Weight::$weight,)+ }
+            pub const fn default_impact(self) -> Impact {
+                match self { $(Self::$kind => Impact::$weight,)+ }
             }
         }
     };
@@ -156,7 +156,7 @@ impl Cause {
             since_ms: None,
             next: None,
             effects: Vec::new(),
-            weight: code.weight(),
+            weight: code.default_impact(),
         }
     }
 

@@ -379,11 +379,13 @@ impl Facts {
     /// It holds no facts, or those of a later version; in words.
     pub fn read(text: &str) -> Result<Self, String> {
         let facts: Self =
-            serde_json::from_str(text).map_err(|error| format!("it holds no facts: {error}"))?;
+            serde_json::from_str(text).map_err(|error| format!("not a valid facts document: {error}"))?;
         match facts.facts {
-            0 => Err("it holds no facts: the field \"facts\" is missing".to_owned()),
+            0 => Err("not a valid facts document: the field \"facts\" is missing".to_owned()),
             1..=VERSION => Ok(facts),
-            later => Err(format!("it has version {later}, and this program reads up to {VERSION}")),
+            later => Err(format!(
+                "unsupported facts version {later}: this binary supports up to version {VERSION}"
+            )),
         }
     }
 
@@ -475,7 +477,7 @@ mod tests {
         assert_eq!(
             newer.map(|facts| facts.time_ms),
             Ok(0),
-            "a field that only a newer broker knows is no fault"
+            "unknown fields from a newer broker must be ignored"
         );
     }
 }

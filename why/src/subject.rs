@@ -59,7 +59,7 @@ impl FromStr for Kind {
     fn from_str(text: &str) -> Result<Self, String> {
         let names = || Self::ALL.map(Self::name).join(", ");
         let found = Self::ALL.into_iter().find(|kind| kind.name() == text);
-        found.ok_or_else(|| format!("{text:?} is none of {}", names()))
+        found.ok_or_else(|| format!("invalid kind {text:?}: expected one of {}", names()))
     }
 }
 

@@ -15,5 +15,8 @@ fn the_manual_has_the_table_of_causes() {
         .filter(|(at, row)| !rows.get(*at).is_some_and(|line| line.starts_with(row.as_str())))
         .map(|(_, row)| row)
         .collect();
-    assert!(wrong.is_empty() && rows.len() == known.len(), "missing, or in another place: {wrong:#?}");
+    assert!(
+        wrong.is_empty() && rows.len() == known.len(),
+        "rows that are missing or out of order: {wrong:#?}"
+    );
 }

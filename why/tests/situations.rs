@@ -71,7 +71,7 @@ fn each_kind_of_cause_has_a_situation() {
         .map(|code| code.name())
         .filter(|name| !text.contains(&format!("expect: {name}")))
         .collect();
-    assert_eq!(missing, ["disk-low"], "they need no test of their own");
+    assert_eq!(missing, ["disk-low"], "only these codes may lack a scenario");
 }
 
 /// What `cluster-test/why/matrix.py --save` kept of real clusters.
@@ -81,7 +81,7 @@ fn clusters_that_were_are_explained_as_then() {
     let mut files: Vec<PathBuf> =
         std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()).collect();
     files.sort();
-    assert!(files.len() >= 20, "only {} clusters are there", files.len());
+    assert!(files.len() >= 20, "found only {} saved clusters", files.len());
     let mut found = BTreeMap::new();
     for file in files {
         let saved: Value = serde_json::from_str(&std::fs::read_to_string(&file).unwrap()).unwrap();
@@ -96,9 +96,9 @@ fn clusters_that_were_are_explained_as_then() {
 
 #[test]
 fn nobody_says_that_all_is_well_who_could_not_ask() {
-    let facts = Facts { unknown: vec!["broker 2 did not answer".into()], ..Facts::at(NOW_MS) };
-    assert_eq!(explain(&facts, &asked("cluster")).lines, ["Nothing is wrong with what is known."]);
-    assert_eq!(explain(&Facts::at(NOW_MS), &asked("cluster")).lines, ["Everything works."]);
+    let facts = Facts { unknown: vec!["broker 2 did not respond".into()], ..Facts::at(NOW_MS) };
+    assert_eq!(explain(&facts, &asked("cluster")).lines, ["No problems found in the available facts."]);
+    assert_eq!(explain(&Facts::at(NOW_MS), &asked("cluster")).lines, ["The cluster is healthy."]);
 }
 
 #[test]

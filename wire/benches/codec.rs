@@ -1,6 +1,6 @@
 //! Encoding, checking and decoding of record batches: `cargo bench -p altair-wire`. A batch has 64 records of 1 KiB, half of each
 //! record noise and half text, so that compression has something to do.
-#![expect(clippy::unwrap_used, reason = "a bench that cannot run should say where")]
+#![expect(clippy::unwrap_used, reason = "a benchmark that cannot run should panic at the failing line")]
 
 use std::hint::black_box;
 

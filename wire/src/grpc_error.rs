@@ -88,7 +88,7 @@ fn cut(text: &mut String, most: usize, encoded: impl Fn(char) -> usize) -> usize
         }
         taken += more;
     }
-    assert!(taken <= most, "what is left takes no more than it may");
+    assert!(taken <= most, "the truncated text must fit the limit");
     taken
 }
 

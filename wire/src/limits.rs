@@ -59,9 +59,18 @@ pub const IN_FLIGHT_BYTES_MAX: usize = 64 << 20;
 pub const FETCH_WAIT_MS_MAX: u32 = 60_000;
 
 const _: () = {
-    assert!(BATCH_BYTES_DEFAULT <= BATCH_BYTES_MAX, "a topic may have the default");
-    assert!(2 * BATCH_BYTES_MAX <= MESSAGE_BYTES_MAX, "a batch travels with room for its envelope");
-    assert!(BATCH_BYTES_MAX <= INFLATED_BYTES_MAX, "a batch may be stored as it is");
-    assert!(INFLATE_FLOOR_BYTES <= INFLATED_BYTES_MAX, "the floor lies below the ceiling");
-    assert!(INFLATED_BYTES_MAX <= INFLATED_REQUEST_BYTES_MAX, "a request may have the largest batch");
+    assert!(BATCH_BYTES_DEFAULT <= BATCH_BYTES_MAX, "the default batch size must not exceed the maximum");
+    assert!(2 * BATCH_BYTES_MAX <= MESSAGE_BYTES_MAX, "the largest batch must fit in half a message");
+    assert!(
+        BATCH_BYTES_MAX <= INFLATED_BYTES_MAX,
+        "the largest uncompressed batch must be within the decompression limit"
+    );
+    assert!(
+        INFLATE_FLOOR_BYTES <= INFLATED_BYTES_MAX,
+        "the decompression floor must not exceed the decompression limit"
+    );
+    assert!(
+        INFLATED_BYTES_MAX <= INFLATED_REQUEST_BYTES_MAX,
+        "the per-request decompression limit must allow the largest batch"
+    );
 };

@@ -31,11 +31,12 @@ pub struct Range {
 }
 
 /// What a place may look like; the hint of every error here.
-pub const GRAMMAR: &str = "earliest, latest, an offset (4711), -100 (the last 100 records), a time in UTC (@2026-11-20T10:00Z), a time ago (@-15m), or a range (100..200)";
+pub const GRAMMAR: &str = "earliest, latest, an offset (4711), -100 (the last 100 records), a time in UTC (@2026-11-20T10:00Z), \
+     a relative time (@-15m), or a range (100..200)";
 
 /// A text is no place in a log.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{word:?} is not a place in a log: {reason}. Possible are {GRAMMAR}")]
+#[error("invalid log position {word:?}: {reason}; expected {GRAMMAR}")]
 pub struct PlaceError {
     word: String,
     reason: &'static str,
@@ -63,18 +64,18 @@ impl FromStr for Place {
         match word {
             "earliest" => return Ok(Self::Earliest),
             "latest" => return Ok(Self::Latest),
-            "" => return Err(failed("it is empty")),
+            "" => return Err(failed("the value is empty")),
             _ => {}
         }
         if let Some(time) = word.strip_prefix('@') {
             return parse_time(time).map_err(failed);
         }
         if let Some(count) = word.strip_prefix('-') {
-            return digits(count).map(Self::Before).ok_or_else(|| failed("a number must follow the minus"));
+            return digits(count)
+                .map(Self::Before)
+                .ok_or_else(|| failed("\"-\" must be followed by a number"));
         }
-        digits(word)
-            .map(Self::Offset)
-            .ok_or_else(|| failed("it is neither a known word, nor a number, nor a time"))
+        digits(word).map(Self::Offset).ok_or_else(|| failed("not a keyword, an offset or a time"))
     }
 }
 
@@ -88,14 +89,14 @@ fn digits(text: &str) -> Option<u64> {
 
 fn parse_time(text: &str) -> Result<Place, &'static str> {
     if let Some(ago) = text.strip_prefix('-') {
-        let ago =
-            humantime::parse_duration(ago).map_err(|_| "the duration after @- is not like 15m or 1h30m")?;
+        let ago = humantime::parse_duration(ago)
+            .map_err(|_| "\"@-\" must be followed by a duration such as 15m or 1h30m")?;
         return u64::try_from(ago.as_millis()).map(Place::Ago).map_err(|_| "the duration is too long");
     }
     let time = humantime::parse_rfc3339_weak(&full_time(text))
-        .map_err(|_| "the time after @ is not like 2026-11-20T10:00Z (UTC)")?;
+        .map_err(|_| "\"@\" must be followed by a UTC time such as 2026-11-20T10:00Z")?;
     let since = time.duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO);
-    i64::try_from(since.as_millis()).map(Place::Time).map_err(|_| "the time is too far away")
+    i64::try_from(since.as_millis()).map(Place::Time).map_err(|_| "the time is out of range")
 }
 
 /// Completes a date or a time without seconds; all times are UTC.
@@ -122,7 +123,7 @@ impl FromStr for Range {
         {
             return Err(PlaceError {
                 word: word.chars().take(80).collect(),
-                reason: "it ends before it begins",
+                reason: "the end of the range is before its start",
             });
         }
         Ok(range)

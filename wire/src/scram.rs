@@ -99,10 +99,10 @@ impl Hash {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ScramError {
     /// A message breaks the rules.
-    #[error("a message of the login cannot be understood: {0}")]
+    #[error("malformed SCRAM message: {0}")]
     Malformed(&'static str),
     /// The proof or the signature is wrong.
-    #[error("the name or the password is wrong")]
+    #[error("invalid username or password")]
     Wrong,
 }
 
@@ -210,15 +210,16 @@ impl<'m> ClientFirst<'m> {
     /// [`ScramError::Malformed`].
     pub fn parse(message: &'m str) -> Result<Self, ScramError> {
         if message.len() > MESSAGE_BYTES_MAX {
-            return Err(ScramError::Malformed("it is too long"));
+            return Err(ScramError::Malformed("the message is too long"));
         }
         // `y` says that the client could bind the login to the channel, and that the server cannot.
         let bare = message.strip_prefix(HEADER).or_else(|| message.strip_prefix("y,,"));
-        let bare = bare.ok_or(ScramError::Malformed("channel binding and other identities are not known"))?;
-        let (user, rest) = field(bare, "n=").ok_or(ScramError::Malformed("it names no user"))?;
-        let (nonce, _) = field(rest, "r=").ok_or(ScramError::Malformed("it has no nonce"))?;
+        let bare = bare
+            .ok_or(ScramError::Malformed("channel binding and authorization identities are not supported"))?;
+        let (user, rest) = field(bare, "n=").ok_or(ScramError::Malformed("the username is missing"))?;
+        let (nonce, _) = field(rest, "r=").ok_or(ScramError::Malformed("the nonce is missing"))?;
         if nonce.is_empty() {
-            return Err(ScramError::Malformed("its nonce is empty"));
+            return Err(ScramError::Malformed("the nonce is empty"));
         }
         Ok(Self { user: unescaped(user)?, nonce, bare })
     }
@@ -240,17 +241,18 @@ impl<'m> ClientLast<'m> {
     /// [`ScramError::Malformed`].
     pub fn parse(message: &'m str) -> Result<Self, ScramError> {
         if message.len() > MESSAGE_BYTES_MAX {
-            return Err(ScramError::Malformed("it is too long"));
+            return Err(ScramError::Malformed("the message is too long"));
         }
         let (without_proof, proof) =
-            message.rsplit_once(",p=").ok_or(ScramError::Malformed("it has no proof"))?;
-        let (binding, rest) =
-            field(without_proof, "c=").ok_or(ScramError::Malformed("it names no channel"))?;
+            message.rsplit_once(",p=").ok_or(ScramError::Malformed("the proof is missing"))?;
+        let (binding, rest) = field(without_proof, "c=")
+            .ok_or(ScramError::Malformed("the channel binding attribute is missing"))?;
         if ![HEADER_AGAIN, "eSws"].contains(&binding) {
-            return Err(ScramError::Malformed("it is bound to another channel"));
+            return Err(ScramError::Malformed("the channel binding is not supported"));
         }
-        let (nonce, _) = field(rest, "r=").ok_or(ScramError::Malformed("it has no nonce"))?;
-        let proof = BASE64.decode(proof).map_err(|_| ScramError::Malformed("its proof is not base64"))?;
+        let (nonce, _) = field(rest, "r=").ok_or(ScramError::Malformed("the nonce is missing"))?;
+        let proof =
+            BASE64.decode(proof).map_err(|_| ScramError::Malformed("the proof is not valid base64"))?;
         Ok(Self { nonce, proof, without_proof })
     }
 }
@@ -308,15 +310,16 @@ impl Login {
         server_first: &str,
         known: &mut SaltedPassword,
     ) -> Result<(String, String), ScramError> {
-        let (nonce, rest) = field(server_first, "r=").ok_or(ScramError::Malformed("it has no nonce"))?;
+        let (nonce, rest) = field(server_first, "r=").ok_or(ScramError::Malformed("the nonce is missing"))?;
         if nonce.len() <= self.nonce.len() || !nonce.starts_with(&self.nonce) {
-            return Err(ScramError::Malformed("its nonce is not ours"));
+            return Err(ScramError::Malformed("the server nonce does not extend the client nonce"));
         }
-        let (salt, rest) = field(rest, "s=").ok_or(ScramError::Malformed("it has no salt"))?;
-        let salt = BASE64.decode(salt).map_err(|_| ScramError::Malformed("its salt is not base64"))?;
-        let (iterations, _) = field(rest, "i=").ok_or(ScramError::Malformed("it has no iterations"))?;
+        let (salt, rest) = field(rest, "s=").ok_or(ScramError::Malformed("the salt is missing"))?;
+        let salt = BASE64.decode(salt).map_err(|_| ScramError::Malformed("the salt is not valid base64"))?;
+        let (iterations, _) =
+            field(rest, "i=").ok_or(ScramError::Malformed("the iteration count is missing"))?;
         let iterations = iterations.parse().ok().filter(|count| (1..=ITERATIONS_MAX).contains(count));
-        let iterations = iterations.ok_or(ScramError::Malformed("its iterations are out of range"))?;
+        let iterations = iterations.ok_or(ScramError::Malformed("the iteration count is out of range"))?;
 
         let of = Some((self.hash, self.password.clone(), salt.clone(), iterations));
         if known.of != of {
@@ -347,7 +350,7 @@ fn unescaped(name: &str) -> Result<String, ScramError> {
         let (sign, rest) = match (part.strip_prefix("2C"), part.strip_prefix("3D")) {
             (Some(rest), _) => (',', rest),
             (_, Some(rest)) => ('=', rest),
-            _ => return Err(ScramError::Malformed("the user's name has a sign that is not escaped")),
+            _ => return Err(ScramError::Malformed("the username contains an invalid escape sequence")),
         };
         user.push(sign);
         user.push_str(rest);
@@ -434,7 +437,11 @@ mod tests {
         }
         known.salted[0] ^= 1;
         let (login, told) = (login("two"), told(b"pepper", 11));
-        assert_ne!(login.last_with(&told, &mut known), login.last(&told), "what was kept is used");
+        assert_ne!(
+            login.last_with(&told, &mut known),
+            login.last(&told),
+            "the cached salted password must be used"
+        );
     }
 
     #[test]

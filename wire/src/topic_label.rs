@@ -22,19 +22,19 @@ const SHOWN: usize = 60;
 pub fn validate_key(key: &str) -> Result<(), ApiError> {
     let inside = |c: &char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-' | '/');
     let reason = if key.is_empty() {
-        "it is empty".to_owned()
+        "the key is empty".to_owned()
     } else if key.len() > KEY_BYTES_MAX {
-        format!("it has {} bytes, at most {KEY_BYTES_MAX} are allowed", key.len())
+        format!("the key is {} bytes long, but the maximum is {KEY_BYTES_MAX}", key.len())
     } else if let Some(c) = key.chars().find(|c| !inside(c)) {
         format!("{c:?} is not one of a-z A-Z 0-9 . _ - /")
     } else if !key.starts_with(|c: char| c.is_ascii_alphanumeric())
         || !key.ends_with(|c: char| c.is_ascii_alphanumeric())
     {
-        "it does not begin and end with a letter or a digit".to_owned()
+        "the key must start and end with a letter or digit".to_owned()
     } else {
         return Ok(());
     };
-    Err(refused(format!("a label cannot be called {:?}", shown(key)), reason))
+    Err(refused(format!("invalid label key {:?}", shown(key)), reason))
 }
 
 /// Checks the value of a label: up to 255 bytes of text on one line; it may be empty.
@@ -43,19 +43,20 @@ pub fn validate_key(key: &str) -> Result<(), ApiError> {
 /// [`ErrorCode::InvalidConfig`], with the reason.
 pub fn validate_value(key: &str, value: &str) -> Result<(), ApiError> {
     let reason = if value.len() > VALUE_BYTES_MAX {
-        format!("it has {} bytes, at most {VALUE_BYTES_MAX} are allowed", value.len())
+        format!("the value is {} bytes long, but the maximum is {VALUE_BYTES_MAX}", value.len())
     } else if let Some(c) = value.chars().find(|c| c.is_control()) {
-        format!("it contains the control character {c:?}")
+        format!("the value contains the control character {c:?}")
     } else {
         return Ok(());
     };
-    Err(refused(format!("label {:?} cannot be {:?}", shown(key), shown(value)), reason))
+    Err(refused(format!("label {:?} has an invalid value {:?}", shown(key), shown(value)), reason))
 }
 
 fn refused(message: String, reason: String) -> ApiError {
-    ApiError::new(ErrorCode::InvalidConfig, message)
-        .reason(reason)
-        .hint("a label such as team=shop: a short name, and a value of up to 255 bytes on one line")
+    ApiError::new(ErrorCode::InvalidConfig, message).reason(reason).hint(
+        "use a label such as team=shop: a key of up to 63 characters and a single-line value of up to \
+             255 bytes",
+    )
 }
 
 /// The beginning of a text that may be megabytes long.

@@ -36,19 +36,19 @@ pub fn is_own(name: &str) -> bool {
 /// [`ErrorCode::InvalidTopicName`], with the reason.
 pub fn validate(name: &str) -> Result<(), ApiError> {
     let reason = if name.is_empty() {
-        "it is empty".to_owned()
+        "the name is empty".to_owned()
     } else if name.len() > TOPIC_NAME_LEN_MAX {
-        format!("it has {} bytes, at most {TOPIC_NAME_LEN_MAX} are allowed", name.len())
+        format!("the name is {} bytes long, but the maximum is {TOPIC_NAME_LEN_MAX}", name.len())
     } else if name == "." || name == ".." {
-        "\".\" and \"..\" mean directories".to_owned()
+        "\".\" and \"..\" are reserved directory names".to_owned()
     } else if let Some(c) = name.chars().find(|c| !allowed(*c)) {
         format!("{c:?} is not one of a-z A-Z 0-9 . _ -")
     } else if is_own(name) || OF_KAFKA.contains(&name) {
-        "brokers keep it for a topic of their own".to_owned()
+        "the name is reserved for an internal topic".to_owned()
     } else {
         return Ok(());
     };
-    Err(ApiError::new(ErrorCode::InvalidTopicName, format!("topic name {:?} is not allowed", shown(name)))
+    Err(ApiError::new(ErrorCode::InvalidTopicName, format!("invalid topic name {:?}", shown(name)))
         .reason(reason))
 }
 

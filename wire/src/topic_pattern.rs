@@ -30,7 +30,7 @@ impl TopicPattern {
             None => Ok(Self(text.to_owned())),
             Some(reason) => {
                 let shown: String = text.chars().take(60).collect();
-                let message = format!("topic pattern {shown:?} is not allowed");
+                let message = format!("invalid topic pattern {shown:?}");
                 Err(ApiError::new(ErrorCode::InvalidTopicPattern, message).reason(reason))
             }
         }
@@ -77,20 +77,23 @@ impl fmt::Display for TopicPattern {
 
 fn fault(text: &str) -> Option<String> {
     if text.is_empty() {
-        return Some("it is empty".to_owned());
+        return Some("the pattern is empty".to_owned());
     }
     if text.len() > TOPIC_NAME_LEN_MAX {
-        return Some(format!("it has {} bytes, at most {TOPIC_NAME_LEN_MAX} are allowed", text.len()));
+        return Some(format!(
+            "the pattern is {} bytes long, but the maximum is {TOPIC_NAME_LEN_MAX}",
+            text.len()
+        ));
     }
     let last = text.split('.').count();
     for (number, part) in (1..).zip(text.split('.')) {
         match part {
-            "" => return Some("a part between dots is empty".to_owned()),
+            "" => return Some("the pattern has an empty segment".to_owned()),
             ONE => {}
             REST if number == last => {}
-            REST => return Some("\">\" stands at the end only".to_owned()),
+            REST => return Some("\">\" is only allowed as the last segment".to_owned()),
             part if TopicPattern::is_pattern(part) => {
-                return Some(format!("\"*\" and \">\" stand alone between dots, not in {part:?}"));
+                return Some(format!("\"*\" and \">\" must be a whole segment, not part of {part:?}"));
             }
             part => {
                 let stranger = part.chars().find(|c| !(c.is_ascii_alphanumeric() || matches!(c, '_' | '-')));

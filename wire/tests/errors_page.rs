@@ -2,7 +2,7 @@
 //!
 //! The page is generated: `ALTAIR_BLESS=1 cargo test -p altair-wire --test errors_page` writes it anew.
 
-#![expect(clippy::unwrap_used, reason = "helpers of tests: a failure there fails the test")]
+#![expect(clippy::unwrap_used, reason = "a panic in a test helper fails the test")]
 
 use std::collections::BTreeSet;
 use std::fmt::Write;
@@ -11,17 +11,17 @@ use std::path::PathBuf;
 use altair_wire::error_code::ErrorCode;
 
 const GROUPS: [(&str, &str); 11] = [
-    ("ALT-10", "The request"),
-    ("ALT-11", "Logins, rights, quotas"),
-    ("ALT-2", "Topics, partitions, settings"),
-    ("ALT-3", "Writing"),
-    ("ALT-4", "Reading"),
+    ("ALT-10", "Requests"),
+    ("ALT-11", "Authentication, authorization and quotas"),
+    ("ALT-2", "Topics, partitions and configuration"),
+    ("ALT-3", "Producing"),
+    ("ALT-4", "Consuming"),
     ("ALT-5", "Cluster and leadership"),
     ("ALT-6", "Storage"),
-    ("ALT-7", "On the client's side, backups"),
+    ("ALT-7", "Clients and backups"),
     ("ALT-80", "Consumer groups"),
-    ("ALT-81", "Queues, push, delayed records"),
-    ("ALT-9", "Faults of Altair itself"),
+    ("ALT-81", "Queues, webhooks and delayed records"),
+    ("ALT-9", "Internal errors"),
 ];
 
 #[test]
@@ -46,19 +46,25 @@ fn every_row_has_all_its_forms() {
     for row in ErrorCode::ALL {
         let code = row.code();
         assert_eq!(code.len(), 8, "{code}");
-        assert!(GROUPS.iter().any(|(prefix, _)| code.starts_with(prefix)), "{code} is in no group");
+        assert!(GROUPS.iter().any(|(prefix, _)| code.starts_with(prefix)), "{code} is not in any section");
         assert!((1..=16).contains(&row.grpc_code()), "{code}");
         assert!((400..=599).contains(&row.http_status()), "{code}");
         assert!((-1..=130).contains(&row.kafka_number()) && row.kafka_number() != 0, "{code}");
-        assert!(row.title().len() > 10 && !row.title().ends_with('.'), "{code}: a title is a phrase");
-        assert!(row.cause().len() > 30 && row.cause().ends_with('.'), "{code}: a cause is whole sentences");
+        assert!(
+            row.title().len() > 10 && !row.title().ends_with('.'),
+            "{code}: the title must be a phrase without a final period"
+        );
+        assert!(
+            row.cause().len() > 30 && row.cause().ends_with('.'),
+            "{code}: the cause must be complete sentences"
+        );
         assert!(
             row.next_step().len() > 10 && !row.next_step().ends_with('.'),
-            "{code}: a next step is a phrase"
+            "{code}: the next step must be a phrase without a final period"
         );
         assert!(row.help().contains(row.cause()) && row.help().contains(row.next_step()), "{code}");
         let snake = row.name().chars().all(|c| c.is_ascii_lowercase() || c == '_');
-        assert!(snake, "{code}: names are snake case");
+        assert!(snake, "{code}: the name must be in snake case");
     }
 }
 
@@ -88,7 +94,7 @@ fn pages_that_rows_name_are_there() {
         named.extend(pages.map(|page| (row.code(), page)));
     }
     for (code, page) in &named {
-        assert!(root.join(page).is_file(), "{code} names {page}");
+        assert!(root.join(page).is_file(), "{code} refers to the missing page {page}");
     }
     let text = |page: &str| std::fs::read_to_string(root.join(page)).unwrap();
     assert!(
@@ -132,13 +138,13 @@ fn the_errors_page_is_up_to_date() {
 
 fn page() -> String {
     let mut out = String::from(
-        "# Errors\n\n\
-         <!-- Generated from wire/src/error_code/table.rs: ALTAIR_BLESS=1 cargo test -p altair-wire --test errors_page -->\n\n\
-         Every error has a code that is the same on gRPC, HTTP, in logs and on the command line. `altair-cli error 2107`\n\
-         explains one, and `altair-cli error -o wide` lists all, with their numbers on gRPC, HTTP and Kafka and the exit codes\n\
-         of `altair-cli`.\n\n\
-         In brackets stands the HTTP status. *Retriable*: the same request may succeed later or elsewhere. A request\n\
-         certainly had no effect, unless it *may have taken effect*.\n",
+        "# Errors\n\n<!-- Generated from wire/src/error_code/table.rs: ALTAIR_BLESS=1 cargo test -p \
+             altair-wire --test errors_page -->\n\nEvery error has a code that is the same in gRPC, HTTP, \
+             logs and the CLI. Run `altair-cli error 2107` to explain\none error, or `altair-cli error -o \
+             wide` to list all errors with their gRPC, HTTP and Kafka codes and their\n`altair-cli` exit \
+             codes.\n\nThe HTTP status is shown in parentheses. *Retriable* means that the same request may \
+             succeed later or on another\nbroker. A failed request had no effect unless its error is marked \
+             *may have taken effect*.\n",
     );
     for (prefix, title) in GROUPS {
         write!(out, "\n## {title}\n").unwrap();

@@ -1,7 +1,7 @@
 //! No byte from outside crashes, hangs or bloats the process (I14): every decoder is tried with garbage of three kinds,
 //! random, a valid batch damaged, and a valid batch that lies with a correct checksum.
 
-#![expect(clippy::unwrap_used, reason = "helpers of tests: a failure there fails the test")]
+#![expect(clippy::unwrap_used, reason = "a panic in a test helper fails the test")]
 
 use altair_wire::ids::ProducerId;
 use altair_wire::record::{
@@ -100,7 +100,7 @@ proptest! {
     ) {
         let batch = build(compression, &records);
         let (_, admitted) = admit_batch(batch.clone()).unwrap();
-        prop_assert_eq!(admitted.as_ptr(), batch.as_ptr(), "what is true already is not copied");
+        prop_assert_eq!(admitted.as_ptr(), batch.as_ptr(), "a batch that needs no correction must not be copied");
         let read = decode_records(&batch, LIMIT).unwrap();
         prop_assert_eq!(read.len(), records.len());
         for (i, (got, (time, key, value, headers))) in read.iter().zip(&records).enumerate() {

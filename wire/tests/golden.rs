@@ -1,6 +1,6 @@
 //! Formats do not move: bytes written by other encoders and by earlier versions are read the same for ever.
 
-#![expect(clippy::unwrap_used, reason = "helpers of tests: a failure there fails the test")]
+#![expect(clippy::unwrap_used, reason = "a panic in a test helper fails the test")]
 
 use std::path::PathBuf;
 

@@ -57,7 +57,7 @@ pub(super) struct Bucket {
 
 impl fmt::Debug for Bucket {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Bucket").field("place", &self.place()).finish_non_exhaustive()
+        f.debug_struct("S3Store").field("location", &self.place()).finish_non_exhaustive()
     }
 }
 
@@ -79,9 +79,9 @@ impl Bucket {
         let endpoint =
             endpoint.map(str::to_owned).or_else(|| variable(&["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"]));
         let wrong = |endpoint: &str| {
-            let message = format!("{endpoint:?} is no address of a server for buckets");
+            let message = format!("invalid S3 endpoint {endpoint:?}");
             ApiError::new(ErrorCode::InvalidRequest, message)
-                .hint("an address such as https://s3.example.com:9000")
+                .hint("use a URL such as https://s3.example.com:9000")
         };
         // Amazon wants the bucket in the host's name, where no other dot fits its certificates. Other servers often have one name.
         let is_path = endpoint.is_some() || bucket.contains('.');
@@ -124,7 +124,7 @@ impl Bucket {
                 let what = format!("cannot {what} at {}", self.place());
                 return Err(StoreError::Failed { what, reason: trouble.reason });
             }
-            tracing::debug!(what, reason = trouble.reason, "a request to the bucket is repeated");
+            tracing::debug!(what = operation, reason = trouble.reason, "retrying S3 request");
             sleep(pause.min(self.http.timeout)).await;
             pause = longer(pause);
         }
@@ -175,8 +175,9 @@ impl Bucket {
             request = request.header(name, value);
         }
         let request = request.header("content-length", ask.body.len()).body(Full::new(ask.body.clone()));
-        let request =
-            request.map_err(|_| Trouble::lasts("its address or the credentials make no request"))?;
+        let request = request.map_err(|_| {
+            Trouble::lasts("cannot build a request: the URL or the credentials contain invalid characters")
+        })?;
         let answer = self.http.exchange(request).await?;
         self.responses.fetch_add(1, Ordering::Relaxed);
         if answer.status().is_success() {
@@ -200,7 +201,7 @@ impl Bucket {
             (StatusCode::MOVED_PERMANENTLY | StatusCode::BAD_REQUEST, Some(region))
                 if region != self.region =>
             {
-                format!("the bucket is in the region {region}: set AWS_REGION")
+                format!("the bucket is in region {region}: set AWS_REGION")
             }
             (StatusCode::FORBIDDEN | StatusCode::UNAUTHORIZED, _) if self.purse.is_empty() => {
                 format!("{status}: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY")
@@ -229,8 +230,8 @@ impl Bucket {
             let ask = Ask { method: "GET", key: "", query: query.join("&"), body: Bytes::new() };
             let page = self.call("list", ask).await?.unwrap_or_default();
             let page = Page::read(&String::from_utf8_lossy(&page)).ok_or_else(|| StoreError::Failed {
-                what: format!("cannot list at {}", self.place()),
-                reason: "it answered something else than a list".to_owned(),
+                what: format!("cannot list objects at {}", self.place()),
+                reason: "the response is not a valid object listing".to_owned(),
             })?;
             let name = |key: &str| key.strip_prefix(&prefix).map(str::to_owned);
             files.extend(

@@ -2,10 +2,10 @@
 //!
 //! | variables | credentials |
 //! |---|---|
-//! | `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY`, `AWS_SESSION_TOKEN` | these |
-//! | `AWS_WEB_IDENTITY_TOKEN_FILE`, `AWS_ROLE_ARN` | STS lends those of the role, as on EKS |
-//! | `AWS_CONTAINER_CREDENTIALS_FULL_URI` or `…_RELATIVE_URI` | the host of the container lends them, as on ECS and EKS |
-//! | `AWS_EC2_METADATA_SERVICE_ENDPOINT` | the instance metadata at this address lends them |
+//! | `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY`, `AWS_SESSION_TOKEN` | static credentials |
+//! | `AWS_WEB_IDENTITY_TOKEN_FILE`, `AWS_ROLE_ARN` | temporary credentials for the role from STS, as on EKS |
+//! | `AWS_CONTAINER_CREDENTIALS_FULL_URI` or `…_RELATIVE_URI` | from the container credential endpoint (ECS, EKS) |
+//! | `AWS_EC2_METADATA_SERVICE_ENDPOINT` | from the instance metadata service at this address |
 //!
 //! **Invariant:** without such a variable nobody is asked. Off Amazon's machines the usual address of instance metadata belongs to
 //! somebody else, or keeps everyone waiting.
@@ -117,9 +117,9 @@ impl Purse {
             }
         };
         let borrowed = timeout(LENT_WITHIN, borrowing).await;
-        let lent = borrowed.unwrap_or_else(|_| Err(Trouble::passes("there was no answer in time")));
+        let lent = borrowed.unwrap_or_else(|_| Err(Trouble::passes("the request timed out")));
         let lent = lent.map_err(|error| Trouble {
-            reason: format!("no credentials for the bucket: {}", error.reason),
+            reason: format!("failed to get credentials for the bucket: {}", error.reason),
             ..error
         })?;
         self.lent.lock().unwrap_or_else(PoisonError::into_inner).clone_from(&lent);
@@ -140,9 +140,10 @@ impl Source {
             variable(&["AWS_CONTAINER_CREDENTIALS_RELATIVE_URI"]).map(|path| format!("{ECS}{path}"));
         if let Some(uri) = relative.or_else(|| variable(&["AWS_CONTAINER_CREDENTIALS_FULL_URI"])) {
             if !is_private(&uri) {
-                let message = format!("credentials are not fetched from {uri:?}: others could read them");
+                let message =
+                    format!("refusing to fetch credentials from {uri:?}: the connection is not secure");
                 return Err(ApiError::new(ErrorCode::InvalidRequest, message)
-                    .hint("name an address with https, or one of this machine"));
+                    .hint("use an https URL or a loopback address"));
             }
             let token = variable(&["AWS_CONTAINER_AUTHORIZATION_TOKEN"]);
             let token_file = variable(&["AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE"]);
@@ -189,7 +190,8 @@ async fn of_role(
     let text = send(http, request).await?;
     let text = String::from_utf8_lossy(&text);
     let found = |name| {
-        element(&text, name).ok_or_else(|| Trouble::lasts(format!("the answer of {sts} has no {name}")))
+        element(&text, name)
+            .ok_or_else(|| Trouble::lasts(format!("the response from {sts} does not contain {name}")))
     };
     lent(Document {
         access_key_id: found("AccessKeyId")?,
@@ -223,7 +225,7 @@ async fn ask(http: &Http, method: &str, uri: &str, headers: &[(&str, &str)]) -> 
 }
 
 async fn send(http: &Http, request: http::Result<Request<Full<Bytes>>>) -> Result<Bytes, Trouble> {
-    let request = request.map_err(|_| Trouble::lasts("an address or a token in the environment is none"))?;
+    let request = request.map_err(|_| Trouble::lasts("a URL or token in the environment is invalid"))?;
     let asked = request.uri().authority().map(ToString::to_string).unwrap_or_default();
     let answer = http.exchange(request).await?;
     let status = answer.status();
@@ -233,7 +235,7 @@ async fn send(http: &Http, request: http::Result<Request<Full<Bytes>>>) -> Resul
     let (code, message) = words(answer.body());
     let may_pass = status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS;
     Err(Trouble {
-        reason: format!("{asked} answered {status} {code} {message}").trim_end().to_owned(),
+        reason: format!("{asked} returned {status} {code} {message}").trim_end().to_owned(),
         may_pass,
     })
 }
@@ -245,13 +247,16 @@ fn read(file: &str) -> Result<String, Trouble> {
 
 fn document(text: &[u8]) -> Result<Lent, Trouble> {
     // An error could repeat a secret.
-    lent(serde_json::from_slice(text).map_err(|_| Trouble::lasts("the answer has none"))?)
+    lent(
+        serde_json::from_slice(text)
+            .map_err(|_| Trouble::lasts("the response contains no valid credentials"))?,
+    )
 }
 
 fn lent(document: Document) -> Result<Lent, Trouble> {
     let until = humantime::parse_rfc3339(document.expiration.trim()).ok();
     let until = until.and_then(|until| until.duration_since(UNIX_EPOCH).ok());
-    let until = until.ok_or_else(|| Trouble::lasts("nobody says how long they are good"))?;
+    let until = until.ok_or_else(|| Trouble::lasts("the credentials have no valid expiration time"))?;
     let Document { access_key_id: key, secret_access_key: secret, token, .. } = document;
     Ok(Lent {
         credentials: Credentials { key, secret, token: Some(token) },

@@ -94,7 +94,7 @@ impl Store for Folder {
 /// Writes beside the place and moves the file there, so that a crash leaves nothing half under its name.
 #[expect(
     clippy::disallowed_types,
-    reason = "the operator's own folder, not a broker's data: Disk is not for it"
+    reason = "writes to the operator's backup directory; the Disk abstraction is only for broker data"
 )]
 fn put(root: &Path, name: &str, content: &[u8]) -> io::Result<()> {
     let path = root.join(name);

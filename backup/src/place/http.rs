@@ -61,7 +61,7 @@ impl Http {
         roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
         let config = ClientConfig::builder_with_provider(default_provider().into())
             .with_safe_default_protocol_versions()
-            .map_err(|error| ApiError::new(ErrorCode::Internal, format!("TLS cannot be used: {error}")))?
+            .map_err(|error| ApiError::new(ErrorCode::Internal, format!("failed to configure TLS: {error}")))?
             .with_root_certificates(roots)
             .with_no_client_auth();
         let tls =
@@ -80,7 +80,7 @@ impl Http {
 
     /// Sends a request, and reads the whole answer whatever its status.
     pub(super) async fn exchange(&self, request: Request<Full<Bytes>>) -> Result<Response<Bytes>, Trouble> {
-        let timed_out = |_| Trouble::passes("it did not answer in time");
+        let timed_out = |_| Trouble::passes("the request timed out");
         let length = request.headers().get("content-length").and_then(|length| length.to_str().ok());
         let length: u64 = length.and_then(|length| length.parse().ok()).unwrap_or_default();
         let upload = Duration::from_secs(length / UPLOAD_BYTES_PER_SECOND_MIN);
@@ -92,7 +92,7 @@ impl Http {
         let (head, body) = response.map_err(|error| Trouble::passes(cause(&error)))?.into_parts();
         let (mut body, mut content) = (Limited::new(body, ANSWER_BYTES_MAX), BytesMut::new());
         while let Some(frame) = timeout(self.timeout, body.frame()).await.map_err(timed_out)? {
-            let frame = frame.map_err(|_| Trouble::passes("its answer broke off"))?;
+            let frame = frame.map_err(|_| Trouble::passes("failed to read the complete response body"))?;
             content.extend_from_slice(&frame.into_data().unwrap_or_default());
         }
         Ok(Response::from_parts(head, content.freeze()))

@@ -19,7 +19,7 @@ pub(super) fn serve(answer: impl Fn(&str) -> (u16, String) + Send + 'static) -> 
             let length = body.len();
             let _ = write!(
                 stream,
-                "HTTP/1.1 {status} Said\r\ncontent-length: {length}\r\nconnection: close\r\n\r\n{body}"
+                "HTTP/1.1 {status} Mock\r\ncontent-length: {length}\r\nconnection: close\r\n\r\n{body}"
             );
         }
     });
@@ -30,7 +30,7 @@ fn read(stream: &TcpStream) -> String {
     let (mut stream, mut request, mut length) = (BufReader::new(stream), String::new(), 0);
     while !request.ends_with("\r\n\r\n") {
         let mut line = String::new();
-        assert!(stream.read_line(&mut line).unwrap() > 0, "a whole request: {request}");
+        assert!(stream.read_line(&mut line).unwrap() > 0, "incomplete request: {request}");
         if let Some(bytes) = line.to_ascii_lowercase().strip_prefix("content-length:") {
             length = bytes.trim().parse().unwrap();
         }

@@ -26,7 +26,7 @@ impl Proxy {
         let Some(address) = variable(&["https_proxy", "HTTPS_PROXY"]) else { return Ok(None) };
         let invalid = || {
             ApiError::new(ErrorCode::InvalidRequest, "HTTPS_PROXY is not a valid proxy address")
-                .hint("an address such as http://proxy.example:3128")
+                .hint("use a URL such as http://proxy.example:3128")
         };
         let address = match address.trim().split_once("://") {
             Some((scheme, rest)) if scheme.eq_ignore_ascii_case("http") => rest,

@@ -252,7 +252,7 @@ impl Entrance {
                     match accepted {
                         Ok(Accepted { stream, is_private, user }) => (stream, Safety { is_private, user }),
                         Err(error) => {
-                            return tracing::debug!(listener, %from, %error, "a connection did not become safe");
+                            return tracing::debug!(listener, %from, %error, "TLS handshake failed");
                         }
                     }
                 }
@@ -261,14 +261,14 @@ impl Entrance {
             tokio::select! {
                 () = serve.serve(Client { stream, from, listener, admission, tasks, safety }) => {}
                 () = ended.cancelled() => {
-                    tracing::debug!(listener, %from, "a connection was closed, since its login has ended");
+                    tracing::debug!(listener, %from, "closed connection because its credentials expired or were revoked");
                 }
             }
         });
     }
 
     fn refuse(&self, stream: BoxStream, from: SocketAddr, why: &ApiError) {
-        tracing::debug!(listener = self.name, %from, error = %format_args!("{why:#}"), "a connection was refused");
+        tracing::debug!(listener = self.name, %from, error = %format_args!("{why:#}"), "rejected connection");
         let answer = self.serve.refusal(why);
         if answer.is_empty() {
             return;

@@ -1,6 +1,6 @@
 //! What one command costs the metadata state machine: `cargo bench -p broker`. Everything that the cluster knows goes through
 //! it, one command at a time.
-#![expect(clippy::unwrap_used, reason = "a bench that cannot run should say where")]
+#![expect(clippy::unwrap_used, reason = "a benchmark that fails should panic with its location")]
 
 use std::collections::BTreeSet;
 

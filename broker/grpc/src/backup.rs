@@ -99,11 +99,13 @@ fn progress_out(partitions: Vec<PartitionProgress>) -> pb::QueueProgressResponse
 
 fn progress_in(request: pb::SetQueueProgressRequest) -> Result<SetProgressRequest, ApiError> {
     let pb::SetQueueProgressRequest { name, progress, add } = request;
-    let progress =
-        progress.ok_or_else(|| invalid("say which partition it is about, and what is done there"))?;
+    let progress = progress
+        .ok_or_else(|| invalid("missing progress: specify a partition and its acknowledged offsets"))?;
     let (pairs, rest) = progress.done.as_chunks::<2>();
     if !rest.is_empty() {
-        return Err(invalid("each range of records has a first offset, and the one behind its last"));
+        return Err(invalid(
+            "invalid offset ranges: expected pairs of a start offset and an exclusive end offset",
+        ));
     }
     let done = pairs.iter().map(|[first, end]| (*first, *end)).collect();
     let of = place(progress.topic, progress.partition);

@@ -19,24 +19,24 @@ macro_rules! calls {
         $service:ident, |$api:ident, $context:ident|
         $(
             $call:ident(pb::$request:ident $({ $($field:tt)* })? $(as $whole:ident)?)
-                -> pb::$answer:ident within $within:ident $body:block
+                -> pb::$response:ident within $timeout:ident $body:block
         )*
-        $(-- $($written_out:tt)*)?
+        $(-- $($methods:tt)*)?
     ) => {
         #[tonic::async_trait]
-        impl $service for $crate::calls::Service {
+        impl $service for $crate::service::GrpcService {
             $(
                 async fn $call(
                     &self,
                     request: tonic::Request<pb::$request>,
-                ) -> Result<tonic::Response<pb::$answer>, tonic::Status> {
-                    let ($api, $context) = (&self.api, $crate::context::context(&request, $within));
+                ) -> Result<tonic::Response<pb::$response>, tonic::Status> {
+                    let ($api, $context) = (&self.api, $crate::context::request_context(&request, $timeout));
                     $(let pb::$request { $($field)* } = request.into_inner();)?
                     $(let $whole = request.into_inner();)?
                     Ok(tonic::Response::new($body))
                 }
             )*
-            $($($written_out)*)?
+            $($($methods)*)?
         }
     };
 }

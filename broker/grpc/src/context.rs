@@ -79,7 +79,7 @@ mod tests {
         let headers =
             [("user-agent", "billing tonic/0.14.2"), ("traceparent", trace), ("grpc-timeout", "1S")];
         for (name, value) in headers {
-            request.metadata_mut().insert(name, value.parse().expect("a value"));
+            request.metadata_mut().insert(name, value.parse().expect("valid metadata value"));
         }
         request.extensions_mut().insert(ClientAddress(([10, 0, 0, 7], 4711).into()));
         let before = Instant::now();
@@ -97,7 +97,7 @@ mod tests {
         assert_eq!((&*silent.client_id, silent.host, silent.trace), ("", None, None));
         let long = "x".repeat(NAME_BYTES_MAX + 1);
         for (name, value) in [("user-agent", long.as_str()), ("traceparent", "00-12")] {
-            request.metadata_mut().insert(name, value.parse().expect("a value"));
+            request.metadata_mut().insert(name, value.parse().expect("valid metadata value"));
         }
         let odd = context(&request, Duration::from_secs(1));
         assert_eq!((&*odd.client_id, odd.trace), ("", None));

@@ -77,7 +77,7 @@ mod tests {
     fn the_earlier_of_both_bounds_holds() {
         let mut metadata = MetadataMap::new();
         assert_eq!(allowed(&metadata, Duration::from_secs(5)), Duration::from_secs(5));
-        metadata.insert("grpc-timeout", "1S".parse().expect("a value"));
+        metadata.insert("grpc-timeout", "1S".parse().expect("valid metadata value"));
         assert_eq!(allowed(&metadata, Duration::from_secs(5)), Duration::from_millis(980));
         assert_eq!(allowed(&metadata, Duration::from_millis(10)), Duration::from_millis(10));
         assert_eq!(patience(metadata.as_ref(), Duration::from_secs(150)), Duration::from_secs(1));

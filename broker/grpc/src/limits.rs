@@ -142,7 +142,7 @@ impl Service<http::Request<hyper::body::Incoming>> for Limited {
             match answered.await {
                 Ok(answer) => Ok(explained(answer?, &called).map(|body| hold(body, guard))),
                 Err(_elapsed) => {
-                    let text = format!("the call was not answered within {} ms", patience.as_millis());
+                    let text = format!("the request timed out after {} ms", patience.as_millis());
                     Ok(Status::deadline_exceeded(text).into_http())
                 }
             }
@@ -185,7 +185,7 @@ fn explained(answer: Response, call: &http::Uri) -> Response {
     if !is_unknown || headers.contains_key(Status::GRPC_MESSAGE) {
         return answer;
     }
-    let message = format!("this broker does not know the call {}", call.path());
+    let message = format!("this broker does not support the RPC {}", call.path());
     Status::from(ApiError::new(ErrorCode::UnsupportedVersion, message)).into_http()
 }
 
@@ -198,11 +198,13 @@ mod tests {
         let call = http::Uri::from_static("http://x/altair.v1.Admin/Unheard");
         let told = |status: Status| {
             let answer = explained(status.into_http(), &call);
-            ApiError::from_status(&Status::from_header_map(answer.headers()).expect("a status"))
+            ApiError::from_status(
+                &Status::from_header_map(answer.headers()).expect("response has a gRPC status"),
+            )
         };
         let unknown = told(Status::unimplemented(""));
         assert_eq!(unknown.code, ErrorCode::UnsupportedVersion);
-        assert!(unknown.message.ends_with("the call /altair.v1.Admin/Unheard"), "{unknown}");
+        assert!(unknown.message.ends_with("the RPC /altair.v1.Admin/Unheard"), "{unknown}");
         for status in [Status::unimplemented("no gzip"), Status::not_found("")] {
             let as_it_is = ApiError::from_status(&status);
             assert_eq!(told(status), as_it_is);

@@ -219,6 +219,6 @@ async fn give_back(api: &Api, context: &RequestContext, queue: String, settlemen
     }
     // Without an answer they come again when their leases end.
     if let Err(error) = api.settle(context, SettleRequest { queue, settlements }).await {
-        tracing::debug!(%error, "records that were not sent stay leased");
+        tracing::debug!(%error, "failed to release unsent records");
     }
 }

@@ -108,16 +108,16 @@ fn quota_out(quota: Quota) -> pb::Quota {
 }
 
 fn quota_kind_in(text: &str) -> Result<QuotaKind, ApiError> {
-    named("something that quotas are for", &QuotaKind::EVERY, |kind| kind.name(), text)
+    named("a valid quota kind", &QuotaKind::EVERY, |kind| kind.name(), text)
 }
 
 fn right_in(text: &str) -> Result<Right, ApiError> {
     let all = [&Right::EVERY[..], &Right::OF_KAFKA].concat();
-    named("a right", &all, |right| right.name(), text)
+    named("a valid permission", &all, |right| right.name(), text)
 }
 
 fn kind_in(text: &str) -> Result<ResourceKind, ApiError> {
-    named("a thing that rules speak of", &ResourceKind::EVERY, |kind| kind.name(), text)
+    named("a valid resource type", &ResourceKind::EVERY, |kind| kind.name(), text)
 }
 
 /// The one of all these that has this name; `what` they are stands in the error.

@@ -152,7 +152,7 @@ async fn serve_connection((services, api): (Routes, Api), client: Client) {
     };
     if let Err(error) = served {
         admission.note_error();
-        tracing::debug!(%error, "a gRPC connection ended badly");
+        tracing::debug!(%error, "gRPC connection failed");
     }
 }
 

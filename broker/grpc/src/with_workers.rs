@@ -230,7 +230,7 @@ mod tests {
         assert!(tray.room().now_or_never().is_none());
 
         settle(&all, "orders/3@5:a", Outcome::Extend(Duration::from_secs(5)), Ok(()));
-        let unknown = ApiError::new(ErrorCode::OutcomeUnknown, "nobody knows");
+        let unknown = ApiError::new(ErrorCode::OutcomeUnknown, "outcome unknown");
         settle(&all, "orders/3@6:a", Outcome::Done, Err(unknown));
         assert!(tray.room().now_or_never().is_none());
         settle(&all, "orders/3@7-9:a", Outcome::Done, Ok(()));

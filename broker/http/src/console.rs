@@ -44,7 +44,7 @@ pub(super) fn routes() -> Vec<Route> {
                 let found = FILES.iter().find(|file| file.name == name);
                 let answer = match found {
                     Some(file) => answer(file, &call.head.headers, kept),
-                    None => refusal(StatusCode::NOT_FOUND, "the console has no such file"),
+                    None => refusal(StatusCode::NOT_FOUND, "console file not found"),
                 };
                 std::future::ready(answer).boxed()
             })
@@ -119,6 +119,6 @@ mod tests {
             FILES.iter().filter(|file| text.contains(&format!("console/{FOLDER}/{}\"", file.name))).collect();
         assert!(needed.len() > 10 && needed.iter().any(|file| file.name == "main.js"), "{text}");
         let bytes: usize = needed.iter().chain([&page]).map(|file| file.gzipped.len()).sum();
-        assert!(bytes < 100_000, "{bytes} bytes go out before anybody sees anything");
+        assert!(bytes < 100_000, "{bytes} bytes are transferred before the first render");
     }
 }

@@ -38,8 +38,8 @@ impl Hosts {
             return Ok(());
         }
         let message =
-            format!("a browser may not reach this broker as {name}: pages of other sites could do so, too");
-        let hint = format!("if it is a name of this broker, set http.hosts: {name}");
+            format!("host name {name} is not allowed for browser requests (DNS rebinding protection)");
+        let hint = format!("if this name belongs to the broker, set http.hosts: {name}");
         Err(Problem::invalid(message, hint).with_status(StatusCode::FORBIDDEN))
     }
 }
@@ -96,11 +96,14 @@ mod tests {
     fn a_page_is_told_from_other_programs_and_from_https() {
         let (languages, agent) = (("accept-language", "en"), ("user-agent", "curl/8.14.1"));
         assert!(!is_of_page(&[agent, ("accept", "*/*")]));
-        assert!(is_of_page(&[languages]), "a page that reads");
-        assert!(is_of_page(&[("accept-language", ""), agent]), "a page that disguises itself");
+        assert!(is_of_page(&[languages]), "a GET from a page");
+        assert!(is_of_page(&[("accept-language", ""), agent]), "a page that spoofs its headers");
         assert!(is_of_page(&[("origin", "http://evil.example:8080")]));
         assert!(!is_of_page(&[("accept-language", "*"), ("sec-fetch-mode", "cors")]), "Node, or https");
-        assert!(!is_of_page(&[languages, ("origin", "https://altair.example.com")]), "a socket over https");
+        assert!(
+            !is_of_page(&[languages, ("origin", "https://altair.example.com")]),
+            "a WebSocket over HTTPS"
+        );
     }
 
     #[test]

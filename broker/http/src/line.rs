@@ -125,14 +125,14 @@ mod tests {
     async fn a_client_is_heard_to_leave_and_nothing_that_it_said_is_lost() {
         let (mut client, server) = tokio::io::duplex(64);
         let mut line = Line::new(Box::new(server), Patience::new());
-        assert_eq!(line.end().now_or_never(), None, "it is there");
+        assert_eq!(line.end().now_or_never(), None, "the client is still connected");
         client.write_all(b"the next request").await.unwrap();
-        assert_eq!(line.end().now_or_never(), None, "it goes on");
+        assert_eq!(line.end().now_or_never(), None, "the client is still sending");
         let mut said = [0; 8];
         line.read_exact(&mut said).await.unwrap();
         assert_eq!(&said, b"the next");
         drop(client);
-        assert_eq!(line.end().now_or_never(), None, "the rest of it comes first");
+        assert_eq!(line.end().now_or_never(), None, "buffered bytes come before EOF");
         let mut rest = Vec::new();
         line.read_to_end(&mut rest).await.unwrap();
         assert_eq!(rest, b" request");

@@ -72,7 +72,7 @@ mod tests {
             ("text/plain;q=nonsense", true),
         ] {
             let mut headers = HeaderMap::new();
-            headers.insert(header::ACCEPT, accept.parse().expect("a value"));
+            headers.insert(header::ACCEPT, accept.parse().expect("valid header value"));
             assert_eq!(prefers_plain(&headers), expected, "{accept}");
         }
     }

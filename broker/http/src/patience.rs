@@ -171,15 +171,15 @@ mod tests {
     #[test]
     fn an_idle_connection_outlives_a_scrape_interval_and_a_stalled_one_does_not() {
         let patience = Patience::new();
-        assert_eq!(left(&patience), Some((10, Overdue::Silent)), "a connection that is only opened");
+        assert_eq!(left(&patience), Some((10, Overdue::Silent)), "a new connection without a request");
         patience.heard();
         assert_eq!(left(&patience), Some((10, Overdue::Stalled)));
         let turn = patience.busy();
         patience.heard();
-        assert_eq!(left(&patience), None, "an answer in progress, whatever comes behind it");
+        assert_eq!(left(&patience), None, "pipelined bytes do not start a timeout during a response");
         let next = patience.busy();
         drop(turn);
-        assert_eq!(left(&patience), None, "the end of an answer says nothing of the next one");
+        assert_eq!(left(&patience), None, "finishing one response does not affect the next request");
         drop(next);
         assert_eq!(left(&patience), Some((360, Overdue::Silent)));
         patience.heard();
@@ -192,7 +192,11 @@ mod tests {
         let stream = patience.busy();
         patience.streaming();
         patience.wrote(false);
-        assert_eq!(left(&patience), Some((300, Overdue::Stalled)), "it may work on what it has");
+        assert_eq!(
+            left(&patience),
+            Some((300, Overdue::Stalled)),
+            "a streaming client gets time to process records"
+        );
         drop(stream);
         let turn = patience.busy();
         assert_eq!(left(&patience), Some((60, Overdue::Stalled)));
@@ -201,7 +205,7 @@ mod tests {
         patience.upgraded();
         drop(turn);
         patience.heard();
-        assert_eq!(left(&patience), None, "another protocol is not judged by the rules of HTTP");
+        assert_eq!(left(&patience), None, "HTTP timeouts do not apply after an upgrade");
         patience.wrote(false);
         assert_eq!(left(&patience), Some((300, Overdue::Stalled)));
     }

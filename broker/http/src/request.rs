@@ -146,7 +146,7 @@ impl Call {
         if !can_upgrade || !asks_for(request.headers(), protocol) {
             let mut answer = refusal(
                 StatusCode::UPGRADE_REQUIRED,
-                &format!("this path speaks {protocol}: ask for an upgrade"),
+                &format!("this endpoint requires an upgrade to {protocol}"),
             );
             answer.headers_mut().insert(header::UPGRADE, protocol_name);
             return answer;
@@ -255,16 +255,16 @@ impl RequestBody {
 #[derive(Debug, thiserror::Error)]
 pub enum BodyError {
     /// It has more bytes than the route takes, which are so many.
-    #[error("the body is longer than this path takes: it has at most {0} bytes")]
+    #[error("request body exceeds the limit of {0} bytes")]
     TooLong(u64),
     /// The client does not go on.
-    #[error("nothing of the body came for {} s", PIECE_WITHIN.as_secs())]
+    #[error("timed out reading the request body: no data received for {} s", PIECE_WITHIN.as_secs())]
     Stalled,
     /// It comes too slowly.
-    #[error("the end of the body did not come in time")]
+    #[error("timed out reading the request body: deadline exceeded")]
     Late,
     /// The connection broke, or what came is no body.
-    #[error("the body cannot be read")]
+    #[error("failed to read the request body")]
     Broken(#[source] hyper::Error),
 }
 

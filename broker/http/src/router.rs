@@ -92,7 +92,7 @@ impl Router {
     /// Answers one request; never fails.
     pub(super) async fn answer(&self, request: Request<Incoming>, connection: Arc<Connection>) -> Answer {
         if !names_its_host(&request) {
-            let message = "a request of HTTP/1.1 has one Host header";
+            let message = "an HTTP/1.1 request must have exactly one Host header";
             return close(refusal(StatusCode::BAD_REQUEST, message));
         }
         let found = self.find(request.method(), request.uri().path());
@@ -109,7 +109,7 @@ impl Router {
         let asks_for_password = takes_passwords && !is_browser(request.headers());
         let answered = tokio::time::timeout(deadline, reply(found, request, connection)).await;
         let mut answer = answered.unwrap_or_else(|_| {
-            let message = format!("the answer took longer than {}", in_words(deadline));
+            let message = format!("request timed out after {}", in_words(deadline));
             problem(&ApiError::new(late, message))
         });
         if answer.status() == StatusCode::UNAUTHORIZED && asks_for_password {
@@ -169,8 +169,8 @@ async fn reply(found: Found<'_>, request: Request<Incoming>, connection: Arc<Con
     }
     let is_probe = head.method == Method::OPTIONS;
     let Found::OtherMethods(methods) = found else {
-        let hint = "the paths of the API begin with /api/v1/; /api/openapi.json lists them";
-        let nothing = Problem::invalid("there is nothing at this path", hint);
+        let hint = "API paths start with /api/v1/; see /api/openapi.json for the full list";
+        let nothing = Problem::invalid("path not found", hint);
         return nothing.with_status(StatusCode::NOT_FOUND).answer();
     };
     let allowed = allowed(&methods);
@@ -197,7 +197,10 @@ async fn drop_body(body: Incoming) -> Option<Answer> {
             Ok(Some(_)) => {}
             Ok(None) => return None,
             Err(BodyError::TooLong(_)) => {
-                return Some(close(refusal(StatusCode::PAYLOAD_TOO_LARGE, "this path takes no body")));
+                return Some(close(refusal(
+                    StatusCode::PAYLOAD_TOO_LARGE,
+                    "this endpoint does not accept a request body",
+                )));
             }
             Err(error) => return Some(error.answer()),
         }
@@ -216,9 +219,9 @@ fn allowed(methods: &[&Method]) -> String {
 
 fn not_with_this_method(allowed: &str) -> Answer {
     let message = if allowed == "GET, HEAD" {
-        "this path is read with GET".to_owned()
+        "method not allowed: this endpoint is read-only, use GET".to_owned()
     } else {
-        format!("this path takes {allowed}")
+        format!("method not allowed: this endpoint supports {allowed}")
     };
     refusal(StatusCode::METHOD_NOT_ALLOWED, &message)
 }

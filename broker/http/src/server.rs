@@ -139,6 +139,6 @@ async fn serve_connection(router: Arc<Router>, client: Client) {
     };
     if let Err(error) = served {
         own.admission.note_error();
-        tracing::debug!(%error, "an HTTP connection ended badly");
+        tracing::debug!(%error, "HTTP connection closed with an error");
     }
 }

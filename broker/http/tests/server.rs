@@ -1,6 +1,6 @@
 //! The HTTP server by itself, with routes made for the test, through real sockets.
 
-#![expect(clippy::unwrap_used, reason = "helpers of tests fail the test that uses them")]
+#![expect(clippy::unwrap_used, reason = "a panic in a test helper fails the test that called it")]
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -89,7 +89,7 @@ async fn a_body_longer_than_any_buffer_goes_through_in_both_directions() {
         let mut read = vec![0; PIECE];
         for _ in 0..PIECES {
             answer.read_exact(&mut read).await.unwrap();
-            assert!(read == piece(), "a piece comes back as it was sent");
+            assert!(read == piece(), "the echoed chunk must equal the sent chunk");
         }
         assert_eq!(answer.read(&mut read).await.unwrap(), 0);
     };
@@ -117,9 +117,9 @@ async fn an_answer_waits_for_a_slow_client() {
     stream.write_all(get("/long").as_bytes()).await.unwrap();
     assert!(head(&mut stream).await.contains("transfer-encoding: chunked"));
     let ahead = made.load(Ordering::Relaxed);
-    assert!((1..PIECES / 2).contains(&ahead), "{ahead} pieces are made for a client that took none");
+    assert!((1..PIECES / 2).contains(&ahead), "{ahead} chunks were generated for a client that read none");
     drop(stream);
-    assert!(door.shutdown(PATIENCE).await, "the client's end ends the answer");
+    assert!(door.shutdown(PATIENCE).await, "a client disconnect must end the response");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -210,11 +210,11 @@ async fn each_route_has_its_own_deadline() {
     let both = get("/never").replace("Connection: close\r\n", "") + &get("/soon");
     let answers = ask(door.address(), &both).await;
     assert!(answers.starts_with("HTTP/1.1 504"), "{answers}");
-    assert!(answers.contains("the answer took longer than 20 ms"), "{answers}");
-    assert!(answers.ends_with("here"), "the connection goes on: {answers}");
-    assert!(answers.contains("\"definite\":true"), "nothing was to be changed: {answers}");
+    assert!(answers.contains("request timed out after 20 ms"), "{answers}");
+    assert!(answers.ends_with("here"), "the connection must stay usable: {answers}");
+    assert!(answers.contains("\"definite\":true"), "a timed-out read has no effect: {answers}");
     let late = ask(door.address(), &get("/never").replace("GET", "DELETE")).await;
-    assert!(late.contains("\"definite\":false"), "it may have been deleted: {late}");
+    assert!(late.contains("\"definite\":false"), "a timed-out delete may have been applied: {late}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -102,37 +102,45 @@ impl Acl {
         let Self { resource_type, resource_name, pattern_type, principal, host, operation, permission_type } =
             self;
         let kind = meant(&KINDS, resource_type).ok_or_else(|| {
-            let message = format!("there are no rules for resources of type {resource_type}");
-            invalid(message, "speak of a topic (2), a group (3), the cluster (4) or a transactional id (5)")
+            let message = format!("ACLs are not supported for resource type {resource_type}");
+            invalid(message, "use TOPIC (2), GROUP (3), CLUSTER (4) or TRANSACTIONAL_ID (5)")
         })?;
         let right = meant(&RIGHTS, operation).ok_or_else(|| {
-            let message = format!("operation {operation} is none that can be allowed or denied here");
-            invalid(message, "leave it out; what only brokers do, they prove by their certificates")
+            let message = format!("ACL operation {operation} is not supported");
+            invalid(
+                message,
+                "omit this operation; inter-broker operations are authorized by broker certificates",
+            )
         })?;
         if (kind, right) == (ResourceKind::Cluster, Right::Create) {
-            let message = "the right to create topics is one of topics, and not of the cluster";
-            return Err(invalid(message, "speak of CREATE for the topic *, which means the same"));
+            let message = "the CREATE permission applies to topics, not to the cluster";
+            return Err(invalid(message, "use CREATE on topic *, which is equivalent"));
         }
         let allow = match permission_type {
             ALLOW => true,
             DENY => false,
-            other => return Err(invalid(format!("permission {other} is neither ALLOW nor DENY"), "say one")),
+            other => return Err(invalid(format!("invalid permission type {other}"), "use ALLOW or DENY")),
         };
         let prefix = match pattern_type {
             LITERAL => false,
             PREFIXED if resource_name != ALL_NAMES && kind != ResourceKind::Cluster => true,
-            PREFIXED => return Err(invalid("no names begin so", "make the pattern LITERAL")),
+            PREFIXED => {
+                return Err(invalid(
+                    "pattern type PREFIXED is not valid for * or for the cluster",
+                    "use pattern type LITERAL",
+                ));
+            }
             other => {
                 return Err(invalid(
-                    format!("pattern type {other} is good for filters only"),
-                    "say LITERAL or PREFIXED",
+                    format!("pattern type {other} is not valid in an ACL"),
+                    "use LITERAL or PREFIXED",
                 ));
             }
         };
         let name = match kind {
             ResourceKind::Cluster if resource_name == CLUSTER => ALL_NAMES.to_owned(),
             ResourceKind::Cluster => {
-                return Err(invalid("the cluster has another name", "call it kafka-cluster"));
+                return Err(invalid("invalid name for the cluster resource", "use kafka-cluster"));
             }
             _ => resource_name,
         };
@@ -140,8 +148,8 @@ impl Acl {
         let role = || principal.strip_prefix(A_ROLE).map(|role| format!("{ROLE}{role}"));
         let who = user.map(str::to_owned).or_else(role).ok_or_else(|| {
             invalid(
-                "the principal is neither a user nor a role",
-                "for example User:anna, User:* or Role:readers",
+                "the principal must be a user or a role",
+                "a principal such as User:anna, User:* or Role:readers",
             )
         })?;
         Ok(Rule { who, kind, name, prefix, right, allow, host })
@@ -158,7 +166,10 @@ impl Filter {
         if said.iter().zip(NEWEST).all(|(number, newest)| (ANY..=newest).contains(number)) {
             return Ok(());
         }
-        Err(invalid("the filter has a type that nobody knows", "say ANY (1) for what does not matter"))
+        Err(invalid(
+            "the ACL filter contains an unknown type or operation",
+            "use ANY (1) to match every value",
+        ))
     }
 
     pub(crate) fn finds(&self, acl: &Acl) -> bool {
@@ -183,7 +194,10 @@ impl Filter {
 /// What is said of ACLs where nobody logs in, as by Kafka's brokers without an authorizer.
 pub(crate) fn disabled() -> Told {
     const SECURITY_DISABLED: i16 = 54;
-    (SECURITY_DISABLED, Some("ACLs hold for users, and nobody logs in here: set security.enabled".to_owned()))
+    (
+        SECURITY_DISABLED,
+        Some("ACLs require authentication, which is disabled: set security.enabled".to_owned()),
+    )
 }
 
 #[cfg(test)]
@@ -221,17 +235,17 @@ mod tests {
     #[test]
     fn nothing_means_more_here_than_its_words_say() {
         let refused = [
-            (acl((2, "*", 4), "User:anna", (3, 3)), "a prefix that all names would have"),
-            (acl((2, "shop", 1), "User:anna", (3, 3)), "any pattern"),
-            (acl((2, "shop", 2), "User:anna", (3, 3)), "a pattern for filters"),
-            (acl((2, "shop", 3), "User:role:admin", (3, 3)), "a role that calls itself a user"),
-            (acl((2, "shop", 3), "User:", (3, 3)), "nobody"),
-            (acl((2, "shop", 3), "User:anna", (1, 3)), "any operation"),
-            (acl((2, "shop", 3), "User:anna", (3, 1)), "any permission"),
-            (acl((4, "*", 3), "User:anna", (7, 3)), "another cluster"),
-            (acl((4, CLUSTER, 3), "User:anna", (9, 3)), "what only brokers do"),
-            (acl((4, CLUSTER, 3), "User:anna", (5, 3)), "to create in the cluster"),
-            (acl((6, "token", 3), "User:anna", (8, 3)), "a delegation token"),
+            (acl((2, "*", 4), "User:anna", (3, 3)), "prefixed wildcard"),
+            (acl((2, "shop", 1), "User:anna", (3, 3)), "pattern type ANY"),
+            (acl((2, "shop", 2), "User:anna", (3, 3)), "pattern type MATCH"),
+            (acl((2, "shop", 3), "User:role:admin", (3, 3)), "role disguised as a user"),
+            (acl((2, "shop", 3), "User:", (3, 3)), "empty user name"),
+            (acl((2, "shop", 3), "User:anna", (1, 3)), "operation ANY"),
+            (acl((2, "shop", 3), "User:anna", (3, 1)), "permission type ANY"),
+            (acl((4, "*", 3), "User:anna", (7, 3)), "wrong cluster resource name"),
+            (acl((4, CLUSTER, 3), "User:anna", (9, 3)), "inter-broker operation CLUSTER_ACTION"),
+            (acl((4, CLUSTER, 3), "User:anna", (5, 3)), "CREATE on the cluster"),
+            (acl((6, "token", 3), "User:anna", (8, 3)), "delegation token resource"),
         ];
         for (acl, what) in refused {
             assert!(acl.rule().is_err(), "{what}");

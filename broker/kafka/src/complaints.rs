@@ -35,6 +35,6 @@ mod tests {
         assert!(is_new(1, "version") && is_new(1, "length") && is_new(2, "version"));
         assert!(!is_new(1, "version") && !is_new(2, "version"));
         let many = (0..1000).filter(|number| is_new(3, &number.to_string())).count();
-        assert_eq!(many, REMEMBERED_MAX - 3, "nobody fills the log");
+        assert_eq!(many, REMEMBERED_MAX - 3, "the number of warnings must be bounded");
     }
 }

@@ -81,75 +81,85 @@ const SETTINGS: [Setting; 14] = [
         "cleanup.policy",
         Kind::List,
         ("cleanup_policy", "delete, compact, or compact,delete"),
-        "whether old records go, or all but the newest of each key",
+        "whether to delete old records, or to compact the log to the latest record per key",
     ),
-    always("compression.type", Kind::String, "producer", "batches rest as their producers compressed them"),
+    always(
+        "compression.type",
+        Kind::String,
+        "producer",
+        "batches are stored with the producer's compression",
+    ),
     ours(
         "delete.retention.ms",
         Kind::Long,
-        ("delete_retention_ms", "milliseconds from 0 on"),
-        "how long deletions stay in a compacted topic",
+        ("delete_retention_ms", "0 or more milliseconds"),
+        "how long tombstones are retained in a compacted topic",
     ),
     ours(
         kafka::MAX_COMPACTION_LAG,
         Kind::Long,
-        (MAX_COMPACTION_LAG_MS, "milliseconds from 1 on"),
-        "age at which a record is compacted, whatever the dirty ratio",
+        (MAX_COMPACTION_LAG_MS, "1 or more milliseconds"),
+        "age at which a record is compacted regardless of the dirty ratio",
     ),
     ours(
         "max.message.bytes",
         Kind::Int,
-        ("max_batch_bytes", "bytes from 1024 to 8388608"),
-        "largest record batch",
+        ("max_batch_bytes", "1024 to 8388608 bytes"),
+        "maximum size of a record batch",
     ),
     ours(
         "message.timestamp.type",
         Kind::String,
         ("timestamp_type", "CreateTime or LogAppendTime"),
-        "whose time a record has: its producer's or the broker's",
+        "whether record timestamps are set by the producer or by the broker",
     ),
     ours(
         "min.cleanable.dirty.ratio",
         Kind::Double,
         ("min_cleanable_dirty_ratio", "a number from 0 to 1"),
-        "part of a partition that has to be new before it is compacted again",
+        "minimum fraction of a partition that must be uncompacted before compaction runs",
     ),
     ours(
         "min.compaction.lag.ms",
         Kind::Long,
-        ("min_compaction_lag_ms", "milliseconds from 0 on"),
-        "how old records have to be before they are compacted",
+        ("min_compaction_lag_ms", "0 or more milliseconds"),
+        "minimum age of a record before it can be compacted",
     ),
     ours(
         "min.insync.replicas",
         Kind::Int,
         ("min_insync_replicas", "a number from 1 to 7"),
-        "replicas that must be in sync before a write begins",
+        "minimum number of in-sync replicas required to accept a write",
     ),
-    always("remote.storage.enable", Kind::Boolean, "false", "all records are on the brokers' own disks"),
+    always(
+        "remote.storage.enable",
+        Kind::Boolean,
+        "false",
+        "all records are stored on the brokers' local disks",
+    ),
     ours(
         "retention.bytes",
         Kind::Long,
-        ("retention_bytes", "bytes from 1 on, or -1 for no bound"),
-        "size of a partition above which its oldest segments go",
+        ("retention_bytes", "1 or more bytes, or -1 for unlimited"),
+        "partition size above which the oldest segments are deleted",
     ),
     ours(
         "retention.ms",
         Kind::Long,
-        ("retention_ms", "milliseconds from 1 on, or -1 for no bound"),
-        "age after which records may go",
+        ("retention_ms", "1 or more milliseconds, or -1 for unlimited"),
+        "age after which records can be deleted",
     ),
     ours(
         "segment.bytes",
         Kind::Int,
-        ("segment_bytes", "bytes from 65536 to below 2147483648"),
-        "size at which a new segment is begun",
+        ("segment_bytes", "65536 to 2147483647 bytes"),
+        "size at which a new segment is rolled",
     ),
     always(
         "unclean.leader.election.enable",
         Kind::Boolean,
         "false",
-        "only a replica that has everything becomes leader",
+        "only a replica that has all committed records can become leader",
     ),
 ];
 
@@ -189,10 +199,10 @@ fn unknown(name: &str) -> ApiError {
     let likeness = |setting: &Setting| strsim::normalized_damerau_levenshtein(setting.name, &shown);
     let nearest = SETTINGS.iter().max_by(|a, b| likeness(a).total_cmp(&likeness(b)));
     let hint = match nearest.filter(|setting| likeness(setting) >= NEAR) {
-        Some(setting) => format!("{}, which is the nearest name", setting.name),
+        Some(setting) => format!("{}, the most similar config name", setting.name),
         None => SETTINGS.map(|setting| setting.name).join(", "),
     };
-    ApiError::new(ErrorCode::InvalidConfig, format!("there is no topic setting {shown:?}")).hint(hint)
+    ApiError::new(ErrorCode::InvalidConfig, format!("unknown topic config {shown:?}")).hint(hint)
 }
 
 /// An error about one of our settings, under the name that the client knows.
@@ -224,7 +234,12 @@ pub(crate) fn is_list(name: &str) -> bool {
 pub(crate) fn shown(topic: &TopicDescription) -> Vec<Config> {
     let is_listed = |name: &str| SETTINGS.iter().any(|setting| setting.name == name);
     let others = kafka::all(&topic.labels).filter(|(name, _)| !is_listed(name)).map(|(name, value)| {
-        config((name, Kind::String), value.to_owned(), (OF_TOPIC, false), "taken without effect")
+        config(
+            (name, Kind::String),
+            value.to_owned(),
+            (OF_TOPIC, false),
+            "accepted for compatibility; has no effect",
+        )
     });
     SETTINGS.iter().map(|setting| in_force(setting, topic)).chain(others).collect()
 }
@@ -285,7 +300,11 @@ mod tests {
         assert_eq!(told("retention.ms"), (Some("-1"), OF_TOPIC));
         assert_eq!(told("cleanup.policy"), (Some("delete"), DEFAULT));
         assert_eq!(told("max.compaction.lag.ms"), (Some(i64::MAX.to_string().as_str()), DEFAULT));
-        assert_eq!(shown.len(), SETTINGS.len(), "what has no effect is not told of topics without it");
+        assert_eq!(
+            shown.len(),
+            SETTINGS.len(),
+            "ignored configs must be listed only for topics that set them"
+        );
     }
 
     #[test]
@@ -296,7 +315,10 @@ mod tests {
         assert_eq!(translated("remote.storage.enable", None), Ok(None));
         assert!(translated("retention.mss", Some("1")).unwrap_err().hint.starts_with("retention.ms,"));
         let far = translated("restoring", Some("true")).unwrap_err();
-        assert!(far.hint.starts_with("cleanup.policy, "), "a name of ours that is not for users: {far:?}");
+        assert!(
+            far.hint.starts_with("cleanup.policy, "),
+            "an internal setting must be reported as unknown: {far:?}"
+        );
     }
 
     #[test]

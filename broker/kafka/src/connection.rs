@@ -45,7 +45,7 @@ pub(crate) async fn serve(api: Api, settings: Arc<Settings>, client: Client) {
     let Client { stream, from, admission, tasks, safety, listener } = client;
     if let Err(error) = api.check_joined() {
         // Its client asks the next of the brokers that it knows, as it does for no answer.
-        tracing::debug!(%from, %error, "a Kafka client was sent away");
+        tracing::debug!(%from, %error, "rejected Kafka connection: the broker has not joined the cluster");
         return;
     }
     let stop = tasks.token();
@@ -57,9 +57,9 @@ pub(crate) async fn serve(api: Api, settings: Arc<Settings>, client: Client) {
         admission.note_error();
         let is_clients = error.kind() == io::ErrorKind::InvalidData;
         if is_clients && talk.settings.complaints.is_new(from.ip(), error.to_string()) {
-            tracing::warn!(%from, %error, "a Kafka client's connection was closed for what it sent");
+            tracing::warn!(%from, %error, "closed Kafka connection after an invalid request");
         } else {
-            tracing::debug!(%from, %error, "a Kafka client's connection was closed");
+            tracing::debug!(%from, %error, "closed Kafka connection");
         }
     }
 }
@@ -71,7 +71,7 @@ fn broken(why: Refused) -> io::Error {
 /// Closes the connection, so that the client reconnects and authenticates again. Kafka has no error code for an ended login, and clients
 /// treat authorization errors as fatal.
 fn login_ended() -> Answer {
-    Answer::Close("the login has ended".to_owned())
+    Answer::Close("the session has expired or was revoked".to_owned())
 }
 
 struct Talk {
@@ -89,7 +89,7 @@ impl Talk {
     ) -> io::Result<()> {
         // Whoever has a certificate need not log in.
         if self.session.identify(&self.api, None, "").await.is_err() {
-            tracing::debug!("a client's certificate names nobody who may come in");
+            tracing::debug!("client certificate does not identify a valid user");
         }
         let login_until = Instant::now() + LOGIN_WITHIN;
         let mut working: FuturesOrdered<Working> = FuturesOrdered::new();
@@ -132,7 +132,7 @@ impl Talk {
                     None => return Ok(()),
                 },
                 () = tokio::time::sleep_until(login_until), if self.is_stranger() => {
-                    return Err(io::Error::new(io::ErrorKind::TimedOut, "nobody has logged in"));
+                    return Err(io::Error::new(io::ErrorKind::TimedOut, "timed out waiting for authentication"));
                 }
             }
         }
@@ -147,7 +147,10 @@ impl Talk {
     fn begin(&self, header: Header, frame: Frame) -> io::Result<Working> {
         let Frame { bytes, guard } = frame;
         if self.is_stranger() && !apis::is_before_login(header.key) {
-            return Err(io::Error::new(io::ErrorKind::PermissionDenied, "a request before the login"));
+            return Err(io::Error::new(
+                io::ErrorKind::PermissionDenied,
+                "received a request before authentication",
+            ));
         }
         let call = Call {
             api: self.api.clone(),
@@ -204,7 +207,7 @@ impl Talk {
             Answer::Last(pieces) => {
                 self.write(pieces, writing).await?;
                 writing.shutdown().await?;
-                return Err(io::Error::new(io::ErrorKind::PermissionDenied, "a login failed"));
+                return Err(io::Error::new(io::ErrorKind::PermissionDenied, "authentication failed"));
             }
             Answer::Reply(pieces) => pieces,
         };

@@ -34,17 +34,14 @@ pub(crate) fn named(entity: &[Entity]) -> Result<(QuotaKind, String), ApiError> 
     let kind = |entity: &Entity| KINDS.iter().find(|(name, _)| *name == entity.entity_type);
     let [one] = entity else {
         return Err(refused(
-            "a quota is for one user or one client id, and not for both together",
-            "give two",
+            "a quota must apply to exactly one user or one client id",
+            "set separate quotas for the user and the client id",
         ));
     };
     let (_, kind) =
-        kind(one).ok_or_else(|| refused("a quota is for a user or a client-id", "limit one of these"))?;
+        kind(one).ok_or_else(|| refused("unsupported quota entity type", "use user or client-id"))?;
     if one.entity_name.as_deref() == Some(ANY) {
-        return Err(refused(
-            "nobody is called *",
-            "leave out the name to mean all without a quota of their own",
-        ));
+        return Err(refused("* is not a valid entity name", "omit the name to set the default quota"));
     }
     Ok((*kind, one.entity_name.clone().unwrap_or_else(|| ANY.to_owned())))
 }

@@ -125,13 +125,13 @@ mod tests {
         let told = ErrorCode::ALL.iter().copied().filter(|code| *code != ErrorCode::ConnectionLost);
         for code in told.filter(|code| code.retriable()) {
             let error = ApiError::new(code, "");
-            assert!(AGAIN.contains(&of_written(&error)), "{code:?} is {}", of_written(&error));
+            assert!(AGAIN.contains(&of_written(&error)), "{code:?} maps to {}", of_written(&error));
             assert!(READABLE.contains(&of_read(&error)) && of_read(&error) != 1, "{code:?}");
             // Look for the coordinator, join again, or what only people can mend. Whose login ends is cut off.
             let of_groups = of_groups(&error);
             assert!(
                 [16, 27, 68, 111].contains(&of_groups) || code == ErrorCode::LoginExpired,
-                "{code:?} is {of_groups}"
+                "{code:?} maps to {of_groups}"
             );
         }
     }

@@ -109,7 +109,7 @@ impl Frames {
             };
             match timeout_at(until, self.stream.read_buf(&mut self.read)).await {
                 Err(_) if self.read.is_empty() => return Ok(None),
-                Err(_) => return Err(io::Error::new(io::ErrorKind::TimedOut, "a request did not go on")),
+                Err(_) => return Err(io::Error::new(io::ErrorKind::TimedOut, "timed out reading a request")),
                 Ok(Ok(0)) if self.read.is_empty() => return Ok(None),
                 Ok(Ok(0)) => return Err(io::ErrorKind::UnexpectedEof.into()),
                 Ok(read) => _ = read?,
@@ -132,7 +132,8 @@ impl Frames {
             _ => {
                 let (shortest, longest) = (self.lengths.start(), self.lengths.end());
                 let message = format!(
-                    "a request of {length} bytes: it must have {shortest} to {longest} (limits.message_bytes)"
+                    "invalid request size {length}: must be between {shortest} and {longest} bytes \
+                         (limits.message_bytes)"
                 );
                 Err(io::Error::new(io::ErrorKind::InvalidData, message))
             }

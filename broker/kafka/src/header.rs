@@ -80,10 +80,10 @@ impl Header {
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Refused {
     /// No API has this key, or it works nowhere near here.
-    #[error("no API has the key {0}")]
+    #[error("unsupported API key {0}")]
     Unknown(i16),
     /// The client did not look at what versions there are.
-    #[error("{name} has no version {version} here")]
+    #[error("unsupported version {version} of {name}")]
     Version {
         /// The API.
         name: &'static str,
@@ -91,6 +91,6 @@ pub(crate) enum Refused {
         version: i16,
     },
     /// It cannot be read.
-    #[error("a request cannot be read")]
+    #[error("malformed request")]
     Malformed(#[from] Malformed),
 }

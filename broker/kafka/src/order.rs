@@ -122,13 +122,13 @@ mod tests {
     fn a_turn_comes_once_all_before_are_answered() {
         let order = Order::default();
         let (_first, second, third) = (order.begin(), order.begin(), order.begin());
-        assert!(order.behind_others(third).now_or_never().unwrap().is_none(), "nobody waits");
+        assert!(order.behind_others(third).now_or_never().unwrap().is_none(), "no request is waiting");
         let mut turn = Box::pin(order.turn(second));
         assert!((&mut turn).now_or_never().is_none());
-        assert!(order.behind_others(third).now_or_never().is_none(), "one before it waits");
+        assert!(order.behind_others(third).now_or_never().is_none(), "an earlier request is waiting");
         order.note_answer();
         let turn = turn.now_or_never().unwrap();
-        assert!(order.behind_others(third).now_or_never().is_none(), "one before it has its turn");
+        assert!(order.behind_others(third).now_or_never().is_none(), "an earlier request holds the turn");
         drop(turn);
         order.note_answer();
         assert!(order.behind_others(third).now_or_never().unwrap().is_none());
@@ -150,7 +150,7 @@ mod tests {
         order.note(of.clone(), &batch(3), true);
         assert!(order.is_next(&of, &batch(4)));
         order.note(of.clone(), &batch(0x7fff_ffff), false);
-        assert!(!order.is_next(&of, &batch(0)), "it comes after the highest");
+        assert!(!order.is_next(&of, &batch(0)), "sequence 0 follows the maximum sequence");
     }
 
     #[test]

@@ -52,7 +52,7 @@ pub(crate) async fn write(
                 let result = match adopted.insert(outcome.item) {
                     true => adopt(call, context, item).await,
                     false => {
-                        Err(ApiError::new(ErrorCode::NotReady, "the partition forgot its producer at once"))
+                        Err(ApiError::new(ErrorCode::NotReady, "producer state was lost after adoption"))
                     }
                 };
                 if let Err(error) = result {
@@ -134,10 +134,10 @@ fn note(call: &Call, item: &ProduceItem, is_written: bool) {
 /// Has a partition take a producer that it does not know.
 async fn adopt(call: &Call, context: &RequestContext, item: &ProduceItem) -> Result<(), ApiError> {
     let Some((of, first)) = first_stamp(item) else {
-        return Err(ApiError::new(ErrorCode::InvalidRequest, "the records name no producer"));
+        return Err(ApiError::new(ErrorCode::InvalidRequest, "the record batch has no producer id"));
     };
     if !call.session.order.is_next(&of, &first) {
-        let message = "an earlier batch of this producer was refused, and comes first";
+        let message = "an earlier batch from this producer was rejected and must be retried first";
         return Err(ApiError::new(ErrorCode::NotReady, message));
     }
     call.api.adopt_producer(context, of, first).await

@@ -26,12 +26,12 @@ pub(crate) enum Allowed {
 
 /// An entry of `push.allow` says nothing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("is neither a network nor a name of hosts")]
+#[error("is not a valid network or host name")]
 pub(crate) struct NotAllowed;
 
 /// An endpoint is where no requests may go.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{host} is at {address}, {what}, which push.allow does not name")]
+#[error("{host} resolves to {address} ({what}), which is not listed in push.allow")]
 pub(crate) struct Forbidden {
     host: String,
     address: IpAddr,
@@ -132,9 +132,12 @@ mod tests {
         let refused = verdict(&[], "https://hooks.example", &["127.0.0.1"]).unwrap_err().to_string();
         assert_eq!(
             refused,
-            "hooks.example is at 127.0.0.1, a loopback address, which push.allow does not name"
+            "hooks.example resolves to 127.0.0.1 (a loopback address), which is not listed in push.allow"
         );
-        assert!(verdict(&[], "https://both.example", &["1.1.1.1", "10.0.0.1"]).is_err(), "one of several");
+        assert!(
+            verdict(&[], "https://both.example", &["1.1.1.1", "10.0.0.1"]).is_err(),
+            "one forbidden address rejects the host"
+        );
         let local = ["127.0.0.1/32", "::1/128", "localhost"];
         for (url, address) in [
             ("http://127.0.0.1:9000", "127.0.0.1"),

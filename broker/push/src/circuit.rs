@@ -114,6 +114,6 @@ mod tests {
         (0..18).for_each(|id| circuit.refused(&id.to_string(), now, now, 0));
         assert_eq!(circuit.probe_at(), None);
         circuit.refused("one more", now, now, 0);
-        assert!(circuit.probe_at().is_some(), "the endpoint wants none at all");
+        assert!(circuit.probe_at().is_some(), "20 distinct failed requests open the circuit");
     }
 }

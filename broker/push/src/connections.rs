@@ -72,10 +72,10 @@ pub(crate) enum Fault {
     #[error(transparent)]
     Closed(#[from] Closed),
     /// It broke before there was an answer, or the answer is no HTTP.
-    #[error("the connection ended without an answer: {0}")]
+    #[error("connection closed without a valid response: {0}")]
     Broken(hyper::Error),
     /// It took too long.
-    #[error("no answer within {} ms", .0.as_millis())]
+    #[error("no response within {} ms", .0.as_millis())]
     Silent(Duration),
 }
 
@@ -163,7 +163,10 @@ impl Connections {
         };
         let late = |_| {
             let within = until.saturating_duration_since(began).as_millis();
-            Err(Closed::Failed("timeout", format!("no connection to {} within {within} ms", self.url.host)))
+            Err(Closed::Failed(
+                "timeout",
+                format!("failed to connect to {} within {within} ms", self.url.host),
+            ))
         };
         // The endpoint may have moved.
         timeout_at(until, opening).await.unwrap_or_else(late).inspect_err(|_| *self.found() = None)

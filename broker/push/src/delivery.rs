@@ -106,11 +106,11 @@ impl Delivery {
         match self.endpoint.end(sent, now) {
             (false, true) => {
                 post.metrics.circuits_open.inc();
-                tracing::info!(queue = %self.queue.name, "an endpoint fails, and gets a request now and then until it is well");
+                tracing::info!(queue = %self.queue.name, "endpoint is failing, opened circuit breaker");
             }
             (true, false) => {
                 post.metrics.circuits_open.dec();
-                tracing::info!(queue = %self.queue.name, "an endpoint is well again");
+                tracing::info!(queue = %self.queue.name, "endpoint recovered, closed circuit breaker");
             }
             _ => {}
         }
@@ -137,10 +137,10 @@ impl Delivery {
         let reason = "the endpoint answered 410 Gone: it wants no more records".to_owned();
         match self.post.api.pause_pushed(&self.queue, reason).await {
             Ok(()) => {
-                tracing::info!(queue = %self.queue.name, "a queue is paused, since its endpoint is gone")
+                tracing::info!(queue = %self.queue.name, "paused queue because its endpoint returned 410 Gone")
             }
             // The next request hears it again.
-            Err(error) => tracing::debug!(queue = %self.queue.name, %error, "a queue cannot be paused yet"),
+            Err(error) => tracing::debug!(queue = %self.queue.name, %error, "failed to pause queue"),
         }
     }
 }
@@ -177,7 +177,7 @@ mod tests {
         load.add(100);
         assert!(!load.is_too_much(100));
         load.add(1);
-        assert!(load.is_too_much(101), "its share is a sixteenth");
+        assert!(load.is_too_much(101), "one endpoint may use a sixteenth of the limit");
         load.add(1_500);
         assert!(load.is_too_much(1) && !load.is_too_much(0));
         load.remove(1_601);

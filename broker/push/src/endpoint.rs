@@ -285,8 +285,12 @@ mod tests {
         assert!(matches!(endpoint.turn(now), Turn::Now(_)));
         let report = endpoint.report(now);
         assert_eq!((report.delivered, report.failed, report.attempts.len()), (1, 5, 6));
-        assert_eq!((report.open_since_ms, report.last_fault.as_str()), (None, ""), "that is over");
-        assert_eq!(report.attempts[0].id, "9", "the newest first");
+        assert_eq!(
+            (report.open_since_ms, report.last_fault.as_str()),
+            (None, ""),
+            "a success clears the failure state"
+        );
+        assert_eq!(report.attempts[0].id, "9", "attempts are listed newest first");
     }
 
     #[test]
@@ -297,14 +301,18 @@ mod tests {
         endpoint.probed("timeout", now, 8);
         let report = endpoint.report(now);
         assert_eq!((report.silent_since_ms, report.last_fault.as_str()), (Some(7), "timeout"));
-        assert_eq!((report.failed, report.attempts.len()), (0, 0), "a probe is no attempt");
+        assert_eq!((report.failed, report.attempts.len()), (0, 0), "probes do not count as attempts");
         assert_eq!(endpoint.turn(now), Turn::Now(1));
         endpoint.begin(now);
         assert_eq!(endpoint.turn(now), Turn::Answered);
         let answered = Attempt { status: 500, ..Attempt::default() };
         let sent = Sent { attempt: answered, verdict: Verdict::Down(String::new()), at: now, chance: 0 };
         endpoint.end(sent, now);
-        assert_eq!(endpoint.report(now).silent_since_ms, None, "it is there, if not well");
+        assert_eq!(
+            endpoint.report(now).silent_since_ms,
+            None,
+            "an error response shows that the endpoint is reachable"
+        );
     }
 
     #[test]
@@ -338,10 +346,10 @@ mod tests {
         end(&endpoint, 1, Verdict::Later(Some(wait)), now);
         assert_eq!(endpoint.turn(now + wait / 2), Turn::At(now + wait));
         let told = [now, now + wait / 2, now + 2 * wait].map(|at| endpoint.report(at).pause_ms);
-        assert_eq!(told, [120_000, 60_000, 0], "its owner sees how long it lasts");
+        assert_eq!(told, [120_000, 60_000, 0], "the report shows the remaining delay");
         assert!(matches!(endpoint.turn(now + wait), Turn::Now(_)));
         endpoint.begin_anew();
-        assert!(matches!(endpoint.turn(now), Turn::Now(_)), "its owner has changed something");
+        assert!(matches!(endpoint.turn(now), Turn::Now(_)), "a settings change clears the delay");
     }
 
     #[test]
@@ -351,7 +359,11 @@ mod tests {
         for _ in 0..7 {
             for id in 0..4 {
                 endpoint.begin(now);
-                assert_eq!(end(&endpoint, id, Verdict::Later(None), now), (false, false), "it does not fail");
+                assert_eq!(
+                    end(&endpoint, id, Verdict::Later(None), now),
+                    (false, false),
+                    "throttling does not open the circuit"
+                );
             }
             let until = endpoint.closed_until(now).unwrap();
             pauses.push((until - now).as_millis());

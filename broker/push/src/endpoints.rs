@@ -45,14 +45,15 @@ impl Pusher for Endpoints {
         async move {
             let refused = |error: String| ApiError::new(ErrorCode::InvalidEndpoint, error);
             let url = url.map_err(|error| {
-                refused(error.to_string()).hint("an address such as https://hooks.example.com/orders")
+                refused(error.to_string()).hint("use a URL such as https://hooks.example.com/orders")
             })?;
             sender.map_err(|error| ApiError::new(ErrorCode::InvalidRequest, error))?;
             match self.gate.addresses(&url).await {
                 Ok(_) => Ok(()),
                 Err(error @ Closed::Forbidden(_)) => Err(refused(error.to_string())),
                 Err(error) => {
-                    Err(refused(error.to_string()).hint("correct the name, or make it known first"))
+                    Err(refused(error.to_string())
+                        .hint("correct the host name, or create its DNS record first"))
                 }
             }
         }

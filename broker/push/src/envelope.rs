@@ -67,7 +67,7 @@ pub(crate) struct Envelope {
 
 /// A header that the queue's owner set cannot be sent.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("the header {0:?} cannot be sent to an endpoint")]
+#[error("header {0:?} is invalid or reserved and cannot be sent to an endpoint")]
 pub(crate) struct BadHeader(String);
 
 impl Envelope {
@@ -246,7 +246,10 @@ fn trace(record: &OwnedRecord, headers: &mut HeaderMap) {
 
 /// A value of visible ASCII letters, which every header can have.
 pub(crate) fn plain(text: String) -> HeaderValue {
-    debug_assert!(text.bytes().all(|byte| byte == b' ' || byte.is_ascii_graphic()), "{text:?} is encoded");
+    debug_assert!(
+        text.bytes().all(|byte| byte == b' ' || byte.is_ascii_graphic()),
+        "{text:?} must be percent-encoded"
+    );
     HeaderValue::try_from(text).unwrap_or_else(|_| HeaderValue::from_static(""))
 }
 

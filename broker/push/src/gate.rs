@@ -70,7 +70,7 @@ impl Gate {
                 let found = self.lookup(&format!("{name}:{}", url.port)).await;
                 // Behind a proxy there may be no names of the public internet.
                 let found = found.or_else(|why| self.proxy_to(url, &[]).map(|_| Arc::default()).ok_or(why));
-                found.map_err(|why| Closed::Failed("dns", format!("{name} cannot be found: {why}")))?
+                found.map_err(|why| Closed::Failed("dns", format!("failed to resolve {name}: {why}")))?
             }
         };
         self.allow.check(&url.host, &found)?;
@@ -83,9 +83,9 @@ impl Gate {
             self.net.lookup(name).await
         };
         match timeout(LOOKUP_WITHIN, looking).await {
-            Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "its name servers do not answer")),
+            Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "the DNS lookup timed out")),
             Ok(Ok(found)) if found.is_empty() => {
-                Err(io::Error::new(io::ErrorKind::NotFound, "it has no address"))
+                Err(io::Error::new(io::ErrorKind::NotFound, "the host has no addresses"))
             }
             Ok(found) => found,
         }
@@ -106,7 +106,7 @@ impl Gate {
             Some(proxy) => {
                 let proxied = proxy.connect(&*self.net, host, url.port).await;
                 proxied.map_err(|why| {
-                    Closed::Failed("proxy", format!("no connection to {host} through the proxy: {why}"))
+                    Closed::Failed("proxy", format!("failed to connect to {host} through the proxy: {why}"))
                 })?
             }
             None => self.connect_to_first(addresses, until).await?,
@@ -116,12 +116,12 @@ impl Gate {
         }
         let secured = self.tls.secure(host, stream).await;
         secured.map_err(|why| {
-            Closed::Failed(of_securing(&why), format!("no secure connection to {host}: {why}"))
+            Closed::Failed(of_securing(&why), format!("TLS handshake with {host} failed: {why}"))
         })
     }
 
     async fn connect_to_first(&self, addresses: &[SocketAddr], until: Instant) -> Result<BoxStream, Closed> {
-        let mut last = Closed::Failed("dns", "it has no address".to_owned());
+        let mut last = Closed::Failed("dns", "the host has no addresses".to_owned());
         let addresses = addresses.get(..ADDRESSES_MAX).unwrap_or(addresses);
         for (address, left) in addresses.iter().zip((1..=addresses.len()).rev()) {
             // One that is silent leaves time for the others.
@@ -130,7 +130,8 @@ impl Gate {
             match self.net.connect(&address.to_string(), within).await {
                 Ok(stream) => return Ok(stream),
                 Err(why) => {
-                    last = Closed::Failed(of_connecting(&why), format!("no connection to {address}: {why}"));
+                    last =
+                        Closed::Failed(of_connecting(&why), format!("failed to connect to {address}: {why}"));
                 }
             }
         }

@@ -31,19 +31,15 @@ impl PushMetrics {
         for result in RESULTS {
             drop(metrics.attempts.get_or_create_owned(&ResultLabel { result }));
         }
-        registry.register(
-            "altair_push_attempts",
-            "Requests to endpoints of queues, by what became of them",
-            metrics.attempts.clone(),
-        );
+        registry.register("altair_push_attempts", "Webhook requests by result", metrics.attempts.clone());
         registry.register(
             "altair_push_in_flight",
-            "Requests to endpoints that wait for an answer",
+            "Webhook requests that are waiting for a response",
             metrics.in_flight.clone(),
         );
         registry.register(
             "altair_push_circuits_open",
-            "Endpoints that fail and get a probe now and then",
+            "Webhook endpoints whose circuit breaker is open",
             metrics.circuits_open.clone(),
         );
         metrics

@@ -13,35 +13,35 @@ pub(crate) struct Network {
 /// Networks of IPv4 that are not for everybody: the IANA registry of special-purpose addresses, and one address in the public
 /// range at which a cloud tells its machines their secrets.
 const SPECIAL_V4: [(Network, &str); 16] = [
-    (v4([0, 0, 0, 0], 8), "an address of this machine"),
+    (v4([0, 0, 0, 0], 8), "an address of the local host"),
     (v4([10, 0, 0, 0], 8), "a private address"),
-    (v4([100, 64, 0, 0], 10), "an address behind a carrier's NAT"),
+    (v4([100, 64, 0, 0], 10), "a carrier-grade NAT address"),
     (v4([127, 0, 0, 0], 8), "a loopback address"),
-    (v4([168, 63, 129, 16], 32), "where a cloud tells machines about themselves"),
-    (v4([169, 254, 0, 0], 16), "a link-local address, where clouds tell machines their secrets"),
+    (v4([168, 63, 129, 16], 32), "a cloud metadata service address"),
+    (v4([169, 254, 0, 0], 16), "a link-local address, used by cloud metadata services"),
     (v4([172, 16, 0, 0], 12), "a private address"),
-    (v4([192, 0, 0, 0], 24), "reserved for protocols"),
-    (v4([192, 0, 2, 0], 24), "an address for documentation"),
-    (v4([192, 88, 99, 0], 24), "a relay to IPv6"),
+    (v4([192, 0, 0, 0], 24), "an address reserved for IETF protocols"),
+    (v4([192, 0, 2, 0], 24), "a documentation address"),
+    (v4([192, 88, 99, 0], 24), "a 6to4 relay address"),
     (v4([192, 168, 0, 0], 16), "a private address"),
-    (v4([198, 18, 0, 0], 15), "an address for benchmarks"),
-    (v4([198, 51, 100, 0], 24), "an address for documentation"),
-    (v4([203, 0, 113, 0], 24), "an address for documentation"),
+    (v4([198, 18, 0, 0], 15), "a benchmarking address"),
+    (v4([198, 51, 100, 0], 24), "a documentation address"),
+    (v4([203, 0, 113, 0], 24), "a documentation address"),
     (v4([224, 0, 0, 0], 4), "a multicast address"),
     (v4([240, 0, 0, 0], 4), "a reserved address"),
 ];
 
 /// The same of IPv6. Whatever fits none of them and is outside of [`PUBLIC_V6`] is reserved.
 const SPECIAL_V6: [(Network, &str); 8] = [
-    (v6([0, 0, 0, 0, 0, 0, 0, 0], 128), "an address of this machine"),
+    (v6([0, 0, 0, 0, 0, 0, 0, 0], 128), "an address of the local host"),
     (v6([0, 0, 0, 0, 0, 0, 0, 1], 128), "a loopback address"),
     (v6([0xfc00, 0, 0, 0, 0, 0, 0, 0], 7), "a private address"),
     (v6([0xfe80, 0, 0, 0, 0, 0, 0, 0], 10), "a link-local address"),
     (v6([0xff00, 0, 0, 0, 0, 0, 0, 0], 8), "a multicast address"),
     // Teredo, benchmarks and identifiers that are no places.
-    (v6([0x2001, 0, 0, 0, 0, 0, 0, 0], 23), "reserved for protocols"),
-    (v6([0x2001, 0xdb8, 0, 0, 0, 0, 0, 0], 32), "an address for documentation"),
-    (v6([0x3fff, 0, 0, 0, 0, 0, 0, 0], 20), "an address for documentation"),
+    (v6([0x2001, 0, 0, 0, 0, 0, 0, 0], 23), "an address reserved for IETF protocols"),
+    (v6([0x2001, 0xdb8, 0, 0, 0, 0, 0, 0], 32), "a documentation address"),
+    (v6([0x3fff, 0, 0, 0, 0, 0, 0, 0], 20), "a documentation address"),
 ];
 const PUBLIC_V6: Network = v6([0x2000, 0, 0, 0, 0, 0, 0, 0], 3);
 

@@ -50,7 +50,7 @@ impl Proxy {
         let rest = rest.map_or(proxy.as_str(), |(_, rest)| rest);
         let (user, place) = rest.rsplit_once('@').map_or((None, rest), |(user, place)| (Some(user), place));
         let Ok(EndpointUrl { host, port, .. }) = format!("http://{place}").parse() else {
-            tracing::warn!("HTTPS_PROXY names no proxy such as http://proxy.example:3128, and is not used");
+            tracing::warn!("ignoring invalid HTTPS_PROXY: expected a URL such as http://proxy.example:3128");
             return None;
         };
         let login = user.map(|user| BASE64_STANDARD.encode(decoded(user)));
@@ -99,17 +99,23 @@ impl Proxy {
         // What stands behind the answer belongs to the endpoint.
         while !answer.ends_with(b"\r\n\r\n") {
             if answer.len() == ANSWER_BYTES_MAX {
-                return Err(io::Error::new(io::ErrorKind::InvalidData, "its answer has no end"));
+                return Err(io::Error::new(
+                    io::ErrorKind::InvalidData,
+                    "the proxy's response headers are too large",
+                ));
             }
             answer.push(stream.read_u8().await?);
         }
         let answer = String::from_utf8_lossy(&answer);
-        let status =
-            answer.lines().next().and_then(|line| line.split_once(' ')).map_or("nothing", |(_, said)| said);
+        let status = answer
+            .lines()
+            .next()
+            .and_then(|line| line.split_once(' '))
+            .map_or("an invalid status line", |(_, said)| said);
         if status.starts_with('2') {
             return Ok(stream);
         }
-        Err(io::Error::other(format!("it answered {status}")))
+        Err(io::Error::other(format!("the proxy responded with {status}")))
     }
 }
 

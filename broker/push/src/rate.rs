@@ -72,7 +72,10 @@ mod tests {
                     }
                 }
             }
-            assert!((least..=most).contains(&sent), "{a_second} a second: {sent} in ten");
+            assert!(
+                (least..=most).contains(&sent),
+                "{sent} requests in ten seconds at a limit of {a_second} per second"
+            );
         }
     }
 

@@ -65,7 +65,8 @@ impl Sender {
         let is_cut = answer.as_ref().is_ok_and(|answer| !answer.is_whole);
         let error = match verdict.error() {
             error if error.is_empty() && is_cut => {
-                "the records are done, but the answer has more than 64 KiB or no end: the connection is lost"
+                "the records were delivered, but the connection was closed because the response was \
+                     incomplete or larger than 64 KiB"
                     .to_owned()
             }
             error => error,

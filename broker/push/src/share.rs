@@ -94,6 +94,6 @@ mod tests {
         for (most, shares) in [(100, [8, 25, 67]), (7, [1, 2, 5]), (1, [1, 1, 1])] {
             assert_eq!(BROKERS.map(|led| led.places(most)), shares, "{most}");
         }
-        assert_eq!(Led::default().places(9), 1, "a broker that leads nothing yet");
+        assert_eq!(Led::default().places(9), 1, "a broker that leads no partitions still gets one");
     }
 }

@@ -26,7 +26,8 @@ pub(crate) struct Tls {
 }
 
 /// Nobody can prove anything here then.
-const NO_ROOTS: &str = "this machine has no root certificates: install them (ca-certificates), or name their file in SSL_CERT_FILE";
+const NO_ROOTS: &str =
+    "no root certificates found on this machine: install them (ca-certificates) or set SSL_CERT_FILE";
 
 impl Tls {
     /// Trusts the root certificates that `read_roots` finds, which is asked until it finds some.
@@ -64,7 +65,7 @@ impl Tls {
 async fn system_roots(seams: Seams) -> Vec<CertificateDer<'static>> {
     let found = seams.io.run(rustls_native_certs::load_native_certs).await;
     for error in &found.errors {
-        tracing::warn!(%error, "a root certificate of this machine cannot be read");
+        tracing::warn!(%error, "failed to load a system root certificate");
     }
     found.certs
 }

@@ -56,7 +56,10 @@ impl FromStr for EndpointUrl {
         };
         let (place, path) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
         if place.contains('@') {
-            return Err(BadUrl("has a user or a password: send them in a header, such as authorization"));
+            return Err(BadUrl(
+                "must not contain a user name or password: send credentials in a header, such as \
+                 authorization",
+            ));
         }
         let (host, port) = host_and_port(place)?;
         let path = if path.starts_with('/') { path.to_owned() } else { format!("/{path}") };
@@ -64,7 +67,7 @@ impl FromStr for EndpointUrl {
             is_https,
             host,
             port: port.unwrap_or(if is_https { 443 } else { 80 }),
-            path: path.parse().map_err(|_| BadUrl("has a path that cannot be sent"))?,
+            path: path.parse().map_err(|_| BadUrl("has an invalid path"))?,
         })
     }
 }
@@ -91,28 +94,32 @@ impl fmt::Display for Host {
 
 fn check_letters(text: &str) -> Result<(), BadUrl> {
     if text.len() > URL_BYTES_MAX {
-        return Err(BadUrl("has more than 2,048 bytes"));
+        return Err(BadUrl("is longer than 2,048 bytes"));
     }
     if !text.is_ascii() {
         return Err(BadUrl(
-            "has letters that are not ASCII: write the host as xn--…, and other letters percent-encoded",
+            "contains non-ASCII characters: write the host in Punycode (xn--…) and percent-encode \
+                 other characters",
         ));
     }
     if text.contains('#') {
-        return Err(BadUrl("has a fragment (#…), which is never sent"));
+        return Err(BadUrl("must not contain a fragment (#…), which is never sent"));
     }
     if text.contains(|letter: char| !letter.is_ascii_graphic() || letter == '\\') {
-        return Err(BadUrl("has spaces, control characters or backslashes"));
+        return Err(BadUrl("must not contain spaces, control characters or backslashes"));
     }
     Ok(())
 }
 
 fn host_and_port(place: &str) -> Result<(Host, Option<u16>), BadUrl> {
     let (host, port) = if let Some(rest) = place.strip_prefix('[') {
-        let (address, port) = rest.split_once(']').ok_or(BadUrl("has a [ without its ]"))?;
-        let address: Ipv6Addr = address.parse().map_err(|_| BadUrl("has no IPv6 address between [ and ]"))?;
+        let (address, port) = rest.split_once(']').ok_or(BadUrl("has a [ without a matching ]"))?;
+        let address: Ipv6Addr =
+            address.parse().map_err(|_| BadUrl("has an invalid IPv6 address between [ and ]"))?;
         let port = match port.strip_prefix(':') {
-            None if !port.is_empty() => return Err(BadUrl("has something between its address and its path")),
+            None if !port.is_empty() => {
+                return Err(BadUrl("has unexpected characters after the IPv6 address"));
+            }
             port => port,
         };
         (Host::Address(IpAddr::V6(address)), port)
@@ -126,14 +133,14 @@ fn host_and_port(place: &str) -> Result<(Host, Option<u16>), BadUrl> {
 fn port_number(text: &str) -> Result<u16, BadUrl> {
     let is_plain = text.bytes().all(|byte| byte.is_ascii_digit());
     let number = text.parse().ok().filter(|port| is_plain && *port > 0);
-    number.ok_or(BadUrl("has a port that is no number from 1 to 65535"))
+    number.ok_or(BadUrl("has an invalid port: must be a number from 1 to 65535"))
 }
 
 /// A name, or an IPv4 address in its plain form.
 fn named(text: &str) -> Result<Host, BadUrl> {
     let name = text.strip_suffix('.').unwrap_or(text).to_ascii_lowercase();
     if name.is_empty() {
-        return Err(BadUrl("names no host"));
+        return Err(BadUrl("has no host"));
     }
     // Resolvers and browsers take 2130706433, 0177.1 and 0x7f.1 for addresses.
     let last = name.rsplit('.').next().unwrap_or_default();
@@ -141,7 +148,8 @@ fn named(text: &str) -> Result<Host, BadUrl> {
         let address = name.parse::<Ipv4Addr>();
         return address.map(|address| Host::Address(IpAddr::V4(address))).map_err(|_| {
             BadUrl(
-                "has a number for its host that is no address: write it as four numbers, such as 192.0.2.7",
+                "has a numeric host that is not a valid IPv4 address: use dotted-decimal form, such as \
+                     192.0.2.7",
             )
         });
     }
@@ -152,7 +160,7 @@ fn named(text: &str) -> Result<Host, BadUrl> {
             && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_'))
     };
     if name.len() > NAME_BYTES_MAX || !name.split('.').all(is_label) {
-        return Err(BadUrl("has a host that can be no name"));
+        return Err(BadUrl("has an invalid host name"));
     }
     Ok(Host::Name(name))
 }

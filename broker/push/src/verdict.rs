@@ -54,11 +54,9 @@ impl Verdict {
     pub(crate) fn error(&self) -> String {
         match self {
             Self::Done => String::new(),
-            Self::Later(Some(wait)) => format!("the endpoint wants nothing for {} s", wait.as_secs()),
-            Self::Later(None) => {
-                "the endpoint has too many requests (429), and gets none for a while".to_owned()
-            }
-            Self::Gone => "the endpoint is gone (410)".to_owned(),
+            Self::Later(Some(wait)) => format!("the endpoint requested a delay of {} s", wait.as_secs()),
+            Self::Later(None) => "the endpoint responded with 429 Too Many Requests; backing off".to_owned(),
+            Self::Gone => "the endpoint responded with 410 Gone".to_owned(),
             Self::Refused(error) | Self::Invalid(error) | Self::Down(error) => error.clone(),
         }
     }
@@ -92,7 +90,7 @@ fn is_about_the_records(status: StatusCode) -> bool {
 
 /// The status and the first words of an answer, on one line.
 fn in_words(answer: &Answer) -> String {
-    let mut words = format!("the endpoint answered {}", answer.status);
+    let mut words = format!("the endpoint responded with {}", answer.status);
     if answer.status.is_redirection() {
         words.push_str(", and redirects are not followed");
     }
@@ -127,9 +125,13 @@ mod tests {
         let seconds = |wait| Verdict::Later(Some(Duration::from_secs(wait)));
         assert_eq!(verdict(429, Some("7"), ""), seconds(7));
         assert_eq!(verdict(503, Some("Thu, 01 Jan 1970 00:00:30 GMT"), ""), seconds(30));
-        assert_eq!(verdict(503, Some("0"), ""), seconds(1), "not at once");
+        assert_eq!(verdict(503, Some("0"), ""), seconds(1), "the minimum delay applies");
         for nothing in [None, Some("soon")] {
-            assert_eq!(verdict(429, nothing, ""), Verdict::Later(None), "it is no fault of the record");
+            assert_eq!(
+                verdict(429, nothing, ""),
+                Verdict::Later(None),
+                "throttling does not count against the record"
+            );
         }
         assert_eq!(verdict(410, None, ""), Verdict::Gone);
         for status in [100, 101, 301, 302, 307, 401, 403, 404, 408, 500, 502, 503, 504, 599, 999] {
@@ -144,9 +146,9 @@ mod tests {
     #[test]
     fn an_error_has_the_status_and_the_first_words_on_one_line() {
         let error = verdict(500, None, "no\r\n\u{1b}[31m  room \0").error();
-        assert_eq!(error, "the endpoint answered 500 Internal Server Error: no [31m room");
+        assert_eq!(error, "the endpoint responded with 500 Internal Server Error: no [31m room");
         assert!(verdict(500, None, &"ü".repeat(1_000)).error().chars().count() < 300);
         let moved = verdict(302, None, "").error();
-        assert_eq!(moved, "the endpoint answered 302 Found, and redirects are not followed");
+        assert_eq!(moved, "the endpoint responded with 302 Found, and redirects are not followed");
     }
 }

@@ -149,7 +149,7 @@ mod tests {
             at += Duration::from_millis(1);
             window.failed(at, at);
         }
-        assert_eq!(window.size(), 1, "one request is always left to find out");
+        assert_eq!(window.size(), 1, "the window never shrinks below one");
     }
 
     #[test]

@@ -251,11 +251,11 @@ impl Worker {
         }
     }
 
-    fn received(&mut self, received: Result<Vec<LeasedRecord>, ApiError>) {
+    fn received(&mut self, result: Result<Vec<LeasedRecord>, ApiError>) {
         self.receiving = None;
-        let records = received.unwrap_or_else(|error| {
+        let records = result.unwrap_or_else(|error| {
             // Another broker leads the partitions by now, or this one does not serve them yet.
-            tracing::debug!(queue = %self.queue.name, %error, "no records for an endpoint");
+            tracing::debug!(queue = %self.queue.name, %error, "failed to receive records for webhook delivery");
             Vec::new()
         });
         let now = Instant::now();
@@ -336,7 +336,7 @@ impl Worker {
             };
             if let Some(error) = failed {
                 // The records come again when their leases end, under the same ids.
-                tracing::debug!(%queue, %error, "the ledger does not know of all deliveries to an endpoint");
+                tracing::debug!(%queue, %error, "failed to settle some webhook deliveries");
             }
             records
         };

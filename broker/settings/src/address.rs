@@ -16,10 +16,10 @@ pub fn host_and_port(address: &str) -> Result<(), &'static str> {
     };
     // The system's resolver takes IPv6 without brackets too.
     if address.parse::<SocketAddr>().is_err() && host.parse::<IpAddr>().is_err() && !is_name(host) {
-        return Err("has no host name");
+        return Err("has no valid host name or IP address");
     }
     match port.parse::<u16>() {
-        Ok(0) | Err(_) => Err("has no port from 1 to 65535"),
+        Ok(0) | Err(_) => Err("has an invalid port: must be between 1 and 65535"),
         Ok(_) => Ok(()),
     }
 }
@@ -32,11 +32,11 @@ pub fn reachable(address: &str) -> Result<(), &'static str> {
     host_and_port(address)?;
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     if host.contains(':') && !host.starts_with('[') {
-        return Err("cannot be read by every client: IPv6 goes in brackets, as in [::1]:7400");
+        return Err("cannot be parsed by all clients: put an IPv6 address in brackets, as in [::1]:7400");
     }
     let ip = host.trim_start_matches('[').trim_end_matches(']').parse::<IpAddr>();
     if ip.is_ok_and(|ip| ip.is_unspecified()) {
-        return Err("means every address of this host, and others would reach themselves by it");
+        return Err("is a wildcard address: remote clients would connect to their own host");
     }
     Ok(())
 }
@@ -82,6 +82,6 @@ mod tests {
             assert!(reachable(wrong).is_err(), "{wrong}");
         }
         assert!(reachable("::1:7400").unwrap_err().contains("[::1]:7400"));
-        assert_eq!(host_and_port("::1:7400"), Ok(()), "a seed that the system can resolve");
+        assert_eq!(host_and_port("::1:7400"), Ok(()), "the system resolver accepts this as a seed");
     }
 }

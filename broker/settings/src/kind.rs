@@ -77,12 +77,12 @@ pub struct Number;
 
 impl Kind for Number {
     type Value = u32;
-    const NAME: &'static str = "number";
+    const NAME: &'static str = "integer";
 
     fn read(raw: &Raw) -> Result<u32, String> {
         whole_number(raw)
             .and_then(|number| u32::try_from(number).ok())
-            .ok_or_else(|| wrong("a whole number from 0 to 4294967295", raw))
+            .ok_or_else(|| wrong("an integer from 0 to 4294967295", raw))
     }
 
     fn show(value: &u32) -> String {
@@ -129,7 +129,7 @@ pub struct Switch;
 
 impl Kind for Switch {
     type Value = bool;
-    const NAME: &'static str = "true or false";
+    const NAME: &'static str = "boolean";
 
     fn read(raw: &Raw) -> Result<bool, String> {
         match raw {
@@ -150,13 +150,13 @@ pub struct Text;
 
 impl Kind for Text {
     type Value = String;
-    const NAME: &'static str = "text";
+    const NAME: &'static str = "string";
 
     fn read(raw: &Raw) -> Result<String, String> {
         match raw {
             Raw::Text(text) => Ok(text.clone()),
             Raw::Null => Ok(String::new()),
-            other => Err(format!("{} (put it in quotes)", wrong("text", other))),
+            other => Err(format!("{} (put it in quotes)", wrong("a string", other))),
         }
     }
 
@@ -170,7 +170,7 @@ pub struct TextList;
 
 impl Kind for TextList {
     type Value = Vec<String>;
-    const NAME: &'static str = "list of text";
+    const NAME: &'static str = "list of strings";
 
     fn read(raw: &Raw) -> Result<Vec<String>, String> {
         match raw {

@@ -50,7 +50,7 @@ impl Kind for Secret {
         match raw {
             Raw::Text(text) => Ok(SecretText::new(text)),
             Raw::Null => Ok(SecretText::default()),
-            other => Err(format!("expected text, found {} (put it in quotes)", other.kind())),
+            other => Err(format!("expected a string, found {} (put it in quotes)", other.kind())),
         }
     }
 
@@ -65,12 +65,12 @@ mod tests {
 
     #[test]
     fn a_secret_prints_only_whether_it_is_set() {
-        let secret = Secret::read(&Raw::Text("hunter2".to_owned())).expect("a text");
+        let secret = Secret::read(&Raw::Text("hunter2".to_owned())).expect("a string is accepted");
         assert_eq!((secret.reveal(), Secret::show(&secret).as_str()), ("hunter2", "(set)"));
         assert_eq!(format!("{secret:?}"), "SecretText(set)");
-        let none = Secret::read(&Raw::Null).expect("nothing");
+        let none = Secret::read(&Raw::Null).expect("null is accepted");
         assert_eq!((none.is_set(), Secret::show(&none).as_str()), (false, ""));
-        let refused = Secret::read(&Raw::Int(12345)).expect_err("a number");
-        assert_eq!(refused, "expected text, found a number (put it in quotes)");
+        let refused = Secret::read(&Raw::Int(12345)).expect_err("a number is rejected");
+        assert_eq!(refused, "expected a string, found a number (put it in quotes)");
     }
 }

@@ -39,7 +39,7 @@ impl Key {
             kind: if K::MAY_BE_NONE { format!("{} or none", K::NAME) } else { K::NAME.to_owned() },
             is_secret: K::IS_SECRET,
             value: K::show(value),
-            complaint: outside.map(|number| format!("{} is out of range: allowed is {words}", show(number))),
+            complaint: outside.map(|number| format!("{} is out of range: must be {words}", show(number))),
             range: words,
             meaning: join_docs(docs),
         }
@@ -92,7 +92,7 @@ macro_rules! section {
             }
 
             fn keys(&self) -> Vec<$crate::Key> {
-                vec![ $( $crate::Key::of::<$kind>(
+                vec![ $( $crate::KeyInfo::new::<$kind>(
                     concat!($section, ".", stringify!($field)),
                     &self.$field,
                     $range,

@@ -52,10 +52,10 @@ impl Raw {
     /// What it is, in a message that must not repeat the value.
     pub fn kind(&self) -> &'static str {
         match self {
-            Self::Null => "nothing",
-            Self::Bool(_) => "true or false",
+            Self::Null => "no value",
+            Self::Bool(_) => "a boolean",
             Self::Int(_) | Self::Float(_) => "a number",
-            Self::Text(_) => "a text",
+            Self::Text(_) => "a string",
             Self::List(_) => "a list",
             Self::Map(_) => "a section",
         }
@@ -111,7 +111,7 @@ impl From<Error> for Malformed {
                 let text = error.to_string();
                 text.lines().next().unwrap_or_default().trim_start_matches("error: ").to_owned()
             }
-            _ => "this cannot be read as YAML (text with signs in it belongs in quotes)".to_owned(),
+            _ => "invalid YAML (put strings that contain special characters in quotes)".to_owned(),
         };
         Self { line, column, message }
     }
@@ -124,15 +124,15 @@ pub fn lookalike(line: &str) -> Option<&'static str> {
     line.chars().find_map(|c| match c {
         '\u{201c}' | '\u{201d}' | '\u{201e}' | '\u{201f}' | '\u{2018}' | '\u{2019}' | '\u{201a}'
         | '\u{ab}' | '\u{bb}' => {
-            Some("a typographic quote, as word processors write it; only \" and ' are quotes")
+            Some("a typographic quote, as inserted by word processors; use \" or ' instead")
         }
         '\u{a0}' | '\u{2007}' | '\u{202f}' | '\u{3000}' => {
-            Some("a space that YAML does not accept, as copied from a web page")
+            Some("a non-ASCII space, possibly copied from a web page")
         }
         '\u{200b}'..='\u{200f}' | '\u{2060}' | '\u{feff}' => {
-            Some("an invisible character, as copied from a web page")
+            Some("an invisible character, possibly copied from a web page")
         }
-        '\u{ff1a}' => Some("a wide colon, which YAML does not accept"),
+        '\u{ff1a}' => Some("a full-width colon, which YAML does not accept"),
         _ => None,
     })
 }
@@ -152,12 +152,12 @@ fn explain(text: &str, malformed: Malformed) -> Malformed {
         return Malformed {
             line,
             column,
-            message: "a tab indents this line; YAML takes spaces only".to_owned(),
+            message: "line is indented with a tab; YAML allows only spaces".to_owned(),
         };
     }
     let line = lines().find(|(number, _)| *number == malformed.line).map_or("", |(_, line)| line);
     match lookalike(line) {
-        Some(found) => Malformed { message: format!("there is {found}"), ..malformed },
+        Some(found) => Malformed { message: format!("line contains {found}"), ..malformed },
         None => malformed,
     }
 }

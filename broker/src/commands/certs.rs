@@ -27,8 +27,11 @@ const EARLIER: Duration = Duration::from_secs(3_600);
 #[derive(Debug, Subcommand)]
 pub(super) enum Certs {
     /// Make a certificate for brokers, and the authority that signs it if the folder has none yet
-    #[command(after_help = "Example: altair certs create --out certs --host altair-1,altair-2,altair-3\n\
-        The files are what tls.cert, tls.key and tls.ca of each broker name. Keep ca.key elsewhere: it lets others in")]
+    #[command(
+        after_help = "Example: altair certs create --out certs --host altair-1,altair-2,altair-3\nSet tls.cert, tls.key \
+         and tls.ca on each broker to the generated files. Store ca.key securely elsewhere: anyone who has \
+         it can issue certificates for the cluster"
+    )]
     Create(Create),
     /// Make a certificate with which a user logs in. It makes nobody a broker
     User(User),
@@ -69,7 +72,7 @@ pub(super) fn run(command: &Certs) -> Result<ExitCode> {
 
 /// Makes what a cluster needs in a folder; the text says what to do with it.
 pub(crate) fn create(out: &Path, hosts: &[String]) -> Result<String> {
-    std::fs::create_dir_all(out).with_context(|| format!("making {}", out.display()))?;
+    std::fs::create_dir_all(out).with_context(|| format!("creating {}", out.display()))?;
     let key_file = out.join("ca.key");
     if !key_file.exists() {
         let key = KeyPair::generate_for(KEYS)?;
@@ -83,7 +86,8 @@ pub(crate) fn create(out: &Path, hosts: &[String]) -> Result<String> {
     sign(out, "broker", &params)?;
     let folder = out.display();
     Ok(format!(
-        "certificates for {} are in {folder}\n\ntls:\n  mode: required\n  cert: {folder}/broker.crt\n  key: {folder}/broker.key\n  ca: {folder}/ca.crt",
+        "wrote certificates for {} to {folder}\n\ntls:\n  mode: required\n  cert: \
+             {folder}/broker.crt\n  key: {folder}/broker.key\n  ca: {folder}/ca.crt",
         hosts.join(", ")
     ))
 }
@@ -92,14 +96,15 @@ fn user(out: &Path, name: &str) -> Result<String> {
     let is_file = !name.is_empty() && !name.starts_with('.') && !name.contains(['/', '\0']);
     ensure!(
         is_file && !["ca", "broker", "*"].contains(&name) && !name.starts_with("role:"),
-        "{name:?} cannot be the name of a user's certificate"
+        "invalid user name for a certificate: {name:?}"
     );
     let mut params = params(name, &[])?;
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
     sign(out, name, &params)?;
     let folder = out.display();
     Ok(format!(
-        "{name} logs in with ALTAIR_CERT={folder}/{name}.crt ALTAIR_KEY={folder}/{name}.key ALTAIR_CA={folder}/ca.crt"
+        "to authenticate as {name}, set ALTAIR_CERT={folder}/{name}.crt ALTAIR_KEY={folder}/{name}.key \
+             ALTAIR_CA={folder}/ca.crt"
     ))
 }
 
@@ -112,7 +117,7 @@ fn authority() -> Result<CertificateParams> {
 }
 
 fn params(name: &str, hosts: &[String]) -> Result<CertificateParams> {
-    let mut params = CertificateParams::new(hosts).context("a host is neither a name nor an address")?;
+    let mut params = CertificateParams::new(hosts).context("a host is not a valid DNS name or IP address")?;
     params.distinguished_name = rcgen::DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, name);
     params.not_before = now() - EARLIER;
@@ -121,7 +126,7 @@ fn params(name: &str, hosts: &[String]) -> Result<CertificateParams> {
     Ok(params)
 }
 
-#[expect(clippy::disallowed_methods, reason = "certificates are good for a time of the world")]
+#[expect(clippy::disallowed_methods, reason = "certificate validity is based on wall-clock time")]
 fn now() -> OffsetDateTime {
     std::time::SystemTime::now().into()
 }
@@ -130,9 +135,14 @@ fn now() -> OffsetDateTime {
 fn sign(out: &Path, name: &str, params: &CertificateParams) -> Result<()> {
     let key_file = out.join("ca.key");
     let key = std::fs::read_to_string(&key_file).with_context(|| {
-        format!("there is no authority in {}: name the folder with its ca.key by --out, or make one with altair certs create", out.display())
+        format!(
+            "no certificate authority found in {}: set --out to the directory that contains ca.key, or \
+             create one with altair certs create",
+            out.display()
+        )
     })?;
-    let issuer = Issuer::new(authority()?, KeyPair::from_pem(&key).context("ca.key is no key")?);
+    let issuer =
+        Issuer::new(authority()?, KeyPair::from_pem(&key).context("ca.key is not a valid private key")?);
     let own = KeyPair::generate_for(KEYS)?;
     let certificate = params.signed_by(&own, &issuer)?;
     write_key(&out.join(format!("{name}.key")), &own)?;

@@ -19,7 +19,7 @@ pub(crate) struct ConfigArgs {
     #[arg(long, short, value_name = "FILE")]
     config: Option<PathBuf>,
     /// Set any key of the configuration, for example topics.retention_ms=3d; can be repeated.
-    #[arg(long = "set", value_name = "KEY=VALUE", value_parser = key_value)]
+    #[arg(long = "set", value_name = "KEY=VALUE", value_parser = parse_key_value)]
     set: Vec<(String, String)>,
     /// Id of this broker, a number that no other broker has (node.id).
     #[arg(long, value_name = "NUMBER")]

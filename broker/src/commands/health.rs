@@ -52,9 +52,9 @@ pub(crate) fn run(args: &HealthArgs) -> anyhow::Result<ExitCode> {
             None => http_get(address, path, args.timeout).await,
         }
     });
-    let answer = answer.with_context(|| format!("asking {address}{path}"))?;
+    let answer = answer.with_context(|| format!("requesting {address}{path}"))?;
     if answer.status != 200 {
-        bail!("{address}{path} answers {}: {}", answer.status, answer.body.trim());
+        bail!("{address}{path} returned HTTP {}: {}", answer.status, answer.body.trim());
     }
     Ok(ExitCode::SUCCESS)
 }

@@ -32,8 +32,10 @@ enum Command {
     /// Check the configuration: print every value and where it was set, or everything that is wrong.
     CheckConfig(check_config::CheckConfigArgs),
     /// Check whether this machine is fit for the broker of the configuration: disk, limits, clock, names, ports.
-    #[command(after_help = "Example: altair doctor --config /etc/altair/altair.yaml\n\
-        It changes nothing, also beside a running broker. Exit codes: 0 no problem, 2 the configuration is wrong, 10 a problem")]
+    #[command(
+        after_help = "Example: altair doctor --config /etc/altair/altair.yaml\nIt changes nothing and is safe to run \
+         next to a running broker. Exit codes: 0 no problems, 2 invalid configuration, 10 problems found"
+    )]
     Doctor(doctor::DoctorArgs),
     /// Make certificates for encrypted connections.
     #[command(subcommand)]

@@ -54,14 +54,14 @@ pub(crate) fn run(args: &ServeArgs) -> anyhow::Result<ExitCode> {
     let config = &loaded.config;
     if std::env::var_os(DIE_WITH_PARENT).is_some() {
         set_parent_process_death_signal(Some(rustix::process::Signal::KILL))
-            .context("asking to end with the parent process")?;
+            .context("setting the parent death signal")?;
     }
     telemetry::init(config.telemetry.log_format, &config.telemetry.log_level)?;
     small_pages();
     keep_memory();
     loaded.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
     if config.storage.mode == StorageMode::Memory {
-        tracing::warn!("storage.mode is memory: nothing is kept when this process ends");
+        tracing::warn!("storage.mode is memory: all data will be lost when this process exits");
     }
     raise_file_limit();
     let threads = usize::try_from(config.node.worker_threads).context("node.worker_threads")?;
@@ -95,7 +95,7 @@ async fn live(loaded: Loaded) -> anyhow::Result<()> {
         io: disk_io(),
         net: Arc::new(TcpNet),
         clock: Clock::system(),
-        random: Random::from_os().context("asking the operating system for randomness")?,
+        random: Random::from_os().context("seeding the random number generator")?,
         tasks: Tasks::root(fatal.clone()),
         fatal: fatal.clone(),
         wal: WalDriver::Thread,
@@ -104,7 +104,7 @@ async fn live(loaded: Loaded) -> anyhow::Result<()> {
     let node = tokio::select! {
         started = Node::start(config, seams) => started?,
         name = signals.next() => {
-            tracing::info!(signal = name, "stopped during the start");
+            tracing::info!(signal = name, "received a stop signal during startup");
             return Ok(());
         }
     };
@@ -116,7 +116,7 @@ async fn live(loaded: Loaded) -> anyhow::Result<()> {
             }
             if fatal.starts_again() {
                 let error = start_again(None);
-                tracing::error!(%error, "the broker could not start itself again: start it");
+                tracing::error!(%error, "failed to restart the broker process; restart it manually");
             }
             // A broker that must not go on does not hand anything over: what it knows may be wrong. It ends here. The
             // lock stays taken, so that the reason is its last line: other threads may have something to say still.
@@ -125,7 +125,7 @@ async fn live(loaded: Loaded) -> anyhow::Result<()> {
             std::process::exit(1);
         }
         name = told_to_stop(&node, &mut signals, stop_delay) => {
-            tracing::info!(signal = name, "shutting down; once more to stop at once");
+            tracing::info!(signal = name, "shutting down; send the signal again to stop immediately");
         }
     }
     tokio::select! {
@@ -137,7 +137,7 @@ async fn live(loaded: Loaded) -> anyhow::Result<()> {
             Ok(())
         }
         name = signals.next() => {
-            let _ = writeln!(std::io::stderr(), "{name} again: stopping at once");
+            let _ = writeln!(std::io::stderr(), "received {name} again: stopping immediately");
             Ok(())
         }
     }
@@ -163,7 +163,7 @@ async fn told_to_stop(node: &Node, signals: &mut Signals, delay: Duration) -> &'
         tracing::info!(
             signal = name,
             ?delay,
-            "not ready any more, and about to stop; once more to begin now"
+            "reporting not ready before shutdown; send the signal again to skip the delay"
         );
         node.api().turn_clients_away();
         let _ = timeout(delay, signals.next()).await;
@@ -207,7 +207,7 @@ impl Signals {
 fn keep_memory() {
     if std::env::var_os(MEMORY_KEPT.0).is_none() {
         let error = start_again(Some(MEMORY_KEPT));
-        tracing::debug!(%error, "freed memory goes back at once");
+        tracing::debug!(%error, "failed to set the allocator's purge delay; using its default");
     }
 }
 
@@ -216,7 +216,7 @@ fn keep_memory() {
 /// it comes before [`keep_memory`], whose new start inherits the setting.
 fn small_pages() {
     if let Err(error) = rustix::thread::disable_transparent_huge_pages(true) {
-        tracing::debug!(%error, "huge pages could not be turned off");
+        tracing::debug!(%error, "failed to disable transparent huge pages");
     }
 }
 
@@ -227,7 +227,7 @@ fn raise_file_limit() {
     if limit.current.is_some_and(|now| now < most) {
         let raised = Rlimit { current: Some(most), maximum: limit.maximum };
         if let Err(error) = setrlimit(Resource::Nofile, raised) {
-            tracing::warn!(%error, "the limit of open files could not be raised");
+            tracing::warn!(%error, "failed to raise the open file limit");
         }
     }
 }

@@ -78,7 +78,7 @@ impl fmt::Display for Origin {
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
     /// The config file cannot be read.
-    #[error("config file {path} cannot be read")]
+    #[error("cannot read configuration file {path}")]
     Unreadable {
         /// The file.
         path: PathBuf,

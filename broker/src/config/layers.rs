@@ -93,8 +93,9 @@ impl<'a> Layers<'a> {
                 self.set_key(key, &raw, origin);
             }
             Err(_) if self.is_secret(key.0) => {
-                let message = "it has a ${ without its }, or names a variable that is not set";
-                self.problem(&path, origin, message.to_owned(), "$${ for a plain ${");
+                let message =
+                    "the value has an unclosed ${ or refers to an environment variable that is not set";
+                self.problem(&path, origin, message.to_owned(), "$${ for a literal ${");
             }
             Err(message) => self.problem(&path, origin, message, ""),
         }
@@ -105,11 +106,11 @@ impl<'a> Layers<'a> {
         if let Some(Origin::File { line, .. }) = self.found.origins.get(key) {
             let line = *line;
             self.warn(format!(
-                "{origin}: {key} is set again, and this value counts; the first is in line {line}"
+                "{origin}: {key} is set more than once; this value overrides the one on line {line}"
             ));
         }
         if *raw == Raw::Null {
-            self.warn(format!("{origin}: {key} has no value, which means none"));
+            self.warn(format!("{origin}: {key} has no value and is treated as none"));
         }
         if let Raw::Text(text) = raw
             && !self.is_secret(key)
@@ -163,7 +164,7 @@ impl<'a> Layers<'a> {
         let written = written.to_ascii_lowercase();
         if let Some(key) = self.keys.keys().find(|key| key.replace('.', "_") == written) {
             let meant = key.replace('.', "__").to_ascii_uppercase();
-            self.warn(format!("{variable} is ignored: {key} is set by {ENV_PREFIX}{meant}"));
+            self.warn(format!("{variable} is ignored: to set {key}, use {ENV_PREFIX}{meant}"));
         }
     }
 
@@ -231,7 +232,7 @@ impl<'a> Layers<'a> {
     fn set_from_file(&mut self, key: &str, raw: &Raw, origin: Origin) {
         let text = match raw {
             Raw::Text(path) => read_secret(Path::new(path)),
-            other => Err(format!("expected the name of a file, found {}", other.kind())),
+            other => Err(format!("expected a file path, found {}", other.kind())),
         };
         match text.and_then(|text| self.read(key, &Raw::Text(text))) {
             Ok(()) => self.note(key, origin, true),
@@ -246,13 +247,13 @@ impl<'a> Layers<'a> {
             let layer = origin.layer();
             let before = self.secrets.insert(key.to_owned(), (layer, in_file));
             if before == Some((layer, !in_file)) {
-                let message = format!("is set twice: by itself and as {key}{IN_FILE}");
+                let message = format!("is set twice: directly and through {key}{IN_FILE}");
                 return self.problem(key, origin, message, "");
             }
             if matches!(origin, Origin::Flag(_)) && !in_file {
                 self.found.warnings.push(format!(
-                    "{key} stands on the command line, which other users of this machine can read: set {key}{IN_FILE}, \
-                     or use the environment"
+                    "{key} was passed on the command line, which other users of this machine can see: \
+                         use {key}{IN_FILE} or an environment variable instead"
                 ));
             }
         }
@@ -288,7 +289,7 @@ impl<'a> Layers<'a> {
             }
             out.push_str(before);
             let Some((inside, tail)) = after.split_once('}') else {
-                return Err(format!("{text:?} has a ${{ without its }}"));
+                return Err(format!("{text:?} has an unclosed ${{"));
             };
             out.push_str(&self.variable(inside)?);
             rest = tail;
@@ -307,7 +308,7 @@ impl<'a> Layers<'a> {
             return Err(format!("environment variable {name}: {NOT_UTF_8}"));
         }
         value.or(default).map(str::to_owned).ok_or_else(|| {
-            format!("environment variable {name} is not set; ${{{name}:-value}} gives it a default")
+            format!("environment variable {name} is not set; use ${{{name}:-value}} to provide a default")
         })
     }
 
@@ -330,15 +331,15 @@ impl<'a> Layers<'a> {
 
 /// The text in a file, without the end of its last line.
 fn read_secret(path: &Path) -> Result<String, String> {
-    let unreadable = |error: std::io::Error| format!("the file that it names cannot be read: {error}");
+    let unreadable = |error: std::io::Error| format!("cannot read the secret file: {error}");
     let length = std::fs::metadata(path).map_err(unreadable)?.len();
     if length > SECRET_BYTES_MAX {
-        return Err(format!("the file that it names has more than {SECRET_BYTES_MAX} bytes"));
+        return Err(format!("the secret file is larger than {SECRET_BYTES_MAX} bytes"));
     }
     let bytes = std::fs::read(path).map_err(unreadable)?;
-    let text = plain_text::read(&bytes).map_err(|_| "the file that it names is no text".to_owned())?;
+    let text = plain_text::read(&bytes).map_err(|_| "the secret file is not valid text".to_owned())?;
     match text.strip_suffix('\n').unwrap_or(&text) {
-        "" => Err("the file that it names is empty".to_owned()),
+        "" => Err("the secret file is empty".to_owned()),
         secret => Ok(secret.to_owned()),
     }
 }

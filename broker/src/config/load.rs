@@ -105,10 +105,10 @@ const OTHER_FILES: [&str; 4] = ["altair.yml", "altair.json", "altair.yaml.txt", 
 fn overlooked() -> Vec<String> {
     let is_there = |path: &&str| std::fs::symlink_metadata(path).is_ok();
     let usual = USUAL_FILES.into_iter().filter(is_there);
-    let usual = usual.map(|path| format!("{path} is not a file, so it is not read"));
+    let usual = usual.map(|path| format!("{path} is ignored because it is not a regular file"));
     let others = OTHER_FILES.into_iter().filter(is_there);
     let others =
-        others.map(|path| format!("{path} is not read: call it altair.yaml, or name it with --config"));
+        others.map(|path| format!("{path} is ignored: rename it to altair.yaml, or pass it with --config"));
     usual.chain(others).collect()
 }
 
@@ -125,8 +125,8 @@ fn read_file(path: &Path) -> Result<String, ConfigError> {
     }
     if about.len() > FILE_BYTES_MAX {
         let len = about.len();
-        let message = format!("the file has {len} bytes; at most {FILE_BYTES_MAX} are read");
-        return Err(in_file(path, (0, 0), message, "is this the config file?"));
+        let message = format!("the file is too large: {len} bytes, but the limit is {FILE_BYTES_MAX}");
+        return Err(in_file(path, (0, 0), message, "check that this is the configuration file"));
     }
     let bytes = std::fs::read(path).map_err(unreadable)?;
     plain_text::read(&bytes).map_err(|Misread { place, reason }| {

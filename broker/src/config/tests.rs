@@ -1,3 +1,5 @@
+//! Tests for loading and validating the broker's configuration.
+
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
@@ -7,9 +9,9 @@ mod secrets;
 
 /// Loads a file of this text with this environment and these `--set` flags.
 fn load_text(text: &[u8], env: &[(&str, &str)], flags: &[(&str, &str)]) -> Result<Loaded, ConfigError> {
-    let dir = tempfile::tempdir().expect("a directory");
+    let dir = tempfile::tempdir().expect("create a temporary directory");
     let path = dir.path().join("altair.yaml");
-    std::fs::write(&path, text).expect("a file");
+    std::fs::write(&path, text).expect("write the configuration file");
     let args = LoadArgs {
         file: Some(path),
         env: env.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect(),
@@ -31,16 +33,16 @@ fn problems(text: &str) -> Vec<Problem> {
 fn line(problem: &Problem) -> u64 {
     match &problem.origin {
         Origin::File { line, .. } => *line,
-        other => panic!("expected a place in the file, got {other:?}"),
+        other => panic!("expected a file origin, got {other:?}"),
     }
 }
 
 #[test]
 fn defaults_are_valid_and_every_one_reads_back_as_itself() {
-    let loaded = load_text(b"", &[], &[]).expect("the defaults");
+    let loaded = load_text(b"", &[], &[]).expect("the defaults are valid");
     assert_eq!(loaded.config, BrokerConfig::default());
     let flags: Vec<_> = loaded.settings.iter().map(|s| (s.path, s.value.as_str())).collect();
-    let again = load_text(b"", &[], &flags).expect("what was printed");
+    let again = load_text(b"", &[], &flags).expect("printed values can be parsed");
     assert_eq!(again.config, loaded.config);
 }
 
@@ -52,7 +54,8 @@ fn flag_beats_environment_beats_file_beats_default() {
             .expect("valid");
     assert_eq!((loaded.config.node.id, loaded.config.node.rack.as_str()), (4, "b"));
     assert_eq!(loaded.config.topics.retention_ms, Some(3 * 86_400_000));
-    let origin = |path: &str| loaded.settings.iter().find(|s| s.path == path).expect("a key").origin.clone();
+    let origin =
+        |path: &str| loaded.settings.iter().find(|s| s.path == path).expect("the key exists").origin.clone();
     assert_eq!(origin("node.id"), Origin::Flag("--set".to_owned()));
     assert_eq!(origin("node.rack"), Origin::Env("ALTAIR_NODE__RACK".to_owned()));
     assert!(matches!(origin("topics.retention_ms"), Origin::File { line: 5, .. }));
@@ -82,7 +85,8 @@ fn a_file_says_the_same_however_it_was_saved() {
     for form in forms {
         let loaded = load_text(&form, &[], &[]).unwrap_or_else(|error| panic!("{form:?}: {error}"));
         assert_eq!((loaded.config.node.id, loaded.config.node.rack.as_str()), (7, "grün"), "{form:?}");
-        let origin = &loaded.settings.iter().find(|setting| setting.path == "node.id").expect("a key").origin;
+        let origin =
+            &loaded.settings.iter().find(|setting| setting.path == "node.id").expect("the key exists").origin;
         assert!(matches!(origin, Origin::File { line: 3, .. }), "{form:?}: {origin}");
         assert_eq!(loaded.warnings, [""; 0], "{form:?}");
     }
@@ -94,18 +98,18 @@ fn a_file_says_the_same_however_it_was_saved() {
 #[test]
 fn what_no_editor_shows_is_named_with_its_line() {
     let cases: [(&[u8], u64, &str); 8] = [
-        (b"node:\n  id: 1\n\track: a\n", 3, "a tab indents this line"),
-        (b"node:\n\tid: 1\n", 2, "a tab indents this line"),
+        (b"node:\n  id: 1\n\track: a\n", 3, "indented with a tab"),
+        (b"node:\n\tid: 1\n", 2, "indented with a tab"),
         ("{“node”: {\"id\": 1}}".as_bytes(), 1, "typographic quote"),
-        ("node:\n  id: “1”\n".as_bytes(), 2, "expected a whole number"),
-        ("node:\n  \u{a0}id: 1\n".as_bytes(), 2, "unknown key; its name contains a space that"),
-        (b"node:\r  rack: gr\xfcn\r", 2, "byte 0xFC is not UTF-8 text"),
+        ("node:\n  id: “1”\n".as_bytes(), 2, "expected an integer"),
+        ("node:\n  \u{a0}id: 1\n".as_bytes(), 2, "unknown key; its name contains a non-ASCII space"),
+        (b"node:\r  rack: gr\xfcn\r", 2, "byte 0xFC is not valid UTF-8"),
         (b"node:\n  id: 1\n\0", 3, "NUL"),
         (b"node:\n  \"\\e[31m\": 1\n", 2, "unknown key"),
     ];
     for (text, at, said) in cases {
         let Err(ConfigError::Invalid(found)) = load_text(text, &[], &[]) else {
-            panic!("{text:?} was taken")
+            panic!("{text:?} was accepted")
         };
         assert!(found[0].to_string().contains(said), "{text:?}: {}", found[0]);
         assert_eq!(line(&found[0]), at, "{text:?}: {}", found[0]);
@@ -115,7 +119,7 @@ fn what_no_editor_shows_is_named_with_its_line() {
         |text: &str, flags: &[(&str, &str)]| load_text(text.as_bytes(), &[], flags).expect("valid").warnings;
     assert!(warned(" \n", &[])[0].contains("is empty"));
     assert!(warned("node:\n  rack: “a”\n", &[])[0].contains("node.rack begins with a typographic quote"));
-    assert!(warned("node:\n  id: 1\nNode:\n  ID: 2\n", &[])[0].contains("the first is in line 2"));
+    assert!(warned("node:\n  id: 1\nNode:\n  ID: 2\n", &[])[0].contains("overrides the one on line 2"));
     assert!(warned("# nothing\n", &[("storage.data_dir", "data\r")])[0].contains("control character"));
     assert!(warned("tls:\n  cert: broker.pem\n", &[])[0].contains("nothing is encrypted"));
 }
@@ -178,7 +182,7 @@ fn an_unknown_environment_key_or_flag_is_refused_with_its_name() {
     let refused = load_text(b"", &[], &[("grpc.adr", "x")]).expect_err("unknown");
     assert!(refused.to_string().contains("try: grpc.addr"), "{refused}");
     let refused =
-        load_text(b"", &[("ALTAIR_STORAGE__DATA_DIR", "/srv/caf\u{fffd}")], &[]).expect_err("no text");
+        load_text(b"", &[("ALTAIR_STORAGE__DATA_DIR", "/srv/caf\u{fffd}")], &[]).expect_err("invalid UTF-8");
     assert!(refused.to_string().contains("not UTF-8"), "{refused}");
     assert!(load_text(b"", &[("ALTAIR_IMAGE", "x"), ("ALTAIR_ADDR", "y")], &[]).is_ok());
 }
@@ -198,7 +202,7 @@ fn a_variable_with_one_underscore_for_the_dot_is_not_ignored_in_silence() {
 fn a_key_that_stands_twice_is_explained_to_the_author_of_the_file() {
     let found = problems("node:\n  id: 1\n  id: 2\n");
     assert_eq!(line(&found[0]), 3);
-    assert!(!found[0].message.contains("Options"), "advice for programmers: {}", found[0]);
+    assert!(!found[0].message.contains("Options"), "the message exposes parser options: {}", found[0]);
 }
 
 #[test]
@@ -266,7 +270,7 @@ fn texts_that_cannot_work_are_refused() {
     for (key, value) in cases {
         match load_text(b"", &[], &[(key, value)]) {
             Err(ConfigError::Invalid(found)) => assert_eq!(found[0].key, key, "{value:?}: {}", found[0]),
-            other => panic!("{key}={value:?} was taken: {other:?}"),
+            other => panic!("{key}={value:?} was accepted: {other:?}"),
         }
     }
     for level in
@@ -314,7 +318,7 @@ fn garbage_is_refused_and_never_panics() {
     let huge = vec![b'#'; (1 << 20) + 1];
     assert!(load_text(&huge, &[], &[]).expect_err("too large").to_string().contains("bytes"));
     let args = LoadArgs { file: Some(std::env::temp_dir()), ..LoadArgs::default() };
-    assert!(load(&args).expect_err("no file").to_string().contains("this is a directory"));
+    assert!(load(&args).expect_err("not a file").to_string().contains("this is a directory"));
 }
 
 proptest::proptest! {

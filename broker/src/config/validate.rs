@@ -46,7 +46,8 @@ pub(super) fn problems(config: &BrokerConfig) -> Vec<Wrong> {
         needs_others && is_for_servers_only(&config.tls),
         "tls.cert",
         SERVERS_ONLY,
-        "make one for the brokers (altair certs create), and show clients this one: tls.clients_cert",
+        "create a broker certificate (altair certs create), and set tls.clients_cert to this one to \
+             present it to clients",
     );
     addresses(config, &mut found);
     texts(config, &mut found);
@@ -63,11 +64,13 @@ pub(super) fn warnings(config: &BrokerConfig) -> Vec<String> {
         // Not refused: a broker may have its data there.
         has_control(&directory).then(|| {
             format!(
-                "storage.data_dir is {directory:?}, with a control character: was it set by a file with Windows line ends?"
+                "storage.data_dir {directory:?} contains a control character; it may have been set \
+                     from a file with Windows line endings"
             )
         }),
         (config.security.enabled && is_reached).then(|| {
-            "security.enabled is on, but whoever reaches peer.addr is taken for a broker: set tls.mode to required, or close that port to all others"
+            "security.enabled is true, but any client that can reach peer.addr is trusted as a broker: \
+                 set tls.mode to required, or restrict that port to brokers"
                 .to_owned()
         }),
         is_for_servers_only(&config.tls)
@@ -80,7 +83,8 @@ pub(super) fn warnings(config: &BrokerConfig) -> Vec<String> {
 }
 
 /// What public authorities make: brokers with such certificates could never find each other.
-const SERVERS_ONLY: &str = "is good for servers only, and brokers are each other's clients, too";
+const SERVERS_ONLY: &str =
+    "permits only server authentication, but brokers also connect to each other as TLS clients";
 
 fn cluster(config: &BrokerConfig, found: &mut Found) {
     let cluster = &config.cluster;
@@ -88,25 +92,26 @@ fn cluster(config: &BrokerConfig, found: &mut Found) {
     found.add_if(
         name.is_empty() || name.len() > 100 || has_control(name),
         "cluster.name",
-        "must have 1 to 100 bytes without control characters",
+        "must be 1 to 100 bytes long and contain no control characters",
         "",
     );
     found.add_if(
         seeds.is_empty() && cluster.expected() > 1,
         "cluster.bootstrap_expect",
-        format!("waits for {} brokers, but cluster.seeds names none", cluster.expected()),
-        "set cluster.seeds to the peer addresses of the first brokers",
+        format!("expects {} brokers, but cluster.seeds is empty", cluster.expected()),
+        "set cluster.seeds to the peer addresses of the initial brokers",
     );
     found.add_if(
         !seeds.is_empty() && cluster.bootstrap_expect.is_none(),
         "cluster.bootstrap_expect",
-        "must be set when cluster.seeds is: how many new brokers begin a cluster together, the same for all",
+        "is required when cluster.seeds is set: it is the number of brokers that bootstrap a new \
+             cluster, and must be the same on all of them",
         format!("cluster.bootstrap_expect: {}", beginners(config)),
     );
     found.add_if(
         voters.is_multiple_of(2),
         "cluster.metadata_voters",
-        format!("must be odd: {voters} voters survive no more failures than {}", voters.saturating_sub(1)),
+        format!("must be odd: {voters} voters tolerate no more failures than {}", voters.saturating_sub(1)),
         "cluster.metadata_voters: 3",
     );
     for seed in seeds {
@@ -136,7 +141,7 @@ fn texts(config: &BrokerConfig, found: &mut Found) {
     found.add_if(
         rack.len() > TOLD_MAX || has_control(rack),
         "node.rack",
-        format!("must have at most {TOLD_MAX} bytes without control characters"),
+        format!("must be at most {TOLD_MAX} bytes long and contain no control characters"),
         "",
     );
     for name in config.http.hosts.iter().filter(|name| *name != "*") {
@@ -144,12 +149,12 @@ fn texts(config: &BrokerConfig, found: &mut Found) {
         found.add_if(
             host_and_port(&with_port).is_err(),
             "http.hosts",
-            format!("{name:?} is no name of a host"),
-            "a name without a port, for example altair.example.com or *.example.com",
+            format!("{name:?} is not a valid host name"),
+            "a host name without a port, for example altair.example.com or *.example.com",
         );
     }
     for entry in config.security.trusted_proxies.iter().filter(|entry| Hosts::parse(entry).is_err()) {
-        let message = format!("{entry:?} is neither an address nor a network");
+        let message = format!("{entry:?} is not an IP address or CIDR range");
         found.add("security.trusted_proxies", message, "10.1.0.7 or 10.1.0.0/16");
     }
     for (entry, message) in config.push.problems() {
@@ -163,14 +168,14 @@ fn texts(config: &BrokerConfig, found: &mut Found) {
     found.add_if(
         !collector.is_empty() && !traces::is_address(collector),
         "telemetry.otlp_endpoint",
-        format!("{:?} is no address of a collector", crate::web::redact(collector)),
+        format!("{:?} is not a valid HTTP or HTTPS URL", crate::web::redact(collector)),
         "telemetry.otlp_endpoint: http://127.0.0.1:4318",
     );
     let directory = config.storage.data_dir.as_os_str().as_encoded_bytes();
     found.add_if(
         directory.is_empty() || directory.contains(&0),
         "storage.data_dir",
-        "must be the name of a directory",
+        "must be a valid directory path",
         "storage.data_dir: data",
     );
 }
@@ -182,7 +187,7 @@ fn addresses(config: &BrokerConfig, found: &mut Found) {
         let address = listener.address;
         let taken = set.iter().take(at).find(|other| other.address == address && address.port() != 0);
         if let Some(other) = taken {
-            found.add(listener.addr_key, format!("{address} is taken by {}", other.addr_key), "");
+            found.add(listener.addr_key, format!("{address} is already used by {}", other.addr_key), "");
         }
     }
     for listener in &listeners {
@@ -200,9 +205,8 @@ fn addresses(config: &BrokerConfig, found: &mut Found) {
     }
     let name = |key: &str, port: u16| format!("{key}: <name of this host>:{port}");
     if !config.cluster.seeds.is_empty() {
-        let message = format!(
-            "must be set when peer.addr is {peer}: the other brokers need a name to reach this one by"
-        );
+        let message =
+            format!("must be set when peer.addr is {peer}: other brokers need a host name to connect to");
         return found.add("peer.advertise", message, name("peer.advertise", peer.port()));
     }
     for listener in listeners.iter().filter(|listener| ["grpc", "http"].contains(&listener.name)) {
@@ -210,7 +214,10 @@ fn addresses(config: &BrokerConfig, found: &mut Found) {
         found.add_if(
             listener.advertise.is_empty() && listener.address.ip().is_unspecified(),
             key,
-            format!("must be set when neither {listens} nor peer.addr names a host: clients need one"),
+            format!(
+                "must be set when both {listens} and peer.addr are wildcard addresses: clients need a host \
+                 to connect to"
+            ),
             name(key, listener.address.port()),
         );
     }
@@ -228,7 +235,8 @@ fn sizes(config: &BrokerConfig, found: &mut Found) {
         groups.heartbeat_interval_ms > groups.session_timeout_ms / 3,
         "groups.heartbeat_interval_ms",
         format!(
-            "must be at most a third of groups.session_timeout_ms ({} ms): one lost heartbeat must not expel anyone",
+            "must be at most a third of groups.session_timeout_ms ({} ms), so that one lost heartbeat \
+                 does not evict a member",
             groups.session_timeout_ms
         ),
         format!("groups.heartbeat_interval_ms: {}", groups.session_timeout_ms / 4),
@@ -254,7 +262,7 @@ fn sizes(config: &BrokerConfig, found: &mut Found) {
     found.add_if(
         !storage.wal_file_bytes.is_multiple_of(1 << 20),
         "storage.wal_file_bytes",
-        "must be a whole number of MiB",
+        "must be a multiple of 1 MiB",
         "storage.wal_file_bytes: 64MiB",
     );
 }

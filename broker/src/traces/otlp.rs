@@ -70,7 +70,7 @@ struct SpanMessage {
     parent_span_id: Vec<u8>,
     #[prost(string, tag = "5")]
     name: String,
-    #[prost(enumeration = "Kind", tag = "6")]
+    #[prost(enumeration = "SpanKind", tag = "6")]
     kind: i32,
     #[prost(fixed64, tag = "7")]
     start_time_unix_nano: u64,

@@ -51,7 +51,11 @@ impl Record {
 
     pub fn from_json(record: &Value) -> Self {
         let bytes = |field: &str| record[field].as_str().map(str::as_bytes);
-        Self::from_bytes(record["offset"].as_u64().expect("an offset"), bytes("key"), bytes("value"))
+        Self::from_bytes(
+            record["offset"].as_u64().expect("the record should have an offset"),
+            bytes("key"),
+            bytes("value"),
+        )
     }
 
     pub fn timestamp_ms(&self) -> i64 {

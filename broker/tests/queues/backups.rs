@@ -121,7 +121,11 @@ async fn partitions_that_end_with_a_transaction_keep_their_offsets() {
         let item = pb::PartitionFetch { topic: "abort".to_owned(), offset: 1, ..Default::default() };
         let request = pb::FetchRequest { partitions: vec![item], plain, ..Default::default() };
         let fetched = broker.broker().await.fetch(request).await.unwrap().into_inner().partitions.remove(0);
-        assert_eq!(fetched.next_offset, Some(4), "a client without `gaps` can skip the markers");
+        assert_eq!(
+            fetched.next_offset,
+            Some(4),
+            "a client that does not set `gaps` should be able to skip the markers"
+        );
     }
     broker.stop().await;
 }
@@ -221,7 +225,7 @@ impl Site {
         fine(&self.broker, &format!("topic compact {topic}")).await;
         let deadline = Instant::now() + PATIENCE;
         while self.values(topic).await.iter().any(|value| value == superseded) {
-            assert!(Instant::now() < deadline, "{topic} is not compacted");
+            assert!(Instant::now() < deadline, "timed out waiting for compaction of {topic}");
         }
     }
 }
@@ -346,7 +350,10 @@ async fn backups_under_transactional_load_have_complete_transactions() {
             counts.push(values.len());
         }
         assert!(counts.is_sorted() && counts[0] >= 6 && counts[2] > counts[0], "{counts:?}");
-        assert!(with_offsets || counts[1] > counts[0], "without offsets the time is exact: {counts:?}");
+        assert!(
+            with_offsets || counts[1] > counts[0],
+            "without offset commits, the restore should reach the exact time: {counts:?}"
+        );
         site.broker.stop().await;
     }
 }

@@ -14,12 +14,15 @@ pub(crate) async fn run(broker: &TestBroker, line: &str, input: &str) -> Output 
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let input = input.to_owned();
     let ended = tokio::task::spawn_blocking(move || {
-        let mut child = command.spawn().expect("altair runs");
+        let mut child = command.spawn().expect("failed to start altair");
         // It may end before it has read anything.
         let _ = child.stdin.take().unwrap().write_all(input.as_bytes());
         child.wait_with_output().unwrap()
     });
-    tokio::time::timeout(PATIENCE * 2, ended).await.expect("it ends").unwrap()
+    tokio::time::timeout(PATIENCE * 2, ended)
+        .await
+        .expect("timed out waiting for the command to exit")
+        .unwrap()
 }
 
 fn text(bytes: &[u8]) -> String {
@@ -50,7 +53,7 @@ async fn received(broker: &TestBroker, line: &str) -> Vec<Value> {
 }
 
 fn lease(record: &Value) -> &str {
-    record["lease"].as_str().expect("a lease")
+    record["lease"].as_str().expect("the record should have a lease")
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -65,7 +68,7 @@ async fn a_worker_says_what_became_of_each_record() {
     let mut values: Vec<&str> = records.iter().map(|record| record["value"].as_str().unwrap()).collect();
     values.sort_unstable();
     assert_eq!(values, ["1", "2", "3", "4"]);
-    assert!(received(&broker, "billing --wait 0s").await.is_empty(), "all of them are with this worker");
+    assert!(received(&broker, "billing --wait 0s").await.is_empty(), "all records should already be leased");
 
     fine(&broker, &format!("queue release billing {}", lease(&records[0]))).await;
     let again = received(&broker, "billing").await;

@@ -69,7 +69,7 @@ async fn all(api: &Api, queue: &str, count: usize) -> Vec<LeasedRecord> {
     let mut found = Vec::new();
     while found.len() < count {
         let more = receive(api, queue, 100, PATIENCE).await;
-        assert!(!more.is_empty(), "{} of {count} came", found.len());
+        assert!(!more.is_empty(), "received only {} of {count} records", found.len());
         found.extend(more);
     }
     found
@@ -84,8 +84,11 @@ async fn each_record_has_one_worker_and_comes_again_until_it_is_done() {
     create(api, "billing", reads("orders")).await.unwrap();
     let found = all(api, "billing", 20).await;
     let values: BTreeSet<String> = found.iter().map(value).collect();
-    assert_eq!((found.len(), values.len()), (20, 20), "each came once");
-    assert!(receive(api, "billing", 100, Duration::ZERO).await.is_empty(), "all are with a worker");
+    assert_eq!((found.len(), values.len()), (20, 20), "each record should be delivered once");
+    assert!(
+        receive(api, "billing", 100, Duration::ZERO).await.is_empty(),
+        "all records should already be leased"
+    );
     for leased in &found[1..] {
         settle(api, "billing", leased, Outcome::Done).await.unwrap();
     }
@@ -96,7 +99,7 @@ async fn each_record_has_one_worker_and_comes_again_until_it_is_done() {
     let refused = settle(api, "billing", &found[0], Outcome::Done).await.unwrap_err();
     assert_eq!(refused.code, ErrorCode::LeaseLost);
     settle(api, "billing", &again[0], Outcome::Done).await.unwrap();
-    settle(api, "billing", &again[0], Outcome::Done).await.expect("said twice");
+    settle(api, "billing", &again[0], Outcome::Done).await.expect("a repeated ack should succeed");
     let described = api.describe_queue(&context(), "billing".to_owned()).await.unwrap();
     let open: u64 = described.partitions.iter().map(|one| one.result.as_ref().unwrap().open).sum();
     assert_eq!((described.partitions.len(), open), (3, 0));
@@ -105,7 +108,7 @@ async fn each_record_has_one_worker_and_comes_again_until_it_is_done() {
     let seek = SeekQueueRequest { name: "billing".into(), topic: String::new(), to, dry_run: false };
     let sought = api.seek_queue(&context(), seek).await.unwrap();
     assert!(sought.iter().all(|one| one.result.as_ref().is_ok_and(|moved| moved.after.0 == 0)), "{sought:?}");
-    assert_eq!(all(api, "billing", 20).await.len(), 20, "everything comes once more");
+    assert_eq!(all(api, "billing", 20).await.len(), 20, "the seek should redeliver all records");
     broker.stop().await;
 }
 
@@ -132,7 +135,11 @@ async fn a_queue_goes_on_where_it_was_once_its_topic_is_back() {
         "{found:?} {again:?}"
     );
     let late = settle(api, "billing", &found[1], Outcome::Done).await.unwrap_err();
-    assert_eq!(late.code, ErrorCode::LeaseLost, "another worker has it by now");
+    assert_eq!(
+        late.code,
+        ErrorCode::LeaseLost,
+        "the record has been leased again, so the old lease is invalid"
+    );
     assert_eq!(
         again.iter().map(value).collect::<BTreeSet<_>>(),
         ["1", "2", "4", "5"].map(str::to_owned).into()
@@ -165,7 +172,10 @@ async fn records_of_one_key_come_in_their_order_and_those_of_others_meanwhile() 
     produce(api, "orders", vec![plain("a", "a1"), plain("a", "a2"), plain("b", "b1")]).await;
     let first = all(api, "billing", 2).await;
     assert_eq!(first.iter().map(value).collect::<Vec<_>>(), ["a1", "b1"]);
-    assert!(receive(api, "billing", 100, Duration::ZERO).await.is_empty(), "a2 waits for a1");
+    assert!(
+        receive(api, "billing", 100, Duration::ZERO).await.is_empty(),
+        "a2 should be blocked until a1 is settled"
+    );
     settle(api, "billing", &first[0], Outcome::Done).await.unwrap();
     assert_eq!(value(&all(api, "billing", 1).await[0]), "a2");
 
@@ -247,7 +257,11 @@ async fn records_age_from_when_they_were_taken_until_they_are_deleted() {
         ..plain("k", "written by an earlier version")
     };
     produce(api, "orders.dlq", vec![old]).await;
-    assert_eq!(all(api, "letters", 1).await.len(), 1, "letters live as long as their topic says");
+    assert_eq!(
+        all(api, "letters", 1).await.len(),
+        1,
+        "only the topic's retention should expire dead letters"
+    );
 
     settle(api, "billing", &found[0], Outcome::Release(Duration::ZERO)).await.unwrap();
     settle(api, "billing", &found[1], Outcome::Release(Duration::ZERO)).await.unwrap();
@@ -298,7 +312,7 @@ async fn what_fails_too_often_is_a_dead_letter_once_and_can_be_sent_again() {
     assert_eq!(api.settle_dead_letters(&context(), again).await.unwrap(), 1);
     assert!(api.dead_letters(&context(), query).await.unwrap().letters.is_empty());
     let described = api.describe_queue(&context(), "billing".to_owned()).await.unwrap();
-    assert_eq!(described.dead, 0, "it was sent again");
+    assert_eq!(described.dead, 0, "the dead letter was redriven");
     let of = TopicPartition { topic: "orders".into(), partition: PartitionIndex(0) };
     let traced = api.trace_record(&context(), of, Offset(0)).await.unwrap();
     let steps: Vec<&str> = traced.steps.iter().skip(1).map(|step| step.what.as_str()).collect();
@@ -337,12 +351,16 @@ async fn a_delayed_record_appears_when_it_is_due_and_can_be_taken_back() {
     assert_eq!(refused.code, ErrorCode::UnknownSchedule);
     let came = all(api, "billing", 1).await;
     assert_eq!((value(&came[0]).as_str(), came[0].record.offset), ("late", Offset(1)));
-    assert!(began.elapsed() >= delay, "it came after {:?}", began.elapsed());
+    assert!(began.elapsed() >= delay, "delivered too early, after {:?}", began.elapsed());
     let request =
         UndeleteTopicRequest { name: "gone".into(), new_name: Some("again".into()), ..Default::default() };
     api.undelete_topic(&context(), request).await.unwrap();
     create(api, "second", reads("again")).await.unwrap();
-    assert_eq!(value(&all(api, "second", 1).await[0]), "back", "it waited for its topic");
+    assert_eq!(
+        value(&all(api, "second", 1).await[0]),
+        "back",
+        "the record should be delivered after the undelete"
+    );
     let of = TopicPartition { topic: "orders".into(), partition: PartitionIndex(0) };
     let traced = api.trace_record(&context(), of, Offset(1)).await.unwrap();
     assert!(

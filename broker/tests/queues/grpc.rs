@@ -33,7 +33,7 @@ impl Queue {
     async fn create(broker: &TestBroker, name: &str, settings: pb::QueueSettings) -> Self {
         let mut calls = QueuesClient::new(broker.channel().await);
         let request = pb::CreateQueueRequest { name: name.into(), settings: Some(settings), dry_run: false };
-        calls.create_queue(request).await.expect("the queue");
+        calls.create_queue(request).await.expect("failed to create the queue");
         Self { calls, name: name.into() }
     }
 
@@ -41,7 +41,7 @@ impl Queue {
         let wait_ms = u32::try_from(wait.as_millis()).unwrap();
         let request =
             pb::ReceiveRequest { queue: self.name.clone(), max_records, wait_ms, ..Default::default() };
-        self.calls.receive(request).await.expect("an answer").into_inner().records
+        self.calls.receive(request).await.expect("receive failed").into_inner().records
     }
 
     /// Receives until `count` records have come.
@@ -49,7 +49,7 @@ impl Queue {
         let mut records = Vec::new();
         while records.len() < count {
             let more = self.receive(100, PATIENCE / 2).await;
-            assert!(!more.is_empty(), "{} of {count} records", records.len());
+            assert!(!more.is_empty(), "received only {} of {count} records", records.len());
             records.extend(more);
         }
         records
@@ -60,7 +60,7 @@ impl Queue {
         let settlement = |(lease, outcome)| pb::Settlement { lease, outcome: Some(outcome) };
         let settlements = settlements.into_iter().map(settlement).collect();
         let request = pb::SettleRequest { queue: self.name.clone(), settlements };
-        let answer = self.calls.settle(request).await.expect("an answer").into_inner();
+        let answer = self.calls.settle(request).await.expect("settle failed").into_inner();
         answer.refused.into_iter().map(|refused| (refused.at, refused.error.unwrap().name)).collect()
     }
 
@@ -71,7 +71,7 @@ impl Queue {
 
     async fn describe(&mut self) -> pb::QueueDescription {
         let request = pb::DescribeQueueRequest { name: self.name.clone() };
-        self.calls.describe_queue(request).await.expect("described").into_inner()
+        self.calls.describe_queue(request).await.expect("failed to describe the queue").into_inner()
     }
 }
 
@@ -104,20 +104,22 @@ async fn try_produce(
 ) -> Vec<pb::ProduceResult> {
     let item = pb::PartitionProduce { topic: topic.into(), partition, records, ..Default::default() };
     let request = pb::ProduceRequest { partitions: vec![item], ..Default::default() };
-    broker.broker().await.produce(request).await.expect("an answer").into_inner().results
+    broker.broker().await.produce(request).await.expect("produce failed").into_inner().results
 }
 
 async fn client(broker: &TestBroker) -> Client {
-    Client::connect(ClientConfig::new([broker.node.addresses().grpc.to_string()])).await.expect("connects")
+    Client::connect(ClientConfig::new([broker.node.addresses().grpc.to_string()]))
+        .await
+        .expect("failed to connect")
 }
 
 /// Name of the error that a call ended with.
 fn name<T: std::fmt::Debug>(result: Result<T, Status>) -> &'static str {
-    ApiError::from_status(&result.expect_err("it must be refused")).code.name()
+    ApiError::from_status(&result.expect_err("the call should fail")).code.name()
 }
 
 fn code<T: std::fmt::Debug>(result: Result<T, ClientError>) -> ErrorCode {
-    result.expect_err("it must be refused").code()
+    result.expect_err("the call should fail").code()
 }
 
 #[tokio::test]
@@ -133,7 +135,7 @@ async fn a_record_goes_to_one_worker_until_it_is_done() {
     let first = queue.receive(3, PATIENCE / 2).await;
     assert_eq!((first.len(), first[0].attempt), (3, 1));
     let rest = queue.receive_all(5).await;
-    assert_eq!(queue.receive(100, SOON).await, [], "others have them all");
+    assert_eq!(queue.receive(100, SOON).await, [], "all records should already be leased");
     assert_eq!((queue.describe().await.open, queue.describe().await.leased), (8, 8));
 
     // A range, one by one, and one that another worker shall have.
@@ -226,7 +228,7 @@ async fn a_value_that_was_too_large_for_its_letter_comes_back_with_it() {
         || pb::SettleDeadLettersRequest { topic: "orders.dlq".into(), redrive: true, ..Default::default() };
     let until = Instant::now() + PATIENCE;
     while queue.calls.settle_dead_letters(redrive()).await.unwrap().into_inner().letters == 0 {
-        assert!(Instant::now() < until, "the letter never comes");
+        assert!(Instant::now() < until, "timed out waiting for the dead letter");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     assert_eq!(value(&queue.receive_all(1).await[0]), large);
@@ -244,14 +246,17 @@ async fn a_stream_gives_its_worker_no_more_than_it_takes() {
 
     let mut taken = Vec::new();
     while taken.len() < 4 {
-        taken.extend(stream.message().await.unwrap().expect("records").records);
+        taken.extend(stream.message().await.unwrap().expect("the stream ended early").records);
     }
     assert_eq!(taken.len(), 4);
-    assert!(timeout(SOON, stream.message()).await.is_err(), "its hands are full");
+    assert!(
+        timeout(SOON, stream.message()).await.is_err(),
+        "no records should be sent while the worker is at its limit"
+    );
     queue.done(&taken[..3]).await;
     let mut more = Vec::new();
     while more.len() < 3 {
-        more.extend(stream.message().await.unwrap().expect("records").records);
+        more.extend(stream.message().await.unwrap().expect("the stream ended early").records);
     }
     assert_eq!(values(&more), ["4", "5", "6"]);
 
@@ -305,7 +310,7 @@ async fn a_record_appears_when_its_time_comes_unless_it_is_cancelled() {
     assert_eq!(listed.records.iter().map(|waiting| waiting.id.clone()).collect::<Vec<_>>(), ids);
     for id in ids {
         let cancel = || pb::CancelScheduledRequest { id: id.clone() };
-        queue.calls.cancel_scheduled(cancel()).await.expect("cancelled");
+        queue.calls.cancel_scheduled(cancel()).await.expect("failed to cancel the delayed record");
         assert_eq!(name(queue.calls.cancel_scheduled(cancel()).await), "unknown_schedule");
     }
 
@@ -399,7 +404,7 @@ async fn handlers_get_every_record_and_what_they_return_becomes_of_it() {
                 match text.as_str() {
                     "7" if is_first => Err("no paper".to_owned()),
                     "8" if is_first => Ok(Outcome::Release(Duration::ZERO)),
-                    "9" if is_first => panic!("this is part of the test"),
+                    "9" if is_first => panic!("intentional panic in the test handler"),
                     "10" => Ok(Outcome::Rejected("no amount".into())),
                     _ => Ok(Outcome::Done),
                 }
@@ -478,7 +483,7 @@ async fn a_worker_that_is_dropped_or_stopped_gives_back_what_it_has() {
     while records.len() < 50 {
         // Far sooner than their leases end.
         let more = timeout(Duration::from_secs(10), client.queue("billing").batch(100).receive()).await;
-        records.extend(more.expect("they come again at once").unwrap());
+        records.extend(more.expect("released records should be redelivered immediately").unwrap());
     }
     assert_eq!(records.len(), 50);
 
@@ -510,7 +515,7 @@ async fn a_producer_writes_records_that_appear_later() {
     let never = producer.send(record("never").delay(Duration::from_secs(3_600))).await.unwrap();
     let now = producer.send(record("now").ttl(Duration::from_secs(3_600))).await.unwrap();
     assert!(soon.schedule_id().await.unwrap().is_some());
-    let id = never.schedule_id().await.unwrap().expect("it waits");
+    let id = never.schedule_id().await.unwrap().expect("a delayed record should have a schedule id");
     assert_eq!(now.schedule_id().await.unwrap(), None);
     assert_eq!(never.await.unwrap().offset, None);
     assert!(now.await.unwrap().offset.is_some());
@@ -524,7 +529,10 @@ async fn a_producer_writes_records_that_appear_later() {
     let many = futures::future::try_join_all(many).await.unwrap();
     let mut ids = BTreeMap::new();
     for (n, delivery) in many.iter().enumerate() {
-        ids.insert(delivery.schedule_id().await.unwrap().expect("it waits"), n.to_string());
+        ids.insert(
+            delivery.schedule_id().await.unwrap().expect("a delayed record should have a schedule id"),
+            n.to_string(),
+        );
     }
     let request = pb::ListScheduledRequest { limit: 1_000, ..Default::default() };
     let waiting = client.queues().list_scheduled(request).await.unwrap().records;
@@ -563,6 +571,9 @@ async fn a_producer_writes_records_that_appear_later() {
     let metrics = broker.get("/metrics").await.1;
     let calls =
         metrics.lines().find_map(|line| line.strip_prefix("altair_produce_seconds_count{acks=\"all\"} "));
-    assert!(calls.expect("the counter").parse::<u32>().unwrap() < 350, "of 500 records");
+    assert!(
+        calls.expect("the metric should exist").parse::<u32>().unwrap() < 350,
+        "500 records should be batched into fewer requests"
+    );
     broker.stop().await;
 }

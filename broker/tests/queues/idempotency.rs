@@ -118,7 +118,11 @@ async fn atomic_batches_keep_their_trace_context() {
     let keyed = |id: u8| format!("idempotency-key: k\r\n{}", trace(id));
     assert_eq!(post(&broker, &trace(1), &batch).await, "written");
     assert_eq!(post(&broker, &keyed(1), &batch).await, "written");
-    assert_eq!(post(&broker, &keyed(2), &batch).await, "duplicate", "a retry can be in another trace");
+    assert_eq!(
+        post(&broker, &keyed(2), &batch).await,
+        "duplicate",
+        "a retry may belong to a different trace"
+    );
     let messages = stored(&broker, "t").await;
     assert_eq!(messages.len(), 2);
     for headers in messages.iter().map(|message| message["headers"].to_string()) {

@@ -4,7 +4,7 @@
     clippy::unwrap_used,
     clippy::expect_used,
     unreachable_pub,
-    reason = "helpers of tests fail the test that uses them"
+    reason = "a panic in a test helper fails the calling test"
 )]
 
 #[path = "../support/mod.rs"]

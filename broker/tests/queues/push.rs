@@ -57,7 +57,7 @@ impl Endpoint {
     }
 
     pub async fn next(&mut self) -> Hook {
-        timeout(PATIENCE, self.hooks.recv()).await.expect("a request").unwrap()
+        timeout(PATIENCE, self.hooks.recv()).await.expect("timed out waiting for a webhook request").unwrap()
     }
 }
 
@@ -200,7 +200,7 @@ async fn a_record_is_sent_until_it_is_done() {
     let report = description.endpoint.unwrap();
     assert_eq!((report.delivered, report.failed), (4, 8));
     assert!(report.attempts.iter().any(|attempt| attempt.status == 200 && attempt.error.is_empty()));
-    assert!(endpoint.hooks.try_recv().is_err(), "what is done is not sent again");
+    assert!(endpoint.hooks.try_recv().is_err(), "acknowledged records should not be sent again");
     let metrics = broker.get("/metrics").await.1;
     assert!(metrics.contains(r#"altair_push_attempts_total{result="done"} 4"#), "{metrics}");
     broker.stop().await;
@@ -238,8 +238,11 @@ async fn a_dead_endpoint_holds_up_no_other() {
     });
     let mut seen = BTreeSet::new();
     while seen.len() < 220 {
-        let hook = timeout(PATIENCE, hooks.recv()).await.expect("everything comes").unwrap();
-        assert!(seen.insert(hook.body.clone()), "{} came twice", hook.body);
+        let hook = timeout(PATIENCE, hooks.recv())
+            .await
+            .expect("timed out waiting for the remaining records")
+            .unwrap();
+        assert!(seen.insert(hook.body.clone()), "record {} was delivered twice", hook.body);
     }
     broker.stop().await;
 }
@@ -266,7 +269,7 @@ async fn an_endpoint_is_heard_when_it_wants_a_pause_or_no_more() {
     assert!(paused.queue.settings.paused.as_ref().unwrap().reason.contains("410"));
     write(&broker, std::iter::once("two".to_owned())).await;
     assert_eq!(busy.next().await.body, "two");
-    assert!(gone.hooks.try_recv().is_err(), "nothing is sent while the queue is paused");
+    assert!(gone.hooks.try_recv().is_err(), "nothing should be sent while the subscription is paused");
     broker.stop().await;
 }
 
@@ -306,7 +309,7 @@ async fn odd_answers_are_taken_at_their_word() {
     }
     assert_eq!(seen, expected.map(|(value, times)| (value.to_owned(), times)).into());
     until(&broker, "odd", |queue| open_records(queue) == 0).await;
-    assert!(endpoint.hooks.try_recv().is_err(), "nothing comes again");
+    assert!(endpoint.hooks.try_recv().is_err(), "no record should be redelivered");
     broker.stop().await;
 }
 
@@ -408,8 +411,9 @@ async fn an_endpoint_that_gets_nothing_is_probed() {
     assert_eq!((report.last_fault.as_str(), report.window, report.failed), ("refused", 1, 0));
     assert!(report.attempts.is_empty() && !report.is_open);
     let back = TcpListener::bind(place).await.unwrap();
-    let (mut stream, _) = timeout(PATIENCE, back.accept()).await.expect("a probe").unwrap();
-    assert_eq!(stream.read(&mut [0]).await.unwrap(), 0, "nothing is said on it");
+    let (mut stream, _) =
+        timeout(PATIENCE, back.accept()).await.expect("timed out waiting for a probe").unwrap();
+    assert_eq!(stream.read(&mut [0]).await.unwrap(), 0, "a probe should not send any data");
     until(&broker, "idle", |queue| is_away(queue).is_none()).await;
     broker.stop().await;
 }
@@ -433,7 +437,7 @@ async fn requests_at_a_time_have_the_bounds_that_were_set() {
     write(&broker, (0..40).map(|number| number.to_string())).await;
     for hooks in &mut endpoints {
         for _ in 0..40 {
-            timeout(PATIENCE, hooks.recv()).await.expect("all records come").unwrap();
+            timeout(PATIENCE, hooks.recv()).await.expect("timed out waiting for all records").unwrap();
         }
     }
     assert_eq!((most_of_one.most(), most_of_all.most()), (1, 3));

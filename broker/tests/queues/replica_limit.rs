@@ -48,7 +48,9 @@ async fn the_replica_limit_applies_to_changes_and_their_dry_runs() {
             }
         }
     };
-    tokio::time::timeout(crate::support::PATIENCE, degraded).await.expect("the broker reports its limit");
+    tokio::time::timeout(crate::support::PATIENCE, degraded)
+        .await
+        .expect("timed out waiting for the health report to show the replica limit");
     broker.stop().await;
 }
 

@@ -35,7 +35,7 @@ async fn take(address: SocketAddr, queue: &str, count: usize) -> Vec<Value> {
         }
         taken
     };
-    tokio::time::timeout(PATIENCE, taking).await.expect("the messages come")
+    tokio::time::timeout(PATIENCE, taking).await.expect("timed out waiting for messages")
 }
 
 /// Asks until the answer is as it should be.
@@ -49,7 +49,9 @@ pub(crate) async fn until(address: SocketAddr, path: &str, is_right: impl Fn(&Va
             tokio::task::yield_now().await;
         }
     };
-    tokio::time::timeout(PATIENCE, asking).await.unwrap_or_else(|_| panic!("{path} does not get there"))
+    tokio::time::timeout(PATIENCE, asking)
+        .await
+        .unwrap_or_else(|_| panic!("timed out waiting for the expected response from {path}"))
 }
 
 /// Goal: each message ends as its worker says, and what is rejected can be sent again.
@@ -66,7 +68,10 @@ async fn a_worker_says_what_became_of_each_message() {
 
     let taken = take(address, "q", 4).await;
     let lease = |value: &str| {
-        let found = taken.iter().find(|message| message["value"] == value).expect("the message");
+        let found = taken
+            .iter()
+            .find(|message| message["value"] == value)
+            .expect("the message should have been received");
         assert_eq!((&found["attempt"], &found["topic"]), (&json!(1), &json!("t")), "{found}");
         found["lease"].clone()
     };
@@ -90,7 +95,7 @@ async fn a_worker_says_what_became_of_each_message() {
     let leases: Vec<&Value> = again.iter().map(|message| &message["lease"]).collect();
     for _ in 0..2 {
         let settled = post(address, "queues/q/settle", json!({"done": leases})).await;
-        assert_eq!(settled, json!({"settled": 2, "refused": []}), "a lost answer is no harm");
+        assert_eq!(settled, json!({"settled": 2, "refused": []}), "a retried ack should be idempotent");
     }
 
     let letters = until(address, "dlq/t.dlq?reason=rejected", |found| found["letters"][0].is_object()).await;
@@ -106,7 +111,7 @@ async fn a_worker_says_what_became_of_each_message() {
     let choice = json!({"ids": [letter["id"]], "dry_run": true});
     assert_eq!(post(address, "dlq/t.dlq/redrive", choice).await, json!({"letters": 1, "dry_run": true}));
     assert_eq!(post(address, "dlq/t.dlq/redrive", json!({})).await["letters"], 1);
-    assert_eq!(take(address, "q", 1).await[0]["value"], "rejected", "it is in its topic again");
+    assert_eq!(take(address, "q", 1).await[0]["value"], "rejected", "the message should be redriven");
     let (_, left) = get(address, "/api/v1/dlq/t.dlq").await;
     assert_eq!(left, json!({"letters": [], "next": null}));
 
@@ -141,7 +146,9 @@ async fn a_worker_that_hung_up_gets_nothing() {
     while connections().await < 2 {}
     drop(worker);
     let is_heard = async { while connections().await > 1 {} };
-    tokio::time::timeout(Duration::from_secs(10), is_heard).await.expect("the broker hears that it is gone");
+    tokio::time::timeout(Duration::from_secs(10), is_heard)
+        .await
+        .expect("timed out waiting for the broker to detect the disconnect");
     write(address, "t", &["for somebody who is there"]).await;
     assert_eq!(take(address, "q", 1).await[0]["attempt"], 1);
     broker.stop().await;
@@ -229,7 +236,7 @@ async fn a_message_appears_when_its_time_has_come() {
     assert!(both["results"][1]["schedule_id"].is_string(), "{both}");
 
     let (_, waiting) = get(address, "/api/v1/schedules").await;
-    let last = waiting["messages"].as_array().unwrap().last().expect("some wait");
+    let last = waiting["messages"].as_array().unwrap().last().expect("some messages should be scheduled");
     assert_eq!((&last["value"], &last["key"]), (&json!("late"), &json!("7")), "{waiting}");
     assert_eq!(last["deliver_at"], "2035-12-24T18:00:00.000Z");
     let one = format!("DELETE /api/v1/schedules/{}", last["id"].as_str().unwrap());
@@ -258,7 +265,7 @@ async fn a_subscription_tells_its_secret_once() {
         "name": "s", "topics": ["t"], "url": url, "order_by": "key", "timeout": "5s", "headers": {"authorization": "planted"},
     });
     let made = post(address, "subscriptions", new).await;
-    let secret = made["secrets"][0].as_str().expect("a secret").to_owned();
+    let secret = made["secrets"][0].as_str().expect("the response should contain a secret").to_owned();
     assert!(secret.starts_with("whsec_") && made["mode"] == "keyed-queue", "{made}");
 
     write(address, "t", &["1", "2", "3"]).await;
@@ -355,7 +362,7 @@ fn durable_config() -> broker::config::BrokerConfig {
 async fn restart(broker: TestBroker) -> TestBroker {
     let disk = broker.disk.clone();
     broker.stop().await;
-    start_on(durable_config(), disk).await.expect("the broker starts again")
+    start_on(durable_config(), disk).await.expect("failed to restart the broker")
 }
 
 /// Compacts a topic until it has this many messages.

@@ -45,7 +45,11 @@ async fn arrived(broker: &TestBroker, topic: &str, count: usize) -> Vec<Value> {
         if found.len() >= count {
             return found;
         }
-        assert!(Instant::now() < until, "{} of {count} in {topic}: {found:?}", found.len());
+        assert!(
+            Instant::now() < until,
+            "only {} of {count} records arrived in {topic}: {found:?}",
+            found.len()
+        );
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
 }
@@ -65,7 +69,7 @@ async fn records_that_pass_arrive_as_they_are_and_the_others_nowhere() {
     }
     let create = "sub create eu --topic orders --to orders.eu --from earliest --max-attempts 1 --dlq orders.dlq --filter header.region=eu";
     let made = fine(&broker, create).await;
-    assert!(!made.contains("whsec_"), "nobody has to check a signature: {made}");
+    assert!(!made.contains("whsec_"), "a route should not have a signing secret: {made}");
     let input = r#"{"key":"a","value":"1","headers":{"region":"eu","b":null},"timestamp_ms":1700000000000}
 {"key":"b","value":"2","headers":{"region":"us"}}
 {"key":null,"value":null,"headers":{"region":"eu"},"timestamp_ms":1700000000001}
@@ -84,7 +88,7 @@ async fn records_that_pass_arrive_as_they_are_and_the_others_nowhere() {
     assert!(run(&broker, "produce orders --format json", &input).await.status.success());
     wanted = records(&broker, "orders").await;
     wanted.retain(|record| record[1] != "2" && record[1] != large["value"]);
-    assert_eq!(arrived(&broker, "orders.eu", 5).await, wanted, "the others do not suffer for it");
+    assert_eq!(arrived(&broker, "orders.eu", 5).await, wanted, "the other records should still be delivered");
     let letter = arrived(&broker, "orders.dlq", 1).await.remove(0);
     assert!(letter[2].to_string().contains("ALT-3003"), "{letter}");
     let described: Value = serde_json::from_str(&fine(&broker, "sub describe eu -o json").await).unwrap();
@@ -97,7 +101,7 @@ async fn records_that_pass_arrive_as_they_are_and_the_others_nowhere() {
     arrived(&broker, "orders.late", 6).await;
     fine(&broker, "sub pause eu").await;
     fine(&broker, "sub delete eu --yes").await;
-    assert_eq!(records(&broker, "orders.eu").await, wanted, "nothing came twice");
+    assert_eq!(records(&broker, "orders.eu").await, wanted, "no record should be duplicated");
     broker.stop().await;
 }
 
@@ -212,7 +216,7 @@ async fn each_record_arrives_once_and_in_order_though_the_broker_is_killed() {
     let mut config = config();
     config.storage.mode = StorageMode::Disk;
     let disk = Arc::new(FaultyDisk::quiet());
-    let mut broker = start_on(config.clone(), disk.clone()).await.expect("starts");
+    let mut broker = start_on(config.clone(), disk.clone()).await.expect("failed to start the broker");
     broker.topic("from", PARTITIONS).await;
     broker.topic("to", PARTITIONS).await;
     // Slow enough to be caught on the way.
@@ -232,19 +236,19 @@ async fn each_record_arrives_once_and_in_order_though_the_broker_is_killed() {
         }
         produce(api, life * EACH, (life + 1) * EACH).await;
         while count(&by_key(api, "to").await) <= life * EACH {
-            assert!(Instant::now() < until, "some arrive");
+            assert!(Instant::now() < until, "timed out waiting for records in the target topic");
         }
         killed_midway += usize::from(count(&by_key(api, "to").await) < (life + 1) * EACH);
         broker.node.kill();
         disk.kill();
-        broker = start_on(config.clone(), disk.clone()).await.expect("starts again");
+        broker = start_on(config.clone(), disk.clone()).await.expect("failed to restart the broker");
     }
     let (api, until) = (broker.node.api(), Instant::now() + PATIENCE);
     while count(&by_key(api, "to").await) < 5 * EACH {
-        assert!(Instant::now() < until, "{} arrived", count(&by_key(api, "to").await));
+        assert!(Instant::now() < until, "only {} records arrived", count(&by_key(api, "to").await));
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    assert!(killed_midway > 0, "the broker died while records were on their way");
+    assert!(killed_midway > 0, "the broker should be killed at least once with records in flight");
     assert_eq!(by_key(api, "to").await, by_key(api, "from").await);
     broker.stop().await;
 }

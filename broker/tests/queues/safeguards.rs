@@ -22,13 +22,16 @@ async fn run_on_terminal(broker: &TestBroker, line: &str, input: &'static str) -
     let finished = tokio::task::spawn_blocking(move || {
         let mut script = Command::new("script");
         script.args(["-qec", &line, "/dev/null"]).stdin(Stdio::piped()).stdout(Stdio::piped());
-        let mut child = script.spawn().expect("script, from util-linux");
+        let mut child = script.spawn().expect("failed to start `script` (from util-linux)");
         // Standard input stays open until the command has finished.
         let mut stdin = child.stdin.take().unwrap();
         stdin.write_all(input.as_bytes()).unwrap();
         child.wait_with_output().unwrap()
     });
-    let output = tokio::time::timeout(PATIENCE, finished).await.expect("the command finishes").unwrap();
+    let output = tokio::time::timeout(PATIENCE, finished)
+        .await
+        .expect("timed out waiting for the command to exit")
+        .unwrap();
     (output.status.success(), String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
@@ -111,7 +114,9 @@ async fn deleting_a_topic_on_a_full_disk_offers_no_undo() {
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, disk_is_full).await.expect("the dry run reports the full disk");
+    tokio::time::timeout(PATIENCE, disk_is_full)
+        .await
+        .expect("timed out waiting for the dry run to report the full disk");
     let output = stderr(&broker, "topic delete b --yes", "").await;
     assert!(output.contains("there is no undo for b") && !output.contains("undelete"), "{output}");
     disk.set_capacity(100 << 30);

@@ -54,8 +54,11 @@ async fn run(broker: &TestBroker, line: &str) -> Output {
     let mut command = Command::new(env!("CARGO_BIN_EXE_altair"));
     command.args(["cli", "--addr", &broker.node.addresses().grpc.to_string()]).args(line.split(' '));
     command.env_remove("ALTAIR_OUTPUT").env("TOKEN", "Bearer planted").stdin(Stdio::null());
-    let ended = tokio::task::spawn_blocking(move || command.output().expect("altair runs"));
-    tokio::time::timeout(PATIENCE * 2, ended).await.expect("it ends").unwrap()
+    let ended = tokio::task::spawn_blocking(move || command.output().expect("failed to start altair"));
+    tokio::time::timeout(PATIENCE * 2, ended)
+        .await
+        .expect("timed out waiting for the command to exit")
+        .unwrap()
 }
 
 /// Output of a command that must succeed.
@@ -76,7 +79,7 @@ async fn a_subscription_is_made_tried_looked_at_and_deleted() {
     let broker = start_with(config).await;
     broker.topic("orders", 1).await;
     let (url, requests) = endpoint("200 OK");
-    let next = || requests.recv_timeout(PATIENCE).expect("a request");
+    let next = || requests.recv_timeout(PATIENCE).expect("timed out waiting for a webhook request");
 
     let create = format!("sub create billing --topic orders --url {url} --header-env authorization=TOKEN -v");
     let made = run(&broker, &create).await;
@@ -91,7 +94,7 @@ async fn a_subscription_is_made_tried_looked_at_and_deleted() {
     fine(&broker, "produce orders two-coffees").await;
     assert!(next().ends_with("\r\n\r\ntwo-coffees"));
     fine(&broker, "sub replay billing --from earliest --yes").await;
-    assert!(next().ends_with("\r\n\r\ntwo-coffees"), "once more");
+    assert!(next().ends_with("\r\n\r\ntwo-coffees"), "the replay should resend the record");
 
     let shown = fine(&broker, "sub describe billing").await;
     assert!(shown.contains(&url) && shown.contains("headers: authorization\n"), "{shown}");

@@ -158,7 +158,7 @@ async fn a_record_is_followed_from_its_producer_to_its_endpoint() {
 
     let mut spans = BTreeMap::new();
     for _ in 0..3 {
-        let span = timeout(PATIENCE, told.recv()).await.expect("three spans").unwrap();
+        let span = timeout(PATIENCE, told.recv()).await.expect("timed out waiting for three spans").unwrap();
         let [trace, parent, _] = span.ids();
         assert_eq!((trace.as_str(), parent.as_str()), (TRACE, PRODUCER), "{span:?}");
         assert!(span.start_time_unix_nano <= span.end_time_unix_nano);
@@ -167,13 +167,17 @@ async fn a_record_is_followed_from_its_producer_to_its_endpoint() {
     let names: Vec<&str> = spans.keys().map(String::as_str).collect();
     assert_eq!(names, ["hand out orders", "push orders", "write orders"]);
     let [_, _, push] = spans["push orders"].ids();
-    assert_eq!(hook.header("traceparent"), format!("00-{TRACE}-{push}-01"), "what it does is below the push");
+    assert_eq!(
+        hook.header("traceparent"),
+        format!("00-{TRACE}-{push}-01"),
+        "the endpoint's spans should be children of the push span"
+    );
     assert_eq!(hook.header("tracestate"), "shop=7");
     let told_of_push = spans["push orders"].told();
     assert_eq!(told_of_push["messaging.message.id"], "orders/0@1");
     assert_eq!(told_of_push["messaging.consumer.group.name"], "billing");
     assert_eq!(told_of_push["http.response.status_code"], "204");
-    assert!(told.try_recv().is_err(), "nothing of a trace that is not sampled");
+    assert!(told.try_recv().is_err(), "an unsampled trace should export no spans");
     broker.stop().await;
 }
 
@@ -189,14 +193,14 @@ async fn a_dead_collector_harms_nothing() {
             write(&broker, "01").await;
         }
     };
-    timeout(Duration::from_secs(20), writing).await.expect("nobody waits for the collector");
+    timeout(Duration::from_secs(20), writing).await.expect("writes should not block on the collector");
     let (tell, mut told) = mpsc::channel(200);
     spawn(collect(TcpListener::bind(place).await.unwrap(), tell));
     for _ in 0..100 {
-        timeout(PATIENCE, told.recv()).await.expect("all spans").unwrap();
+        timeout(PATIENCE, told.recv()).await.expect("timed out waiting for the buffered spans").unwrap();
     }
     let stopping = timeout(PATIENCE, broker.stop());
-    stopping.await.expect("it stops");
+    stopping.await.expect("timed out waiting for the broker to stop");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -208,7 +212,7 @@ async fn an_atomic_write_has_a_span() {
     let headers = format!("content-type: application/json\r\ntraceparent: 00-{TRACE}-{PRODUCER}-01\r\n");
     let body = json!({"topic": "orders", "atomic": true, "messages": [{"value": "a"}]}).to_string();
     assert_eq!(call(http(&broker), "POST /api/v1/messages/batch", &headers, &body).await.0, 200);
-    let span = timeout(PATIENCE, spans.recv()).await.expect("a span").unwrap();
+    let span = timeout(PATIENCE, spans.recv()).await.expect("timed out waiting for a span").unwrap();
     assert_eq!((span.name.as_str(), span.ids()[1].as_str()), ("write orders", PRODUCER));
     broker.stop().await;
 }

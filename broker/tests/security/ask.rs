@@ -43,7 +43,7 @@ pub fn quota(kind: QuotaKind, name: &str) -> Quota {
 }
 
 /// Asks for something; of several answers the first error counts.
-#[expect(clippy::too_many_lines, clippy::cognitive_complexity, reason = "a table")]
+#[expect(clippy::too_many_lines, clippy::cognitive_complexity, reason = "one match arm per operation")]
 pub async fn ask(api: &Api, context: &RequestContext, operation: Operation) -> Result<(), ApiError> {
     match operation {
         Operation::Produce
@@ -333,7 +333,7 @@ async fn groups(api: &Api, context: &RequestContext, operation: Operation) -> Re
     }
 }
 
-#[expect(clippy::cognitive_complexity, reason = "a table")]
+#[expect(clippy::cognitive_complexity, reason = "one match arm per operation")]
 async fn queues(api: &Api, context: &RequestContext, operation: Operation) -> Result<(), ApiError> {
     let name = GROUP.to_owned();
     let letters = || LetterQuery { topic: TOPIC.to_owned(), ..LetterQuery::default() };

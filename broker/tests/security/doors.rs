@@ -55,7 +55,7 @@ async fn one_user_is_the_same_through_every_door_until_it_is_deleted() {
 
     api.delete_user(&by_broker(), "alice".into()).await.unwrap();
     let gone = client.security().list_users(pb::ListUsersRequest {}).await.unwrap_err();
-    assert_eq!(gone.code(), ErrorCode::LoginFailed, "the client logs in anew, in vain: {gone}");
+    assert_eq!(gone.code(), ErrorCode::LoginFailed, "reauthentication should fail: {gone}");
     let gone = with_key.security().who_am_i(pb::WhoAmIRequest {}).await.unwrap_err();
     assert_eq!(gone.code(), ErrorCode::LoginFailed);
     for header in [basic("alice", "secret"), bearer] {
@@ -85,11 +85,11 @@ async fn what_proves_nothing_is_refused_at_every_door() {
         assert!(head.contains("www-authenticate: bearer"), "{head}");
         assert!(
             head.contains("www-authenticate: basic"),
-            "many programs send a password only when asked: {head}"
+            "many clients send a password only after a Basic challenge: {head}"
         );
     }
     let (_, head, _) = call(http(&broker), "GET /api/v1/cluster", "user-agent: Mozilla/5.0\r\n", "").await;
-    assert!(!head.to_lowercase().contains("basic"), "a browser would ask by itself: {head}");
+    assert!(!head.to_lowercase().contains("basic"), "a Basic challenge would open a browser dialog: {head}");
     for login in [Login::password("admin", "wrong"), Login::password("nobody", "x"), Login::token(foreign)] {
         let refused = sdk(&broker, login).security().list_users(pb::ListUsersRequest {}).await.unwrap_err();
         assert_eq!(refused.code(), ErrorCode::LoginFailed, "{refused}");
@@ -105,7 +105,8 @@ async fn a_page_logs_in_with_a_cookie_that_scripts_cannot_read() {
     let login = json!({ "user": "admin", "password": PASSWORD }).to_string();
     let (status, head, body) = call(http(&broker), "POST /api/v1/session", json, &login).await;
     assert_eq!(status, 200, "{body}");
-    let cookie = head.lines().find_map(|line| line.strip_prefix("set-cookie: ")).expect("a cookie");
+    let cookie =
+        head.lines().find_map(|line| line.strip_prefix("set-cookie: ")).expect("cookie should be set");
     assert!(cookie.contains("HttpOnly") && cookie.contains("SameSite=Strict"), "{cookie}");
     let cookie = format!("cookie: {}\r\n", cookie.split(';').next().unwrap());
     assert_eq!(call(http(&broker), "GET /api/v1/cluster", &cookie, "").await.0, 200);
@@ -115,11 +116,16 @@ async fn a_page_logs_in_with_a_cookie_that_scripts_cannot_read() {
     assert_eq!(status, 403);
     // Another login of the same user goes on.
     let (_, head, _) = call(http(&broker), "POST /api/v1/session", json, &login).await;
-    let other = head.lines().find_map(|line| line.strip_prefix("set-cookie: ")).expect("a cookie");
+    let other =
+        head.lines().find_map(|line| line.strip_prefix("set-cookie: ")).expect("cookie should be set");
     let other = format!("cookie: {}\r\n", other.split(';').next().unwrap());
     let (_, head, _) = call(http(&broker), "DELETE /api/v1/session", &cookie, "").await;
     assert!(head.contains("Max-Age=0"), "{head}");
-    assert_eq!(call(http(&broker), "GET /api/v1/cluster", &cookie, "").await.0, 401, "the session has ended");
+    assert_eq!(
+        call(http(&broker), "GET /api/v1/cluster", &cookie, "").await.0,
+        401,
+        "session should have ended"
+    );
     assert_eq!(call(http(&broker), "GET /api/v1/cluster", &other, "").await.0, 200);
     // A proxy that speaks https for the broker: the browser says so.
     let safe = format!("{json}origin: https://{}\r\n", http(&broker));
@@ -170,7 +176,7 @@ async fn a_websocket_ends_with_its_user() {
     assert_eq!(&head, b"HTTP/1.1 101");
     api.delete_user(&by_broker(), "alice".into()).await.unwrap();
     let ended = tokio::time::timeout(PATIENCE, stream.read_to_end(&mut Vec::new())).await;
-    ended.expect("it ends").unwrap();
+    ended.expect("WebSocket should close").unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -256,5 +262,5 @@ async fn a_consumer_whose_user_is_deleted_ends_within_seconds() {
             }
         }
     });
-    assert_eq!(ended.await.expect("it ends").code(), ErrorCode::LoginFailed);
+    assert_eq!(ended.await.expect("consumer should fail").code(), ErrorCode::LoginFailed);
 }

@@ -34,7 +34,7 @@ async fn who_has_to_log_in_does_so_first() {
     let broker = start().await;
     let mut stranger = Client::of(&broker).await;
     stranger.say(&request(METADATA, 1, 1, &(-1_i32).to_be_bytes())).await;
-    assert_eq!(stranger.hear().await, None, "a request before the login");
+    assert_eq!(stranger.hear().await, None, "unauthenticated request should close the connection");
     let (mut wrong, error) = log_in(&broker, "a guess").await;
     assert_eq!((error, wrong.hear().await), (58, None));
     let (mut admin, error) = log_in(&broker, PASSWORD).await;
@@ -108,7 +108,7 @@ async fn authenticate(client: &mut Client, said: &str) -> (i16, String) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn kcat_logs_in_without_sending_its_password() {
     if Command::new("kcat").arg("-V").output().is_err() {
-        return eprintln!("skipped: there is no kcat here");
+        return eprintln!("skipped: kcat is not installed");
     }
     let broker = start().await;
     let address = broker.node.address_of("kafka").unwrap().to_string();
@@ -137,7 +137,7 @@ async fn who_is_over_a_quota_waits_and_keeps_the_order() {
     let written = |correlation| request(PRODUCE, 3, correlation, &produce(TOPIC, 0, -1, &records));
     client.say(&(0..12).flat_map(written).collect::<Vec<u8>>()).await;
     for at in 0..12_i64 {
-        let (_, mut answer) = client.hear().await.expect("an answer");
+        let (_, mut answer) = client.hear().await.expect("should get a response");
         answer.advance(4 + 2 + TOPIC.len() + 4 + 4);
         assert_eq!((answer.get_i16(), answer.get_i64()), (0, at));
     }
@@ -145,12 +145,12 @@ async fn who_is_over_a_quota_waits_and_keeps_the_order() {
     let mut bytes = 0;
     for _ in 0..2 {
         let (error, records) = client.fetch(TOPIC, 0).await;
-        assert_eq!(error, 0, "many clients take a quota for the end");
+        assert_eq!(error, 0, "many clients treat a quota error as fatal");
         assert!(records.len() > 1_000, "{} bytes", records.len());
         bytes += records.len();
     }
     let owed = Duration::from_millis(u64::try_from(bytes - 1_000).unwrap());
-    assert!(began.elapsed() >= owed, "{bytes} bytes came within {:?}", began.elapsed());
+    assert!(began.elapsed() >= owed, "fetched {bytes} bytes in only {:?}", began.elapsed());
 }
 
 /// A list as versions without varints have it.
@@ -191,7 +191,7 @@ async fn kafkas_tools_find_the_acls_that_they_made_and_these_hold() {
     assert!(told.starts_with(&begin) && told.ends_with(&FINE), "{told:?}");
     let written = anna.produce(TOPIC, 0, -1, &records).await;
     assert_eq!(written, (0, 0));
-    assert_eq!(anna.ask(DESCRIBE, 1, &good).await[4..6], [0, 31], "only administrators see them");
+    assert_eq!(anna.ask(DESCRIBE, 1, &good).await[4..6], [0, 31], "only administrators may describe ACLs");
 
     let resource = [&[2][..], &text(TOPIC), &[3], &list(&[&entry])].concat();
     let shown = [&NO_THROTTLE[..], &FINE, &list(&[&resource])].concat();
@@ -205,7 +205,7 @@ async fn kafkas_tools_find_the_acls_that_they_made_and_these_hold() {
 
     let open = start_with(super::support::config()).await;
     let told = Client::of(&open).await.ask(DESCRIBE, 1, &good).await;
-    assert_eq!(told[4..6], [0, 54], "nobody logs in there");
+    assert_eq!(told[4..6], [0, 54], "expected SECURITY_DISABLED");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -224,7 +224,11 @@ async fn kafkas_tools_change_the_limits_that_they_know() {
     };
     let wanted = [list(&[&[&text("user")[..], &[0], &text("anna")].concat()]), vec![1]].concat();
     let shown = |entries: &[&[u8]]| [&NO_THROTTLE[..], &FINE, &list(entries)].concat();
-    assert_eq!(admin.ask(DESCRIBE, 0, &wanted).await, shown(&[]), "a limit that Kafka does not have");
+    assert_eq!(
+        admin.ask(DESCRIBE, 0, &wanted).await,
+        shown(&[]),
+        "quota types that Kafka lacks should be omitted"
+    );
 
     let done = [&NO_THROTTLE[..], &list(&[&[&FINE[..], &entity].concat()])].concat();
     assert_eq!(admin.ask(ALTER, 0, &change("producer_byte_rate", 5e6, 0)).await, done);
@@ -262,8 +266,8 @@ async fn kafkas_tools_make_users_who_can_log_in() {
     let told = |error| [&[0][..], &NO_THROTTLE, &[2], &anna, &[0, error]].concat();
     let asked = [&[0, 2][..], &anna, &[0, 0]].concat();
 
-    assert!(admin.ask(ALTER, 0, &upsert(3, &SALTED)).await.starts_with(&told(33)), "no such mechanism");
-    assert!(admin.ask(ALTER, 0, &upsert(2, &SALTED)).await.starts_with(&told(93)), "of another hash");
+    assert!(admin.ask(ALTER, 0, &upsert(3, &SALTED)).await.starts_with(&told(33)), "unknown mechanism");
+    assert!(admin.ask(ALTER, 0, &upsert(2, &SALTED)).await.starts_with(&told(93)), "wrong hash length");
     assert!(admin.ask(ALTER, 0, &delete).await.starts_with(&told(91)));
     assert!(admin.ask(ALTER, 0, &upsert(1, &SALTED)).await.starts_with(&told(0)));
     let (mut client, error) = log_in_by_scram(&broker, "anna", "pencil").await;

@@ -4,7 +4,7 @@
     clippy::unwrap_used,
     clippy::expect_used,
     unreachable_pub,
-    reason = "helpers of tests fail the test that uses them"
+    reason = "test helpers panic on unexpected results"
 )]
 
 #[path = "../support/mod.rs"]
@@ -54,7 +54,7 @@ pub async fn start() -> TestBroker {
 pub async fn await_users(broker: &TestBroker) {
     let until = Instant::now() + PATIENCE;
     while broker.node.api().list_users(&by_broker()).is_ok_and(|users| users.is_empty()) {
-        assert!(Instant::now() < until, "the first user never comes");
+        assert!(Instant::now() < until, "timed out waiting for the initial admin user");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
 }

@@ -32,10 +32,10 @@ async fn worthless(broker: &TestBroker) -> Vec<(&'static str, String)> {
     let part = |text: &str| URL_SAFE_NO_PAD.encode(text);
     let claims = r#"{"sub":"admin","iss":"x","aud":"altair","exp":9999999999}"#;
     vec![
-        ("a deleted user's key", revoked.0),
+        ("API token of a deleted user", revoked.0),
         ("an unsigned token", format!("{}.{}.", part(r#"{"alg":"none"}"#), part(claims))),
-        ("a token of nobody known", format!("{}.{}.AAAA", part(r#"{"alg":"ES256"}"#), part(claims))),
-        ("a made-up session", "altair_session_1.9999999999999.YWRtaW4.AAAA".to_owned()),
+        ("token from an unknown issuer", format!("{}.{}.AAAA", part(r#"{"alg":"ES256"}"#), part(claims))),
+        ("forged session", "altair_session_1.9999999999999.YWRtaW4.AAAA".to_owned()),
     ]
 }
 
@@ -73,7 +73,7 @@ async fn no_call_of_either_door_is_served_without_a_login() {
             let code = grpc(&broker, path, None).await;
             // What cannot be understood is refused as such.
             let is_refused = [Code::Unauthenticated, Code::InvalidArgument].contains(&code);
-            assert!(is_refused, "{path} by nobody: {code:?}");
+            assert!(is_refused, "{path} without credentials: {code:?}");
         }
     }
     let described: Value =
@@ -87,7 +87,7 @@ async fn no_call_of_either_door_is_served_without_a_login() {
             let line = format!("{} {}", method.to_uppercase(), place.join("/"));
             let json = "content-type: application/json\r\n";
             let (status, _, body) = call(http(&broker), &line, json, "{}").await;
-            assert!([400, 401, 426].contains(&status), "{line} by nobody: {status} {body}");
+            assert!([400, 401, 426].contains(&status), "{line} without credentials: {status} {body}");
             routes += 1;
         }
     }

@@ -37,13 +37,13 @@ async fn each_operation_is_refused_without_a_login_and_without_the_right() {
         }
         for operation in Operation::EVERY.iter().copied().filter(|operation| !OPEN.contains(operation)) {
             let nobody = ask(api, &by(Principal::Anonymous), operation).await;
-            let code = nobody.expect_err(&format!("{operation:?} by nobody")).code;
-            assert_eq!(code, ErrorCode::LoginRequired, "{operation:?} by nobody, topic exists: {exists}");
+            let code = nobody.expect_err(&format!("anonymous {operation:?} should fail")).code;
+            assert_eq!(code, ErrorCode::LoginRequired, "anonymous {operation:?}, topic exists: {exists}");
             if operation == Operation::InitProducer || LISTS.contains(&operation) {
                 continue;
             }
             let eve = ask(api, &by(named("eve")), operation).await;
-            let code = eve.expect_err(&format!("{operation:?} by eve")).code;
+            let code = eve.expect_err(&format!("{operation:?} by eve should fail")).code;
             // A record that waits is hidden like one that is not there.
             let hidden = operation == Operation::CancelScheduled && code == ErrorCode::UnknownSchedule;
             assert!(
@@ -59,7 +59,7 @@ async fn each_operation_is_refused_without_a_login_and_without_the_right() {
         ask(api, &by(named("eve")), *operation).await.unwrap();
     }
     let seen = api.metadata(&by(named("eve")), &[]).unwrap();
-    assert!(seen.topics.is_empty(), "who may not see a topic does not find it in a list");
+    assert!(seen.topics.is_empty(), "unauthorized topics must not be listed");
 }
 
 async fn broker_topic(api: &api::Api) {
@@ -97,7 +97,7 @@ async fn each_operation_is_let_through_by_its_right_and_by_no_other() {
         api.change_rules(&by_broker(), rules.clone(), true).await.unwrap();
         if let Err(error) = ask(api, &by(named("carol")), operation).await {
             let is_about_rights = [ErrorCode::Denied, ErrorCode::LoginRequired].contains(&error.code);
-            assert!(!is_about_rights, "{operation:?} with its right: {error}");
+            assert!(!is_about_rights, "{operation:?} failed despite its permission: {error}");
         }
         let other = Principal::User(Arc::new(Login {
             name: "carol".into(),
@@ -105,7 +105,7 @@ async fn each_operation_is_let_through_by_its_right_and_by_no_other() {
             until_ms: None,
             roles: Vec::new(),
         }));
-        let ended = ask(api, &by(other), operation).await.expect_err("the user is gone");
+        let ended = ask(api, &by(other), operation).await.expect_err("user should not exist");
         assert_eq!(ended.code, ErrorCode::LoginExpired, "{operation:?} of a deleted user");
         api.change_rules(&by_broker(), rules, false).await.unwrap();
     }
@@ -127,9 +127,9 @@ async fn an_explanation_tells_nobody_more_than_they_may_see() {
     let told = api.explain(&by(named("eve")), topic()).await.unwrap();
     assert!(told.facts.brokers.is_empty() && told.facts.partitions.is_empty(), "{told:?}");
     let whole = api::Subject { kind: api::Kind::Cluster, name: String::new() };
-    let refused = api.explain(&by(named("eve")), whole).await.expect_err("the cluster is not for her");
+    let refused = api.explain(&by(named("eve")), whole).await.expect_err("cluster should be denied");
     assert_eq!(refused.code, ErrorCode::Denied);
-    let refused = api.explain_all(&by(named("eve")), api::Kind::Broker).await.expect_err("nor are brokers");
+    let refused = api.explain_all(&by(named("eve")), api::Kind::Broker).await.expect_err("should be denied");
     assert_eq!(refused.code, ErrorCode::Denied);
     let told = api.explain(&by(named("carol")), topic()).await.unwrap();
     assert!(told.facts.brokers.values().all(|broker| broker.disk.is_some()), "{told:?}");

@@ -47,7 +47,7 @@ async fn a_producer_at_its_limit_waits_and_loses_nothing_while_others_go_on() {
     let (slow, quick) = tokio::join!(write(&slow), write(&quick));
     // 60,000 bytes at 20,000 a second, the first of which was there.
     assert!(slow >= Duration::from_millis(1_900), "{slow:?}");
-    assert!(quick < slow, "one at its limit holds up nobody else: {quick:?} and {slow:?}");
+    assert!(quick < slow, "only one producer should be throttled: {quick:?} vs {slow:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -74,7 +74,7 @@ async fn who_is_over_a_limit_is_told_when_to_come_again() {
     assert!(api.describe_topics(&by(named("carol")), &[]).is_ok());
     let refused = api.describe_topics(&by(named("carol")), &[]).unwrap_err();
     assert!(refused.code == ErrorCode::QuotaExceeded && refused.retry_after_ms > 0, "{refused}");
-    assert!(api.who_am_i(&by(named("carol"))).is_ok(), "what keeps a client in its place is let through");
+    assert!(api.who_am_i(&by(named("carol"))).is_ok(), "session requests are exempt from quotas");
     assert!(api.describe_topics(&by(named("dave")), &[]).is_ok());
 }
 
@@ -91,8 +91,10 @@ async fn an_idle_connection_of_a_deleted_user_stays_and_opens_nothing() {
     for wanted in ["200 OK", "401 Unauthorized"] {
         stream.write_all(request.as_bytes()).await.unwrap();
         let mut heard = vec![0; 4_096];
-        let count =
-            tokio::time::timeout(PATIENCE, stream.read(&mut heard)).await.expect("an answer").unwrap();
+        let count = tokio::time::timeout(PATIENCE, stream.read(&mut heard))
+            .await
+            .expect("should get a response")
+            .unwrap();
         let answer = String::from_utf8_lossy(&heard[..count]);
         assert!(answer.contains(wanted), "{answer}");
         let _ = api.delete_user(&by_broker(), "alice".into()).await;

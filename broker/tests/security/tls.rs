@@ -164,7 +164,10 @@ async fn told(address: SocketAddr) -> usize {
     let mut stream = TcpStream::connect(address).await.unwrap();
     stream.write_all(b"ALTPEER\x01\x01\0\0\0\0\0\0\0").await.unwrap();
     let mut heard = [0; 64];
-    tokio::time::timeout(PATIENCE, stream.read(&mut heard)).await.expect("it is closed").unwrap_or(0)
+    tokio::time::timeout(PATIENCE, stream.read(&mut heard))
+        .await
+        .expect("connection should close")
+        .unwrap_or(0)
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -181,20 +184,16 @@ async fn brokers_and_clients_speak_tls_and_nothing_else() {
         let retry = client::RetryConfig { retries: 1, ..client::RetryConfig::default() };
         ClientConfig { retry, ..config }
     };
-    assert!(who(quick(sdk(&brokers[0]))).await.is_err(), "without TLS");
+    assert!(who(quick(sdk(&brokers[0]))).await.is_err(), "plaintext should be rejected");
     let other = Authority::new();
     assert!(
         who(quick(sdk(&brokers[0]).tls(Tls::trusting(other.1.clone())))).await.is_err(),
-        "a foreign broker"
+        "the client should reject an untrusted broker"
     );
     let (certificate, key) = other.sign("admin", false);
     let foreign = quick(sdk(&brokers[0]).tls(trusting().showing(certificate, key)));
-    assert!(who(foreign).await.is_err(), "a certificate of another authority");
-    assert_eq!(
-        told(brokers[0].node.addresses().peer).await,
-        0,
-        "the peers' port is closed to everybody else"
-    );
+    assert!(who(foreign).await.is_err(), "a client certificate from another CA should be rejected");
+    assert_eq!(told(brokers[0].node.addresses().peer).await, 0, "the peer port should reject plaintext");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -241,6 +240,6 @@ async fn a_users_certificate_makes_no_broker() {
                 }
             }
         );
-        assert_eq!(heard, gets_in, "certificate for brokers: {is_broker}");
+        assert_eq!(heard, gets_in, "broker certificate: {is_broker}");
     }
 }

@@ -88,7 +88,7 @@ async fn awaited(broker: &TestBroker, token: &str) {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     });
-    taken.await.expect("the token is taken");
+    taken.await.expect("token should be accepted");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -100,14 +100,14 @@ async fn tokens_of_the_issuer_are_logins_and_its_new_keys_are_found() {
     let broker = start_with(config).await;
     await_users(&broker).await;
     let token = issuer.token(0, "erin", 300);
-    assert_eq!(status(&broker, &token).await, 503, "nobody knows yet whether it is right");
+    assert_eq!(status(&broker, &token).await, 503, "the JWKS has not been fetched yet");
     issuer.answers.send_replace(true);
     awaited(&broker, &token).await;
-    assert_eq!(status(&broker, &issuer.token(0, "erin", -300)).await, 401, "an old token");
+    assert_eq!(status(&broker, &issuer.token(0, "erin", -300)).await, 401, "expired token");
     issuer.shows_both.store(true, Ordering::Relaxed);
     assert_eq!(
         status(&broker, &issuer.token(1, "erin", 300)).await,
         200,
-        "the request waits for the new key"
+        "the request should wait for the JWKS refresh"
     );
 }

@@ -55,7 +55,7 @@ async fn awaited(api: &Api, is: impl Fn(&Value) -> bool) -> Value {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     });
-    found.await.expect("it is written")
+    found.await.expect("audit entry should be written")
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -147,7 +147,7 @@ async fn logins_and_refusals_are_written_once_and_nobody_writes_by_hand() {
     awaited(api, |entry| entry["outcome"] == "refused" && entry["operation"] != "login").await;
     let entries = trail(api).await;
     let refusals = entries.iter().filter(|entry| entry["outcome"] == "refused").count();
-    assert_eq!(refusals, 2, "the same is written once: {entries:#?}");
+    assert_eq!(refusals, 2, "repeated events should be deduplicated: {entries:#?}");
 
     let everything = vec![
         rule("carol", Right::All, ResourceKind::Topic, "*"),
@@ -166,5 +166,5 @@ async fn logins_and_refusals_are_written_once_and_nobody_writes_by_hand() {
         assert!(api.delete_topic(&by(named(who)), delete).await.is_err());
     }
     let seen = |who: Principal| api.describe_topics(&by(who), &[AUDIT.to_owned()]).unwrap().remove(0).result;
-    assert!(seen(named("carol")).is_err() && seen(named("dave")).is_ok(), "it has to be named");
+    assert!(seen(named("carol")).is_err() && seen(named("dave")).is_ok(), "wildcards must not match");
 }

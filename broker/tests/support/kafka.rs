@@ -41,7 +41,7 @@ pub fn text(text: &str) -> Vec<u8> {
 
 impl Client {
     pub async fn of(broker: &TestBroker) -> Self {
-        Self::at(broker.node.address_of("kafka").expect("the door is open")).await
+        Self::at(broker.node.address_of("kafka").expect("the Kafka listener should be enabled")).await
     }
 
     pub async fn at(address: SocketAddr) -> Self {
@@ -66,12 +66,16 @@ impl Client {
             self.0.read_exact(&mut answer).await.ok()?;
             Some(answer)
         };
-        timeout(PATIENCE, read).await.expect("an answer or an end").map(Bytes::from)
+        timeout(PATIENCE, read)
+            .await
+            .expect("timed out waiting for a response or a disconnect")
+            .map(Bytes::from)
     }
 
     pub async fn ask(&mut self, key: i16, version: i16, body: &[u8]) -> Bytes {
         self.say(&request(key, version, 7, body)).await;
-        let (correlation, answer) = self.hear().await.expect("an answer");
+        let (correlation, answer) =
+            self.hear().await.expect("the broker closed the connection without responding");
         assert_eq!(correlation, 7);
         answer
     }
@@ -79,7 +83,7 @@ impl Client {
     /// Writes bytes to a partition; the error, and the offset.
     pub async fn produce(&mut self, topic: &str, partition: i32, acks: i16, records: &[u8]) -> (i16, i64) {
         self.say(&request(PRODUCE, 3, 7, &produce(topic, partition, acks, records))).await;
-        let (_, mut answer) = self.hear().await.expect("an answer");
+        let (_, mut answer) = self.hear().await.expect("the broker closed the connection without responding");
         answer.advance(4 + 2 + topic.len() + 4 + 4);
         (answer.get_i16(), answer.get_i64())
     }

@@ -1,6 +1,6 @@
 //! One broker in the test's own process, on loopback with ports of its own, reached through real sockets.
 
-#![allow(dead_code, reason = "each test file uses its own part of this one")]
+#![allow(dead_code, reason = "each test binary uses only some of these helpers")]
 
 pub mod kafka;
 pub mod rest;
@@ -60,7 +60,7 @@ pub async fn start_at(
 /// Starts a broker in memory behind these doors.
 pub async fn start_behind(doors: Vec<Door>, config: BrokerConfig) -> TestBroker {
     let disk = Arc::new(disk::faulty::FaultyDisk::quiet());
-    start_all(doors, config, disk, Clock::system()).await.expect("the broker starts")
+    start_all(doors, config, disk, Clock::system()).await.expect("failed to start the broker")
 }
 
 async fn start_all(
@@ -83,7 +83,9 @@ async fn start_all(
         probe: engine::runtime::Probe::default(),
     };
     let node = Node::start_with(doors, config, seams).await?;
-    tokio::time::timeout(PATIENCE, node.ready()).await.expect("the broker gets ready");
+    tokio::time::timeout(PATIENCE, node.ready())
+        .await
+        .expect("timed out waiting for the broker to become ready");
     Ok(TestBroker { node, disk, fatal })
 }
 
@@ -94,7 +96,7 @@ pub async fn start() -> TestBroker {
 
 /// Starts a broker in memory with these settings.
 pub async fn start_with(config: BrokerConfig) -> TestBroker {
-    start_on(config, Arc::new(disk::faulty::FaultyDisk::quiet())).await.expect("the broker starts")
+    start_on(config, Arc::new(disk::faulty::FaultyDisk::quiet())).await.expect("failed to start the broker")
 }
 
 impl TestBroker {
@@ -126,7 +128,8 @@ impl TestBroker {
             wait_ms: 10_000,
             ..Default::default()
         };
-        let created = self.admin().await.create_topic(request).await.expect("the topic").into_inner();
+        let created =
+            self.admin().await.create_topic(request).await.expect("failed to create the topic").into_inner();
         assert!(created.ready_ms > 0, "{:?}", created.warnings);
     }
 
@@ -138,7 +141,7 @@ impl TestBroker {
         let _ = stream.shutdown().await;
         let mut answer = Vec::new();
         let read = tokio::time::timeout(PATIENCE, stream.read_to_end(&mut answer)).await;
-        let _ = read.expect("the broker closes the connection");
+        let _ = read.expect("timed out waiting for the broker to close the connection");
         answer
     }
 
@@ -151,7 +154,7 @@ impl TestBroker {
 
     /// Stops it cleanly.
     pub async fn stop(self) {
-        assert!(self.node.shutdown(PATIENCE).await, "the broker stops by itself");
+        assert!(self.node.shutdown(PATIENCE).await, "the broker should shut down gracefully");
         assert_eq!(self.fatal.reason(), None);
     }
 }

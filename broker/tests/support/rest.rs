@@ -22,7 +22,7 @@ pub async fn cluster(count: u32) -> Vec<TestBroker> {
         config.push.allow = vec!["127.0.0.1/32".to_owned(), "localhost".to_owned()];
         start_on(config, Arc::new(disk::faulty::FaultyDisk::quiet()))
     });
-    join_all(started).await.into_iter().map(|broker| broker.expect("the broker starts")).collect()
+    join_all(started).await.into_iter().map(|broker| broker.expect("failed to start the broker")).collect()
 }
 
 pub fn http(broker: &TestBroker) -> SocketAddr {
@@ -37,8 +37,11 @@ pub async fn call(address: SocketAddr, line: &str, headers: &str, body: &str) ->
         format!("{line} HTTP/1.0\r\nhost: {address}\r\n{headers}content-length: {length}\r\n\r\n{body}");
     stream.write_all(request.as_bytes()).await.unwrap();
     let mut answer = String::new();
-    tokio::time::timeout(PATIENCE, stream.read_to_string(&mut answer)).await.expect("an answer").unwrap();
-    let (head, body) = answer.split_once("\r\n\r\n").expect("a head");
+    tokio::time::timeout(PATIENCE, stream.read_to_string(&mut answer))
+        .await
+        .expect("timed out waiting for the response")
+        .unwrap();
+    let (head, body) = answer.split_once("\r\n\r\n").expect("the response should have a complete head");
     (head.split(' ').nth(1).unwrap().parse().unwrap(), head.to_owned(), body.to_owned())
 }
 

@@ -9,22 +9,24 @@ use wire::record::{Compression, RecordBatchBuilder, set_transaction};
 /// Opens a transaction under a new transactional id and writes one record to partition 0 of the topic.
 pub async fn open_transaction(api: &Api, context: &RequestContext, id: &str, topic: &str) -> Identity {
     let request = BeginProducerRequest { id: id.to_owned(), known: None, timeout_ms: 600_000 };
-    let by = api.begin_producer(context, request).await.expect("begins");
+    let by = api.begin_producer(context, request).await.expect("failed to initialize the producer");
     let of = TopicPartition { topic: topic.to_owned(), partition: PartitionIndex(0) };
-    api.join_transaction(context, (id.to_owned(), by), vec![of.clone()]).await.expect("joins");
+    api.join_transaction(context, (id.to_owned(), by), vec![of.clone()])
+        .await
+        .expect("failed to add the partition to the transaction");
     let mut builder = RecordBatchBuilder::new(Compression::None);
     builder.push(api.now_ms(), None, Some(id.as_bytes()), &[]);
-    let mut batch = Vec::from(builder.build().expect("a batch"));
+    let mut batch = Vec::from(builder.build().expect("failed to build the batch"));
     set_transaction(&mut batch, by.id, by.epoch, 0);
     let payload = ProducePayload::Batches(batch.into());
     let items = vec![ProduceItem { topic: of.topic, partition: Some(of.partition), payload }];
     let request = ProduceRequest { acks: Acks::All, items, idempotency_key: None };
     api.produce(context, request)
         .await
-        .expect("admitted")
+        .expect("the produce request was rejected")
         .pop()
-        .expect("one result")
+        .expect("the response should have one result")
         .result
-        .expect("written");
+        .expect("failed to write the record");
     by
 }

@@ -18,19 +18,19 @@ kind! {
         leaders "LEADERS" Number, replicas "REPLICAS" Number, metadata_role "METADATA", version "VERSION" + wide,
         incarnation "INCARNATION" + wide
     ] row(broker: &pb::BrokerInfo)
-    id: "number", "node.id of the broker" = broker.id;
-    state: "string", "alive, draining, or fenced: the others do not hear it, and it leads nothing"
+    id: "number", "broker ID (node.id)" = broker.id;
+    state: "string", "alive, draining, or fenced (unreachable from the other brokers; leads no partitions)"
         = broker_state(broker);
-    grpc_address: "string", "where clients reach it" = broker.grpc_address;
-    http_address: "string", "where health and metrics are" = broker.http_address;
-    rack: "string", "as configured; may be empty" = broker.rack;
-    leaders: "number", "partitions that it leads" = broker.leaders;
-    replicas: "number", "partitions that it holds" = broker.replicas;
-    metadata_role: "string", "voter (votes on topics and brokers), learner (has a copy) or none" = broker.metadata_role;
-    version: "string", "of its program" = broker.version;
-    incarnation: "string", "identity of its data directory" = broker.incarnation;
-    leads: "array of string", "describe only: partitions that it leads";
-    follows: "array of string", "describe only: partitions that it follows";
+    grpc_address: "string", "gRPC address for clients" = broker.grpc_address;
+    http_address: "string", "HTTP address for health checks and metrics" = broker.http_address;
+    rack: "string", "configured rack; may be empty" = broker.rack;
+    leaders: "number", "number of partitions that the broker leads" = broker.leaders;
+    replicas: "number", "number of replicas that the broker hosts" = broker.replicas;
+    metadata_role: "string", "role in the metadata Raft group: voter, learner (non-voting replica) or none" = broker.metadata_role;
+    version: "string", "version of the broker binary" = broker.version;
+    incarnation: "string", "unique ID of the broker's data directory" = broker.incarnation;
+    leads: "array of string", "describe only: partitions that the broker leads";
+    follows: "array of string", "describe only: partitions for which the broker is a follower";
 }
 
 pub(crate) async fn run(context: &Context, command: Broker) -> Result<(), Failure> {
@@ -44,8 +44,8 @@ pub(crate) async fn run(context: &Context, command: Broker) -> Result<(), Failur
         Broker::Undrain { id, dry_run } => undrain(context, id, dry_run).await,
         Broker::Remove { id, yes, manner } => {
             if !manner.dry_run {
-                let question = format!("take broker {id} out of the cluster for good");
-                terminal::confirm(&question, yes, "--dry-run shows what would move")?;
+                let question = format!("permanently remove broker {id} from the cluster");
+                terminal::confirm(&question, yes, "use --dry-run to preview the reassignments")?;
             }
             job::start(context, Order::RemoveBroker(id), manner).await
         }
@@ -57,9 +57,9 @@ async fn undrain(context: &Context, id: u32, dry_run: bool) -> Result<(), Failur
     let request = context.call("Admin/UndrainBroker", pb::UndrainBrokerRequest { id, dry_run });
     admin.undrain_broker(request).await?;
     if dry_run {
-        terminal::note(&format!("broker {id} would be in service again"));
+        terminal::note(&format!("broker {id} would return to service"));
     } else {
-        terminal::note("it takes its share again; see how far it is with altair-cli job list");
+        terminal::note("replicas are moving back to the broker; check progress with altair-cli job list");
     }
     describe(context, id).await
 }
@@ -79,7 +79,7 @@ async fn describe(context: &Context, id: u32) -> Result<(), Failure> {
     let answer = admin.describe_broker(request).await?;
     let broker = answer
         .broker
-        .ok_or_else(|| Failure::new(ErrorCode::UnknownBroker, format!("there is no broker {id}")))?;
+        .ok_or_else(|| Failure::new(ErrorCode::UnknownBroker, format!("broker {id} does not exist")))?;
     let mut row = row(&broker);
     row.add("leads", partitions_json(&answer.leads));
     row.add("follows", partitions_json(&answer.follows));

@@ -25,25 +25,25 @@ pub(super) use ask::ask;
 
 kind! {
     pub(super) CLUSTER = "clusters" [cluster_id "CLUSTER"] row(status: &pb::ClusterStatusResponse)
-    cluster_id: "string", "unique id of the cluster" = status.cluster_id;
-    cluster_name: "string", "as configured" = status.cluster_name;
+    cluster_id: "string", "unique cluster ID" = status.cluster_id;
+    cluster_name: "string", "configured cluster name" = status.cluster_name;
     verdict: "string", "healthy, degraded or unhealthy" = status.verdict;
-    reasons: "array of string", "why it is not healthy" = status.reasons;
-    controller_id: "number or null", "broker that leads the metadata group" = status.controller_id;
-    metadata_version: "number", "grows with every change of the metadata" = status.metadata_version;
-    topics: "number", "how many there are" = status.topics;
-    partitions: "number", "how many there are" = status.partitions;
-    leaderless: "array of string", "partitions whose leader is missing or does not answer; they accept no records"
+    reasons: "array of string", "reasons why the cluster is not healthy" = status.reasons;
+    controller_id: "number or null", "ID of the controller (the leader of the metadata Raft group)" = status.controller_id;
+    metadata_version: "number", "incremented on every metadata change" = status.metadata_version;
+    topics: "number", "number of topics" = status.topics;
+    partitions: "number", "number of partitions" = status.partitions;
+    leaderless: "array of string", "partitions whose leader is missing or unresponsive; they reject writes"
         = partitions_json(&status.leaderless);
     without_majority: "array of string",
-        "partitions whose leader cannot reach a majority of the replicas; they accept no records"
+        "partitions whose leader cannot reach a majority of the replicas; they reject writes"
         = partitions_json(&status.without_majority);
-    under_replicated: "array of string", "partitions with a replica that is missing or behind"
+    under_replicated: "array of string", "partitions with a missing or lagging replica"
         = partitions_json(&status.under_replicated);
-    brokers: "array of object", "as in broker list"
+    brokers: "array of object", "brokers, with the same fields as in broker list"
         = status.brokers.iter().map(|broker| broker_row(broker).json).collect::<Value>();
-    feature_level: "number", "version of the features that the cluster uses" = status.feature_level;
-    stale_ms: "number or null", "age of this answer, if no majority of brokers could confirm it" = status.stale_ms;
+    feature_level: "number", "active feature level of the cluster" = status.feature_level;
+    stale_ms: "number or null", "age of the metadata in milliseconds, if no quorum could confirm that it is current" = status.stale_ms;
 }
 
 /// The verdict on a cluster in which all is well.
@@ -92,14 +92,18 @@ fn described(status: &pb::ClusterStatusResponse) -> String {
     );
     // Writing to a String cannot fail.
     if !status.secured {
-        let _ = write!(text, "\n  open: whoever reaches a port may do everything");
+        let _ =
+            write!(text, "\n  authentication is disabled: any client that can reach a port has full access");
     }
     for reason in &status.reasons {
         let _ = write!(text, "\n  {reason}");
     }
     if status.feature_level_known > status.feature_level {
         let command = crate::terminal::with_connection_flags("altair-cli cluster upgrade status");
-        let _ = write!(text, "\nevery broker runs a newer version: `{command}` shows what finalizing brings");
+        let _ = write!(
+            text,
+            "\nall brokers run a newer version: `{command}` shows the features that finalizing enables"
+        );
     }
     for (what, list) in [
         ("without leader", &status.leaderless),
@@ -120,7 +124,7 @@ fn expecting(brokers: usize, mut status: pb::ClusterStatusResponse) -> pb::Clust
     let is_there = |broker: &&pb::BrokerInfo| broker.state() != pb::BrokerState::Fenced;
     let there = status.brokers.iter().filter(is_there).count();
     if there < brokers {
-        status.reasons.push(format!("{there} of {brokers} brokers are there"));
+        status.reasons.push(format!("only {there} of {brokers} brokers are available"));
         if status.verdict == HEALTHY {
             "degraded".clone_into(&mut status.verdict);
         }
@@ -172,7 +176,7 @@ async fn wait_for_health(context: &Context, brokers: usize) -> Result<(), Failur
             if let Some(status) = last {
                 return show_health(context, &status);
             }
-            terminal::note(&format!("no answer from {} in time", context.addresses()));
+            terminal::note(&format!("timed out waiting for a response from {}", context.addresses()));
             return Err(Failure::Told(UNHEALTHY));
         }
         tokio::time::sleep(HEALTH_PAUSE).await;
@@ -199,7 +203,7 @@ mod tests {
         let few = expecting(3, status.clone());
         assert_eq!(
             (few.verdict.as_str(), few.reasons),
-            ("degraded", vec!["2 of 3 brokers are there".to_owned()])
+            ("degraded", vec!["only 2 of 3 brokers are available".to_owned()])
         );
         let lost = pb::ClusterStatusResponse { verdict: "unhealthy".to_owned(), ..status };
         assert_eq!(expecting(3, lost).verdict, "unhealthy");

@@ -26,31 +26,31 @@ use crate::terminal;
 
 kind! {
     RECORDS = "records" []
-    topic: "string", "where it was read";
-    partition: "number", "where it was read";
-    partitions: "number", "number of partitions of the topic; missing if it is not known";
-    offset: "number", "its place in the partition";
-    timestamp: "string", "its time, RFC 3339";
-    timestamp_ms: "number", "the same in ms since the Unix epoch";
-    key: "string or null", "if it is text";
-    key_base64: "string", "instead of key, if the key is not text";
-    value: "string or null", "if it is text";
-    value_base64: "string", "instead of value, if the value is not text";
-    headers: "array of object", "key, and value or value_base64";
+    topic: "string", "topic of the record";
+    partition: "number", "partition of the record";
+    partitions: "number", "partition count of the topic; omitted if unknown";
+    offset: "number", "offset of the record in the partition";
+    timestamp: "string", "record timestamp in RFC 3339 format";
+    timestamp_ms: "number", "record timestamp in milliseconds since the Unix epoch";
+    key: "string or null", "record key, if it is valid UTF-8";
+    key_base64: "string", "base64-encoded key; replaces key if the key is not valid UTF-8";
+    value: "string or null", "record value, if it is valid UTF-8";
+    value_base64: "string", "base64-encoded value; replaces value if the value is not valid UTF-8";
+    headers: "array of object", "record headers, each with key and either value or value_base64";
 }
 
 pub(crate) async fn run(context: &Context, args: &Consume) -> Result<(), Failure> {
     context.out.explained(&RECORDS)?;
     if args.from.is_some_and(|range| range.to.is_some()) && (args.to.is_some() || args.follow) {
         return Err(Failure::usage(
-            "--from already says where to stop",
-            "omit --to and --follow, or give --from a single place",
+            "--from already specifies an end position",
+            "omit --to and --follow, or pass a single position to --from",
         ));
     }
     if let (Some(Range { from: Some(from), .. }), Some(to)) = (args.from, args.to)
         && from.is_behind(to)
     {
-        return Err(Failure::usage("--to is a place before --from", "swap them"));
+        return Err(Failure::usage("--to is before --from", "swap the two positions"));
     }
     if let Some(group) = &args.group {
         return group::run(context, args, group).await;
@@ -122,7 +122,9 @@ impl Reader<'_> {
             let records = match self.consumer.poll(POLL).await {
                 Err(error) if error.code() == ErrorCode::UnknownTopic => {
                     let topic = &self.args.topic;
-                    terminal::note(&format!("topic {topic:?} was deleted: waiting until it is there again"));
+                    terminal::note(&format!(
+                        "topic {topic:?} was deleted: waiting for it to be restored or recreated"
+                    ));
                     self.wait_for_topic().await?;
                     continue;
                 }
@@ -209,9 +211,9 @@ impl Reader<'_> {
         let records = self.consumer.poll(self.context.timeout().min(POLL)).await?;
         if self.is_recreated.load(Ordering::Relaxed) {
             let message =
-                format!("topic {:?} was deleted and created again while it was read", self.args.topic);
+                format!("topic {:?} was deleted and recreated while it was being read", self.args.topic);
             let error = ApiError::new(ErrorCode::Conflict, message);
-            return Err(Failure::Api(error.hint("run it again to read the new topic")));
+            return Err(Failure::Api(error.hint("run the command again to read the new topic")));
         }
         self.printer.learn(&records).await;
         for record in &records {
@@ -239,10 +241,11 @@ impl Reader<'_> {
         let waiting: Vec<String> = open
             .map(|(partition, span)| format!("{}/{partition} at {}", self.args.topic, span.next))
             .collect();
-        let message = format!("no record came for {}", humantime::format_duration(self.context.timeout()));
+        let message =
+            format!("no records received for {}", humantime::format_duration(self.context.timeout()));
         let error = ApiError::new(ErrorCode::Timeout, message);
         Failure::Api(error.reason(format!("still to read: {}", waiting.join(", "))).hint(format!(
-            "wait longer with --timeout, or see whether a leader is missing: altair-cli topic describe {}",
+            "increase --timeout, or check for partitions without a leader: altair-cli topic describe {}",
             self.args.topic
         )))
     }

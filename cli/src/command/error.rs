@@ -12,18 +12,18 @@ kind! {
         kafka_number "KAFKA" Number + wide, exit_code "EXIT" Number + wide, retriable "RETRIABLE",
         definite "DEFINITE", title "MEANING"
     ] shown(code: ErrorCode)
-    code: "string", "stable code, the same everywhere" = code.code();
-    name: "string", "its name" = code.name();
-    title: "string", "what happened" = code.title();
-    cause: "string", "why it happens" = code.cause();
-    next_step: "string", "what to do" = code.next_step();
-    command: "string or null", "the command that helps; <topic> and <group> stand for names" = code.command();
-    grpc_code: "number", "gRPC status" = code.grpc_code();
-    http_status: "number", "HTTP status" = code.http_status();
-    kafka_number: "number", "error number of the Kafka protocol" = code.kafka_number();
+    code: "string", "stable error code, identical across all protocols" = code.code();
+    name: "string", "error name" = code.name();
+    title: "string", "short description of the error" = code.title();
+    cause: "string", "typical cause" = code.cause();
+    next_step: "string", "suggested fix" = code.next_step();
+    command: "string or null", "suggested command; <topic> and <group> are placeholders" = code.command();
+    grpc_code: "number", "gRPC status code" = code.grpc_code();
+    http_status: "number", "HTTP status code" = code.http_status();
+    kafka_number: "number", "Kafka protocol error code" = code.kafka_number();
     exit_code: "number", "exit code of altair-cli" = exit_code(code);
-    retriable: "boolean", "the same request may succeed later or elsewhere" = code.retriable();
-    definite: "boolean", "the request certainly had no effect" = code.definite();
+    retriable: "boolean", "true if the same request may succeed later or on another broker" = code.retriable();
+    definite: "boolean", "true if the request is guaranteed to have had no effect" = code.definite();
 }
 
 pub(crate) fn run(context: &Context, code: Option<&str>) -> Result<(), Failure> {
@@ -32,14 +32,15 @@ pub(crate) fn run(context: &Context, code: Option<&str>) -> Result<(), Failure> 
         return context.out.show(View::list(&ERRORS, ErrorCode::ALL.iter().map(|row| shown(*row)).collect()));
     };
     let found = ErrorCode::from_code(code).or_else(|| ErrorCode::from_name(code)).ok_or_else(|| {
-        Failure::usage(format!("there is no error {code:?}"), "to list all errors: altair-cli error")
+        Failure::usage(format!("unknown error code {code:?}"), "to list all errors: altair-cli error")
     })?;
     context.out.show(View::one(&ERRORS, shown(found)).detail(explained(found)))
 }
 
 fn explained(code: ErrorCode) -> String {
-    let retriable = if code.retriable() { "a retry may help" } else { "a retry does not help" };
-    let definite = if code.definite() { "it certainly had no effect" } else { "it may have had an effect" };
+    let retriable = if code.retriable() { "a retry may succeed" } else { "a retry will not help" };
+    let definite =
+        if code.definite() { "the request had no effect" } else { "the request may have taken effect" };
     format!(
         "{code} {}: {}\n\n{}\n\n{retriable}; {definite}\ngRPC status {}, HTTP {}, Kafka {}, exit code {}",
         code.name(),

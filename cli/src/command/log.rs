@@ -31,36 +31,36 @@ kind! {
         batches "BATCHES" Number, records "RECORDS" Number, "NOTE"
     ]
     kind: "string", "identity, wal, frame, checkpoint, mark, metadata, segment, batch, state or quarantine";
-    path: "string", "within the data directory";
-    bytes: "number", "length of the file or batch";
+    path: "string", "path relative to the data directory";
+    bytes: "number", "size of the file or batch in bytes";
     identity: "object", "identity: broker_id, cluster_id, incarnation, metadata_replica, format";
-    sequence: "number", "number in the name of a WAL file, checkpoint or state";
-    raft_group: "number", "segment, state, batch, mark, frame: the group it belongs to";
-    replica: "number", "segment, state, batch, mark: the replica it belongs to";
-    first_offset: "number", "segment, batch: its first offset; mark: of the active segment";
-    next_offset: "number", "segment, batch, mark: offset after its last record";
-    batches: "number", "segment: how many it holds";
-    records: "number", "segment, batch: how many it holds";
-    sealed: "boolean", "segment: nothing is added to it any more";
+    sequence: "number", "sequence number in the name of a WAL, checkpoint or state file";
+    raft_group: "number", "segment, state, batch, mark, frame: Raft group ID";
+    replica: "number", "segment, state, batch, mark: replica ID";
+    first_offset: "number", "segment, batch: first offset; mark: first offset of the active segment";
+    next_offset: "number", "segment, batch, mark: offset after the last record";
+    batches: "number", "segment: number of batches";
+    records: "number", "segment, batch: number of records";
+    sealed: "boolean", "segment: true if it is closed for appends";
     leader_epoch: "number", "batch: leader epoch in which it was written";
-    compression: "string", "batch: of its records";
-    producer_id: "number", "batch: of an idempotent producer, or -1";
-    max_timestamp: "string", "segment, batch: latest timestamp of its records";
-    position: "number", "batch, frame: byte in its file";
-    first_lsn: "number or null", "wal: of its first frame; null if its header is damaged";
-    next_lsn: "number", "wal: number after that of its last whole frame";
-    frames: "number", "wal: whole frames in it";
-    entries: "number", "wal: of these, Raft entries";
-    direct: "boolean", "wal: written by direct I/O";
+    compression: "string", "batch: compression codec";
+    producer_id: "number", "batch: ID of the idempotent producer, or -1";
+    max_timestamp: "string", "segment, batch: largest record timestamp";
+    position: "number", "batch, frame: byte position in the file";
+    first_lsn: "number or null", "wal: log sequence number (LSN) of the first frame; null if the file header is corrupt";
+    next_lsn: "number", "wal: LSN after the last complete frame";
+    frames: "number", "wal: number of complete frames";
+    entries: "number", "wal: number of frames that are Raft entries";
+    direct: "boolean", "wal: true if written with direct I/O";
     lsn: "number or null",
-        "frame: its number; checkpoint: number of the last frame that it covers, null if it is damaged";
-    content: "string", "frame: its meaning in words";
-    floor_file: "number", "checkpoint: oldest WAL file that it needs";
-    groups: "number", "checkpoint: groups in it";
+        "frame: its LSN; checkpoint: LSN of the last frame that it covers, null if it is corrupt";
+    content: "string", "frame: human-readable description";
+    floor_file: "number", "checkpoint: oldest WAL file still required";
+    groups: "number", "checkpoint: number of Raft groups";
     applied_term: "number", "mark: term of the last entry in the replica's fsynced files";
-    applied_index: "number", "mark: index of it";
-    synced_bytes: "number", "mark: bytes of the active segment that are fsynced";
-    damage: "string", "segment: what is wrong, and at which byte; everything before it is whole";
+    applied_index: "number", "mark: index of the last entry in the replica's fsynced files";
+    synced_bytes: "number", "mark: number of fsynced bytes in the active segment";
+    damage: "string", "segment: description and byte position of the corruption; all earlier data is intact";
 }
 
 pub(crate) fn run(context: &Context, command: Log) -> Result<(), Failure> {
@@ -82,11 +82,11 @@ pub(crate) fn run(context: &Context, command: Log) -> Result<(), Failure> {
 fn lock(disk: &OsDisk, root: &Path) -> Result<Option<Box<dyn DiskLock>>, Failure> {
     let shown = root.display();
     if !disk.exists(&layout::meta_properties(root)) {
-        let message = format!("{shown} is not the data directory of a broker");
+        let message = format!("{shown} is not a broker data directory");
         return Err(Failure::Api(
             ApiError::new(ErrorCode::InvalidDataDirectory, message)
-                .reason("it has no file meta.properties")
-                .hint("give the broker's storage.data_dir"),
+                .reason("meta.properties is missing")
+                .hint("pass the directory that is configured as the broker's storage.data_dir"),
         ));
     }
     // A directory that was copied may lack the file; it is not made here.
@@ -97,8 +97,8 @@ fn lock(disk: &OsDisk, root: &Path) -> Result<Option<Box<dyn DiskLock>>, Failure
     match disk.lock(&path) {
         Ok(lock) => Ok(Some(lock)),
         Err(DiskError::Locked { .. }) => Err(Failure::Api(
-            ApiError::new(ErrorCode::DirectoryLocked, format!("a broker is using {shown}"))
-                .reason("its files change while they are read")
+            ApiError::new(ErrorCode::DirectoryLocked, format!("{shown} is in use by a running broker"))
+                .reason("the files would change during the dump")
                 .hint("stop the broker, or copy the directory and dump the copy"),
         )),
         Err(error) => Err(local(&error)),
@@ -181,7 +181,7 @@ impl Dump<'_> {
     ) -> Result<(), Failure> {
         for entry in self.list(dir)? {
             let found = number(&entry.name);
-            let note = if found.is_some() { "" } else { "not in use yet, or left over" };
+            let note = if found.is_some() { "" } else { "incomplete or leftover file" };
             let mut json = json!({ "bytes": entry.len });
             if let Some(sequence) = found {
                 json["sequence"] = json!(sequence);
@@ -335,7 +335,7 @@ mod tests {
         );
         assert!(rows[1].get("damage").is_none());
         assert_eq!((&rows[2]["next_offset"], &rows[2]["batches"]), (&json!(11), &json!(1)));
-        assert!(rows[2]["damage"].as_str().unwrap().contains("cut short"));
+        assert!(rows[2]["damage"].as_str().unwrap().contains("truncated"));
         assert_eq!((&rows[3]["kind"], &rows[3]["sequence"]), (&json!("state"), &json!(40)));
         let keys = rows.iter().filter_map(Value::as_object).flat_map(serde_json::Map::keys);
         assert!(keys.into_iter().all(|key| FILES.fields.iter().any(|(name, ..)| name == key)));
@@ -396,7 +396,7 @@ mod tests {
         let disk = OsDisk::new();
         let refused = |root: &Path| match lock(&disk, root) {
             Err(Failure::Api(error)) => error.code,
-            _ => panic!("must be refused"),
+            _ => panic!("expected the lock to be rejected"),
         };
         let held = disk.lock(&layout::lock_file(dir.path())).unwrap();
         assert_eq!(refused(dir.path()), ErrorCode::DirectoryLocked);

@@ -24,46 +24,48 @@ kind! {
         "SEGMENTS" Number + wide = optional(leader.map(|status| status.segments)), raft_group "GROUP" Number + wide,
         "COMMITTED" Number + wide = optional(leader.map(|status| status.committed_index)),
         "APPLIED" Number + wide = optional(leader.map(|status| status.applied_index)),
-        "TROUBLE" + wide = trouble(replicas)
+        "ERRORS" + wide = trouble(replicas)
     ]
     row(topic: &str, partition: &pb::PartitionInfo, leader: Option<&pb::ReplicaStatus>, replicas: &[pb::ReplicaStatus])
-    topic: "string", "its topic" = topic;
-    partition: "number", "its number in the topic" = partition.partition;
-    leader: "number or null", "id of the leading broker" = partition.leader;
-    leader_epoch: "number", "grows with every new leader" = partition.leader_epoch;
-    preferred_leader: "number", "broker that leads it when all brokers are healthy" = partition.preferred_leader;
-    replicas: "array of number", "brokers with a replica of it" = partition.replicas;
-    isr: "array of number", "those of them that are in sync" = partition.isr;
-    raft_group: "number", "id of its Raft group" = partition.raft_group;
-    log_start_offset: "number or null", "offset of the first record that still exists"
+    topic: "string", "topic name" = topic;
+    partition: "number", "partition number" = partition.partition;
+    leader: "number or null", "broker ID of the leader" = partition.leader;
+    leader_epoch: "number", "incremented on every leader change" = partition.leader_epoch;
+    preferred_leader: "number", "broker that leads the partition when all brokers are healthy" = partition.preferred_leader;
+    replicas: "array of number", "brokers that host a replica" = partition.replicas;
+    isr: "array of number", "brokers whose replica is in sync (ISR)" = partition.isr;
+    raft_group: "number", "ID of the partition's Raft group" = partition.raft_group;
+    log_start_offset: "number or null", "offset of the oldest retained record"
         = leader.map(|s| s.log_start_offset);
     high_watermark: "number or null", "offset after the last committed record" = leader.map(|s| s.high_watermark);
-    size_bytes: "number or null", "bytes on the leader's disk" = leader.map(|s| s.size_bytes);
+    size_bytes: "number or null", "size on the leader's disk in bytes" = leader.map(|s| s.size_bytes);
     replica_status: "array of object",
-        "of each replica that answered: broker_id, replica_id, role, term, last_log_index, committed_index, applied_index, purged_index, log_start_offset, high_watermark, size_bytes, segments, error"
+        "status of each replica that responded: broker_id, replica_id, role, term, last_log_index, \
+             committed_index, applied_index, purged_index, log_start_offset, high_watermark, size_bytes, \
+             segments, error"
         = replicas.iter().map(replica_json).collect::<Vec<Value>>();
-    transferred: "boolean", "after transfer-leader";
+    transferred: "boolean", "transfer-leader only: true if leadership was transferred";
 }
 
 kind! {
     RECOVERIES = "recoveries" [
-        partition "PARTITION" Place, survivor "GOES ON AT" Number, given_up "GIVEN UP", end_offset "END" Number,
+        partition "PARTITION" Place, survivor "SURVIVOR" Number, given_up "FENCED", end_offset "END" Number,
         "MISSING" = missing(answer)
     ] recovery_row(topic: &str, index: u32, answer: &pb::RecoverPartitionResponse, dry_run: bool)
-    topic: "string", "its topic" = topic;
-    partition: "number", "its number in the topic" = index;
-    survivor: "number", "id of the broker whose replica goes on" = answer.survivor;
-    given_up: "array of number", "ids of the brokers whose replicas are given up" = answer.given_up;
+    topic: "string", "topic name" = topic;
+    partition: "number", "partition number" = index;
+    survivor: "number", "ID of the broker that hosts the surviving replica" = answer.survivor;
+    given_up: "array of number", "IDs of the brokers whose replicas are permanently fenced" = answer.given_up;
     end_offset: "number", "offset after the last record that the survivor knows to be committed" = answer.end_offset;
-    entries_behind: "number", "entries of its log after that; their records are kept, too" = answer.entries_behind;
+    entries_behind: "number", "number of entries in the survivor's log after end_offset; their records are also kept" = answer.entries_behind;
     missing: "string",
         "acknowledged records that may be missing: nothing, recent, entries (at least missing_entries) or unknown"
         = answer.missing;
-    missing_entries: "number", "entries that the survivor is known to lack, each with one record or more"
+    missing_entries: "number", "number of log entries that the survivor is known to be missing; each has at least one record"
         = answer.missing_entries;
-    recent_ms: "number", "with recent: only records of this last time before the leader was lost" = answer.recent_ms;
-    leader_epoch: "number or null", "epoch in which the survivor leads" = answer.leader_epoch;
-    dry_run: "boolean", "nothing was changed" = dry_run;
+    recent_ms: "number", "if missing is recent: only records from this many milliseconds before the leader failed can be lost" = answer.recent_ms;
+    leader_epoch: "number or null", "leader epoch in which the survivor became leader" = answer.leader_epoch;
+    dry_run: "boolean", "true if this was a dry run and nothing was changed" = dry_run;
 }
 
 pub(crate) async fn run(context: &Context, command: Partition) -> Result<(), Failure> {
@@ -99,7 +101,7 @@ pub(super) async fn rows(context: &Context, topic: Option<&str>) -> Result<Vec<R
     let request = context.call("Admin/DescribeTopics", pb::DescribeTopicsRequest { names });
     let topics = admin.describe_topics(request).await?.topics;
     if let (Some(name), true) = (topic, topics.is_empty()) {
-        return Err(Failure::new(ErrorCode::UnknownTopic, format!("there is no topic {name:?}")));
+        return Err(Failure::new(ErrorCode::UnknownTopic, format!("topic {name:?} does not exist")));
     }
     let request =
         pb::DescribePartitionsRequest { topic: topic.unwrap_or_default().to_owned(), ..Default::default() };
@@ -153,7 +155,10 @@ async fn transfer(context: &Context, partition: &str, to: Option<u32>) -> Result
         admin.transfer_leader(context.call("Admin/TransferLeader", request)).await.map_err(|error| {
             // Brokers of earlier versions answer as to a client that reads, for which another try elsewhere helps.
             if error.code() == ErrorCode::NotReplica {
-                Failure::usage(error.into_api().message, "choose a broker that has one")
+                Failure::usage(
+                    error.into_api().message,
+                    "choose a broker that hosts a replica of the partition",
+                )
             } else {
                 error.into()
             }
@@ -170,8 +175,9 @@ async fn transfer(context: &Context, partition: &str, to: Option<u32>) -> Result
 /// What the lost brokers alone acknowledged is gone, which somebody has to want.
 pub(super) fn loss_not_accepted() -> Failure {
     Failure::usage(
-        "the lost brokers may have acknowledged what no other has, and would be given up for good",
-        "see what may be missing with --dry-run, then say --unsafe",
+        "recovery can lose acknowledged data that only the lost brokers stored, and fences them \
+             permanently",
+        "run with --dry-run to see what may be lost, then with --unsafe to proceed",
     )
 }
 
@@ -263,9 +269,9 @@ async fn recover(
         }
     }
     let next = match (dry_run, recoveries.as_slice()) {
-        (_, []) => "no partition needs it: each has a majority of its replicas".to_owned(),
+        (_, []) => "nothing to recover: every partition has a majority of its replicas".to_owned(),
         (true, [(name, _)]) => format!("next: altair-cli partition recover {name} --unsafe"),
-        (true, _) => "next: the same with --unsafe".to_owned(),
+        (true, _) => "next: run the same command with --unsafe".to_owned(),
         (false, _) => "next: altair-cli partition list".to_owned(),
     };
     if recoveries.len() == 1 {
@@ -282,33 +288,39 @@ async fn recover(
 fn recovery(topic: &str, index: u32, answer: &pb::RecoverPartitionResponse, dry_run: bool) -> (Row, String) {
     let partition = format!("{topic}/{index}");
     let mut text = match (dry_run, answer.leader_epoch) {
-        (true, _) => format!("{partition} would go on at broker {} alone", answer.survivor),
+        (true, _) => format!("{partition} would be recovered from broker {} alone", answer.survivor),
         (false, Some(epoch)) => {
-            format!("{partition} goes on at broker {}, which leads it in epoch {epoch}", answer.survivor)
+            format!(
+                "{partition} was recovered from broker {}, which is the leader in epoch {epoch}",
+                answer.survivor
+            )
         }
         (false, None) => {
-            format!("{partition} goes on at broker {}, which will lead it soon", answer.survivor)
+            format!(
+                "{partition} was recovered from broker {}, which will become the leader shortly",
+                answer.survivor
+            )
         }
     };
     text += &format!("\n  records: up to offset {}", answer.end_offset);
     if answer.entries_behind > 0 {
-        text += &format!(", and those of {}", counted(answer.entries_behind, "later write"));
+        text += &format!(", plus the records of {}", counted(answer.entries_behind, "later write"));
     }
     text += &format!("\n  missing: {}", missing(answer));
-    let verb = if dry_run { "would be given up" } else { "given up" };
-    text += &format!("\n  {verb}: its replicas on {}", brokers(&answer.given_up));
+    let verb = if dry_run { "would be fenced" } else { "fenced" };
+    text += &format!("\n  {verb}: replicas on {}", brokers(&answer.given_up));
     (recovery_row(topic, index, answer, dry_run), text)
 }
 
 /// What may be missing, in words.
 fn missing(answer: &pb::RecoverPartitionResponse) -> String {
     match answer.missing.as_str() {
-        "nothing" => "no acknowledged record".to_owned(),
+        "nothing" => "no acknowledged records".to_owned(),
         "recent" => format!(
-            "at most what was acknowledged in the last {} before the leader was lost",
+            "at most the records acknowledged in the last {} before the leader failed",
             duration_text(answer.recent_ms)
         ),
         "entries" => format!("the records of {} or more", counted(answer.missing_entries, "write")),
-        _ => "unknown: this replica had fallen behind the others".to_owned(),
+        _ => "unknown: this replica was lagging behind the others".to_owned(),
     }
 }

@@ -138,7 +138,7 @@ async fn one(
     };
     let (written, schedule_id) = waits::telling(producer.clone(), terminal::note, sent).await?;
     if let Some(id) = schedule_id {
-        let text = format!("topic {topic}\nwaits for its time as {id}");
+        let text = format!("topic {topic}\nscheduled for delayed delivery with ID {id}");
         let next =
             format!("next: altair-cli schedule list --topic {topic}   |   altair-cli schedule cancel {id}");
         return context.out.show(View::one(&RECEIPT, later(&written, &id)).detail(text).note(next));

@@ -80,9 +80,7 @@ pub(crate) fn retention(topic: &pb::TopicInfo) -> String {
 pub(crate) fn warn_if_stale(stale_ms: Option<u64>) {
     if let Some(ms) = stale_ms {
         let age = duration_text(ms / 1000 * 1000);
-        terminal::note(&format!(
-            "this is as of {age} ago: the brokers that decide about the cluster have no majority"
-        ));
+        terminal::note(&format!("this data is {age} old: the metadata group has no quorum"));
     }
 }
 
@@ -100,8 +98,8 @@ pub(crate) fn time(ms: i64) -> Option<i64> {
 }
 
 /// A text that may be missing.
-pub(crate) fn text(text: &str) -> Option<&str> {
-    Some(text).filter(|text| !text.is_empty())
+pub(crate) fn text(value: &str) -> Option<&str> {
+    Some(value).filter(|text| !text.is_empty())
 }
 
 /// Records, for people.

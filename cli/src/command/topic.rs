@@ -73,7 +73,8 @@ fn tell_of_milliseconds(args: &TopicSettings) {
     let bare = args.retention.as_deref().and_then(|text| text.trim().parse::<u64>().ok());
     if let Some(ms) = bare.filter(|ms| *ms > 0 && *ms < SECOND_MS) {
         terminal::note(&format!(
-            "warning: --retention {ms} means {ms} milliseconds; add a unit for more, for example {ms}d"
+            "warning: --retention {ms} means {ms} milliseconds; add a unit for a longer retention, for \
+                 example {ms}d"
         ));
     }
 }
@@ -161,7 +162,7 @@ async fn list(context: &Context, filter: Option<&str>, labels: &[Selector]) -> R
     context.out.show(View::list(&TOPICS, rows).if_empty(if labels.is_empty() {
         "no topics; next: altair-cli topic create orders --rf 3"
     } else {
-        "no topic has this label; those that there are: altair-cli topic list -o wide"
+        "no topic has this label; to see all labels: altair-cli topic list -o wide"
     }))
 }
 
@@ -173,7 +174,7 @@ async fn describe(context: &Context, names: &[String]) -> Result<(), Failure> {
         checked(topic.error.clone())?;
     }
     if let Some(missing) = names.iter().find(|name| topics.iter().all(|topic| topic.name != **name)) {
-        return Err(Failure::new(ErrorCode::UnknownTopic, format!("there is no topic {missing:?}")));
+        return Err(Failure::new(ErrorCode::UnknownTopic, format!("topic {missing:?} does not exist")));
     }
     let people = io::stdout().is_terminal();
     let text = topics.iter().map(|topic| described(topic, people)).collect::<Vec<_>>().join("\n\n");
@@ -199,7 +200,7 @@ fn described(topic: &pb::TopicInfo, people: bool) -> String {
     );
     // Writing to a String cannot fail.
     if topic.protected {
-        let _ = write!(text, "\nprotected: neither deleted nor told to keep less");
+        let _ = write!(text, "\nprotected: cannot be deleted or have its retention reduced");
     }
     if !topic.labels.is_empty() {
         let _ = write!(text, "\nlabels: {}", labels_text(topic));
@@ -231,7 +232,7 @@ async fn update(context: &Context, args: TopicUpdate) -> Result<(), Failure> {
     if set.is_empty() && reset.is_empty() && args.partitions.is_none() && !is_marked {
         let Some(replicas) = replicas else {
             return Err(Failure::usage(
-                "there is nothing to change",
+                "no changes specified",
                 "use --partitions, --rf, --retention, --config, --reset, --label or --protect",
             ));
         };
@@ -258,11 +259,11 @@ async fn update(context: &Context, args: TopicUpdate) -> Result<(), Failure> {
     let changed = request.set.keys().chain(&request.reset);
     let mut changed: Vec<String> = changed.filter_map(|key| now(&topic, key)).collect();
     if !request.labels.is_empty() || !request.remove_labels.is_empty() {
-        changed.push(format!("its labels are now {}", labels_text(&topic)));
+        changed.push(format!("labels are now {}", labels_text(&topic)));
     }
     changed.extend(request.protected.map(|_| {
-        let state = if topic.protected { "protected" } else { "not protected any more" };
-        format!("it is {state}")
+        let state = if topic.protected { "protected" } else { "no longer protected" };
+        format!("the topic is {state}")
     }));
     row.add("dry_run", json!(args.dry_run));
     row.add("warnings", json!(answer.warnings));
@@ -331,7 +332,7 @@ async fn delete(context: &Context, names: &[String], yes: bool, dry_run: bool) -
 /// When the disks have the room of deleted topics back.
 fn room_comes_back(wait_ms: u64) -> String {
     let wait = humantime::format_duration(Duration::from_millis(wait_ms));
-    format!("the disk space becomes free in {wait}, or at once if a disk is nearly full")
+    format!("disk space is reclaimed in {wait}, or immediately if a disk is nearly full")
 }
 
 #[cfg(test)]
@@ -355,7 +356,7 @@ mod tests {
         assert_eq!(all["retention_bytes"], "none");
         assert_eq!((all["min_insync_replicas"].as_str(), all["cleanup_policy"].as_str()), ("2", "compact"));
         assert_eq!(all["segment_bytes"], "9");
-        assert_eq!(all["description"], "-1", "text stays text");
+        assert_eq!(all["description"], "-1", "a description is not parsed as a number");
     }
 
     #[test]

@@ -14,29 +14,30 @@ use crate::output::{Row, View, kind, render};
 
 kind! {
     pub(super) STATUS = "upgrades" [phase "PHASE"] row(status: &pb::UpgradeStatusResponse)
-    phase: "string", "none, rolling (brokers run an older version, or are away) or ready (to be finalized)" = status.phase;
-    feature_level: "number", "version of the features that the cluster uses" = status.feature_level;
-    feature_level_next: "number", "what finalizing raises it to; the same if there is nothing to finalize"
+    phase: "string", "none, rolling (some brokers run an older version or are offline) or ready (can be finalized)" = status.phase;
+    feature_level: "number", "active feature level of the cluster" = status.feature_level;
+    feature_level_next: "number", "feature level after finalizing; equal to feature_level if there is nothing to finalize"
         = status.feature_level_next;
     brokers: "array of object",
-        "id, version, and feature_level: the highest that the broker knows, null while it is away"
+        "id, version and feature_level (the highest level that the broker supports; null while it is \
+             offline)"
         = status.brokers.iter().map(broker_json).collect::<Value>();
-    gains: "array of object", "what finalizing brings: feature_level, description"
+    gains: "array of object", "features that finalizing enables: feature_level, description"
         = status.gains.iter().map(gain_json).collect::<Value>();
-    back_to: "string or null", "oldest released version to which brokers can go back; null if to none" = status.back_to;
-    next: "string or null", "what to do now" = next(status);
-    stale_ms: "number or null", "age of this answer, if no majority of brokers could confirm it" = status.stale_ms;
+    back_to: "string or null", "oldest release that brokers can be downgraded to; null if a downgrade is not possible" = status.back_to;
+    next: "string or null", "suggested next step" = next(status);
+    stale_ms: "number or null", "age of the metadata in milliseconds, if no quorum could confirm that it is current" = status.stale_ms;
 }
 
 kind! {
-    BROKERS = "brokers" [id "BROKER" Number, version "VERSION", feature_level "KNOWS LEVEL" Number, "PROGRAM"]
+    BROKERS = "brokers" [id "BROKER" Number, version "VERSION", feature_level "MAX LEVEL" Number, "BINARY"]
 }
 
 kind! {
     FINALIZED = "upgrades" []
     before: "number", "feature level before the command";
-    after: "number", "feature level after it";
-    dry_run: "boolean", "nothing was changed";
+    after: "number", "feature level after the command";
+    dry_run: "boolean", "true if this was a dry run and nothing was changed";
 }
 
 /// A broker that names no feature level knows this one.
@@ -99,9 +100,9 @@ fn gain_json(gain: &pb::FeatureGain) -> Value {
 fn described(status: &pb::UpgradeStatusResponse) -> String {
     let pb::UpgradeStatusResponse { feature_level, feature_level_next, .. } = status;
     let mut text = match status.phase.as_str() {
-        "rolling" => "the upgrade is under way: some brokers do not run the new version yet".to_owned(),
+        "rolling" => "upgrade in progress: some brokers do not run the new version yet".to_owned(),
         "ready" => "every broker runs the new version: the upgrade can be finalized".to_owned(),
-        _ => format!("no upgrade is under way; the cluster uses feature level {feature_level}"),
+        _ => format!("no upgrade in progress; the cluster uses feature level {feature_level}"),
     };
     let rows: Vec<Row> = status.brokers.iter().map(|broker| broker_row(status, broker)).collect();
     // Writing to a String cannot fail.
@@ -111,23 +112,23 @@ fn described(status: &pb::UpgradeStatusResponse) -> String {
         for gain in &status.gains {
             let _ = write!(text, "\n  {}", gain.description);
         }
-        text.push_str("\n\nUntil then each broker can go back to the version that it ran before");
+        text.push_str("\n\nUntil then, each broker can be downgraded to its previous version");
         if let Some(version) = &status.back_to {
-            let _ = write!(text, ", down to {version} as it was released");
+            let _ = write!(text, ", down to {version} (the released build)");
         }
-        text.push_str(": stop it, and start that program with the same data.");
+        text.push_str(": stop the broker and start the older binary on the same data directory.");
     }
     text
 }
 
 fn broker_row(status: &pb::UpgradeStatusResponse, broker: &pb::BrokerVersion) -> Row {
     let program = match broker.feature_level {
-        None => "away: it may come back with any version",
+        None => "offline: may return with any version",
         Some(level) if level < status.feature_level_next => "older",
         Some(_) if status.feature_level_next > status.feature_level => "new",
         Some(_) => "current",
     };
-    Row::with(&BROKERS, broker_json(broker), [("PROGRAM", program.to_owned())])
+    Row::with(&BROKERS, broker_json(broker), [("BINARY", program.to_owned())])
 }
 
 fn broker_json(broker: &pb::BrokerVersion) -> Value {
@@ -165,18 +166,18 @@ async fn finalize(context: &Context, dry_run: bool) -> Result<(), Failure> {
         (false, false) => format!("feature level changed from {before} to {after}"),
     };
     let row = Row::called(after, json!({ "before": before, "after": after, "dry_run": dry_run }));
-    let warning = "There is no way back from it. What it brings: altair-cli cluster upgrade status";
+    let warning =
+        "Finalizing cannot be undone. To see the features that it enables: altair-cli cluster upgrade status";
     context.out.show(View::one(&FINALIZED, row).detail(text).note_if(dry_run && after > before, warning))
 }
 
 /// The broker that was asked knows nothing of upgrades, so it is in the way of this one.
 fn asked_an_old_one() -> Failure {
     let error = wire::api_error::ApiError::new(ErrorCode::Conflict, "the upgrade cannot be finalized yet");
-    Failure::Api(
-        error
-            .reason("some brokers run an older version")
-            .hint("start every broker with the new version; `altair-cli cluster upgrade status` names those that wait for it"),
-    )
+    Failure::Api(error.reason("some brokers run an older version").hint(
+        "restart every broker with the new version; `altair-cli cluster upgrade status` lists the \
+                 remaining brokers",
+    ))
 }
 
 #[cfg(test)]
@@ -209,6 +210,6 @@ mod tests {
         assert_eq!(next(&status("ready", 8, &[Some(8), Some(8)])).as_deref(), Some(FINALIZE));
         let none = status("none", 1, &[Some(1), None]);
         assert_eq!(next(&none), None);
-        assert!(!described(&none).contains("go back"), "{}", described(&none));
+        assert!(!described(&none).contains("downgraded"), "{}", described(&none));
     }
 }

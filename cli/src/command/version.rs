@@ -12,8 +12,8 @@ use crate::output::{Row, View, kind};
 kind! {
     VERSION = "versions" []
     program: "string", "altair-cli";
-    version: "string", "of this program";
-    api: "string", "version of the gRPC API that it uses";
+    version: "string", "version of altair-cli";
+    api: "string", "version of the gRPC API that altair-cli uses";
 }
 
 pub(crate) fn run(context: &Context) -> Result<(), Failure> {

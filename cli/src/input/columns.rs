@@ -44,8 +44,12 @@ impl Columns {
         let column = |wanted: &String| {
             place(wanted).ok_or_else(|| {
                 let there: String = names.join(", ").chars().take(200).collect();
-                let message = format!("no column is called {wanted:?}; there are: {there}");
-                (message, "choose columns with --value-column, --key-column and --header-column; the first line must name them")
+                let message = format!("column {wanted:?} not found; available columns: {there}");
+                (
+                    message,
+                    "select columns with --value-column, --key-column and --header-column; the first line \
+                     must contain the column names",
+                )
             })
         };
         let headers = self.headers.iter().map(|name| column(name).map(|at| (at, name.clone())));
@@ -68,7 +72,7 @@ impl Layout {
         if is_wider || ranges.len() < self.width {
             let (there, named) = (ranges.len(), self.width);
             return Err(format!(
-                "the number of columns differs from that of the first line: {there} instead of {named}"
+                "the number of columns differs from the header row: {there} instead of {named}"
             ));
         }
         let text = Bytes::copy_from_slice(text.as_bytes());

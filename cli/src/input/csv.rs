@@ -71,7 +71,7 @@ impl Csv {
                 continue;
             };
             if number >= self.from && (self.keep_empty || !is_empty) {
-                let hint = "put values that contain a separator or a line break in quotes";
+                let hint = "quote values that contain a separator or a line break";
                 let parts = layout.record(&row.text, &row.ranges().collect::<Vec<_>>());
                 let parts = parts.map_err(|message| Fault::new(number, message, hint))?;
                 text.put(number, Content::Parts(Box::new(parts)));
@@ -92,8 +92,8 @@ impl Csv {
                 break ahead.get(..at).unwrap_or_default();
             }
             if ahead.len() > NAMES_BYTES_MAX {
-                let message = format!("the first line has no end within {NAMES_BYTES_MAX} bytes");
-                let hint = "is this a table whose first line names its columns?";
+                let message = format!("the first line is longer than {NAMES_BYTES_MAX} bytes");
+                let hint = "check that the input is CSV with the column names in the first line";
                 return Err(Fault::new(1, message, hint).into());
             }
             if !text.read()? {
@@ -127,8 +127,9 @@ impl Csv {
             // Where no column is found, the names that were read say why.
             (Some(first), None, _) | (_, Some(first), None) => Ok(*first),
             _ => {
-                let message = "the first line has more than one of comma, semicolon and tab, and each could separate the columns";
-                Err(Fault::new(1, message, "name the right one with --separator"))
+                let message =
+                    "ambiguous separator: the first line contains more than one of comma, semicolon and tab";
+                Err(Fault::new(1, message, "specify the separator with --separator"))
             }
         }
     }
@@ -171,11 +172,11 @@ impl Csv {
         let (begin, mut place) = (row.len(), text.place);
         while let Some(c) = next.filter(|c| !ends_cell(*c, separator)) {
             if c == '"' && row.get(begin..).is_some_and(|cell| cell.trim().is_empty()) {
-                let message = "there is a space before the quote";
-                return Err(Fault::new(text.begun, message, "remove it").at(place).into());
+                let message = "unexpected space before the opening quote";
+                return Err(Fault::new(text.begun, message, "remove the space").at(place).into());
             }
             if row.len() >= self.bytes_max {
-                let hint = "each line is a row, and no line end was found";
+                let hint = "each line is a row, and no line ending was found";
                 return Err(Fault::too_long(text.begun, self.bytes_max, hint).into());
             }
             row.push(c);
@@ -200,7 +201,7 @@ impl Csv {
                         Some('"') => row.push('"'),
                         Some(c) if !ends_cell(c, separator) => {
                             let message = format!("{c:?} follows the closing quote");
-                            let hint = "write a quote in a value twice: \"5\"\" pipe\"";
+                            let hint = "double each quote inside a quoted value: \"5\"\" pipe\"";
                             return Err(Fault::new(text.begun, message, hint).at(place).into());
                         }
                         end => return Ok(end),
@@ -212,7 +213,7 @@ impl Csv {
         };
         let within = end.map(|_| format!(" within {} bytes", self.bytes_max)).unwrap_or_default();
         let message = format!("the quoted value that starts here has no closing quote{within}");
-        let hint = "write a quote in a value twice, and put the value in quotes";
+        let hint = "enclose the value in quotes, and double each quote inside it";
         Err(Fault::new(text.begun, message, hint).at(opened).into())
     }
 }
@@ -254,7 +255,7 @@ mod tests {
         let text = |bytes: Bytes| String::from_utf8(bytes.to_vec()).unwrap();
         let found = |piece: Piece| match piece.content {
             Content::Parts(parts) => (piece.number, parts.key.map(text), text(parts.value.unwrap())),
-            Content::Plain(line) => panic!("{line:?} has no parts"),
+            Content::Plain(line) => panic!("expected fields, found raw record {line:?}"),
         };
         Ok(out.into_iter().map(found).collect())
     }
@@ -298,12 +299,12 @@ mod tests {
     #[test]
     fn what_is_no_table_is_refused_with_its_place() {
         for (text, number, line, column, said) in [
-            ("id,name\n1,a\n", 1, 1, 0, "no column is called \"value\"; there are: id, name"),
+            ("id,name\n1,a\n", 1, 1, 0, "column \"value\" not found; available columns: id, name"),
             ("key,value\na,b\nc,1,2\n", 3, 3, 0, "3 instead of 2"),
             ("key,value\na\n", 2, 2, 0, "1 instead of 2"),
             ("key,value\na,\"b\nc\n", 2, 2, 3, "no closing quote"),
             ("key,value\na,\"b\nc\"d\n", 2, 3, 3, "'d' follows the closing quote"),
-            ("key,value\na, \"b\"\n", 2, 2, 4, "a space"),
+            ("key,value\na, \"b\"\n", 2, 2, 4, "unexpected space"),
             ("value,a;value\n1\n", 1, 1, 0, "more than one"),
         ] {
             let fault = plain(text).unwrap_err();

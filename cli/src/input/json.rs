@@ -19,7 +19,7 @@ use super::text::Text;
 /// The longest text of a record that a topic can take: JSON may write one byte as six (`\u0000`).
 const OBJECT_BYTES_MAX: usize = 6 * BATCH_BYTES_MAX + (1 << 20);
 const FIELDS: &str =
-    "a record has value (or value_base64), and may have key, headers, timestamp_ms and partition";
+    "a record needs value (or value_base64), and may have key, headers, timestamp_ms and partition";
 
 /// What may stand between two objects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -58,12 +58,12 @@ pub(crate) fn cut(mut text: Text<'_>, first: u64) -> Result<(), Stop> {
     }
     match between {
         Between::Objects | Between::Unknown => Ok(()),
-        _ => Err(cut_off("the list does not end", text.place)),
+        _ => Err(cut_off("unterminated JSON array", text.place)),
     }
 }
 
 fn cut_off(what: &str, place: Place) -> Stop {
-    let hint = "the input may have been cut off; what stands before this place is written";
+    let hint = "the input may be truncated; the records before this position were written";
     Fault::new(place.line(), what, hint).at(place).into()
 }
 
@@ -74,7 +74,7 @@ fn object(text: &mut Text<'_>, begun: Place) -> Result<String, Stop> {
     // Its size when it was last looked at whether it can become whole.
     let mut checked = 0;
     while depth > 0 {
-        let Some(sign) = text.next()? else { return Err(cut_off("this record does not end", begun)) };
+        let Some(sign) = text.next()? else { return Err(cut_off("unterminated JSON object", begun)) };
         object.push(sign);
         match sign {
             _ if is_escaped => is_escaped = false,
@@ -115,12 +115,12 @@ impl Between {
             (']', ListBegun | AfterElement | Unknown) => Objects,
             (',', AfterElement | Unknown) => AfterComma,
             ('{', AfterElement) => {
-                let message = "there is no comma between two records of a list";
+                let message = "missing comma between two array elements";
                 return Err(Fault::new(place.line(), message, "").at(place));
             }
             _ => {
-                let message = format!("a record is a JSON object and does not begin with {sign:?}");
-                let hint = "--format lines writes each line as a value";
+                let message = format!("expected a JSON object, found {sign:?}");
+                let hint = "use --format lines to write each line as a value";
                 return Err(Fault::new(place.line(), message, hint).at(place));
             }
         })
@@ -135,7 +135,7 @@ fn malformed(begun: Place, error: &serde_json::Error) -> Fault {
     let lines = error.line().saturating_sub(1 + usize::from(error.column() == 0)) as u64;
     let column = error.column() as u64;
     let column = if lines == 0 { begun.column() - 1 + column } else { column };
-    let fault = Fault::new(begun.line(), format!("this is not JSON: {what}"), "");
+    let fault = Fault::new(begun.line(), format!("invalid JSON: {what}"), "");
     Fault { line: begun.line() + lines, column, ..fault }
 }
 
@@ -180,9 +180,8 @@ fn parts(fields: Fields) -> Result<(Parts, Option<String>), Refusal> {
         }
     }
     parts.key = key.flatten();
-    parts.value = value.ok_or_else(|| {
-        ("there is no value".to_owned(), "for a record without a value write \"value\": null")
-    })?;
+    parts.value =
+        value.ok_or_else(|| ("missing field value".to_owned(), "for a tombstone, use \"value\": null"))?;
     parts.timestamp_ms = time_ms.or(time);
     Ok((parts, warning.filter(|_| time_ms.is_none())))
 }
@@ -204,7 +203,7 @@ fn unit_warning(field: &Value) -> Option<String> {
 fn put<T>(field: &mut Field<T>, found: Option<T>, name: &str) -> Result<(), Refusal> {
     match field.replace(found) {
         None => Ok(()),
-        Some(_) => Err((format!("{name} is given twice"), "give it either as text or in base64")),
+        Some(_) => Err((format!("{name} is given twice"), "specify it either as a string or in base64")),
     }
 }
 
@@ -227,15 +226,15 @@ fn text(name: &str, field: Value) -> Result<Option<Bytes>, Refusal> {
     match field {
         Value::Null => Ok(None),
         Value::String(text) => Ok(Some(Bytes::from(text))),
-        _ => Err((format!("{name} is neither text nor null"), "write it in quotes")),
+        _ => Err((format!("{name} must be a string or null"), "enclose it in quotes")),
     }
 }
 
 fn base64(name: &str, field: Value) -> Result<Option<Bytes>, Refusal> {
     let Some(text) = text(name, field)? else { return Ok(None) };
-    let decoded = STANDARD
-        .decode(&text)
-        .map_err(|_| (format!("{name} is not base64"), "RFC 4648, with its = at the end"))?;
+    let decoded = STANDARD.decode(&text).map_err(|_| {
+        (format!("{name} is not valid base64"), "use standard base64 (RFC 4648) with = padding")
+    })?;
     Ok(Some(Bytes::from(decoded)))
 }
 
@@ -245,10 +244,7 @@ fn number<T: TryFrom<i64>>(name: &str, field: &Value) -> Result<Option<T>, Refus
     }
     let number = field.as_i64().and_then(|number| T::try_from(number).ok());
     number.map(Some).ok_or_else(|| {
-        (
-            format!("{name} is not a whole number in the allowed range"),
-            "see altair-cli consume orders -o help",
-        )
+        (format!("{name} is not an integer in the allowed range"), "see altair-cli consume orders -o help")
     })
 }
 
@@ -260,8 +256,8 @@ fn timestamp(field: &Value) -> Result<Option<i64>, Refusal> {
     let time = since.and_then(|since| i64::try_from(since.as_millis()).ok()).or_else(|| text.parse().ok());
     time.map(Some).ok_or_else(|| {
         (
-            format!("{:?} is not a time", short(text)),
-            "write it as 2026-11-20T10:00:00.000Z, or in ms as timestamp_ms",
+            format!("invalid timestamp {:?}", short(text)),
+            "use a time such as 2026-11-20T10:00:00.000Z, or Unix milliseconds in timestamp_ms",
         )
     })
 }
@@ -274,7 +270,7 @@ fn short(text: &str) -> String {
 /// A list of objects with `key` and `value`, or one object with a field for each header.
 fn headers(field: Value) -> Result<Vec<(String, Bytes)>, Refusal> {
     const SHAPE: &str = "headers are [{\"key\": \"a\", \"value\": \"1\"}] or {\"a\": \"1\"}";
-    let wrong = || ("a header has a wrong form".to_owned(), SHAPE);
+    let wrong = || ("invalid header format".to_owned(), SHAPE);
     let header = |field: Value| {
         let Value::Object(mut map) = field else { return Err(wrong()) };
         let Some(Value::String(key)) = map.remove("key") else { return Err(wrong()) };
@@ -317,7 +313,7 @@ mod tests {
     fn all(text: &str, step: usize) -> Result<Vec<(u64, Parts)>, Fault> {
         let parts = |piece: Piece| match piece.content {
             Content::Parts(parts) => (piece.number, *parts),
-            Content::Plain(line) => panic!("{line:?} has no parts"),
+            Content::Plain(line) => panic!("expected fields, found raw record {line:?}"),
         };
         Ok(from_line(1, text, step)?.into_iter().map(parts).collect())
     }
@@ -363,9 +359,9 @@ mod tests {
         for (text, line, said) in [
             ("{\"value\": \"a\"\n{\"value\": \"b\"}\n", 2, "expected `,` or `}`"),
             ("{\"value\": \"a\n\"}\n", 1, "control character"),
-            ("{\"value\": \"a\"}\n{\"value\":", 2, "this record does not end"),
-            ("[{\"value\": \"a\"},\n{\"value\": \"b\"}", 2, "the list does not end"),
-            ("[{\"value\": \"a\"}\n{\"value\": \"b\"}]", 2, "no comma"),
+            ("{\"value\": \"a\"}\n{\"value\":", 2, "unterminated JSON object"),
+            ("[{\"value\": \"a\"},\n{\"value\": \"b\"}", 2, "unterminated JSON array"),
+            ("[{\"value\": \"a\"}\n{\"value\": \"b\"}]", 2, "missing comma"),
         ] {
             let fault = all(text, 3).unwrap_err();
             assert!(fault.error.message.contains(said), "{text}: {}", fault.error);
@@ -404,20 +400,20 @@ mod tests {
     #[test]
     fn what_is_no_record_is_refused_with_its_cause() {
         for (line, said) in [
-            (r#"{"key": "a"}"#, "no value"),
+            (r#"{"key": "a"}"#, "missing field value"),
             (r#"{"vaule": "a"}"#, "unknown field \"vaule\""),
-            (r#"{"value": "a", "key": 7}"#, "key is neither text nor null"),
+            (r#"{"value": "a", "key": 7}"#, "key must be a string or null"),
             (r#"{"value": "a", "value_base64": "YQ=="}"#, "twice"),
-            (r#"{"value_base64": "YQ"}"#, "not base64"),
-            (r#"{"value": "a", "partition": -1}"#, "partition is not a whole number"),
-            (r#"{"value": "a", "timestamp": "noon"}"#, "not a time"),
+            (r#"{"value_base64": "YQ"}"#, "not valid base64"),
+            (r#"{"value": "a", "partition": -1}"#, "partition is not an integer"),
+            (r#"{"value": "a", "timestamp": "noon"}"#, "invalid timestamp"),
             (r#"{"value": "a", "headers": [{"key": "a"}]}"#, "header"),
-            (r#"[[{"value": "a"}]]"#, "does not begin with '['"),
-            ("{", "does not end"),
-            ("5", "does not begin with '5'"),
-            ("hello", "a record is a JSON object"),
+            (r#"[[{"value": "a"}]]"#, "found '['"),
+            ("{", "unterminated"),
+            ("5", "found '5'"),
+            ("hello", "expected a JSON object"),
             (r#"{"value": "a",}"#, "trailing comma"),
-            ("{“value”: \"a\"}", "not JSON"),
+            ("{“value”: \"a\"}", "invalid JSON"),
         ] {
             let fault = read(line).unwrap_err();
             assert!(fault.error.message.contains(said), "{line}: {}", fault.error);

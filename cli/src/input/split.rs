@@ -67,9 +67,9 @@ impl Splitter {
 
     fn too_long(&self, number: u64) -> Stop {
         let hint = if self.delimiter.is_empty() {
-            "the whole input is one record; --format or --delimiter splits it"
+            "the whole input is one record; use --format or --delimiter to split it"
         } else {
-            "check --delimiter, which was not found in the record"
+            "check --delimiter: it was not found in the record"
         };
         Fault::too_long(number, self.record_max, hint).into()
     }
@@ -84,19 +84,24 @@ impl Splitter {
         let is_windows = end.is_some_and(|end| first.get(..end).is_some_and(|line| line.ends_with(b"\r")));
         match first {
             [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => Some(
-                "the input is UTF-16 text, and its characters are cut into pieces; --format text reads its lines",
+                "the input is UTF-16 text, and splitting it as bytes corrupts its characters; use \
+                     --format text",
             ),
             [0xef, 0xbb, 0xbf, ..] => Some(
-                "the input begins with a byte-order mark, which stays in the first record; --format text removes it",
+                "the input starts with a byte-order mark, which is kept in the first record; use \
+                     --format text to remove it",
             ),
             [1..=0xff, 0, 1..=0xff, 0, ..] | [0, 1..=0xff, 0, 1..=0xff, ..] => Some(
-                "the input looks like UTF-16 text, and its characters are cut into pieces; --format text reads its lines",
+                "the input looks like UTF-16 text, and splitting it as bytes corrupts its characters; \
+                     use --format text",
             ),
             _ if is_windows => Some(
-                "lines of the input end with \\r\\n, and the \\r stays in the records; --format text removes it",
+                "input lines end with \\r\\n, and the \\r is kept in the records; use --format text to \
+                     remove it",
             ),
             _ if end.is_none() && first.contains(&b'\r') => Some(
-                "the input has line ends of old Macs (\\r), and is not split at them; --format text reads its lines",
+                "the input has classic Mac line endings (\\r) and is not split at them; use --format \
+                     text",
             ),
             _ => None,
         }
@@ -174,7 +179,7 @@ mod tests {
             (b"a\r\n", "\\r\\n"),
             (b"\xff\xfea\0", "is UTF-16"),
             (b"a\0\n\0", "like UTF-16"),
-            (b"a\rb\r", "old Macs"),
+            (b"a\rb\r", "classic Mac"),
         ];
         for (first, said) in remarks {
             assert!(lines.remark(first).is_some_and(|remark| remark.contains(said)), "{said}");

@@ -55,7 +55,7 @@ impl<'s> Text<'s> {
         if let Some(reason) = &self.bad {
             let mut place = self.place;
             self.ahead().chars().for_each(|c| place.pass(c));
-            let hint = "save the file as UTF-8, or name its encoding: --encoding windows-1252";
+            let hint = "save the file as UTF-8, or specify its encoding, for example --encoding windows-1252";
             return Err(Fault::new(self.begun, reason.to_string(), hint).at(place).into());
         }
         if self.is_over {
@@ -121,7 +121,7 @@ impl TextLines {
                     }
                 }
                 Some(_) if line.len() >= self.bytes_max => {
-                    let hint = "each line is a record, and no line end was found";
+                    let hint = "each line is a record, and no line ending was found";
                     return Err(Fault::too_long(number, self.bytes_max, hint).into());
                 }
                 Some(next) => line.push(next),
@@ -137,7 +137,8 @@ pub(crate) fn unnamed_lines(source: &mut Source, bytes: Splitter, text: TextLine
         return bytes.cut(source);
     }
     terminal::note(
-        "the input is UTF-16: its lines are written as UTF-8 text; --format lines writes the bytes as they are",
+        "the input is UTF-16, so its lines are converted to UTF-8; use --format lines to write the \
+             bytes unchanged",
     );
     text.cut(Text::new(source, Decoder::new()))
 }
@@ -168,7 +169,7 @@ mod tests {
         assert_eq!(
             fault.map(|fault| (fault.number, fault.line)),
             Some((3, 1)),
-            "what was left out is not written again"
+            "skipped records are not written again on resume"
         );
         let small = |first| TextLines { bytes_max: 5, ..TextLines::new(first, false) };
         assert_eq!(lines(b"12345\r123456", 11, small(1)).1.unwrap().line, 2);

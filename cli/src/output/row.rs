@@ -120,11 +120,11 @@ macro_rules! columns {
     (@own $row:ident $kind:ident
         $($($field:ident)? $title:literal $($form:ident)? $(+ $wide:ident)? $(= $own:expr)?),* $(,)?
     ) => {
-        $row$($(.but(&$kind, [($title, $own)]))?)*
+        $row$($(.with_cells(&$kind, [($title, $own)]))?)*
     };
     ($($($field:ident)? $title:literal $($form:ident)? $(+ $wide:ident)? $(= $own:expr)?),* $(,)?) => {
         &[$($crate::output::Column::text($title)
-            $(.of(stringify!($field)))?
+            $(.with_field(stringify!($field)))?
             $(.form($crate::output::Form::$form))?
             $(.$wide())?),*]
     };
@@ -148,7 +148,7 @@ macro_rules! kind {
         $visible fn $row($($of: $of_type),*) -> $crate::output::Row {
             let mut json = serde_json::Map::new();
             $($(json.insert(stringify!($field).to_owned(), serde_json::json!($value));)?)*
-            let row = $crate::output::Row::of(&$name, json.into());
+            let row = $crate::output::Row::from_json(&$name, json.into());
             $crate::output::columns!(@own row $name $($columns)*)
         }
     };
@@ -195,7 +195,7 @@ impl Row {
     pub(crate) fn but<const N: usize>(mut self, kind: &Kind, own: [(&str, String); N]) -> Self {
         for (title, text) in own {
             let at = kind.columns.iter().position(|column| column.title == title);
-            debug_assert!(at.is_some(), "{} have no column {title}", kind.many);
+            debug_assert!(at.is_some(), "the schema of {} has no column {title}", kind.many);
             if let Some(cell) = at.and_then(|at| self.cells.get_mut(at)) {
                 *cell = text;
             }

@@ -14,7 +14,7 @@ pub(crate) fn commands(program: &str) -> Vec<(PathBuf, Vec<String>)> {
     let mut found = Vec::new();
     let mut folders = vec![Path::new(env!("CARGO_MANIFEST_DIR")).join("..")];
     while let Some(folder) = folders.pop() {
-        for entry in std::fs::read_dir(&folder).expect("a folder").flatten() {
+        for entry in std::fs::read_dir(&folder).expect("the directory is readable").flatten() {
             let (path, name) = (entry.path(), entry.file_name().to_string_lossy().into_owned());
             if name.starts_with('.') || LEFT_OUT.contains(&name.as_str()) {
                 continue;
@@ -22,7 +22,7 @@ pub(crate) fn commands(program: &str) -> Vec<(PathBuf, Vec<String>)> {
             if path.is_dir() {
                 folders.push(path);
             } else if ENDINGS.iter().any(|ending| name.ends_with(&format!(".{ending}"))) {
-                let text = std::fs::read_to_string(&path).expect("text");
+                let text = std::fs::read_to_string(&path).expect("the file is readable UTF-8");
                 // The unit tests at the end of a file propose nothing.
                 let text = text.split("\n#[cfg(test)]").next().unwrap_or_default();
                 found.extend(within(text, program).into_iter().map(|words| (path.clone(), words)));

@@ -238,7 +238,7 @@ impl From<pb::GroupDescription> for GroupDescription {
 
 /// New position of a group: see [`GroupAdmin::reset`](super::GroupAdmin::reset).
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[must_use = "it is made by GroupAdmin::reset"]
+#[must_use = "a reset does nothing until it is passed to GroupAdmin::reset"]
 pub struct GroupReset {
     group: String,
     to: Position,

@@ -99,7 +99,7 @@ impl QueueAdmin {
 
 /// A queue to be created: see [`QueueAdmin::create_queue`](super::QueueAdmin::create_queue).
 #[derive(Debug, Clone, PartialEq)]
-#[must_use = "it is created by QueueAdmin::create_queue"]
+#[must_use = "the queue is not created until this is passed to QueueAdmin::create_queue"]
 pub struct NewQueue {
     name: String,
     settings: pb::QueueSettings,

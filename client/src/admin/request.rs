@@ -92,5 +92,8 @@ fn undeleted(told: pb::UndeleteTopicResponse) -> Result<TopicDescription, Client
 
 /// A broker's answer lacks a required part. The call may have had its effect.
 pub(super) fn incomplete(what: &str) -> ClientError {
-    ClientError::Unknown(ApiError::new(ErrorCode::Internal, format!("the broker's answer lacks {what}")))
+    ClientError::Unknown(ApiError::new(
+        ErrorCode::Internal,
+        format!("the broker's response is missing {what}"),
+    ))
 }

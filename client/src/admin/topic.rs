@@ -10,7 +10,7 @@ use crate::time::to_ms;
 
 /// A topic to be created: see [`Admin::create_topic`](super::Admin::create_topic).
 #[derive(Debug, Clone, PartialEq)]
-#[must_use = "it is created by Admin::create_topic"]
+#[must_use = "the topic is not created until this is passed to Admin::create_topic"]
 pub struct NewTopic(pb::CreateTopicRequest);
 
 impl Eq for NewTopic {}
@@ -77,7 +77,7 @@ impl From<NewTopic> for pb::CreateTopicRequest {
 /// A change of a topic: see [`Admin::alter_topic`](super::Admin::alter_topic). Everything that is not named
 /// stays as it is.
 #[derive(Debug, Clone, PartialEq)]
-#[must_use = "it is made by Admin::alter_topic"]
+#[must_use = "the change is not applied until this is passed to Admin::alter_topic"]
 pub struct TopicChange(pb::UpdateTopicRequest);
 
 impl Eq for TopicChange {}
@@ -150,7 +150,7 @@ impl From<TopicChange> for pb::UpdateTopicRequest {
 
 /// A deleted topic to bring back: see [`Admin::undelete_topic`](super::Admin::undelete_topic).
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[must_use = "it is brought back by Admin::undelete_topic"]
+#[must_use = "the topic is not restored until this is passed to Admin::undelete_topic"]
 pub struct Undelete(pb::UndeleteTopicRequest);
 
 impl Undelete {

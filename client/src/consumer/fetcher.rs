@@ -327,7 +327,7 @@ impl Fetcher {
             return self.failed(state, at, error);
         }
         if !self.config.filter.is_empty() && fetched.next_offset.is_none() {
-            let message = "the broker knows no filters of readers";
+            let message = "the broker does not support consumer filters";
             let error = ApiError::new(ErrorCode::NotSupported, message).hint("upgrade the cluster");
             return self.failed(state, at, error);
         }

@@ -99,8 +99,11 @@ mod tests {
         let began = Instant::now();
         assert!(flights.longest_idle(1, began).unwrap_err() <= began + IDLE_AFTER);
         assert_eq!(flights.longest_idle(1, began + IDLE_AFTER), Ok(first));
-        assert!(flights.longest_idle(2, began + IDLE_AFTER).is_err(), "that is another broker");
+        assert!(flights.longest_idle(2, began + IDLE_AFTER).is_err(), "broker 2 has no fetch in flight");
         let late = began + Duration::from_secs(20);
-        assert!(flights.longest_idle(1, late).unwrap_err() > late, "its answer is arriving");
+        assert!(
+            flights.longest_idle(1, late).unwrap_err() > late,
+            "a fetch past its long-poll duration is not idle"
+        );
     }
 }

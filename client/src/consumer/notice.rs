@@ -36,10 +36,10 @@ impl fmt::Display for Notice {
         match self {
             Self::Missed { at, from, to } => {
                 let count = to.saturating_sub(*from);
-                write!(f, "{count} records of {at} are missing: those from offset {from} up to {to} are gone")
+                write!(f, "{count} records of {at} are missing: skipped from offset {from} to {to}")
             }
             Self::Recreated { at, .. } => {
-                write!(f, "the topic was made again: {at} is read from its first record")
+                write!(f, "the topic was recreated: reading {at} from its first record")
             }
         }
     }
@@ -67,6 +67,6 @@ impl Listener {
 
 impl fmt::Debug for Listener {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Listener")
+        f.write_str("NoticeListener")
     }
 }

@@ -104,7 +104,7 @@ async fn ask_leaders(
         match view.route(&at.topic, at.partition.0) {
             Route::Leader { address, .. } => by_leader.entry(address).or_default().push((at, position)),
             Route::NoLeader | Route::UnknownTopic | Route::UnknownPartition => {
-                let error = ApiError::new(ErrorCode::NoLeader, format!("{at} has no leader now"));
+                let error = ApiError::new(ErrorCode::NoLeader, format!("{at} currently has no leader"));
                 answers.push((at, Err(error)));
             }
         }
@@ -148,7 +148,8 @@ pub(super) async fn ask(
     };
     let answers = queries.into_iter().map(|(at, _)| {
         let found = answers.remove(&at).unwrap_or_else(|| {
-            let lacking = || ApiError::new(ErrorCode::Internal, format!("the answer lacks {at}"));
+            let lacking =
+                || ApiError::new(ErrorCode::Internal, format!("the response is missing partition {at}"));
             Err(failure.clone().unwrap_or_else(lacking))
         });
         if failure.is_none()

@@ -272,7 +272,7 @@ mod tests {
         let later = now + TOPIC_GRACE;
         assert_eq!(identity.judge("a", later), About::Former);
         assert_eq!(identity.judge("a", later + TOPIC_GRACE), About::Another);
-        assert_eq!(identity.replace("a", 3), Some(7), "reading goes on where it was");
+        assert_eq!(identity.replace("a", 3), Some(7), "reading resumes at the saved position");
         assert_eq!(identity.judge("b", later), About::Former);
 
         // It is gone, and the same one or another one comes.

@@ -112,10 +112,10 @@ impl Fetcher {
             return state.resolved(at, offset);
         }
         if slot.origin != Origin::Group && self.config.offset_reset == OffsetReset::Error {
-            let message = format!("topic \"{}\" was deleted and made again", at.topic);
+            let message = format!("topic \"{}\" was deleted and recreated", at.topic);
             let error = ApiError::new(ErrorCode::OffsetOutOfRange, message)
-                .reason(format!("offset {reached} of {at} belongs to the former one"))
-                .hint("seek to where the new one shall be read from");
+                .reason(format!("offset {reached} of {at} belongs to the deleted topic"))
+                .hint("seek to a position in the new topic");
             return state.fail(at, ClientError::Failed(error));
         }
         slot.look_up(Position::Earliest, Jump::Recreated(reached));

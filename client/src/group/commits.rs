@@ -116,8 +116,11 @@ impl Committer {
             Ok(()) => PendingCommit { answer, refused: None },
             Err(mpsc::error::TrySendError::Closed(_)) => PendingCommit::known(Err(ClientError::Closed)),
             Err(mpsc::error::TrySendError::Full(_)) => {
-                let error = ApiError::new(ErrorCode::BufferFull, format!("{QUEUE} commits wait already"))
-                    .hint("await commits, or commit less often");
+                let error = ApiError::new(
+                    ErrorCode::BufferFull,
+                    format!("too many pending commits: the limit is {QUEUE}"),
+                )
+                .hint("await commits, or commit less often");
                 PendingCommit::known(Err(ClientError::Failed(error)))
             }
         }
@@ -214,7 +217,7 @@ impl CommitTask {
         let Some(due) = self.ledger.due() else { return };
         let count = due.offsets.len();
         if let Err(Failure { error, .. }) = self.commit(due).await {
-            tracing::warn!(group = %self.group_id, count, %error, "what is done was not committed yet");
+            tracing::warn!(group = %self.group_id, count, %error, "failed to auto-commit offsets");
         }
     }
 
@@ -304,7 +307,7 @@ impl CommitTask {
                 After::Release(departure) => {
                     // If this cannot be committed now, the next owner reads the records again.
                     if let Err(error) = outcome {
-                        tracing::warn!(group = %self.group_id, %error, "the last commit before partitions go failed");
+                        tracing::warn!(group = %self.group_id, %error, "failed to commit offsets before releasing partitions");
                     }
                     self.membership.release(self.ledger.departed(departure));
                 }
@@ -388,7 +391,7 @@ fn both(first: Result<(), Failure>, then: Result<(), Failure>) -> Result<(), Fai
 }
 
 fn unfound(at: &TopicPartition) -> ClientError {
-    let message = format!("it is not known yet where {at} goes on after the seek");
+    let message = format!("the seek target of {at} has not been resolved to an offset yet");
     ClientError::Failed(ApiError::new(ErrorCode::NotReady, message))
 }
 
@@ -403,5 +406,8 @@ pub(super) fn partition_commit(commit: &OffsetCommit) -> pb::PartitionCommit {
 }
 
 fn nameless(topic: &str) -> ApiError {
-    ApiError::new(ErrorCode::Internal, format!("a commit of {topic:?} was refused without a reason"))
+    ApiError::new(
+        ErrorCode::Internal,
+        format!("the broker rejected a commit for topic {topic:?} without giving a reason"),
+    )
 }

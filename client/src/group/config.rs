@@ -59,7 +59,7 @@ impl FromStr for Assignor {
         all.into_iter().find(|assignor| plain(assignor.name()) == plain(text)).ok_or_else(|| {
             ApiError::new(
                 ErrorCode::UnknownAssignor,
-                format!("{text:?} is not one of sticky, range, round_robin"),
+                format!("unknown assignor {text:?}: must be one of sticky, range, round_robin"),
             )
         })
     }
@@ -109,11 +109,11 @@ impl GroupConfig {
     /// All problems at once.
     pub fn validate(&self) -> Result<(), ConfigProblems> {
         let mut check = Check::default();
-        check.that(!self.group_id.is_empty(), "group_id", "a consumer of a group needs the group's id");
+        check.that(!self.group_id.is_empty(), "group_id", "a group consumer requires a group ID");
         let names = [("group_id", Some(&self.group_id)), ("instance_id", self.instance_id.as_ref())];
         for (key, name) in names {
             let bytes = name.map_or(0, String::len);
-            let message = format!("it has {bytes} bytes, at most {NAME_BYTES_MAX} are allowed");
+            let message = format!("the ID is {bytes} bytes long, but the maximum is {NAME_BYTES_MAX}");
             check.that(bytes <= NAME_BYTES_MAX, key, &message);
         }
         if self.session_timeout_ms != 0 {

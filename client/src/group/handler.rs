@@ -45,7 +45,7 @@ pub enum AfterError {
 #[derive(Debug, thiserror::Error)]
 pub enum HandlerError<E> {
     /// A record was not processed.
-    #[error("a record was not processed")]
+    #[error("failed to process a record")]
     Record(#[source] E),
     /// Records could not be read.
     #[error(transparent)]

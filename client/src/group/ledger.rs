@@ -227,8 +227,10 @@ impl State {
             return Some(ApiError::new(ErrorCode::NotOwner, message));
         };
         place.returned.is_none_or(|returned| commit.offset > returned).then(|| {
-            let message =
-                format!("offset {} of {} was not read since it was assigned", commit.offset, commit.at);
+            let message = format!(
+                "offset {} of {} has not been read since the partition was assigned",
+                commit.offset, commit.at
+            );
             ApiError::new(ErrorCode::StaleGeneration, message)
         })
     }
@@ -275,7 +277,7 @@ mod tests {
         assert_eq!(ledger.due(), None, "nothing was read");
         ledger.returned(&at(0), Some(9));
         ledger.returned(&at(1), Some(2));
-        assert_eq!(ledger.due(), None, "read, but not done");
+        assert_eq!(ledger.due(), None, "the records were returned but not processed");
         assert_eq!(offsets(ledger.due_returned()), [(0, 9), (1, 2)]);
         ledger.done([at(0), at(1)]);
         ledger.returned(&at(0), Some(12));
@@ -297,15 +299,11 @@ mod tests {
         ledger.begin(&at(0), None);
         ledger.begin(&at(1), Some(5));
         ledger.pass(&at(0), (Some(3), 3));
-        assert_eq!(ledger.due(), None, "it has not moved");
+        assert_eq!(ledger.due(), None, "the position has not advanced");
         ledger.pass(&at(0), (Some(3), 8));
         ledger.returned(&at(1), Some(6));
         ledger.pass(&at(1), (Some(5), 9));
-        assert_eq!(
-            offsets(ledger.due()),
-            [(0, 8)],
-            "the application still works on a record of the other one"
-        );
+        assert_eq!(offsets(ledger.due()), [(0, 8)], "partition 1 still has an unprocessed record");
         ledger.done([at(1)]);
         assert_eq!(offsets(ledger.due()), [(0, 8), (1, 9)]);
     }
@@ -321,19 +319,19 @@ mod tests {
         }
         let (first, due) = ledger.depart(vec![at(0), at(1)]);
         assert_eq!(offsets(due), [(0, 5), (1, 5)]);
-        assert_eq!(offsets(ledger.due()), [(2, 5)], "what departs is committed by its departure");
+        assert_eq!(offsets(ledger.due()), [(2, 5)], "partitions being released are committed by the release");
         let commit = OffsetCommit { at: at(0), offset: 2, metadata: String::new() };
         let mine = OffsetCommit { at: at(2), offset: 3, metadata: String::new() };
         let (taken, refused) = ledger.check(vec![commit, mine]);
         assert_eq!(refused.map(|error| error.code), Some(ErrorCode::NotOwner));
-        assert_eq!(offsets(taken), [(2, 3)], "the others are committed all the same");
+        assert_eq!(offsets(taken), [(2, 3)], "the other partitions are still committed");
         // The group leaves one of them to the member, and then asks for it again.
         assert!(ledger.stay(&at(1)));
         ledger.returned(&at(1), Some(7));
         ledger.done([at(1)]);
         let (second, due) = ledger.depart(vec![at(1)]);
         assert_eq!(offsets(due), [(1, 7)]);
-        assert_eq!(ledger.departed(first), [at(0)], "the other one waits for its later commit");
+        assert_eq!(ledger.departed(first), [at(0)], "partition 1 waits for the second release");
         assert!(!ledger.has(&at(0)) && ledger.has(&at(1)));
         assert!(!ledger.stay(&at(0)));
         assert_eq!(ledger.departed(second), [at(1)]);
@@ -372,7 +370,11 @@ mod tests {
         assert_eq!(code(3).unwrap().fence, fence(2));
         ledger.committed(&Fence { member: "another".into(), epoch: 1 }, &at(0), 9);
         ledger.returned(&at(0), Some(4));
-        assert_eq!(offsets(ledger.due_returned()), [(0, 4)], "the commit of another life counts for nothing");
+        assert_eq!(
+            offsets(ledger.due_returned()),
+            [(0, 4)],
+            "a commit under a different member ID is ignored"
+        );
         ledger.set_fence(None);
         assert_eq!(code(3), Err(ErrorCode::NotOwner));
     }

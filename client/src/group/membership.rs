@@ -293,5 +293,5 @@ impl Membership {
 pub(super) fn stuck(max: Duration) -> ApiError {
     let message = format!("poll was not called for {} ms, so the consumer left its group", max.as_millis());
     ApiError::new(ErrorCode::Timeout, message)
-        .hint("process less at a time (max_poll_records) or allow more time (max_poll_interval_ms)")
+        .hint("lower max_poll_records to process fewer records per poll, or raise max_poll_interval_ms")
 }

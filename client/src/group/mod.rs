@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! coordinator ⇄ session (joins, heartbeats, leaves) ─► membership ─► poll() ⇄ reader (the plain consumer's fetcher)
-//!             ⇄ commits (one call at a time)        ◄─ ledger    ◄─
+//!             ⇄ commits (one call at a time)        ◄─ offsets   ◄─
 //! ```
 //!
 //! The assignment changes only inside `poll`, between two batches: while the application processes records,
@@ -178,7 +178,7 @@ impl GroupConsumer {
         if subscription == Subscription::default() {
             let error = ApiError::new(
                 ErrorCode::InvalidRequest,
-                "the subscription names neither a topic nor a pattern",
+                "the subscription must contain at least one topic or pattern",
             );
             return Err(ClientError::Failed(error.hint("to stop reading, close the consumer")));
         }
@@ -395,7 +395,7 @@ impl GroupConsumer {
         let until = Instant::now() + CLOSE_PATIENCE;
         let last = timeout_at(until - GOODBYE, self.committer.finish(due, sought)).await;
         let last = last.unwrap_or_else(|_| {
-            let message = format!("no broker took the last commit of group {:?}", self.config.group_id);
+            let message = format!("the final offset commit of group {:?} timed out", self.config.group_id);
             Err(ClientError::Unknown(ApiError::new(ErrorCode::Timeout, message)))
         });
         self.membership.leave(for_good);
@@ -404,8 +404,7 @@ impl GroupConsumer {
                 break left;
             }
             if timeout_at(until, self.membership.changed()).await.is_err() {
-                let message =
-                    format!("group {:?} could not be told that a member goes", self.config.group_id);
+                let message = format!("the request to leave group {:?} timed out", self.config.group_id);
                 break Err(ApiError::new(ErrorCode::Timeout, message));
             }
         };

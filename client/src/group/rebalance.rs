@@ -43,7 +43,7 @@ impl GroupConsumer {
         let parts = std::mem::take(&mut self.parts).into_keys();
         // The application was already told about departing partitions.
         let lost: Vec<TopicPartition> = parts.filter(|at| self.ledger.stays(at)).collect();
-        tracing::warn!(group = %self.config.group_id, count = lost.len(), %error, "partitions are lost");
+        tracing::warn!(group = %self.config.group_id, count = lost.len(), %error, "lost assigned partitions");
         lost.iter().for_each(|at| self.stop_reading(at));
         self.ledger.set_fence(None);
         self.note(Rebalance::Lost, lost);
@@ -115,7 +115,7 @@ impl GroupConsumer {
         match from {
             Some(from) => self.reader.shared.add(at.clone(), from, paused),
             None => {
-                let message = format!("group {:?} has no offset for {at}", self.config.group_id);
+                let message = format!("group {:?} has no committed offset for {at}", self.config.group_id);
                 let error = ApiError::new(ErrorCode::NoCommittedOffset, message);
                 self.reader.shared.add_unread(at, paused, ClientError::Failed(error));
             }

@@ -136,7 +136,7 @@ impl Session {
             self.shared.troubled(error);
             return;
         }
-        tracing::debug!(group = %self.config.group_id, %error, "joining failed, it is tried again");
+        tracing::debug!(group = %self.config.group_id, %error, "failed to join group, retrying");
         self.pause(error.retry_after_ms).await;
     }
 
@@ -190,11 +190,11 @@ impl Session {
                 }
             }
             Err(error) if ends_membership(error.code) => {
-                tracing::info!(group = %self.config.group_id, %error, "the membership is lost");
+                tracing::info!(group = %self.config.group_id, %error, "lost group membership");
                 self.shared.lost(error);
             }
             Err(error) => {
-                tracing::debug!(group = %self.config.group_id, %error, "a heartbeat failed");
+                tracing::debug!(group = %self.config.group_id, %error, "failed to send heartbeat");
                 self.pause(error.retry_after_ms).await;
             }
         }

@@ -325,7 +325,7 @@ mod tests {
     fn a_broker_that_cannot_tell_takes_no_topic_away() {
         let start = Instant::now();
         let view = merged(&View::default(), answer(5, Some(1), 1));
-        let error = ApiError::new(ErrorCode::NotReady, "it is not known");
+        let error = ApiError::new(ErrorCode::NotReady, "metadata is not available yet");
         let topics = ["t", "u"].map(|name| pb::TopicInfo {
             name: name.into(),
             error: Some(error.clone().into()),
@@ -342,7 +342,10 @@ mod tests {
         let start = Instant::now();
         let view = merged(&View::default(), answer(5, Some(1), 1)).merge(nothing(6, "t"), start);
         assert_eq!(view.route("t", 0), Route::UnknownTopic);
-        assert!(!view.is_gone("t"), "one answer may come from between two topics of the same name");
+        assert!(
+            !view.is_gone("t"),
+            "a single response may fall between the deletion and recreation of a topic"
+        );
         // A broker that is behind proves nothing, however late its answer is.
         let behind = view.merge(nothing(4, "t"), start + TOPIC_GRACE * 2);
         assert!(!behind.is_gone("t"));

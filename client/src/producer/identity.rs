@@ -25,7 +25,7 @@ pub(crate) struct Identity {
 
 /// Writes identity, first sequence and checksum into a batch. Copies the batch only if its bytes are shared.
 pub(crate) fn stamp(batch: Bytes, identity: Identity, sequence: u32) -> Bytes {
-    assert!(batch.len() >= BATCH_HEADER_LEN, "the builder makes whole batches");
+    assert!(batch.len() >= BATCH_HEADER_LEN, "the builder always produces a complete batch header");
     let mut bytes = batch.try_into_mut().unwrap_or_else(|shared| BytesMut::from(shared.as_ref()));
     set_producer(&mut bytes, identity.id, identity.epoch, sequence);
     bytes.freeze()
@@ -40,7 +40,7 @@ pub(super) async fn init_producer(core: &ClientCore) -> Result<Identity, CallFai
     // If an assigned id is lost on the way back, it is simply never used.
     let answer = core.ask(answer_time(core.config.request_timeout_ms), None, &call).await?;
     let epoch = u16::try_from(answer.epoch).map_err(|_| {
-        let why = "the broker gave a producer epoch above 65,535";
+        let why = "the broker returned a producer epoch above 65,535";
         CallFailure::definite(ApiError::new(ErrorCode::Internal, why))
     })?;
     Ok(Identity { id: ProducerId(answer.producer_id), epoch })
@@ -63,7 +63,11 @@ mod tests {
             let again = stamp(first, Identity { id: ProducerId(9), epoch: 3 }, 77);
             assert_eq!(again, direct);
             assert_eq!(validate_batch(&again).unwrap().base_sequence, 77);
-            assert_eq!(validate_batch(&held).unwrap().base_sequence, 1, "the sent bytes stay as they were");
+            assert_eq!(
+                validate_batch(&held).unwrap().base_sequence,
+                1,
+                "restamping must not modify bytes that were already sent"
+            );
         }
     }
 }

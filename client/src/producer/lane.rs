@@ -526,7 +526,7 @@ fn outcome(error: ApiError, unknown: bool) -> DeliveryError {
     }
     // The last answer was definite, but an earlier attempt may have written the batch, so the outcome is
     // unknown.
-    let wrapped = ApiError::new(ErrorCode::OutcomeUnknown, "it is not known whether the record was written")
+    let wrapped = ApiError::new(ErrorCode::OutcomeUnknown, "the record may or may not have been written")
         .reason(format!("{error:#}"));
     DeliveryError::Unknown(wrapped)
 }

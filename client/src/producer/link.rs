@@ -180,7 +180,7 @@ async fn exchange<E, Fut: Future<Output = Result<(), E>>>(
                 }
             }
             Ok(None) => {
-                let message = format!("broker {address} ended the stream");
+                let message = format!("broker {address} closed the produce stream");
                 return ApiError::new(ErrorCode::ConnectionLost, message);
             }
             Err(status) => return failure_of(&status, address).error,

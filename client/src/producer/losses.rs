@@ -128,7 +128,7 @@ fn report(records: u64, error: DeliveryError) -> ClientError {
     match error {
         DeliveryError::Failed(error) => ClientError::Failed(told(error, "could not be written")),
         DeliveryError::Unknown(error) => {
-            ClientError::Unknown(told(error, "without a receipt: some of them may have been written"))
+            ClientError::Unknown(told(error, "not acknowledged: some may have been written"))
         }
     }
 }

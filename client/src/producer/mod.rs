@@ -258,7 +258,8 @@ impl Shared {
                     && record.partition.is_none()
                 {
                     let message = format!(
-                        "the partitioner chose {chosen} for topic \"{}\", which has {partitions} partitions, numbered from 0",
+                        "the partitioner chose partition {chosen}, but topic \"{}\" has {partitions} \
+                             partitions, numbered from 0",
                         record.topic
                     );
                     return Err(SendError::Refused(ApiError::new(ErrorCode::UnknownPartition, message)));
@@ -341,7 +342,8 @@ impl Shared {
 }
 
 fn changing(topic: &str) -> ApiError {
-    let message = format!("topic \"{topic}\" was made again, and records for the old one are under way");
+    let message =
+        format!("topic \"{topic}\" was recreated while records for the previous topic are still in flight");
     ApiError::new(ErrorCode::Unavailable, message)
 }
 

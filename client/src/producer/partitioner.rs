@@ -208,7 +208,7 @@ mod tests {
         let left = sticky.partition("t", None, 5);
         sticky.leaderless("t", &[0, 1, 3, left]);
         let last = sticky.partition("t", None, 5);
-        assert_eq!(left + last, 6, "the other one that has a leader");
+        assert_eq!(left + last, 6, "must switch to the only other partition with a leader");
         sticky.batch_done("t", last, 5);
         assert_eq!(sticky.partition("t", None, 5), last);
         sticky.leaderless("t", &[0, 1, 2, 3, 4]);

@@ -143,7 +143,7 @@ mod tests {
             record.delay(Duration::from_secs(9)).delay(Duration::from_secs(2)).ttl(Duration::from_secs(60));
         assert_eq!(times(&twice), Some(Times { delay: 2_000, ttl: 60_000, deliver_at: 0 }));
         let past = ProducerRecord::new("orders", "v").deliver_at(SystemTime::UNIX_EPOCH);
-        assert!(past.headers.is_empty(), "its time has come");
+        assert!(past.headers.is_empty(), "a delivery time at the Unix epoch adds no header");
         let never = ProducerRecord::new("orders", "v").delay(Duration::MAX);
         assert_eq!(times(&never), Some(Times { delay: u64::MAX, ..Times::default() }));
     }

@@ -69,7 +69,7 @@ impl Accumulator {
         match now {
             None => {
                 let gone =
-                    ApiError::new(ErrorCode::UnknownTopic, format!("there is no topic \"{name}\" any more"));
+                    ApiError::new(ErrorCode::UnknownTopic, format!("topic \"{name}\" no longer exists"));
                 for Leftover { batch, .. } in left {
                     self.resolve(batch.claim, Err(DeliveryError::Failed(gone.clone())));
                 }
@@ -96,7 +96,7 @@ impl Accumulator {
         let partitions = queues.shape.partitions();
         let nowhere = || {
             let message =
-                format!("topic \"{name}\" was made again with {partitions} partitions, numbered from 0");
+                format!("topic \"{name}\" was recreated with {partitions} partitions, numbered from 0");
             Err(DeliveryError::Failed(ApiError::new(ErrorCode::UnknownPartition, message)))
         };
         if partitions == 0 {

@@ -122,7 +122,7 @@ pub(super) fn means_elsewhere(code: ErrorCode) -> bool {
 /// The error of batches that were never passed to a stream that broke: they certainly were not sent.
 pub(super) fn unsent(error: &ApiError, definite: bool) -> ApiError {
     if definite && !(error.code.definite() && error.code.retriable()) {
-        ApiError::new(ErrorCode::ConnectionFailed, "the connection ended before the request was sent")
+        ApiError::new(ErrorCode::ConnectionFailed, "the connection was closed before the request was sent")
             .reason(format!("{error:#}"))
     } else {
         error.clone()

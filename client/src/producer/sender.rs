@@ -225,7 +225,10 @@ impl Sender {
         let Route::Leader { broker, address, epoch } = route else {
             self.core.metadata.request_refresh();
             let at = format!("{}/{}", lane.queue.topic, lane.queue.partition);
-            lane.queue.met(Some(ApiError::new(ErrorCode::NoLeader, format!("{at} has no leader now"))));
+            lane.queue.met(Some(ApiError::new(
+                ErrorCode::NoLeader,
+                format!("partition {at} currently has no leader"),
+            )));
             lane.hold(&self.cx, now, 0);
             return;
         };
@@ -271,14 +274,14 @@ impl Sender {
         if silence < STALL {
             return;
         }
-        let why = format!("broker {} has not answered yet", sent.broker);
+        let why = format!("broker {} has not responded yet", sent.broker);
         lane.queue.met(Some(ApiError::new(ErrorCode::OutcomeUnknown, why)));
         self.core.metadata.request_refresh();
         let patience = ms(write_time_ms(&self.cx.config)) + ANSWER_GRACE;
         if silence >= patience && self.links.get(&sent.broker).is_some_and(|link| link.number == sent.link) {
             let error = ApiError::new(
                 ErrorCode::OutcomeUnknown,
-                format!("broker {} did not answer within {} ms", sent.broker, silence.as_millis()),
+                format!("broker {} did not respond within {} ms", sent.broker, silence.as_millis()),
             );
             // Through the channel, because this lane is borrowed here. If the channel is full, answers are
             // waiting after all.
@@ -342,7 +345,7 @@ impl Sender {
                 self.identity = Some(identity);
             }
             Err(failure) => {
-                tracing::debug!(error = format!("{:#}", failure.error), "no producer id yet");
+                tracing::debug!(error = format!("{:#}", failure.error), "failed to obtain a producer ID");
                 // The lanes that need an identity ask for it again at once; the task itself waits.
                 self.identity_pause = ms(self.cx.retry.backoff_max_ms);
                 // Nothing of a record is sent without an identity.
@@ -378,7 +381,8 @@ impl Sender {
                 .filter(|at| results.get(*at).is_some_and(|result| is_of(result, lane)))
                 .or_else(|| results.iter().position(|result| is_of(result, lane)));
             let Some(mut result) = found.and_then(|found| results.get_mut(found)).map(std::mem::take) else {
-                let error = ApiError::new(ErrorCode::OutcomeUnknown, "the answer lacks the partition");
+                let error =
+                    ApiError::new(ErrorCode::OutcomeUnknown, "the response has no result for the partition");
                 lane.failed(&self.cx, item.attempt, CallFailure::unknown(error), now);
                 continue;
             };
@@ -458,7 +462,7 @@ impl Sender {
 
 /// The error of records after one that failed.
 pub(super) fn halted() -> ApiError {
-    ApiError::new(ErrorCode::ClientClosed, "a record before this one failed, and nothing is sent behind it")
+    ApiError::new(ErrorCode::ClientClosed, "the producer was halted because an earlier record failed")
 }
 
 fn moved(broker: u32) -> ApiError {

@@ -235,7 +235,7 @@ async fn call(
         request.metadata_mut().insert("idempotency-key", key);
     }
     let answer = connection.broker().produce(request).await?.into_inner();
-    let lacking = || ApiError::new(ErrorCode::OutcomeUnknown, "the answer lacks the record");
+    let lacking = || ApiError::new(ErrorCode::OutcomeUnknown, "the response has no result for the record");
     let mut results = answer.results.into_iter();
     let mut result = results.next().ok_or_else(lacking)?;
     if let Some(error) = result.error.take().or_else(|| results.find_map(|result| result.error)) {

@@ -77,7 +77,7 @@ impl Transaction {
             record.headers.iter().map(|(name, value)| name.len() + value.len() + AROUND).sum();
         let bytes = self.bytes + AROUND + length(&record.key) + length(&record.value) + headers;
         if bytes > BYTES_MAX {
-            let message = format!("a transaction has at most {} MiB", BYTES_MAX >> 20);
+            let message = format!("the transaction exceeds the size limit of {} MiB", BYTES_MAX >> 20);
             return Err(SendError::Refused(ApiError::new(ErrorCode::RequestTooLarge, message)));
         }
         self.bytes = bytes;

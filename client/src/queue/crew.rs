@@ -11,7 +11,7 @@ use futures::future::{BoxFuture, join_all};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
-use wire::pb::settlement::Outcome as Said;
+use wire::pb::settlement::Outcome as SettleAction;
 
 use super::lease::Lease;
 use super::link::BATCH_MAX;
@@ -201,7 +201,7 @@ impl Crew {
         self.held.retain(|lease| !lease.is_settled() && !lease.is_lost());
         for lease in &self.held {
             // What comes of it is noted in the lease.
-            drop(self.settler.say(Arc::clone(lease), Said::ExtendMs(to_ms(self.lease))));
+            drop(self.settler.say(Arc::clone(lease), SettleAction::ExtendMs(to_ms(self.lease))));
         }
         self.renews_at = Instant::now() + self.lease / 3;
     }
@@ -247,7 +247,7 @@ async fn work_on(
     let settled = settle(settler, &lease, outcome);
     let told = async move {
         if let Err(error) = settled.await {
-            tracing::warn!(%topic, partition, offset, %error, "a finished record may come again");
+            tracing::warn!(%topic, partition, offset, %error, "failed to settle a processed record, it may be redelivered");
         }
     };
     (told.boxed(), is_over)

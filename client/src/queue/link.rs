@@ -121,7 +121,7 @@ impl Link {
             };
             if backoff.attempts() == 0 {
                 let error = format!("{error:#}");
-                tracing::debug!(group = self.queue, error, "a queue does not answer for now");
+                tracing::debug!(group = self.queue, error, "queue is unavailable, retrying");
             }
             tokio::time::sleep(backoff.next(&core.config.retry, &core.random, error.retry_after_ms)).await;
         }

@@ -40,12 +40,12 @@ const AHEAD: u32 = 1_000;
 /// ```no_run
 /// # async fn charge(_: &altair_client::QueueRecord) -> Result<(), std::io::Error> { Ok(()) }
 /// # async fn run(client: altair_client::Client) -> Result<(), altair_client::ClientError> {
-/// // Eight records at a time. One that fails comes again later, perhaps to another worker.
+/// // Eight records at a time. A failed record is redelivered later, possibly to another worker.
 /// client.queue("billing").parallel(8).run(|order| async move { charge(&order).await }).await
 /// # }
 /// ```
 #[derive(Debug, Clone)]
-#[must_use = "it does nothing until run or receive is called"]
+#[must_use = "a queue worker does nothing until `run` or `receive` is called"]
 pub struct QueueWorker {
     settler: Arc<Settler>,
     parallel: u32,

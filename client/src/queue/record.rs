@@ -11,7 +11,7 @@ use futures::FutureExt;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 use wire::pb;
-use wire::pb::settlement::Outcome as Said;
+use wire::pb::settlement::Outcome as SettleAction;
 
 use super::lease::Lease;
 use super::outcome::Outcome;
@@ -98,7 +98,7 @@ impl QueueRecord {
 
     /// Keeps the record for this long from now. 1 s to 12 h.
     pub fn extend(&self, time: Duration) -> Settled {
-        Settled(Some(self.settler.say(Arc::clone(&self.lease), Said::ExtendMs(to_ms(time)))))
+        Settled(Some(self.settler.say(Arc::clone(&self.lease), SettleAction::ExtendMs(to_ms(time)))))
     }
 
     /// The content alone.
@@ -143,10 +143,12 @@ pub(super) fn settle(settler: &Arc<Settler>, lease: &Arc<Lease>, outcome: Outcom
     }
     let shortened = |reason: String| reason.chars().take(REASON_MAX).collect();
     let said = match outcome {
-        Outcome::Done => Said::Done(true),
-        Outcome::Release(pause) => Said::ReleaseAfterMs(u64::try_from(pause.as_millis()).unwrap_or(u64::MAX)),
-        Outcome::Failed(reason) => Said::Failed(shortened(reason)),
-        Outcome::Rejected(reason) => Said::Rejected(shortened(reason)),
+        Outcome::Done => SettleAction::Done(true),
+        Outcome::Release(pause) => {
+            SettleAction::ReleaseAfterMs(u64::try_from(pause.as_millis()).unwrap_or(u64::MAX))
+        }
+        Outcome::Failed(reason) => SettleAction::Failed(shortened(reason)),
+        Outcome::Rejected(reason) => SettleAction::Rejected(shortened(reason)),
     };
     Settled(Some(settler.say(Arc::clone(lease), said)))
 }

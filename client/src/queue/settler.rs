@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::pb;
-use wire::pb::settlement::Outcome as Said;
+use wire::pb::settlement::Outcome as SettleAction;
 
 use super::lease::Lease;
 use super::link::Link;
@@ -56,7 +56,7 @@ struct Waiting {
 #[derive(Debug)]
 struct Word {
     lease: Arc<Lease>,
-    said: Said,
+    said: SettleAction,
     told: oneshot::Sender<Result<(), ClientError>>,
     /// It is not sent before.
     from: Instant,
@@ -90,7 +90,7 @@ impl Settlers {
 }
 
 impl Word {
-    fn new(lease: Arc<Lease>, said: Said, told: oneshot::Sender<Result<(), ClientError>>) -> Self {
+    fn new(lease: Arc<Lease>, said: SettleAction, told: oneshot::Sender<Result<(), ClientError>>) -> Self {
         let now = Instant::now();
         let until = lease.ends().max(now + REPEATED_FOR);
         Self { lease, said, told, from: now, until, is_single: false, in_doubt: false }
@@ -98,20 +98,20 @@ impl Word {
 
     fn bytes(&self) -> usize {
         let reason = match &self.said {
-            Said::Failed(reason) | Said::Rejected(reason) => reason.len(),
-            Said::Done(_) | Said::ReleaseAfterMs(_) | Said::ExtendMs(_) => 0,
+            SettleAction::Failed(reason) | SettleAction::Rejected(reason) => reason.len(),
+            SettleAction::Done(_) | SettleAction::ReleaseAfterMs(_) | SettleAction::ExtendMs(_) => 0,
         };
         self.lease.text().len() + reason
     }
 
     /// True if records that follow each other can be named together.
     fn may_join(&self) -> bool {
-        !self.is_single && matches!(self.said, Said::Done(_) | Said::ExtendMs(_))
+        !self.is_single && matches!(self.said, SettleAction::Done(_) | SettleAction::ExtendMs(_))
     }
 
     /// It need not be said any more: the record is settled.
     fn is_moot(&self) -> bool {
-        matches!(self.said, Said::ExtendMs(_)) && self.lease.is_settled()
+        matches!(self.said, SettleAction::ExtendMs(_)) && self.lease.is_settled()
     }
 
     fn end(self, result: Result<(), ClientError>) {
@@ -125,7 +125,7 @@ impl Settler {
     pub(super) fn say(
         self: &Arc<Self>,
         lease: Arc<Lease>,
-        said: Said,
+        said: SettleAction,
     ) -> oneshot::Receiver<Result<(), ClientError>> {
         let (told, answer) = oneshot::channel();
         if self.add(Word::new(lease, said, told)) {
@@ -263,7 +263,7 @@ fn heard(groups: Vec<Vec<Word>>, answer: pb::SettleResponse, sent: Instant) -> V
         for word in group {
             match &refused {
                 None => {
-                    if let Said::ExtendMs(time) = word.said {
+                    if let SettleAction::ExtendMs(time) = word.said {
                         word.lease.set_end(sent + ms(time));
                     }
                     word.end(Ok(()));
@@ -288,7 +288,7 @@ fn disappointed(word: Word, error: &ApiError, definite: bool) -> Option<Word> {
     if error.code == ErrorCode::LeaseLost {
         word.lease.lose();
         // A word that lets the record go was heard the first time, perhaps. One that ends it would be known to be heard.
-        let is_heard = word.in_doubt && !matches!(word.said, Said::Done(_));
+        let is_heard = word.in_doubt && !matches!(word.said, SettleAction::Done(_));
         let result = if is_heard { Ok(()) } else { Err(ClientError::Failed(error.clone())) };
         word.end(result);
         return None;
@@ -307,7 +307,7 @@ mod tests {
 
     type Told = oneshot::Receiver<Result<(), ClientError>>;
 
-    fn word(lease: &str, said: Said) -> (Word, Told) {
+    fn word(lease: &str, said: SettleAction) -> (Word, Told) {
         let (told, answer) = oneshot::channel();
         (Word::new(Arc::new(Lease::new(lease.to_owned(), Instant::now())), said, told), answer)
     }
@@ -318,11 +318,11 @@ mod tests {
 
     #[tokio::test]
     async fn records_that_follow_each_other_travel_as_a_range() {
-        let done = |lease: &str| word(lease, Said::Done(true)).0;
+        let done = |lease: &str| word(lease, SettleAction::Done(true)).0;
         let words = vec![
             done("orders/3@12:a"),
             done("orders/3@10:a"),
-            word("orders/3@13:a", Said::Failed("why".into())).0,
+            word("orders/3@13:a", SettleAction::Failed("why".into())).0,
             done("orders/3@11:a"),
             done("orders/3@14:b"),
             done("a lease of another kind"),
@@ -335,13 +335,16 @@ mod tests {
 
     #[tokio::test]
     async fn one_lost_lease_does_not_take_its_neighbours_along() {
-        let (first, mut told_first) = word("orders/3@10:a", Said::Done(true));
-        let (second, mut told_second) = word("orders/3@11:a", Said::Done(true));
+        let (first, mut told_first) = word("orders/3@10:a", SettleAction::Done(true));
+        let (second, mut told_second) = word("orders/3@11:a", SettleAction::Done(true));
         let (settlements, groups) = pack(vec![first, second]);
         assert_eq!(settlements.len(), 1);
         let lost = pb::SettleResponse { refused: vec![refuse(0, ErrorCode::LeaseLost)] };
         let again = heard(groups, lost, Instant::now());
-        assert!(told_first.try_recv().is_err() && told_second.try_recv().is_err(), "nobody was told yet");
+        assert!(
+            told_first.try_recv().is_err() && told_second.try_recv().is_err(),
+            "no result is reported before the individual retries"
+        );
 
         let (settlements, groups) = pack(again);
         assert_eq!(settlements.len(), 2);
@@ -353,7 +356,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_word_is_repeated_until_it_is_heard_or_too_late() {
-        let (said, mut told) = word("orders/3@10:a", Said::Failed("why".into()));
+        let (said, mut told) = word("orders/3@10:a", SettleAction::Failed("why".into()));
         let silent = CallFailure::unknown(ApiError::new(ErrorCode::OutcomeUnknown, "no answer"));
         let mut again = unheard(vec![vec![said]], &silent);
         assert_eq!(again.len(), 1);
@@ -363,12 +366,12 @@ mod tests {
         assert!(matches!(told.try_recv(), Ok(Ok(()))));
 
         // A record that is done cannot be lost: another worker has it, and does it again.
-        let (said, mut told) = word("orders/3@10:a", Said::Done(true));
+        let (said, mut told) = word("orders/3@10:a", SettleAction::Done(true));
         let mut again = unheard(vec![vec![said]], &silent);
         assert!(disappointed(again.remove(0), &lost, true).is_none());
         assert!(matches!(told.try_recv(), Ok(Err(ClientError::Failed(_)))));
 
-        let (said, mut told) = word("orders/3@10:a", Said::Done(true));
+        let (said, mut told) = word("orders/3@10:a", SettleAction::Done(true));
         tokio::time::advance(REPEATED_FOR).await;
         assert!(unheard(vec![vec![said]], &silent).is_empty());
         assert!(matches!(told.try_recv(), Ok(Err(ClientError::Unknown(_)))));

@@ -48,7 +48,7 @@ async fn partitions_that_a_client_adds_are_known_to_it_at_once() {
         ..Default::default()
     };
     client.admin().update_topic(update(9, true)).await.unwrap();
-    assert_eq!(client.partitions("t").await.unwrap(), 1, "a dry run changes nothing");
+    assert_eq!(client.partitions("t").await.unwrap(), 1, "a dry run should not add partitions");
     client.admin().update_topic(update(4, false)).await.unwrap();
     assert_eq!(client.partitions("t").await.unwrap(), 4);
     let producer = client.producer(ProducerConfig::default()).unwrap();

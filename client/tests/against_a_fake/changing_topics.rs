@@ -55,7 +55,7 @@ async fn a_topic_that_is_made_again_is_read_from_its_beginning() {
         fill(&cluster, 0, batches);
         let count = batches * 10;
         let records = read(&mut consumer, usize::try_from(count).unwrap()).await;
-        assert_eq!(offsets(&records, 0), (0..count).collect::<Vec<u64>>(), "old: {is_old}");
+        assert_eq!(offsets(&records, 0), (0..count).collect::<Vec<u64>>(), "legacy broker: {is_old}");
         assert_eq!(told.try_iter().collect::<Vec<_>>(), [Notice::Recreated { at: at(0), reached: 30 }]);
         assert_eq!(consumer.positions()[&at(0)], Some(count));
     }
@@ -242,5 +242,5 @@ async fn a_reader_passes_what_compaction_removed() {
     let told = notices(&mut consumer);
     let left: Vec<u64> = (0..10).chain(20..30).collect();
     assert_eq!(offsets(&read(&mut consumer, 20).await, 0), left);
-    assert!(told.try_recv().is_err(), "nothing was missed");
+    assert!(told.try_recv().is_err(), "a compaction gap should not be reported as missed records");
 }

@@ -43,7 +43,7 @@ pub(crate) async fn read(consumer: &mut Consumer, count: usize) -> Vec<ConsumedR
     let mut out = Vec::new();
     let until = Instant::now() + PATIENCE;
     while out.len() < count {
-        assert!(Instant::now() < until, "{} of {count} records", out.len());
+        assert!(Instant::now() < until, "received only {} of {count} records", out.len());
         out.extend(consumer.poll(Duration::from_millis(200)).await.unwrap());
     }
     assert_eq!(out.len(), count);
@@ -198,7 +198,7 @@ async fn a_refusal_that_ends_costs_nothing() {
     let (mut refusals, mut records) = (0, Vec::new());
     let until = Instant::now() + PATIENCE;
     while records.len() < 20 {
-        assert!(Instant::now() < until, "{refusals} refusals, {} records", records.len());
+        assert!(Instant::now() < until, "timed out after {refusals} denials and {} records", records.len());
         match consumer.poll(Duration::from_millis(200)).await {
             Ok(some) => records.extend(some),
             Err(error) => {
@@ -207,7 +207,7 @@ async fn a_refusal_that_ends_costs_nothing() {
             }
         }
     }
-    assert!(refusals >= 2, "again while it lasted: {refusals}");
+    assert!(refusals >= 2, "the error should repeat while access is denied: {refusals}");
     assert_eq!([0, 1].map(|partition| offsets(&records, partition).len()), [10, 10]);
 }
 

@@ -345,7 +345,7 @@ impl FakeBroker {
             result.error = Some(error.into());
             Answer::Result(Box::new(result))
         };
-        let code = |code| ApiError::new(code, "as ordered");
+        let code = |code| ApiError::new(code, "injected fault");
         let too_large = world.batch_bytes_max.is_some_and(|(most, _)| part.batches.len() > most);
         // Without a partition the client asks whether a topic is made for its first record.
         let index = part.partition.unwrap_or(u32::MAX) as usize;
@@ -438,7 +438,7 @@ impl FakeBroker {
 }
 
 fn not_leader(partition: &Partition) -> ApiError {
-    ApiError::new(ErrorCode::NotLeader, "not here").leader(LeaderHint {
+    ApiError::new(ErrorCode::NotLeader, "this broker is not the leader").leader(LeaderHint {
         broker: BrokerId(partition.leader),
         address: address(partition.leader),
         epoch: LeaderEpoch(partition.epoch),
@@ -454,7 +454,7 @@ impl pb::broker_server::Broker for FakeBroker {
         request: Request<pb::ProduceRequest>,
     ) -> Result<Response<pb::ProduceResponse>, Status> {
         let answer = self.produce_all(request.into_inner()).await;
-        answer.map(Response::new).ok_or_else(|| Status::unavailable("broken"))
+        answer.map(Response::new).ok_or_else(|| Status::unavailable("injected stream failure"))
     }
 
     type ProduceStreamStream = Answers<pb::ProduceResponse>;
@@ -471,7 +471,7 @@ impl pb::broker_server::Broker for FakeBroker {
                 let request = requests.next().await?.ok()?;
                 match broker.produce_all(request).await {
                     Some(answer) => Some((Ok(answer), Some(requests))),
-                    None => Some((Err(Status::unavailable("broken")), None)),
+                    None => Some((Err(Status::unavailable("injected stream failure")), None)),
                 }
             }
         });
@@ -497,7 +497,7 @@ impl pb::broker_server::Broker for FakeBroker {
         &self,
         _request: Request<pb::FetchRequest>,
     ) -> Result<Response<Self::FetchStreamStream>, Status> {
-        Err(Status::unimplemented("not here"))
+        Err(Status::unimplemented("not implemented by the fake broker"))
     }
 
     async fn list_offsets(
@@ -517,7 +517,8 @@ impl pb::broker_server::Broker for FakeBroker {
                 ..Default::default()
             };
             let Some(partition) = found else {
-                answer.error = Some(ApiError::new(ErrorCode::UnknownTopic, "none").into());
+                answer.error =
+                    Some(ApiError::new(ErrorCode::UnknownTopic, "topic or partition does not exist").into());
                 return answer;
             };
             if partition.leader == self.id {
@@ -551,7 +552,9 @@ impl pb::broker_server::Broker for FakeBroker {
                 info.config.insert("max_batch_bytes".into(), most.to_string());
             }
             match world.topics.get(&name) {
-                None => info.error = Some(ApiError::new(ErrorCode::UnknownTopic, "none").into()),
+                None => {
+                    info.error = Some(ApiError::new(ErrorCode::UnknownTopic, "topic does not exist").into())
+                }
                 Some(topic) => {
                     info.partitions = (0..)
                         .zip(topic)
@@ -601,15 +604,16 @@ impl FakeBroker {
         };
         let found = world.topics.get_mut(&wanted.topic);
         let Some(partition) = found.and_then(|topic| topic.get_mut(wanted.partition as usize)) else {
-            answer.error = Some(ApiError::new(ErrorCode::UnknownTopic, "none").into());
+            answer.error =
+                Some(ApiError::new(ErrorCode::UnknownTopic, "topic or partition does not exist").into());
             return answer;
         };
         if partition.leader != self.id {
             answer.error = Some(not_leader(partition).into());
         } else if let Some(code) = partition.unknown_read.pop_front() {
-            answer.error = Some(ApiError::new(code, "as ordered").into());
+            answer.error = Some(ApiError::new(code, "injected fault").into());
         } else if wanted.offset < partition.log_start || wanted.offset > partition.next {
-            answer.error = Some(ApiError::new(ErrorCode::OffsetOutOfRange, "not there").into());
+            answer.error = Some(ApiError::new(ErrorCode::OffsetOutOfRange, "offset is out of range").into());
         } else {
             partition.asked = partition.asked.max(wanted.offset);
             answer.high_watermark = partition.next;

@@ -17,7 +17,7 @@ pub(crate) struct FakeAdmin {
 }
 
 fn not_here<T>() -> Result<Response<T>, Status> {
-    Err(Status::unimplemented("not here"))
+    Err(Status::unimplemented("not implemented by the fake broker"))
 }
 
 #[tonic::async_trait]

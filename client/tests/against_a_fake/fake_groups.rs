@@ -73,7 +73,7 @@ impl FakeGroups {
 }
 
 fn not_here<T>() -> Result<Response<T>, Status> {
-    Err(Status::unimplemented("not here"))
+    Err(Status::unimplemented("not implemented by the fake broker"))
 }
 
 #[tonic::async_trait]
@@ -141,7 +141,7 @@ impl pb::groups_server::Groups for FakeGroups {
         let mut group = self.group.lock().unwrap();
         if group.refused_commits > 0 {
             group.refused_commits -= 1;
-            return Err(ApiError::new(ErrorCode::InvalidRequest, "as ordered").into());
+            return Err(ApiError::new(ErrorCode::InvalidRequest, "injected fault").into());
         }
         group.committed.extend(request.into_inner().partitions);
         Ok(Response::new(pb::CommitOffsetsResponse::default()))

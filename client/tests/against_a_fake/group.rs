@@ -52,7 +52,11 @@ async fn until(
 ) {
     let deadline = Instant::now() + PATIENCE;
     while !wanted(&cluster.group.lock().unwrap()) {
-        assert!(Instant::now() < deadline, "{what}: {:?}", cluster.group.lock().unwrap());
+        assert!(
+            Instant::now() < deadline,
+            "timed out waiting for {what}: {:?}",
+            cluster.group.lock().unwrap()
+        );
         consumer.poll(TURN).await.unwrap();
     }
 }
@@ -62,7 +66,7 @@ async fn read(consumer: &mut GroupConsumer, count: usize) -> Vec<ConsumedRecord>
     let deadline = Instant::now() + PATIENCE;
     let mut out = Vec::new();
     while out.len() < count {
-        assert!(Instant::now() < deadline, "{} of {count} records", out.len());
+        assert!(Instant::now() < deadline, "received only {} of {count} records", out.len());
         out.extend(consumer.poll(TURN).await.unwrap());
     }
     out
@@ -93,7 +97,7 @@ fn committed(cluster: &Cluster) -> Vec<(u32, u64)> {
 async fn asked(cluster: &Cluster, wanted: Call) {
     let deadline = Instant::now() + PATIENCE;
     while !cluster.group.lock().unwrap().calls.iter().any(|(_, call)| *call == wanted) {
-        assert!(Instant::now() < deadline, "{wanted:?}");
+        assert!(Instant::now() < deadline, "timed out waiting for a {wanted:?} request");
         tokio::time::sleep(Duration::from_millis(2)).await;
     }
 }
@@ -115,18 +119,22 @@ async fn group_calls_go_to_the_coordinator_and_on_when_it_dies() {
         group.assignment.partitions = (0..3).map(assigned).collect();
     }
     let mut consumer = member(&cluster, 20).await;
-    until(&cluster, &mut consumer, "calls at the coordinator", |group| all_at(group, 2)).await;
+    until(&cluster, &mut consumer, "requests to the coordinator", |group| all_at(group, 2)).await;
     fill(&cluster, 0, 1);
-    until(&cluster, &mut consumer, "a commit there", |group| group.calls.contains(&(2, Call::Commit))).await;
+    until(&cluster, &mut consumer, "a commit to the coordinator", |group| {
+        group.calls.contains(&(2, Call::Commit))
+    })
+    .await;
 
     cluster.kill(2);
     cluster.move_leaders_off(2);
     let before = cluster.group.lock().unwrap().calls.len();
-    until(&cluster, &mut consumer, "calls at others", |group| group.calls.len() >= before + 10).await;
+    until(&cluster, &mut consumer, "requests to other brokers", |group| group.calls.len() >= before + 10)
+        .await;
     cluster.group.lock().unwrap().coordinator = Some(3);
-    until(&cluster, &mut consumer, "calls at the next one", |group| all_at(group, 3)).await;
+    until(&cluster, &mut consumer, "requests to the new coordinator", |group| all_at(group, 3)).await;
     let joins = cluster.group.lock().unwrap().calls.iter().filter(|(_, call)| *call == Call::Join).count();
-    assert_eq!(joins, 1, "it was a member all the time");
+    assert_eq!(joins, 1, "the member should not have rejoined");
     assert_eq!(consumer.assignment().len(), 3);
 }
 
@@ -158,15 +166,19 @@ async fn what_stays_is_read_on_while_the_last_commit_of_what_goes_hangs() {
             pb::Assignment { partitions: vec![assigned(0)], revoked: vec![at(1)], ..Default::default() };
     }
     let is_asked = |group: &GroupWorld| group.calls.iter().any(|(_, call)| *call == Call::Commit);
-    until(&cluster, &mut consumer, "the last commit", is_asked).await;
+    until(&cluster, &mut consumer, "the final commit", is_asked).await;
     assert!(matches!(changes.try_recv(), Ok(Rebalance::Revoked(gone)) if gone.len() == 1));
     (0..2).for_each(|partition| fill(&cluster, partition, 1));
     let more = read(&mut consumer, 10).await;
     assert!(more.iter().all(|record| record.partition == 0), "{more:?}");
-    assert_eq!(cluster.group.lock().unwrap().released, [], "before its commit is done");
+    assert_eq!(
+        cluster.group.lock().unwrap().released,
+        [],
+        "the partition should not be released before its commit completes"
+    );
 
     cluster.group.lock().unwrap().holds_commits = false;
-    until(&cluster, &mut consumer, "the release", |group| group.released.contains(&at(1))).await;
+    until(&cluster, &mut consumer, "the partition release", |group| group.released.contains(&at(1))).await;
     let committed = cluster.group.lock().unwrap().committed.clone();
     assert_eq!(committed.iter().map(|at| (at.partition, at.offset)).collect::<Vec<_>>(), [(1, 10)]);
     {
@@ -176,7 +188,7 @@ async fn what_stays_is_read_on_while_the_last_commit_of_what_goes_hangs() {
     }
     fill(&cluster, 0, 1);
     read(&mut consumer, 10).await;
-    assert!(changes.try_recv().is_err(), "the application took leave of it already");
+    assert!(changes.try_recv().is_err(), "the revocation should be reported only once");
 }
 
 /// Goal: whoever cannot say what became of its records gives its place back and does not count them as done.
@@ -233,7 +245,7 @@ async fn a_record_whose_handler_was_dropped_is_not_done() {
     assert!(timeout(Duration::from_millis(300), ended).await.is_err());
     cluster.group.lock().unwrap().committed.clear();
     consumer.close().await.unwrap();
-    assert_eq!(committed(&cluster), [], "no handler came to its end");
+    assert_eq!(committed(&cluster), [], "no handler completed, so nothing should be committed");
 }
 
 /// Goal: a commit that nobody awaits is made before the group is left. Method: it hangs while the consumer closes.
@@ -284,7 +296,7 @@ async fn a_commit_that_nobody_awaits_is_made_before_its_partition_is_given_back(
     consumer.poll(TURN * 5).await.unwrap();
     assert_eq!(cluster.group.lock().unwrap().released, []);
     cluster.group.lock().unwrap().holds_commits = false;
-    until(&cluster, &mut consumer, "the release", |group| group.released.contains(&at(1))).await;
+    until(&cluster, &mut consumer, "the partition release", |group| group.released.contains(&at(1))).await;
     assert_eq!(committed(&cluster), [(0, 10), (1, 10)]);
 }
 
@@ -412,7 +424,10 @@ async fn a_partition_that_came_after_the_group_is_read_from_its_first_record() {
     let mut consumer = member_with(&cluster, GroupConfig { consumer, ..GroupConfig::new("g") }).await;
     let first = read(&mut consumer, 10).await;
     assert!(first.iter().all(|record| record.partition == 1), "{first:?}");
-    until(&cluster, &mut consumer, "where the other one begins", |group| !group.committed.is_empty()).await;
+    until(&cluster, &mut consumer, "the other partition's start offset to be committed", |group| {
+        !group.committed.is_empty()
+    })
+    .await;
     fill(&cluster, 0, 1);
     let next = read(&mut consumer, 10).await;
     assert_eq!((next[0].partition, next[0].offset), (0, 10));
@@ -435,7 +450,10 @@ async fn a_topic_that_is_not_there_is_told_once_and_waited_for() {
         }
     }
     assert!(told[0].contains("there is no topic \"ordesr\""), "{told:?}");
-    assert!(consumer.poll(Duration::from_secs(1)).await.unwrap().is_empty(), "it was said");
+    assert!(
+        consumer.poll(Duration::from_secs(1)).await.unwrap().is_empty(),
+        "the error should be reported only once"
+    );
 }
 
 /// Goal: consumers of one client do not crowd each other out. Method: more of them than a broker takes calls on a connection, each

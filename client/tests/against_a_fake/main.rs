@@ -1,7 +1,7 @@
 //! The SDK against brokers that misbehave on purpose: a real gRPC server with the generated service, over in-memory
 //! connections that can be cut.
 
-#![expect(clippy::unwrap_used, reason = "tests: what cannot be is a failure")]
+#![expect(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
 
 mod buffer;
 mod calls;

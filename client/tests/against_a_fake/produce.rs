@@ -71,7 +71,10 @@ async fn a_request_takes_along_what_lingers_for_the_same_broker() {
     for _ in 0..2 {
         drop(producer.send(ProducerRecord::new("t", "b".repeat(600)).partition(1)).await.unwrap());
     }
-    timeout(PATIENCE, lingers).await.expect("it left with the other partition's").unwrap();
+    timeout(PATIENCE, lingers)
+        .await
+        .expect("the lingering batch should be sent with the other partition's batch")
+        .unwrap();
 }
 
 #[tokio::test]
@@ -129,7 +132,10 @@ async fn a_producer_says_what_its_records_wait_for() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    assert_eq!(timeout(PATIENCE, held_up).await.expect("it is refused"), ErrorCode::StorageFull);
+    assert_eq!(
+        timeout(PATIENCE, held_up).await.expect("timed out waiting for the rejection"),
+        ErrorCode::StorageFull
+    );
     let error = delivery.await.unwrap_err();
     assert!(error.definite() && error.api().reason.contains("ALT-6001"), "{error}");
     assert_eq!(error.api().next_step(), ErrorCode::StorageFull.next_step());

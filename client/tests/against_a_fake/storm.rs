@@ -76,24 +76,34 @@ async fn storm(seed: u64) -> BTreeMap<&'static str, usize> {
         let written = log.iter().filter(|found| **found == value).count();
         match outcome {
             Ok(receipt) => {
-                assert_eq!(written, 1, "seed {seed}: {value} acknowledged");
+                assert_eq!(
+                    written, 1,
+                    "seed {seed}: acknowledged record {value} should be written exactly once"
+                );
                 let offset = usize::try_from(receipt.offset.unwrap()).unwrap();
-                assert_eq!(log[offset], value, "seed {seed}: the receipt names another record");
+                assert_eq!(log[offset], value, "seed {seed}: the receipt's offset holds a different record");
                 *fates.entry("written").or_default() += 1;
             }
             Err(DeliveryError::Failed(error)) => {
-                assert_eq!(written, 0, "seed {seed}: {value} failed for certain: {error}");
+                assert_eq!(
+                    written, 0,
+                    "seed {seed}: {value} was written despite a definite failure: {error}"
+                );
                 *fates.entry("failed").or_default() += 1;
             }
             Err(DeliveryError::Unknown(_)) => {
-                assert!(written <= 1, "seed {seed}: {value} duplicated");
+                assert!(written <= 1, "seed {seed}: {value} was duplicated");
                 *fates.entry("unknown").or_default() += 1;
             }
         }
     }
     for log in &logs {
-        assert_eq!(log.iter().collect::<BTreeSet<_>>().len(), log.len(), "seed {seed}: duplicates");
-        assert!(log.is_sorted(), "seed {seed}: reordered {log:?}");
+        assert_eq!(
+            log.iter().collect::<BTreeSet<_>>().len(),
+            log.len(),
+            "seed {seed}: the log contains duplicates"
+        );
+        assert!(log.is_sorted(), "seed {seed}: records were reordered: {log:?}");
     }
     // How many get through before their deadline depends on the machine; that some do does not.
     assert!(fates.contains_key("written"), "seed {seed}: {fates:?}");

@@ -18,9 +18,9 @@ use verify::report::Report;
 #[derive(Debug, Parser)]
 #[command(
     name = "check",
-    after_help = "Without flags the histories' own expectations count, as the harness that recorded them told them.\n\
-    Exit codes: 0 clean, 1 findings, 2 usage or a history that cannot be read or believed.\n\
-    Example: cargo run --release -p cluster-test --bin check -- target/chaos/round-3"
+    after_help = "Without flags, the expectations that the test harness recorded in the histories apply.\nExit \
+         codes: 0 clean, 1 findings, 2 usage error or an unreadable or invalid history.\nExample: cargo run \
+         --release -p cluster-test --bin check -- target/chaos/round-3"
 )]
 struct Args {
     /// Histories of one run, as JSON lines; of a directory, its files that end with .jsonl

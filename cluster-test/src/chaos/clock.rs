@@ -60,8 +60,9 @@ impl BrokerClock {
         // Renamed into place, so that a broker never reads a partial file.
         let fresh = self.file.with_extension("new");
         std::fs::write(&fresh, format!("{seconds:+}\n"))
-            .with_context(|| format!("writing {}", fresh.display()))?;
-        std::fs::rename(&fresh, &self.file).with_context(|| format!("writing {}", self.file.display()))
+            .with_context(|| format!("failed to write {}", fresh.display()))?;
+        std::fs::rename(&fresh, &self.file)
+            .with_context(|| format!("failed to write {}", self.file.display()))
     }
 }
 

@@ -6,14 +6,14 @@
 //!
 //! | | `netns` | `proxy` |
 //! |---|---|---|
-//! | needs | root; iproute2, iptables | nothing |
+//! | requires | root; iproute2, iptables | nothing |
 //! | kill, pause, rolling restart; bit flips | yes | yes |
-//! | cuts: full, one-way, partial; black hole and reset | yes | yes |
+//! | network partitions: full, one-way, partial; black hole and reset | yes | yes |
 //! | delay, hold and release | yes | yes |
-//! | loss and reorder | yes | no: streams lose nothing |
-//! | cable out | yes | no |
+//! | packet loss and reordering | yes | no: proxies forward byte streams |
+//! | network interface down | yes | no |
 //! | sync errors, slow syncs | strace | strace |
-//! | full disk, power cut | yes | where it may mount |
+//! | full disk, power cut | yes | if mounting is permitted |
 //! | clock jumps | libfaketime | libfaketime |
 //!
 //! **Findings** are those of the history, and: a broker that ends by itself or does not come back; a partition or

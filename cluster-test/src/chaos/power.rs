@@ -43,14 +43,15 @@ impl ImageDisk {
     /// Creates a disk of `bytes` in the file `image`, which should be in memory, and mounts it at `at`, an empty folder.
     pub(super) fn make(at: &Path, image: PathBuf, bytes: u64) -> Result<Self> {
         tool::needs(NEEDED).map_err(anyhow::Error::msg)?;
-        std::fs::create_dir_all(at).with_context(|| format!("making {}", at.display()))?;
+        std::fs::create_dir_all(at).with_context(|| format!("failed to create {}", at.display()))?;
         let disk = Self { at: at.to_owned(), image };
         let size = format!("{}k", bytes >> 10);
         tool::run("mkfs.ext4", &["-q", "-F", "-m", "0", &text(&disk.image), &size], "")
-            .context("making a filesystem for a disk whose power can be cut")?;
+            .context("failed to create the filesystem of a disk image")?;
         disk.mount()?;
         // Brokers inspect everything in their directory, and this folder belongs to the filesystem.
-        std::fs::remove_dir(at.join("lost+found")).context("clearing the new disk")?;
+        std::fs::remove_dir(at.join("lost+found"))
+            .context("failed to remove lost+found from the new disk image")?;
         Ok(disk)
     }
 
@@ -62,7 +63,7 @@ impl ImageDisk {
         let mounted = tool::run("mount", &["-o", "noatime", device, &text(&self.at)], "");
         // Once it is mounted, the device goes when the mount does.
         tool::run("losetup", &["-d", device], "")?;
-        mounted.context("mounting a disk whose power can be cut")?;
+        mounted.context("failed to mount the disk image")?;
         Ok(())
     }
 
@@ -94,7 +95,8 @@ pub(super) fn shut_down(disks: &[&ImageDisk]) -> Result<()> {
     let paths: Vec<String> = disks.iter().map(|disk| text(&disk.at)).collect();
     let mut args = vec!["-c", SHUTDOWN];
     args.extend(paths.iter().map(String::as_str));
-    tool::run("python3", &args, "").context("shutting the filesystems down")?;
+    tool::run("python3", &args, "failed to shut down the filesystems")
+        .context("shutting the filesystems down")?;
     Ok(())
 }
 
@@ -104,7 +106,7 @@ pub(super) async fn frozen(pid: u32) -> Result<()> {
     let until = Instant::now() + FREEZE;
     loop {
         let Some(running) = running_thread(pid) else { return Ok(()) };
-        ensure!(Instant::now() < until, "thread {running} of process {pid} does not stop");
+        ensure!(Instant::now() < until, "thread {running} of process {pid} did not stop in time");
         tokio::time::sleep(LOOK_EVERY).await;
     }
 }
@@ -132,7 +134,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    #[expect(clippy::disallowed_types, reason = "the test is about the filesystem itself")]
+    #[expect(clippy::disallowed_types, reason = "the test exercises the real filesystem")]
     async fn what_was_synced_survives_a_cut_and_what_was_not_is_gone() {
         let (dir, memory) = (tempfile::tempdir().unwrap(), tempfile::tempdir_in("/dev/shm").unwrap());
         let disk = match ImageDisk::make(dir.path(), memory.path().join("image"), 64 << 20) {
@@ -153,7 +155,7 @@ mod tests {
         shut_down(&[&disk]).unwrap();
         assert!(
             std::fs::File::create(dir.path().join("late")).is_err(),
-            "a disk without power takes nothing"
+            "a disk that was shut down must reject writes"
         );
         disk.come_back().await.unwrap();
         assert_eq!(std::fs::read(dir.path().join("kept")).unwrap(), b"kept");
@@ -168,7 +170,7 @@ mod tests {
         // At first it may wait for the disk, to load its program.
         let begun = Instant::now();
         while running_thread(child.id()).is_none() {
-            assert!(begun.elapsed() < Duration::from_secs(30), "it never runs");
+            assert!(begun.elapsed() < Duration::from_secs(30), "the child process never started running");
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
         let pid = rustix::process::Pid::from_child(&child);

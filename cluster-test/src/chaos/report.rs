@@ -126,8 +126,9 @@ impl RoundReport {
         let verdict = if self.is_clean() { "clean" } else { "FAILED" };
         let _ = writeln!(
             text,
-            "round {} ({} disks): {verdict}; {} acked, {} unknown, {} refused, {} moved in transactions; \
-             {} windows without acks, longest {longest} ms; writes again everywhere {again}; {} replicas hold {} records",
+            "round {} ({} disks): {verdict}; {} acked, {} unknown, {} failed, {} copied in \
+                 transactions; {} unavailability windows, longest {longest} ms; writes recovered: {again}; \
+                 {} replicas hold {} records",
             self.number,
             self.disks,
             self.acked,
@@ -155,7 +156,7 @@ impl RoundReport {
             let _ = writeln!(text, "  note: {note}");
         }
         if let Some(why) = &self.broken {
-            let _ = writeln!(text, "  ! the harness broke: {why}");
+            let _ = writeln!(text, "  ! harness error: {why}");
         }
         text
     }
@@ -198,7 +199,8 @@ impl RunReport {
     /// The summary for people.
     pub fn text(&self) -> String {
         let mut text = format!(
-            "\n{} rounds, {} acked, {} lost, {} duplicated, {} violations, {} writes tried on the lonely side of a cut\n\n",
+            "\n{} rounds, {} acked, {} lost, {} duplicated, {} violations, {} writes attempted on the \
+                 minority side of a network partition\n\n",
             self.rounds.len(),
             self.sum(|round| round.acked),
             self.sum(|round| round.lost),
@@ -217,9 +219,9 @@ impl RunReport {
         }
         let broken = self.rounds.iter().filter(|round| round.broken.is_some()).count();
         let verdict = match (self.violations(), broken) {
-            (0, 0) if self.rounds.is_empty() => "no round was played".to_owned(),
-            (0, 0) => "every acknowledged record is there, once, on every replica".to_owned(),
-            (0, _) => format!("{broken} rounds could not be played to their end"),
+            (0, 0) if self.rounds.is_empty() => "no rounds were run".to_owned(),
+            (0, 0) => "every acknowledged record is stored exactly once on every replica".to_owned(),
+            (0, _) => format!("{broken} rounds were aborted by a harness error"),
             (count, _) => format!("{count} violations"),
         };
         let _ = writeln!(text, "\nverdict: {verdict}");
@@ -228,7 +230,7 @@ impl RunReport {
 
     /// Table of the faults by kind, with the windows during them.
     fn table(&self) -> String {
-        let head = ["fault", "installed", "skipped", "unclear", "windows", "p50 ms", "p99 ms", "max ms"];
+        let head = ["fault", "installed", "skipped", "unknown", "windows", "p50 ms", "p99 ms", "max ms"];
         let [kind, installed, skipped, unclear, windows, p50, p99, max] = head;
         let mut text = format!(
             "  {kind:<21}{installed:>10}{skipped:>9}{unclear:>9}{windows:>9}{p50:>9}{p99:>9}{max:>9}\n"
@@ -256,7 +258,8 @@ impl RunReport {
         row("all", all, self.lengths(|_| true));
         let _ = writeln!(
             text,
-            "  (windows: times of {WINDOW_MIN_MS} ms or more in which a partition acknowledged nothing)"
+            "  (windows: periods of {WINDOW_MIN_MS} ms or more in which a partition acknowledged no \
+                 writes)"
         );
         text
     }
@@ -353,7 +356,11 @@ mod tests {
         ] {
             assert_eq!(value[key], wanted, "{key} in {line}");
         }
-        assert_eq!(value["faults"], serde_json::json!({ "kill": 1 }), "what was skipped did not strike");
+        assert_eq!(
+            value["faults"],
+            serde_json::json!({ "kill": 1 }),
+            "skipped faults must not be counted as injected"
+        );
     }
 
     #[test]
@@ -387,7 +394,7 @@ mod tests {
     fn people_are_told_what_was_skipped_and_why() {
         let text = run().text();
         assert!(text.contains("loss skipped 1 times: no packets"), "{text}");
-        assert!(text.contains("every acknowledged record is there"), "{text}");
+        assert!(text.contains("every acknowledged record is stored exactly once"), "{text}");
     }
 
     #[test]
@@ -411,6 +418,6 @@ mod tests {
         assert_eq!(told(200, 1_200), (Some("kill"), true));
         assert_eq!(told(300, 1_200), (Some("kill"), false));
         assert_eq!(told(950, 540), (Some("kill-all"), false));
-        assert_eq!(told(900, 500), (None, true), "it was over when the window began");
+        assert_eq!(told(900, 500), (None, true), "the fault ended before the window started");
     }
 }

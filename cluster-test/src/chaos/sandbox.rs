@@ -36,8 +36,8 @@ pub fn check() -> Result<()> {
     // Some machines allow namespaces but no firewall rules.
     let made = || tool::run("unshare", &[&unshare_args()[..], &["iptables", "--list"]].concat(), "");
     tool::needs(NEEDED).map_err(anyhow::Error::msg).and_then(|()| made()).map(drop).context(
-        "fabric netns cannot be made here: it needs root on a machine of your own (no unprivileged container) \
-         and some programs; --fabric proxy needs neither",
+        "the netns fabric is not available on this machine: it requires root (not in an unprivileged \
+             container) and several tools; --fabric proxy requires neither",
     )
 }
 
@@ -52,7 +52,7 @@ pub fn possible() -> bool {
 /// # Errors
 /// If it cannot be started.
 pub fn rerun(args: impl Iterator<Item = OsString>, work: &Path, walled: bool) -> Result<ExitStatus> {
-    let own = std::env::current_exe().context("finding this program")?;
+    let own = std::env::current_exe().context("failed to find the current executable")?;
     let mut command = Command::new(if walled { Path::new("unshare") } else { &own });
     if walled {
         command.args(unshare_args()).arg(own);
@@ -66,9 +66,9 @@ pub fn rerun(args: impl Iterator<Item = OsString>, work: &Path, walled: bool) ->
         // Kept open as long as this process lives, and only by it.
         .stdin(Stdio::piped())
         .spawn()
-        .context("starting the process that plays")?;
+        .context("failed to start the child process that runs the rounds")?;
     let lifeline = inner.stdin.take();
-    let status = inner.wait().context("waiting for the process that plays")?;
+    let status = inner.wait().context("failed to wait for the child process that runs the rounds")?;
     drop(lifeline);
     Ok(status)
 }
@@ -89,13 +89,13 @@ pub fn enter(work: &Path) -> Result<()> {
             let _ = workdir::remove(&work);
             std::process::exit(1);
         })
-        .context("watching the outer process")?;
+        .context("failed to start the thread that monitors the parent process")?;
     if is_walled() {
         // `ip netns` and `iptables` keep names and locks there, too.
         tool::run("mount", &["-t", "tmpfs", "altair-chaos", MEMORY], "")?;
         tool::run("ip", &["link", "set", "lo", "up"], "")?;
         std::fs::write("/proc/sys/net/ipv4/ip_forward", "1")
-            .context("turning this namespace into a router")?;
+            .context("failed to enable IP forwarding in the namespace")?;
     }
     Ok(())
 }
@@ -106,7 +106,7 @@ fn is_walled() -> bool {
 
 /// A folder in memory that the kernel removes with the namespaces of this process, and so with everything that is mounted from it.
 pub(super) fn memory() -> Result<&'static Path> {
-    ensure!(is_walled(), "disks need namespaces of their own, which this machine does not allow");
+    ensure!(is_walled(), "disk images require namespaces, which this machine does not allow");
     Ok(Path::new(MEMORY))
 }
 

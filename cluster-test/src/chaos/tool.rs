@@ -13,12 +13,12 @@ pub(super) fn run(program: &str, args: &[&str], input: &str) -> Result<String> {
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .spawn()
-        .with_context(|| format!("starting {program}"))?;
+        .with_context(|| format!("failed to start {program}"))?;
     if let Some(mut pipe) = child.stdin.take() {
         // If the program ends without reading its input, its own output explains why.
         let _ = pipe.write_all(input.as_bytes());
     }
-    let output = child.wait_with_output().with_context(|| format!("waiting for {program}"))?;
+    let output = child.wait_with_output().with_context(|| format!("failed to wait for {program}"))?;
     let said = String::from_utf8_lossy(&output.stderr);
     ensure!(output.status.success(), "{program} {}: {}", args.join(" "), said.trim());
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())

@@ -27,7 +27,7 @@ pub(super) struct Layout {
 impl Layout {
     /// The broker that a fault should hit.
     pub(super) fn find(&self, victim: &Victim) -> Result<u32, String> {
-        let group = |part: &u32| self.partitions.get(part).ok_or(format!("there is no partition {part}"));
+        let group = |part: &u32| self.partitions.get(part).ok_or(format!("partition {part} does not exist"));
         match victim {
             Victim::MetadataLeader => {
                 self.metadata_leader.ok_or_else(|| "the metadata group has no leader".to_owned())
@@ -60,7 +60,7 @@ impl Layout {
                 let pb::PartitionInfo { leader, replicas, isr, .. } = group;
                 Some(format!("partition {part}: leader {leader:?}, replicas {replicas:?}, in sync {isr:?}"))
             }
-            None if self.partitions.is_empty() => Some("the topic is not known".to_owned()),
+            None if self.partitions.is_empty() => Some("the topic was not found".to_owned()),
             None if self.metadata_leader.is_none() => Some("the metadata group has no leader".to_owned()),
             None => None,
         }
@@ -88,8 +88,12 @@ impl TopicProbe {
 
     /// The current state as reported by the cluster.
     pub(super) async fn look(&self) -> Result<Layout> {
-        let answer =
-            self.client.admin().metadata(vec![self.topic.clone()]).await.context("asking who leads")?;
+        let answer = self
+            .client
+            .admin()
+            .metadata(vec![self.topic.clone()])
+            .await
+            .context("failed to fetch the topic metadata")?;
         let topics = answer.topics.into_iter().filter(|topic| topic.error.is_none());
         let partitions =
             topics.flat_map(|topic| topic.partitions).map(|info| (info.partition, info)).collect();
@@ -108,7 +112,7 @@ impl TopicProbe {
                 Err(error) => format!("{error:#}"),
             };
             if Instant::now() >= until {
-                bail!("the cluster is not settled after {within:?}: {lacks}");
+                bail!("the cluster did not become stable within {within:?}: {lacks}");
             }
             tokio::time::sleep(LOOK_EVERY).await;
         }
@@ -136,7 +140,7 @@ mod tests {
         assert_eq!(layout.find(&Victim::Follower(0)), Ok(1));
         assert_eq!(layout.find(&Victim::MetadataLeader), Ok(4));
         assert_eq!(layout.find(&Victim::Leader(1)).unwrap_err(), "partition 1 has no leader");
-        assert_eq!(layout.find(&Victim::Leader(9)).unwrap_err(), "there is no partition 9");
+        assert_eq!(layout.find(&Victim::Leader(9)).unwrap_err(), "partition 9 does not exist");
     }
 
     #[test]

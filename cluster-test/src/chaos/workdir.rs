@@ -13,7 +13,7 @@ const LOCK: &str = "lock";
 #[derive(Debug)]
 pub struct WorkDir {
     dir: tempfile::TempDir,
-    #[expect(clippy::disallowed_types, reason = "a lock on a file is one of the operating system's")]
+    #[expect(clippy::disallowed_types, reason = "the lock must be a real operating system file lock")]
     _lock: std::fs::File,
 }
 
@@ -22,12 +22,12 @@ impl WorkDir {
     ///
     /// # Errors
     /// If that fails.
-    #[expect(clippy::disallowed_types, reason = "a lock on a file is one of the operating system's")]
+    #[expect(clippy::disallowed_types, reason = "the lock must be a real operating system file lock")]
     pub fn make(parent: &Path) -> Result<Self> {
         let dir = tempfile::Builder::new().prefix(PREFIX).tempdir_in(parent);
-        let dir = dir.with_context(|| format!("making a directory in {}", parent.display()))?;
-        let lock = std::fs::File::create(dir.path().join(LOCK)).context("making a lock")?;
-        lock.try_lock().context("taking a lock")?;
+        let dir = dir.with_context(|| format!("failed to create a directory in {}", parent.display()))?;
+        let lock = std::fs::File::create(dir.path().join(LOCK)).context("failed to create the lock file")?;
+        lock.try_lock().context("failed to acquire the lock")?;
         Ok(Self { dir, _lock: lock })
     }
 
@@ -43,7 +43,8 @@ impl WorkDir {
 /// If it cannot be listed.
 pub fn clear_stale(parent: &Path) -> Result<Vec<PathBuf>> {
     let mut removed = Vec::new();
-    let entries = std::fs::read_dir(parent).with_context(|| format!("listing {}", parent.display()))?;
+    let entries =
+        std::fs::read_dir(parent).with_context(|| format!("failed to list {}", parent.display()))?;
     for entry in entries.flatten() {
         let is_ours = entry.file_name().to_string_lossy().starts_with(PREFIX);
         // Another user's run cannot be removed, and must not be.
@@ -71,7 +72,7 @@ pub fn remove(dir: &Path) -> std::io::Result<()> {
 }
 
 /// True if nobody holds the lock; a directory without a lock file is just being created.
-#[expect(clippy::disallowed_types, reason = "a lock on a file is one of the operating system's")]
+#[expect(clippy::disallowed_types, reason = "the lock must be a real operating system file lock")]
 fn is_free(dir: &Path) -> bool {
     std::fs::File::open(dir.join(LOCK)).is_ok_and(|lock| lock.try_lock().is_ok())
 }

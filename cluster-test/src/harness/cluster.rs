@@ -125,7 +125,9 @@ impl TestCluster {
     /// # Errors
     /// If none answers.
     pub async fn client(&self) -> Result<Client> {
-        Client::connect(ClientConfig::new(self.brokers.bootstrap())).await.context("connecting")
+        Client::connect(ClientConfig::new(self.brokers.bootstrap()))
+            .await
+            .context("failed to connect to the cluster")
     }
 
     /// Creates a topic and waits for its leaders.
@@ -140,7 +142,11 @@ impl TestCluster {
             wait_ms: 30_000,
             ..pb::CreateTopicRequest::default()
         };
-        client.admin().create_topic(request).await.with_context(|| format!("creating topic {name}"))?;
+        client
+            .admin()
+            .create_topic(request)
+            .await
+            .with_context(|| format!("failed to create topic {name}"))?;
         Ok(())
     }
 
@@ -155,7 +161,7 @@ impl TestCluster {
         partition: u32,
         besides: Option<u32>,
     ) -> Result<u32> {
-        eventually("a leader", READY, || async {
+        eventually("a partition leader", READY, || async {
             let leader = self.describe(client, topic, partition).await?.leader?;
             (Some(leader) != besides).then_some(leader)
         })

@@ -54,7 +54,10 @@ impl Writer {
             client.producer(ProducerConfig { delivery_timeout_ms: 60_000, ..ProducerConfig::default() })?;
         let stop = Arc::new(AtomicBool::new(false));
         let (stopped, topic) = (stop.clone(), topic.to_owned());
-        #[expect(clippy::disallowed_methods, reason = "a test's own task, joined by Writer::finish")]
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "this task belongs to the test and is joined by finish"
+        )]
         let task = tokio::spawn(async move {
             let mut ledger =
                 Ledger { topic, partitions, sent: 0, receipts: Vec::new(), unknown: 0, failed: 0 };
@@ -64,7 +67,7 @@ impl Writer {
                 let partition = u32::try_from(number % u64::from(partitions))?;
                 let value = Bytes::from(format!("{number:016x}"));
                 let record = ProducerRecord::new(ledger.topic.as_str(), value).partition(partition);
-                let delivery = producer.send(record).await.context("sending")?;
+                let delivery = producer.send(record).await.context("failed to send a record")?;
                 ledger.sent += 1;
                 open.spawn(async move { (number, delivery.await, Instant::now()) });
                 tokio::time::sleep(PACE).await;
@@ -134,14 +137,14 @@ impl Ledger {
     /// # Errors
     /// The first difference.
     pub async fn check(&self, client: &Client) -> Result<()> {
-        ensure!(self.failed == 0, "{} records were refused", self.failed);
+        ensure!(self.failed == 0, "{} records were rejected", self.failed);
         let read = read_all(client, &self.topic, self.partitions).await?;
         let by_place: BTreeMap<(u32, u64), u64> = read.iter().map(|(p, o, n)| ((*p, *o), *n)).collect();
         for receipt in &self.receipts {
             let found = by_place.get(&(receipt.partition, receipt.offset));
             ensure!(
                 found == Some(&receipt.number),
-                "record {} was acked at {}/{}@{}, where now stands {found:?}",
+                "record {} was acknowledged at {}/{}@{}, but that offset contains {found:?}",
                 receipt.number,
                 self.topic,
                 receipt.partition,
@@ -152,11 +155,11 @@ impl Ledger {
         let mut last: BTreeMap<u32, u64> = BTreeMap::new();
         for (partition, offset, number) in read {
             ensure!(number < self.sent, "record {number} at {partition}@{offset} was never sent");
-            ensure!(seen.insert(number), "record {number} stands twice, again at {partition}@{offset}");
+            ensure!(seen.insert(number), "record {number} is duplicated at {partition}@{offset}");
             let earlier = last.insert(partition, number);
             ensure!(
                 earlier < Some(number),
-                "record {number} stands behind {earlier:?} in partition {partition}"
+                "record {number} is out of order: it follows {earlier:?} in partition {partition}"
             );
         }
         Ok(())
@@ -170,19 +173,21 @@ async fn read_all(client: &Client, topic: &str, partitions: u32) -> Result<Vec<(
         .collect();
     let mut consumer = client.consumer(ConsumerConfig::default())?;
     consumer.assign_topic(topic).await?;
-    let ends = consumer.end_offsets(&partitions).await.context("asking for the ends")?;
+    let ends = consumer.end_offsets(&partitions).await.context("failed to fetch the end offsets")?;
     let total: u64 = ends.values().sum();
     let mut read = Vec::new();
     let mut news = Instant::now();
     while (read.len() as u64) < total {
-        let records = consumer.poll(Duration::from_millis(200)).await.context("reading back")?;
+        let records =
+            consumer.poll(Duration::from_millis(200)).await.context("failed to read the records back")?;
         if !records.is_empty() {
             news = Instant::now();
         }
-        ensure!(news.elapsed() < PATIENCE, "{} of {total} records came back, then no more", read.len());
+        ensure!(news.elapsed() < PATIENCE, "timed out after reading {} of {total} records", read.len());
         for record in records {
             let text = record.value.as_deref().map(String::from_utf8_lossy).unwrap_or_default();
-            let number = u64::from_str_radix(&text, 16).with_context(|| format!("nobody wrote {text:?}"))?;
+            let number = u64::from_str_radix(&text, 16)
+                .with_context(|| format!("record value {text:?} was not produced by this writer"))?;
             read.push((record.partition, record.offset, number));
         }
     }

@@ -38,7 +38,9 @@ impl Member {
     /// # Errors
     /// If no broker answers.
     pub async fn start(bootstrap: Vec<String>, config: GroupConfig, topic: &str) -> Result<Self> {
-        let client = Client::connect(ClientConfig::new(bootstrap)).await.context("connecting a member")?;
+        let client = Client::connect(ClientConfig::new(bootstrap))
+            .await
+            .context("failed to connect the group member")?;
         let mut consumer = client.group_consumer(config)?;
         let notes = Arc::new(Mutex::new(Notes::default()));
         let told = Arc::clone(&notes);
@@ -49,13 +51,16 @@ impl Member {
         consumer.subscribe([topic])?;
         let (stop, mut stopped) = oneshot::channel();
         let seen = Arc::clone(&notes);
-        #[expect(clippy::disallowed_methods, reason = "a test's own task, joined or aborted by its owner")]
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "this task belongs to the test and is joined or aborted by its owner"
+        )]
         let task = tokio::spawn(async move {
             loop {
                 let records = tokio::select! {
                     biased;
                     _ = &mut stopped => break,
-                    records = consumer.poll(TURN) => records.context("a member's poll")?,
+                    records = consumer.poll(TURN) => records.context("the group member failed to poll")?,
                 };
                 let now = Instant::now();
                 lock(&seen).read.extend(records.iter().map(|record| (record.partition, record.offset, now)));

@@ -37,7 +37,7 @@ fn binary(variable: &str, name: &str) -> PathBuf {
     let own = std::env::current_exe().unwrap_or_default();
     let beside = own.ancestors().skip(1).take(2).map(|folder| folder.join(name)).find(|path| path.is_file());
     beside.unwrap_or_else(|| {
-        panic!("{name} is not built: run `cargo build --release --workspace` first, or set {variable}")
+        panic!("{name} has not been built: run `cargo build --release --workspace` first, or set {variable}")
     })
 }
 
@@ -66,7 +66,7 @@ where
             return Ok(value);
         }
         if Instant::now() >= until {
-            bail!("{what} did not happen within {deadline:?}");
+            bail!("timed out after {deadline:?} waiting for {what}");
         }
         tokio::time::sleep(LOOK_EVERY).await;
     }
@@ -88,11 +88,13 @@ pub async fn run<A: AsRef<OsStr>>(
         if let Some(path) = input {
             #[expect(
                 clippy::disallowed_types,
-                reason = "a child's input needs a descriptor of the operating system"
+                reason = "the stdin of a child process requires a real file descriptor"
             )]
-            command.stdin(std::fs::File::open(&path).with_context(|| format!("opening {}", path.display()))?);
+            command.stdin(
+                std::fs::File::open(&path).with_context(|| format!("failed to open {}", path.display()))?,
+            );
         }
-        command.output().with_context(|| format!("running {}", program.display()))
+        command.output().with_context(|| format!("failed to run {}", program.display()))
     });
     worked.await?
 }

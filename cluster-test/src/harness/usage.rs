@@ -36,7 +36,7 @@ impl Usage {
 /// If there is no such process.
 pub fn cpu_seconds(pid: &str) -> Result<f64> {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat"))?;
-    let rest = stat.rsplit_once(')').context("a line of /proc without a name")?.1;
+    let rest = stat.rsplit_once(')').context("malformed /proc stat line: no process name")?.1;
     let ticks = rest.split_whitespace().skip(11).take(2).filter_map(|field| field.parse::<f64>().ok());
     Ok(ticks.sum::<f64>() / TICKS_PER_SECOND)
 }
@@ -53,7 +53,7 @@ pub fn rss_bytes(pid: &str) -> Result<f64> {
 fn kib(pid: &str, file: &str, name: &str) -> Result<f64> {
     let text = std::fs::read_to_string(format!("/proc/{pid}/{file}"))?;
     let line = text.lines().find_map(|line| line.strip_prefix(name)).with_context(|| name.to_owned())?;
-    let kib: f64 = line.split_whitespace().next().context("a number")?.parse()?;
+    let kib: f64 = line.split_whitespace().next().context("the memory field has no value")?.parse()?;
     Ok(kib * 1024.0)
 }
 

@@ -42,19 +42,22 @@ impl AppliedCommitted {
         if let Some((_, before)) = before.filter(|(known, _)| *known == life)
             && before + 1 != position.index
         {
-            return Err(format!("{of} applies {position} after index {before}"));
+            return Err(format!("{of} applied entry {position} out of order, after index {before}"));
         }
         let log = logs.log(of);
         let committed = log.and_then(|log| log.committed);
         if committed.is_none_or(|upto| upto.index < position.index) {
-            return Err(format!("{of} applies {position} and knows {committed:?} to be committed"));
+            return Err(format!(
+                "{of} applied entry {position}, but its last known committed entry is {committed:?}"
+            ));
         }
         let other = log.and_then(|log| log.memory.get(&position.index));
         match other.filter(|slot| slot.term != position.term) {
             None => Ok(()),
-            Some(slot) => {
-                Err(format!("{of} applies {position}, its log holds {}.{}", slot.term, position.index))
-            }
+            Some(slot) => Err(format!(
+                "{of} applied entry {position}, but its log contains {}.{}",
+                slot.term, position.index
+            )),
         }
     }
 }
@@ -82,7 +85,7 @@ mod tests {
         let mut story = story();
         story.holds(1, applied((1, 1)));
         story.holds(1, applied((1, 2)));
-        story.breaks(1, applied((1, 3)), "applies 1.3 and knows");
+        story.breaks(1, applied((1, 3)), "applied entry 1.3, but its last known committed entry");
     }
 
     #[test]
@@ -97,6 +100,6 @@ mod tests {
 
     #[test]
     fn applying_another_entry_than_the_one_in_the_log_is_found() {
-        story().breaks(1, applied((2, 1)), "its log holds 1.1");
+        story().breaks(1, applied((2, 1)), "its log contains 1.1");
     }
 }

@@ -18,7 +18,7 @@ pub(super) fn see(logs: &Logs, seen: &Sighting<'_>) -> Result<(), String> {
 fn agrees(logs: &Logs, of: GroupReplica, upto: LogPosition) -> Result<(), String> {
     let Some(log) = logs.log(of) else { return Ok(()) };
     if log.memory.get(&upto.index).is_some_and(|slot| slot.term != upto.term) {
-        return Err(format!("{of} is told that {upto} is committed and holds another entry there"));
+        return Err(format!("{of} marked {upto} as committed, but has a different entry at that index"));
     }
     let Some(group) = logs.groups.get(&of.group) else { return Ok(()) };
     let new = log.committed.map_or(0, |known| known.index)..=upto.index;
@@ -30,7 +30,7 @@ fn agrees(logs: &Logs, of: GroupReplica, upto: LogPosition) -> Result<(), String
             continue;
         };
         return Err(format!(
-            "{of} holds {}.{index} to be committed, another replica {}.{index}",
+            "{of} committed entry {}.{index}, but another replica committed {}.{index}",
             slot.term, known.term
         ));
     }
@@ -45,7 +45,7 @@ fn keeps(logs: &Logs, of: GroupReplica, from: u64) -> Result<(), String> {
         .find(|(index, slot)| group.committed.get(index).is_some_and(|known| known.term == slot.term));
     match removed {
         None => Ok(()),
-        Some((index, slot)) => Err(format!("{of} removes the committed entry {}.{index}", slot.term)),
+        Some((index, slot)) => Err(format!("{of} truncated committed entry {}.{index}", slot.term)),
     }
 }
 
@@ -60,7 +60,11 @@ mod tests {
         story.holds(1, Story::appended(1, (1, 1), 7));
         story.holds(1, Story::committed(1, (1, 1)));
         story.holds(2, Story::appended(2, (2, 1), 8));
-        story.breaks(2, Story::committed(2, (2, 1)), "holds 2.1 to be committed, another replica 1.1");
+        story.breaks(
+            2,
+            Story::committed(2, (2, 1)),
+            "committed entry 2.1, but another replica committed 1.1",
+        );
     }
 
     #[test]
@@ -71,13 +75,13 @@ mod tests {
         story.holds(1, Story::committed(1, (1, 1)));
         let cut = |from| ProbeEvent::Wal(WalEvent::Truncated { of: Story::replica(1), from });
         story.holds(1, cut(2));
-        story.breaks(1, cut(1), "removes the committed entry 1.1");
+        story.breaks(1, cut(1), "truncated committed entry 1.1");
     }
 
     #[test]
     fn a_commit_of_another_entry_than_the_one_there_is_found() {
         let mut story = Story::of(see);
         story.holds(1, Story::appended(1, (1, 1), 7));
-        story.breaks(1, Story::committed(1, (2, 1)), "holds another entry there");
+        story.breaks(1, Story::committed(1, (2, 1)), "has a different entry at that index");
     }
 }

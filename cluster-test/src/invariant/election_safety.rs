@@ -25,7 +25,7 @@ impl ElectionSafety {
         if first == leader {
             return Ok(());
         }
-        Err(format!("replicas {first} and {leader} of group {group} both lead in term {term}"))
+        Err(format!("replicas {first} and {leader} of group {group} are both leaders in term {term}"))
     }
 }
 
@@ -39,7 +39,7 @@ impl Invariant for ElectionSafety {
             ProbeEvent::Leads { of, term } if *term > 0 => {
                 let life = *self.lives.entry((*of, *term)).or_insert(seen.life);
                 if life != seen.life {
-                    return Err(format!("{of} leads in term {term} as it did before its restart"));
+                    return Err(format!("{of} resumed leadership in term {term} after a restart"));
                 }
                 self.leads(of.group, *term, of.replica)
             }
@@ -49,7 +49,7 @@ impl Invariant for ElectionSafety {
                 if first == candidate {
                     return Ok(());
                 }
-                Err(format!("{of} gave its vote of term {term} to {first} and to {candidate}"))
+                Err(format!("{of} voted for both {first} and {candidate} in term {term}"))
             }
             _ => Ok(()),
         }
@@ -66,7 +66,7 @@ mod tests {
         let mut story = Story::of(ElectionSafety::default());
         story.holds(1, ProbeEvent::Leads { of: Story::replica(1), term: 2 });
         story.holds(2, ProbeEvent::Leads { of: Story::replica(2), term: 3 });
-        story.breaks(2, ProbeEvent::Leads { of: Story::replica(2), term: 2 }, "both lead in term 2");
+        story.breaks(2, ProbeEvent::Leads { of: Story::replica(2), term: 2 }, "both leaders in term 2");
     }
 
     #[test]
@@ -75,7 +75,7 @@ mod tests {
         let follows = |leader| WalEvent::Vote { of: Story::replica(3), vote: vote(2, leader, true) };
         story.holds(1, ProbeEvent::Leads { of: Story::replica(1), term: 2 });
         story.holds(3, ProbeEvent::Wal(follows(1)));
-        story.breaks(3, ProbeEvent::Wal(follows(2)), "both lead in term 2");
+        story.breaks(3, ProbeEvent::Wal(follows(2)), "both leaders in term 2");
     }
 
     #[test]
@@ -84,7 +84,7 @@ mod tests {
         let voted = |to| ProbeEvent::Voted { of: Story::replica(3), vote: vote(2, to, false) };
         story.holds(3, voted(1));
         story.holds(3, voted(1));
-        story.breaks(3, voted(2), "gave its vote of term 2 to 1 and to 2");
+        story.breaks(3, voted(2), "voted for both 1 and 2 in term 2");
     }
 
     #[test]
@@ -94,6 +94,6 @@ mod tests {
         story.holds(1, leads(2));
         story.restart();
         story.holds(1, leads(3));
-        story.breaks(1, leads(2), "as it did before its restart");
+        story.breaks(1, leads(2), "resumed leadership in term 2 after a restart");
     }
 }

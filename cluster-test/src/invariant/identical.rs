@@ -54,12 +54,16 @@ fn compare(
         if *known == (next, digest) {
             return Ok(());
         }
-        return Err(format!("{of} has other bytes from offset {base} on than another replica or life"));
+        return Err(format!(
+            "{of} has a batch at offset {base} that differs from the one previously seen there"
+        ));
     }
     let before = batches.range(..base).next_back().filter(|(_, (end, _))| *end > base);
     let after = batches.range(base..).next().filter(|(start, _)| **start < next);
     if let Some((other, (end, _))) = before.or(after) {
-        return Err(format!("{of} has a batch at {base}..{next}, another replica or life at {other}..{end}"));
+        return Err(format!(
+            "{of} has a batch at {base}..{next} that overlaps a previously seen batch at {other}..{end}"
+        ));
     }
     batches.insert(base, (next, digest));
     Ok(())
@@ -75,7 +79,7 @@ fn same_end(
     if known == end {
         return Ok(());
     }
-    Err(format!("the log of {of} ends at {end} after entry {position}, elsewhere or before at {known}"))
+    Err(format!("{of} has log end offset {end} after entry {position}, but {known} was seen previously"))
 }
 
 #[cfg(test)]
@@ -93,7 +97,7 @@ mod tests {
         let mut story = Story::of(ReplicasIdentical::default());
         story.holds(1, stored(1, 0..5, 7));
         story.holds(2, stored(2, 0..5, 7));
-        story.breaks(3, stored(3, 0..5, 8), "other bytes from offset 0");
+        story.breaks(3, stored(3, 0..5, 8), "batch at offset 0 that differs");
     }
 
     #[test]
@@ -101,8 +105,8 @@ mod tests {
         let mut story = Story::of(ReplicasIdentical::default());
         story.holds(1, stored(1, 5..9, 7));
         story.holds(1, stored(1, 0..5, 6));
-        story.breaks(2, stored(2, 8..12, 7), "at 8..12, another replica or life at 5..9");
-        story.breaks(2, stored(2, 4..5, 7), "another replica or life at 0..5");
+        story.breaks(2, stored(2, 8..12, 7), "at 8..12 that overlaps a previously seen batch at 5..9");
+        story.breaks(2, stored(2, 4..5, 7), "overlaps a previously seen batch at 0..5");
     }
 
     #[test]
@@ -115,6 +119,6 @@ mod tests {
             ProbeEvent::Opened { of: Story::replica(1), applied, end }
         };
         story.holds(1, opened(9));
-        story.breaks(1, opened(12), "ends at 12 after entry 1.4");
+        story.breaks(1, opened(12), "log end offset 12 after entry 1.4");
     }
 }

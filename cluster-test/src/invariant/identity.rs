@@ -12,10 +12,10 @@ pub(super) fn see(logs: &Logs, seen: &Sighting<'_>) -> Result<(), String> {
         // On a damaged disk, a creation may look like a write that a power cut interrupted.
         ProbeEvent::Wal(WalEvent::Created { of }) if seen.sound => match logs.log(*of) {
             None => Ok(()),
-            Some(log) => Err(format!("the id of {of} was used before, on broker {}", log.broker)),
+            Some(log) => Err(format!("the ID of {of} was already used on broker {}", log.broker)),
         },
         ProbeEvent::Wal(WalEvent::Deleted { of }) if is_voter(logs, *of) => {
-            Err(format!("{of} is deleted while it votes"))
+            Err(format!("{of} was deleted while it is a voter"))
         }
         _ => Ok(()),
     }
@@ -43,7 +43,7 @@ mod tests {
         story.holds(1, created(1));
         story.holds(2, created(2));
         story.wiped(1);
-        story.breaks(1, created(1), "was used before, on broker 1");
+        story.breaks(1, created(1), "was already used on broker 1");
     }
 
     #[test]
@@ -55,6 +55,6 @@ mod tests {
         story.holds(3, Story::appended(3, (1, 1), 1));
         story.holds(3, deleted(3));
         story.holds(2, Story::appended(2, (1, 1), 1));
-        story.breaks(2, deleted(2), "is deleted while it votes");
+        story.breaks(2, deleted(2), "was deleted while it is a voter");
     }
 }

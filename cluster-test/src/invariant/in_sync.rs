@@ -46,7 +46,10 @@ impl Invariant for InSyncNear {
             let unnoticed = self.deleted.get(&other).is_some_and(|at| appended <= *at)
                 || self.started.get(&other).is_some_and(|at| appended <= *at && seen.at < *at + patience);
             if !unnoticed && !logs.log(other).is_some_and(|log| log.holds(old)) {
-                return Err(format!("{of} counts replica {replica} as in sync, which lacks {old} for long"));
+                return Err(format!(
+                    "{of} keeps replica {replica} in the ISR, although it has been missing entry {old} for \
+                     too long"
+                ));
             }
         }
         Ok(())
@@ -73,7 +76,7 @@ mod tests {
         story.wait(Duration::from_secs(3));
         story.holds(1, told());
         story.wait(Duration::from_secs(2));
-        story.breaks(1, told(), "lacks 1.1 for long");
+        story.breaks(1, told(), "missing entry 1.1 for too long");
         story.holds(2, Story::appended(2, (1, 1), 7));
         story.holds(2, Story::durable(2, (1, 1), 7));
         story.holds(1, told());
@@ -90,7 +93,7 @@ mod tests {
         story.wait(Duration::from_secs(3));
         story.holds(1, told());
         story.wait(Duration::from_secs(2));
-        story.breaks(1, told(), "lacks 1.1 for long");
+        story.breaks(1, told(), "missing entry 1.1 for too long");
     }
 
     #[test]
@@ -124,6 +127,6 @@ mod tests {
         story.wait(Duration::from_secs(3));
         story.holds(1, told());
         story.wait(Duration::from_secs(2));
-        story.breaks(1, told(), "lacks 1.2 for long");
+        story.breaks(1, told(), "missing entry 1.2 for too long");
     }
 }

@@ -31,11 +31,11 @@ impl Invariant for DurableKept {
                 let gone = logs.on(seen.broker).find(|(of, log)| !found.contains(of) && !log.deleting);
                 match gone.filter(|_| seen.sound) {
                     None => Ok(()),
-                    Some((of, _)) => Err(format!("the log of {of} is not there after a restart")),
+                    Some((of, _)) => Err(format!("the log of {of} is missing after a restart")),
                 }
             }
             ProbeEvent::Unfit { of, reason } if seen.sound => {
-                Err(format!("{of} lacks durable data though its disk is sound: {reason}"))
+                Err(format!("{of} is missing durable data although its disk is intact: {reason}"))
             }
             _ => Ok(()),
         }
@@ -48,7 +48,7 @@ fn recovered(logs: &Logs, log: &Log, seen: &Sighting<'_>, event: &WalEvent) -> R
     };
     if *damaged {
         return match seen.sound {
-            true => Err(format!("the log of {of} counts as damaged though its disk is sound")),
+            true => Err(format!("the log of {of} was reported as corrupted although its disk is intact")),
             // The replica does not take part again.
             false => Ok(()),
         };
@@ -72,11 +72,11 @@ fn recovered(logs: &Logs, log: &Log, seen: &Sighting<'_>, event: &WalEvent) -> R
         of_its_leader.max(index(log.purged).min(Some(hint.index)))
     });
     if seen.sound && index(*committed) < known {
-        return Err(format!("{of} knew {known:?} to be committed, and after a restart {committed:?}"));
+        return Err(format!("{of} had commit index {known:?}, but recovered {committed:?} after a restart"));
     }
     if seen.sound && index(*applied) < index(log.mark) && of.group != 0 {
         return Err(format!(
-            "{of} had its files marked at {:?}, and after a restart at {applied:?}",
+            "{of} had flushed its files up to {:?}, but recovered {applied:?} after a restart",
             log.mark
         ));
     }
@@ -96,7 +96,7 @@ fn vote_is_kept(log: &Log, found: Option<Vote>) -> Result<(), String> {
         let elected = same_term && found.committed && !promised.committed && log.vote == Some(found);
         found.leader_id.term > promised.leader_id.term || found.leader_id == promised.leader_id || elected
     });
-    if kept { Ok(()) } else { Err(format!("had voted {promised}, and after a restart {found:?}")) }
+    if kept { Ok(()) } else { Err(format!("had voted {promised}, but recovered {found:?} after a restart")) }
 }
 
 fn entries_are_kept(
@@ -109,7 +109,7 @@ fn entries_are_kept(
     // Purged entries may come back if the newest checkpoint is damaged and an older file still has them.
     let found_again = |entry: &RecoveredEntry| !sound && Some(entry.position) <= log.purged;
     if let Some(alien) = entries.iter().find(|entry| !log.may_find(entry) && !found_again(entry)) {
-        return Err(format!("has {} again, which it had removed or never had", alien.position));
+        return Err(format!("recovered entry {}, which it had removed or never stored", alien.position));
     }
     let found: BTreeMap<u64, u64> =
         entries.iter().map(|entry| (entry.position.index, entry.position.term)).collect();
@@ -120,7 +120,7 @@ fn entries_are_kept(
     });
     match lost {
         None => Ok(()),
-        Some((index, durable)) => Err(format!("lost the durable entry {}.{index}", durable.slot.term)),
+        Some((index, durable)) => Err(format!("lost durable entry {}.{index}", durable.slot.term)),
     }
 }
 
@@ -146,7 +146,7 @@ mod tests {
         story.restart();
         story.holds(1, recovered(1, None, &[(1, 1, 7), (1, 2, 7)]));
         story.restart();
-        story.breaks(1, recovered(1, None, &[(1, 1, 7)]), "lost the durable entry 1.2");
+        story.breaks(1, recovered(1, None, &[(1, 1, 7)]), "lost durable entry 1.2");
     }
 
     #[test]
@@ -156,7 +156,11 @@ mod tests {
         story.holds(1, Story::appended(1, (2, 1), 8));
         story.holds(1, Story::durable(1, (2, 1), 8));
         story.restart();
-        story.breaks(1, recovered(1, None, &[(2, 1, 8), (1, 2, 7)]), "has 1.2 again");
+        story.breaks(
+            1,
+            recovered(1, None, &[(2, 1, 8), (1, 2, 7)]),
+            "recovered entry 1.2, which it had removed",
+        );
     }
 
     #[test]
@@ -193,7 +197,7 @@ mod tests {
         let mut story = story();
         story.holds(1, ProbeEvent::Wal(committed(2)));
         story.restart();
-        story.breaks(1, recovered(1, None, &entries), "knew Some(2) to be committed");
+        story.breaks(1, recovered(1, None, &entries), "had commit index Some(2)");
         let mut story = Story::of(DurableKept::default());
         story.holds(1, Story::appended(1, (1, 1), 7));
         story.holds(1, ProbeEvent::Wal(committed(1)));
@@ -205,7 +209,7 @@ mod tests {
     fn a_log_that_is_gone_is_found_and_an_emptied_disk_is_not() {
         let mut story = story();
         story.restart();
-        story.breaks(1, ProbeEvent::Wal(WalEvent::Opened), "is not there after a restart");
+        story.breaks(1, ProbeEvent::Wal(WalEvent::Opened), "is missing after a restart");
         story.wiped(1);
         story.holds(1, ProbeEvent::Wal(WalEvent::Opened));
         let mut story = self::story();
@@ -227,7 +231,7 @@ mod tests {
         }
         story.rot();
         story.restart();
-        story.breaks(1, recovered(1, None, &[(1, 1, 7)]), "lost the durable entry 1.2");
+        story.breaks(1, recovered(1, None, &[(1, 1, 7)]), "lost durable entry 1.2");
     }
 
     #[test]
@@ -245,7 +249,7 @@ mod tests {
         };
         let mut story = restarted_behind_a_checkpoint();
         story.restart();
-        story.breaks(1, all(), "has 1.1 again");
+        story.breaks(1, all(), "recovered entry 1.1, which it had removed");
         let mut story = restarted_behind_a_checkpoint();
         story.rot();
         story.restart();
@@ -254,8 +258,9 @@ mod tests {
 
     #[test]
     fn an_unfit_replica_on_a_sound_disk_is_found() {
-        let unfit = || ProbeEvent::Unfit { of: Story::replica(1), reason: "a segment is short".to_owned() };
-        story().breaks(1, unfit(), "though its disk is sound");
+        let unfit =
+            || ProbeEvent::Unfit { of: Story::replica(1), reason: "a segment is truncated".to_owned() };
+        story().breaks(1, unfit(), "although its disk is intact");
         let mut story = story();
         story.rot();
         story.holds(1, unfit());

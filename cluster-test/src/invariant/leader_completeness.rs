@@ -20,7 +20,7 @@ pub(super) fn see(logs: &Logs, seen: &Sighting<'_>) -> Result<(), String> {
     match missing {
         None => Ok(()),
         Some((index, entry)) => Err(format!(
-            "{of} is elected in term {term} without entry {}.{index}, which was committed in term {}",
+            "{of} was elected in term {term} without entry {}.{index}, which was committed in term {}",
             entry.term, entry.in_term
         )),
     }

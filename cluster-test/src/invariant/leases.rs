@@ -39,7 +39,7 @@ impl Invariant for LeasesKept {
             ProbeEvent::Expelled { member, index } => match self.leases.get(member) {
                 Some(told) if told.until > seen.at && *index > told.index => {
                     let left = told.until - seen.at;
-                    Err(format!("{member:?} is expelled, and its lease runs {left:?} more"))
+                    Err(format!("{member:?} was evicted although its lease is valid for another {left:?}"))
                 }
                 _ => Ok(()),
             },
@@ -67,7 +67,7 @@ mod tests {
         story.holds(2, leased(6));
         story.wait(Duration::from_millis(1_500));
         story.holds(3, expelled(6));
-        story.breaks(1, expelled(7), "lease runs 499");
+        story.breaks(1, expelled(7), "lease is valid for another 499");
         story.wait(Duration::from_secs(1));
         story.holds(1, expelled(7));
     }

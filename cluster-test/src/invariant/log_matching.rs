@@ -22,12 +22,15 @@ impl Invariant for LogMatching {
         let before = logs.log(*of).and_then(|log| log.last());
         let (known, known_before) = *self.entries.entry((of.group, *position)).or_insert((*digest, before));
         if known != *digest {
-            return Err(format!("{of} appends entry {position} with other bytes than another replica"));
+            return Err(format!(
+                "{of} appended entry {position} with different content than another replica"
+            ));
         }
         match (before, known_before) {
-            (Some(before), Some(known)) if before != known => {
-                Err(format!("{of} appends entry {position} after {before}, another replica after {known}"))
-            }
+            (Some(before), Some(known)) if before != known => Err(format!(
+                "{of} appended entry {position} after {before}, but another replica appended it after \
+                     {known}"
+            )),
             _ => Ok(()),
         }
     }
@@ -43,7 +46,7 @@ mod tests {
         let mut story = Story::of(LogMatching::default());
         story.holds(1, Story::appended(1, (2, 1), 7));
         story.holds(2, Story::appended(2, (2, 1), 7));
-        story.breaks(3, Story::appended(3, (2, 1), 8), "with other bytes");
+        story.breaks(3, Story::appended(3, (2, 1), 8), "with different content");
     }
 
     #[test]
@@ -52,6 +55,10 @@ mod tests {
         story.holds(1, Story::appended(1, (1, 1), 5));
         story.holds(1, Story::appended(1, (3, 2), 7));
         story.holds(2, Story::appended(2, (2, 1), 6));
-        story.breaks(2, Story::appended(2, (3, 2), 7), "after 2.1, another replica after 1.1");
+        story.breaks(
+            2,
+            Story::appended(2, (3, 2), 7),
+            "after 2.1, but another replica appended it after 1.1",
+        );
     }
 }

@@ -92,7 +92,7 @@ impl Default for Invariants {
 
 impl std::fmt::Debug for Invariants {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Invariants({})", self.all.len())
+        write!(f, "InvariantChecker({})", self.all.len())
     }
 }
 

@@ -20,7 +20,7 @@ pub(super) fn see(logs: &Logs, seen: &Sighting<'_>) -> Result<(), String> {
         return Ok(());
     }
     let holders: Vec<u64> = holders(logs, of.group, *upto).collect();
-    Err(format!("{of} is told that {upto} is committed, which only {holders:?} have on disk"))
+    Err(format!("{of} marked {upto} as committed, but only replicas {holders:?} have it on disk"))
 }
 
 /// The memberships that the leader may have used: the last one up to the index, and those after it.
@@ -61,7 +61,7 @@ mod tests {
         }
         story.holds(1, Story::committed(1, (1, 1)));
         story.holds(1, Story::durable(1, (1, 2), 7));
-        story.breaks(1, Story::committed(1, (1, 2)), "which only [1] have on disk");
+        story.breaks(1, Story::committed(1, (1, 2)), "only replicas [1] have it on disk");
     }
 
     #[test]

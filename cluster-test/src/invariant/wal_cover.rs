@@ -20,7 +20,7 @@ fn purged(logs: &Logs, of: GroupReplica, upto: LogPosition) -> Result<(), String
     if mark.is_some_and(|mark| mark.index >= upto.index) {
         return Ok(());
     }
-    Err(format!("{of} purges its log up to {upto}, its files are durable up to {mark:?}"))
+    Err(format!("{of} purged its log up to {upto}, but its files are only durable up to {mark:?}"))
 }
 
 fn released(logs: &Logs, broker: u32, file: u64) -> Result<(), String> {
@@ -31,7 +31,8 @@ fn released(logs: &Logs, broker: u32, file: u64) -> Result<(), String> {
         let needed = log.disk.range(gone..).find(|(index, at)| at.file == file && !log.in_doubt(**index));
         if let Some((index, at)) = needed {
             return Err(format!(
-                "file {file} of the write-ahead log goes with entry {}.{index} of {of}, which a kept checkpoint needs",
+                "WAL file {file} was released with entry {}.{index} of {of}, which a retained \
+                     checkpoint still needs",
                 at.slot.term
             ));
         }
@@ -85,7 +86,7 @@ mod tests {
         story.holds(1, Story::checkpoint(&[(1, (1, 3), None)]));
         story.holds(1, purged(3));
         story.holds(1, Story::checkpoint(&[(1, (1, 3), Some((1, 3)))]));
-        story.breaks(1, released(), "goes with entry 1.1");
+        story.breaks(1, released(), "was released with entry 1.1");
         story.holds(1, Story::checkpoint(&[(1, (1, 3), Some((1, 3)))]));
         story.holds(1, released());
     }

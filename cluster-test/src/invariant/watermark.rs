@@ -28,7 +28,9 @@ impl Invariant for WatermarkMonotonic {
                 self.replicas.insert(*of, Progress { watermark: 0, end: *end });
                 let mark = logs.log(*of).and_then(|log| log.mark);
                 if applied.map(|at| at.index) < mark.map(|at| at.index) {
-                    return Err(format!("{of} is opened at {applied:?}, before its durable mark {mark:?}"));
+                    return Err(format!(
+                        "{of} was opened at {applied:?}, before its durably flushed position {mark:?}"
+                    ));
                 }
                 Ok(())
             }
@@ -41,11 +43,11 @@ impl Invariant for WatermarkMonotonic {
                 let (before, end) = (progress.watermark, progress.end);
                 progress.watermark = *to;
                 if *to < before {
-                    return Err(format!("the high watermark of {of} goes back from {before} to {to}"));
+                    return Err(format!("the high watermark of {of} decreased from {before} to {to}"));
                 }
                 if *to > end {
                     return Err(format!(
-                        "the high watermark of {of} is {to}, its log is applied up to {end}"
+                        "the high watermark of {of} is {to}, but its log is only applied up to {end}"
                     ));
                 }
                 Ok(())
@@ -69,7 +71,7 @@ mod tests {
         let mut story = Story::of(WatermarkMonotonic::default());
         story.holds(1, Story::applied(1, (1, 1), 9));
         story.holds(1, watermark(9));
-        story.breaks(1, watermark(8), "goes back from 9 to 8");
+        story.breaks(1, watermark(8), "decreased from 9 to 8");
         story.holds(1, ProbeEvent::Opened { of: Story::replica(1), applied: None, end: 3 });
         story.holds(1, watermark(3));
     }
@@ -86,6 +88,10 @@ mod tests {
         let mut story = Story::of(WatermarkMonotonic::default());
         story.holds(1, Story::checkpoint(&[(1, (1, 4), None)]));
         story.restart();
-        story.breaks(1, ProbeEvent::Opened { of: Story::replica(1), applied: None, end: 0 }, "durable mark");
+        story.breaks(
+            1,
+            ProbeEvent::Opened { of: Story::replica(1), applied: None, end: 0 },
+            "durably flushed position",
+        );
     }
 }

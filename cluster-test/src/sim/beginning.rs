@@ -69,7 +69,7 @@ pub(super) async fn begin_inside(
             sent.push((call, producer.send(record).await?));
         }
         for (seq, (call, delivery)) in (0..).zip(sent) {
-            let offset = delivery.await?.offset.context("the offset of a record")?;
+            let offset = delivery.await?.offset.context("produce response has no offset")?;
             recorder.ok(call, Answer::Send(SendAnswer { off: vec![offset], ..SendAnswer::default() }));
             if seq == DELETED {
                 start = offset;

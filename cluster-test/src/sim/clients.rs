@@ -134,7 +134,10 @@ impl Clients {
         if self.plan.beginning == Beginning::Led {
             lead_empty(&client, &self.plan).await;
         }
-        self.trace.note(format_args!("the partitions begin: {:?} at {starts:?}", self.plan.beginning));
+        self.trace.note(format_args!(
+            "initial partition state: {:?}, start offsets {starts:?}",
+            self.plan.beginning
+        ));
         Ok(Some(reader))
     }
 
@@ -169,7 +172,7 @@ impl Clients {
         if let Some(queue) = &load.queue {
             open_queue(&admin, queue, &load.topics(), (&self.recorder, CREATOR)).await?;
         }
-        self.trace.note(format_args!("the topic is there"));
+        self.trace.note(format_args!("topic created"));
         Ok(())
     }
 

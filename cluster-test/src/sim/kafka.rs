@@ -63,7 +63,7 @@ async fn ask(
         // Number, throttling, and the names of topic and partition's list.
         let about_all = 4 + 4 + 4 + 2 + TOPIC.len() + 4;
         if answer.len() < about_all {
-            return Err(io::Error::other("the answer is about nothing"));
+            return Err(io::Error::other("response is too short to contain a partition"));
         }
         Ok(Bytes::from(answer).slice(about_all..))
     };

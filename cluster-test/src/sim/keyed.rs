@@ -132,20 +132,23 @@ impl Keyed {
         };
         match timeout(patience, read).await {
             Ok(Ok(())) => {}
-            Ok(Err(error)) => return Err(format!("topic {TOPIC:?} cannot be read at the end: {error}")),
-            Err(_) => return Err(format!("the end of topic {TOPIC:?} never comes")),
+            Ok(Err(error)) => return Err(format!("final read of topic {TOPIC:?} failed: {error}")),
+            Err(_) => return Err(format!("final read of topic {TOPIC:?} timed out")),
         }
         for (key, newest) in acked {
             let found = all.keys.get(&key);
             if found.map_or(newest.1.is_some(), |found| {
                 found.0 < newest.0 || found.0 == newest.0 && *found != newest
             }) {
-                return Err(format!("key {key} ends as {found:?}, and {newest:?} was acknowledged"));
+                return Err(format!("key {key} has final record {found:?}, but {newest:?} was acknowledged"));
             }
         }
         match all.values().find(|value| !seen.values().any(|seen| seen == *value)) {
             None if all.values().count() == seen.values().count() => Ok(()),
-            _ => Err(format!("who follows has {:?}, who reads anew {:?}", seen.keys, all.keys)),
+            _ => Err(format!(
+                "the tailing consumer has {:?}, but a read from the beginning returns {:?}",
+                seen.keys, all.keys
+            )),
         }
     }
 }

@@ -104,8 +104,10 @@ impl Later {
         let end = Instant::now() + patience;
         while let Some((topic, partition, offset)) = self.unread() {
             if Instant::now() >= end {
-                let what =
-                    format!("group {GROUP:?}, which began before, skipped {topic}/{partition}@{offset}");
+                let what = format!(
+                    "group {GROUP:?} skipped {topic}/{partition}@{offset}, although the group is older \
+                         than the partition"
+                );
                 return Err(what);
             }
             self.live(config, end.min(Instant::now() + LIVES)).await;

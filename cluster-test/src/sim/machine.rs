@@ -222,9 +222,9 @@ impl Machine {
         if let Some(later) = self.first_start(number) {
             tokio::time::sleep(later).await;
         }
-        self.around.trace.note(format_args!("{} starts, life {number}", self.name));
+        self.around.trace.note(format_args!("{} starting, boot {number}", self.name));
         let exit = self.run(number, stop).await;
-        self.around.trace.note(format_args!("{} ends: {exit:?}", self.name));
+        self.around.trace.note(format_args!("{} exited: {exit:?}", self.name));
         self.life().phase = Phase::Ended(exit);
         Ok(())
     }
@@ -268,7 +268,7 @@ impl Machine {
             },
         };
         self.life().phase = Phase::Running;
-        self.around.trace.note(format_args!("{} listens", self.name));
+        self.around.trace.note(format_args!("{} is listening", self.name));
         tokio::select! {
             biased;
             reason = fatal.stopped() => return Exit::Fatal(reason),

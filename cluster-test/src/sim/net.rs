@@ -28,9 +28,9 @@ impl Net for SimNet {
 
     fn connect<'a>(&'a self, addr: &'a str, deadline: Duration) -> BoxFuture<'a, io::Result<BoxStream>> {
         async move {
-            let stream = tokio::time::timeout(deadline, TcpStream::connect(addr))
-                .await
-                .map_err(|_| io::Error::new(io::ErrorKind::TimedOut, format!("connecting to {addr}")))??;
+            let stream = tokio::time::timeout(deadline, TcpStream::connect(addr)).await.map_err(|_| {
+                io::Error::new(io::ErrorKind::TimedOut, format!("timed out connecting to {addr}"))
+            })??;
             Ok(Box::new(stream) as BoxStream)
         }
         .boxed()

@@ -60,10 +60,10 @@ impl Operator {
     pub(super) fn ask<T>(&self, job: Job) -> Result<T, String> {
         let mut jobs = self.jobs.lock().unwrap_or_else(PoisonError::into_inner);
         if jobs.len() >= JOBS_MAX {
-            return Err("the operator is busy".to_owned());
+            return Err("the operator's task queue is full".to_owned());
         }
         jobs.push_back(job);
-        Err("handed to the operator".to_owned())
+        Err("submitted to the operator".to_owned())
     }
 
     fn take(&self) -> Option<Job> {

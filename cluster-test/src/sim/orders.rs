@@ -90,7 +90,7 @@ pub(super) async fn calm(client: &Client, plan: &Plan) -> Result<(), String> {
     let (mut still, mut last) = (0, String::new());
     while still < STILL_LOOKS {
         if tokio::time::Instant::now() >= end {
-            return Err(format!("the cluster does not come to rest within {CALM_WITHIN:?}: {last}"));
+            return Err(format!("the cluster did not stabilize within {CALM_WITHIN:?}: {last}"));
         }
         match look(client, plan).await {
             Ok(None) => still += 1,
@@ -108,7 +108,7 @@ async fn look(client: &Client, plan: &Plan) -> Result<Option<String>, ClientErro
     let brokers = admin.list_brokers(pb::ListBrokersRequest {}).await?.brokers;
     if let Some(broker) = brokers.iter().find(|broker| broker.state == pb::BrokerState::Draining as i32) {
         Wish::Undrain(broker.id).give(client).await?;
-        return Ok(Some(format!("broker {} is drained", broker.id)));
+        return Ok(Some(format!("broker {} is draining", broker.id)));
     }
     let jobs = admin.list_jobs(pb::ListJobsRequest {}).await?.jobs;
     let running = jobs.into_iter().find(|job| job.state == "running");
@@ -119,7 +119,7 @@ async fn look(client: &Client, plan: &Plan) -> Result<Option<String>, ClientErro
         return Ok(Some(format!("{job:?}")));
     }
     if brokers.len() < plan.nodes as usize {
-        return Ok(Some(format!("{} brokers are there", brokers.len())));
+        return Ok(Some(format!("only {} brokers are registered", brokers.len())));
     }
     let topics =
         admin.describe_topics(pb::DescribeTopicsRequest { names: vec![TOPIC.to_owned()] }).await?.topics;

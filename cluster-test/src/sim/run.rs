@@ -107,7 +107,7 @@ impl Run {
             self.nemesis.heal(&mut self.world);
         }
         if !self.until(FORM_WITHIN, || stage.ready.is_cancelled())? {
-            self.fails(format!("no cluster formed within {FORM_WITHIN:?}"));
+            self.fails(format!("the cluster did not bootstrap within {FORM_WITHIN:?}"));
             return Ok(());
         }
         let end = self.world.elapsed() + config.secs;
@@ -118,7 +118,7 @@ impl Run {
             if self.world.plan.faults.is_orders_only() && self.world.elapsed() >= looked + MOVES_UNSEEN {
                 let now = stage.progress();
                 for partition in now.idle_partitions(&before) {
-                    self.fails(format!("{partition}: an order stopped it for {MOVES_UNSEEN:?}"));
+                    self.fails(format!("{partition}: stalled by a reassignment for {MOVES_UNSEEN:?}"));
                 }
                 (before, looked) = (now, self.world.elapsed());
             }
@@ -133,12 +133,12 @@ impl Run {
         }
         stage.stop.cancel();
         if !self.until(END_WITHIN, || stage.ended.load(Ordering::Relaxed) == MACHINES)? {
-            self.fails("the clients do not end".to_owned());
+            self.fails("the clients did not stop in time".to_owned());
             return Ok(());
         }
         stage.last_look.cancel();
         if !self.until(LOOK_WITHIN, || stage.final_reads().is_some())? {
-            self.fails("the final read does not end".to_owned());
+            self.fails("the final read did not finish in time".to_owned());
         }
         Ok(())
     }
@@ -150,12 +150,16 @@ impl Run {
         let unwritten = || stage.progress().idle_partitions(&before);
         if !self.until(WRITABLE_WITHIN, || unwritten().is_empty())? {
             let partitions = unwritten().join(" ");
-            self.fails(format!("{partitions}: no write was acked within {WRITABLE_WITHIN:?} after the heal"));
+            self.fails(format!(
+                "{partitions}: no write was acknowledged within {WRITABLE_WITHIN:?} after healing"
+            ));
         }
         let left = LIVE_WITHIN.saturating_sub(self.world.elapsed() - healed);
         if !self.until(left, || stage.progress().idle_workers(&before).is_empty())? {
             for worker in stage.progress().idle_workers(&before) {
-                self.fails(format!("worker got nowhere within {LIVE_WITHIN:?} after the heal: {worker:?}"));
+                self.fails(format!(
+                    "worker made no progress within {LIVE_WITHIN:?} after healing: {worker:?}"
+                ));
             }
         }
         self.copy_lives()
@@ -169,7 +173,7 @@ impl Run {
             copy.phase() == Phase::Running && copy.around.watch.groups_led() > partitions
         };
         if !self.until(LIVE_WITHIN, || copies.iter().all(serves))? {
-            self.fails(format!("the copy beside the cluster does not serve within {LIVE_WITHIN:?}"));
+            self.fails(format!("the cloned cluster did not become available within {LIVE_WITHIN:?}"));
         }
         Ok(())
     }
@@ -273,5 +277,8 @@ fn out_of_range(history: &[Event]) -> Option<String> {
         _ => false,
     })?;
     let at = Duration::from_nanos(lie.t);
-    Some(format!("false-out-of-range: worker {} was told so at {at:?}, of an offset that is there", lie.w))
+    Some(format!(
+        "false-out-of-range: worker {} got an out-of-range error at {at:?} for an offset that exists",
+        lie.w
+    ))
 }

@@ -241,7 +241,7 @@ mod tests {
             let of = GroupReplica { group: 1, replica };
             watch.hear(1, 1, &disk, &ProbeEvent::Leads { of, term: 2 });
         }
-        let broken = watch.broken().expect("two led in one term");
+        let broken = watch.broken().expect("two leaders in one term should be a violation");
         assert!(broken.contains("election-safety: broker 1: replicas 1 and 2"), "{broken}");
     }
 }

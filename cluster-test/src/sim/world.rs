@@ -116,7 +116,7 @@ impl World {
     /// # Errors
     /// If the software of a machine failed or panicked, which is a fault of the harness.
     pub(super) fn step(&mut self) -> Result<()> {
-        self.sim.step().map_err(|error| anyhow!("the simulation broke: {error}"))?;
+        self.sim.step().map_err(|error| anyhow!("simulation step failed: {error}"))?;
         self.clock.set(self.sim.elapsed());
         Ok(())
     }
@@ -134,7 +134,7 @@ impl World {
 
     /// Stops a machine immediately.
     pub(super) fn crash(&mut self, machine: &Machine, how: Crash) {
-        self.trace.note(format_args!("{} goes down: {how:?}", machine.name));
+        self.trace.note(format_args!("{} crashed: {how:?}", machine.name));
         // The disk first, so that nothing can write to it while the process is dropped.
         machine.disk.power_off();
         let (sim, name) = (&mut self.sim, machine.name.as_str());

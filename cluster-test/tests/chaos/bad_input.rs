@@ -10,7 +10,7 @@ fn refused(output: &Output, words: &[&str]) -> Result<()> {
     let told = told(output);
     ensure!(output.status.code() == Some(2), "{told}");
     for words in words {
-        ensure!(told.contains(words), "{words:?} is not in:\n{told}");
+        ensure!(told.contains(words), "{words:?} not found in:\n{told}");
     }
     Ok(())
 }

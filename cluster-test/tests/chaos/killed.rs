@@ -48,17 +48,17 @@ fn leaves_nothing(fabric: &str, who: Who) -> Result<()> {
     // Faults that keep the harness's disks busy.
     let mut run = turn.start(&format!("--fabric {fabric} --rounds 1 --secs 600 --faults power-cut,pause"))?;
     let brokers = |at_least| move |found: &Found| found.brokers.len() >= at_least;
-    let found = wait("a cluster", &turn, brokers(BROKERS))?;
+    let found = wait("the cluster to start", &turn, brokers(BROKERS))?;
     let victim = match who {
         Who::Outer => run.id(),
-        Who::Inner => found.player.context("nobody plays")?,
+        Who::Inner => found.player.context("the sandboxed process is not running")?,
     };
     kill_process(pid(victim)?, Signal::KILL)?;
     run.wait()?;
-    wait("the end of all processes", &turn, |found| found.brokers.is_empty() && found.player.is_none())?;
+    wait("all processes to exit", &turn, |found| found.brokers.is_empty() && found.player.is_none())?;
     let mounts = std::fs::read_to_string("/proc/self/mounts")?;
     ensure!(!mounts.contains(&*turn.dir.path().to_string_lossy()), "{mounts}");
-    wait("the end of all disks", &turn, |_| loop_disks() <= disks_before)?;
+    wait("all loop devices to be released", &turn, |_| loop_disks() <= disks_before)?;
     let cleaned = turn.run("--clean")?;
     ensure!(cleaned.status.success(), "{}", told(&cleaned));
     // Files that a round was asked to keep are not leftovers.
@@ -82,7 +82,11 @@ fn wait(what: &str, turn: &Turn, met: impl Fn(&Found) -> bool) -> Result<Found> 
             return Ok(found);
         }
         if Instant::now() >= until {
-            bail!("{what} did not come: brokers {:?}, player {:?}", found.brokers, found.player);
+            bail!(
+                "timed out waiting for {what}: brokers {:?}, sandboxed process {:?}",
+                found.brokers,
+                found.player
+            );
         }
         std::thread::sleep(LOOK_EVERY);
     }
@@ -113,5 +117,5 @@ fn loop_disks() -> usize {
 }
 
 fn pid(number: u32) -> Result<Pid> {
-    Pid::from_raw(i32::try_from(number)?).context("no process number")
+    Pid::from_raw(i32::try_from(number)?).context("invalid process ID")
 }

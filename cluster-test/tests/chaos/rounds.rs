@@ -24,7 +24,7 @@ fn is_clean(fabric: &str) -> Result<()> {
     // Exactly the requested files were kept.
     let kept = turn.dir.path().join("kept").join(format!("{fabric}-5-round-1"));
     for file in ["history.jsonl", "report.json", "plan.txt", "broker-1.log"] {
-        ensure!(kept.join(file).is_file(), "{file} is not in {}", kept.display());
+        ensure!(kept.join(file).is_file(), "{file} is missing from {}", kept.display());
     }
     let left: Vec<_> = std::fs::read_dir(turn.dir.path())?.flatten().map(|entry| entry.file_name()).collect();
     ensure!(left == ["kept"], "{left:?}");
@@ -48,7 +48,7 @@ fn power_cuts_of_one_disk_and_of_all_lose_nothing_that_was_acked() -> Result<()>
     let output = turn.run(&format!("--fabric proxy --nodes 3 --rounds 1 --secs 20 --seed 5 {faults}"))?;
     let line = line(&output)?;
     if line["skipped"] == 4 {
-        eprintln!("skipped: this machine makes no disks whose power can be cut");
+        eprintln!("skipped: this machine cannot create disks that simulate power loss");
         return Ok(());
     }
     ensure!(output.status.code() == Some(0) && line["installed"] == 4, "{}", told(&output));
@@ -68,7 +68,7 @@ fn acknowledged_records_that_vanish_are_found() -> Result<()> {
     );
     ensure!(line["broken"] == 0, "{line}");
     for words in ["lost-write", "FAILED", "replay: cargo run", "--seed 3", "--round 1"] {
-        ensure!(told.contains(words), "{words:?} is not in:\n{told}");
+        ensure!(told.contains(words), "{words:?} not found in:\n{told}");
     }
     Ok(())
 }

@@ -55,12 +55,12 @@ pub(crate) fn told(output: &Output) -> String {
 /// The last line.
 pub(crate) fn line(output: &Output) -> Result<serde_json::Value> {
     let text = String::from_utf8_lossy(&output.stdout);
-    let last = text.lines().last().context("nothing was printed")?;
-    serde_json::from_str(last).with_context(|| format!("reading {last}"))
+    let last = text.lines().last().context("stdout is empty")?;
+    serde_json::from_str(last).with_context(|| format!("failed to parse {last}"))
 }
 
 /// Why a fabric is not available here; its tests are then skipped with this message.
-#[expect(clippy::print_stderr, reason = "a skipped test says so")]
+#[expect(clippy::print_stderr, reason = "a skipped test prints the reason")]
 pub(crate) fn missing(fabric: &str) -> bool {
     fabric == "netns" && sandbox::check().inspect_err(|why| eprintln!("skipped: {why:#}")).is_err()
 }

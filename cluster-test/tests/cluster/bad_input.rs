@@ -61,7 +61,7 @@ async fn say(address: SocketAddr, words: &[u8]) -> Result<()> {
     let _ = stream.shutdown().await;
     let mut answer = Vec::new();
     let read = tokio::time::timeout(PATIENCE, stream.take(1 << 20).read_to_end(&mut answer)).await;
-    ensure!(read.is_ok(), "{address} kept a caller that had hung up for {PATIENCE:?}");
+    ensure!(read.is_ok(), "{address} kept the connection open for {PATIENCE:?} after the client closed it");
     Ok(())
 }
 
@@ -77,7 +77,9 @@ async fn garbage_at_every_port_ends_that_connection_only() -> Result<()> {
     let client = cluster.client().await?;
     cluster.topic(&client, "orders", 1, 1).await?;
     let at = cluster.brokers.addresses(1)?;
-    let ProcessState::Running { pid } = cluster.brokers.state(1)? else { panic!("the broker does not run") };
+    let ProcessState::Running { pid } = cluster.brokers.state(1)? else {
+        panic!("the broker is not running")
+    };
     for words in nonsense() {
         for address in [at.grpc, at.http, at.peer] {
             say(address, &words).await?;
@@ -98,7 +100,10 @@ async fn garbage_at_every_port_ends_that_connection_only() -> Result<()> {
     let log = std::fs::read_to_string(cluster.brokers.dir(1)?.join("broker.log"))?;
     ensure!(!log.contains("panicked"), "{log}");
     cluster.topic(&client, "after", 1, 1).await?;
-    ensure!(cluster.brokers.stop(1, Duration::from_secs(20)).await?, "the broker does not stop any more");
+    ensure!(
+        cluster.brokers.stop(1, Duration::from_secs(20)).await?,
+        "the broker did not shut down gracefully"
+    );
     Ok(())
 }
 
@@ -120,10 +125,10 @@ async fn a_second_broker_on_one_data_directory_is_refused() -> Result<()> {
     let output = run(altair(), args, None).await?;
     let said =
         String::from_utf8_lossy(&output.stderr).into_owned() + &String::from_utf8_lossy(&output.stdout);
-    ensure!(!output.status.success(), "the second broker ran: {said}");
+    ensure!(!output.status.success(), "the second broker started: {said}");
     ensure!(said.contains("another broker runs in"), "{said}");
     let ready = http_get(cluster.brokers.addresses(1)?.http, "/health/ready", Duration::from_secs(5)).await?;
-    ensure!(ready.status == 200, "the first broker suffered: {ready:?}");
+    ensure!(ready.status == 200, "the first broker is no longer ready: {ready:?}");
     Ok(())
 }
 
@@ -149,7 +154,10 @@ async fn a_broker_with_the_data_of_another_cluster_is_refused() -> Result<()> {
     cluster.brokers.start(3)?;
     let error = cluster.brokers.wait_ready(3, Duration::from_secs(30)).await.unwrap_err().to_string();
     ensure!(error.contains("cluster") || error.contains("node.id"), "{error}");
-    ensure!(std::fs::read_to_string(data.join("meta.properties"))? == properties, "its identity was changed");
+    ensure!(
+        std::fs::read_to_string(data.join("meta.properties"))? == properties,
+        "meta.properties was modified"
+    );
     Ok(())
 }
 
@@ -175,7 +183,7 @@ async fn a_directory_of_an_older_version_is_closed_to_that_version_and_one_of_a_
     let mut cluster = TestCluster::start(1).await?;
     cluster.brokers.stop(1, Duration::from_secs(20)).await?;
     let data = cluster.brokers.dir(1)?.join("data");
-    let found = || -> Result<_> { NodeIdentity::load(&OsDisk, &data)?.context("it has no name") };
+    let found = || -> Result<_> { NodeIdentity::load(&OsDisk, &data)?.context("meta.properties is missing") };
     NodeIdentity { format: 1, ..found()? }.save(&OsDisk, &data)?;
     cluster.brokers.start(1)?;
     cluster.brokers.wait_ready(1, Duration::from_secs(30)).await?;
@@ -183,7 +191,7 @@ async fn a_directory_of_an_older_version_is_closed_to_that_version_and_one_of_a_
     cluster.brokers.stop(1, Duration::from_secs(20)).await?;
     let name = raft_store::layout::meta_properties(&data);
     let text = std::fs::read_to_string(&name)?;
-    let (body, _) = text.split_once("crc32c=").context("it has no checksum")?;
+    let (body, _) = text.split_once("crc32c=").context("meta.properties has no checksum")?;
     let newer = body.replace(&format!("format={FORMAT}\n"), &format!("format={}\n", FORMAT + 1));
     std::fs::write(&name, format!("{newer}crc32c={:08x}\n", crc32c::crc32c(newer.as_bytes())))?;
     cluster.brokers.start(1)?;
@@ -206,7 +214,7 @@ async fn a_config_mistake_is_refused_with_file_line_and_the_nearest_name() -> Re
         let said = String::from_utf8_lossy(&output.stderr);
         ensure!(output.status.code() == Some(2), "{:?}: {said}", output.status);
         for word in wanted {
-            ensure!(said.contains(word), "{word:?} is not in:\n{said}");
+            ensure!(said.contains(word), "{word:?} not found in:\n{said}");
         }
     }
     Ok(())

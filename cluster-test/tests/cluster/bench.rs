@@ -15,7 +15,7 @@ async fn bench(cluster: &TestCluster, args: &[&str]) -> Result<Value> {
     let all = [&["bench"], args, &["--addr", &addr, "-o", "json"]].concat();
     let output = run(altair_cli(), all, None).await?;
     ensure!(output.status.success(), "{args:?}: {}", String::from_utf8_lossy(&output.stderr));
-    serde_json::from_slice(&output.stdout).context("the result is JSON")
+    serde_json::from_slice(&output.stdout).context("the result is not valid JSON")
 }
 
 fn number(result: &Value, field: &str) -> f64 {
@@ -46,7 +46,7 @@ async fn benchmarks_measure_real_records_and_delete_their_topics() -> Result<()>
     ensure!(number(&through, "/end_to_end_ms/max") >= number(&through, "/ack_ms/p50") / 2.0, "{through}");
 
     // The broker that is asked may hear of the deletion a moment later than the one that carried it out.
-    eventually("no topic is left behind", PATIENCE, || async {
+    eventually("all benchmark topics to be deleted", PATIENCE, || async {
         client.admin().metadata(Vec::new()).await.ok().filter(|all| all.topics.is_empty())
     })
     .await?;

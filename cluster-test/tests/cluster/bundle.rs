@@ -22,7 +22,7 @@ async fn done(cluster: &TestCluster, line: &str) -> Result<String> {
 fn unpacked(archive: &Path) -> Result<Vec<(String, String)>> {
     let dir = tempfile::tempdir()?;
     let tar = Command::new("tar").arg("-xzf").arg(archive).arg("-C").arg(dir.path()).status()?;
-    ensure!(tar.success(), "tar unpacks {}", archive.display());
+    ensure!(tar.success(), "tar failed to extract {}", archive.display());
     let (mut folders, mut files) = (vec![dir.path().to_owned()], Vec::new());
     while let Some(folder) = folders.pop() {
         for entry in std::fs::read_dir(folder)? {
@@ -40,7 +40,7 @@ fn unpacked(archive: &Path) -> Result<Vec<(String, String)>> {
 
 fn text<'f>(files: &'f [(String, String)], name: &str) -> Result<&'f str> {
     let found = files.iter().find(|(known, _)| known == name);
-    found.map(|(_, text)| text.as_str()).with_context(|| format!("{name} is in the bundle"))
+    found.map(|(_, text)| text.as_str()).with_context(|| format!("{name} is missing from the bundle"))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -59,7 +59,10 @@ async fn a_bundle_has_what_support_needs_and_no_secret() -> Result<()> {
         "sub create billing --topic orders --url {url} --header-env authorization=SHOP_TOKEN -o value"
     );
     let signing = done(&cluster, &subscribe).await?;
-    ensure!(signing.starts_with("whsec_") && token.len() > 20, "both are shown once");
+    ensure!(
+        signing.starts_with("whsec_") && token.len() > 20,
+        "the signing secret and the API token must be printed on creation"
+    );
     let secrets = [PLANTED, PASSWORD, token.as_str(), signing.as_str(), signing.trim_start_matches("whsec_")];
 
     let bundle = |name: &str| format!("debug bundle --out {}", dir.path().join(name).display());
@@ -74,7 +77,7 @@ async fn a_bundle_has_what_support_needs_and_no_secret() -> Result<()> {
     );
 
     cluster.brokers.kill(3).await?;
-    eventually("the others to miss it", Duration::from_secs(30), || async {
+    eventually("broker 3 to be fenced", Duration::from_secs(30), || async {
         let status = done(&cluster, "broker list").await.ok()?;
         status.contains("fenced").then_some(())
     })
@@ -85,7 +88,7 @@ async fn a_bundle_has_what_support_needs_and_no_secret() -> Result<()> {
     for (name, text) in &files {
         let line =
             text.lines().find(|line| secrets.iter().chain(&[RECORD]).any(|secret| line.contains(secret)));
-        ensure!(line.is_none(), "{name} shows what it must not: {line:?}");
+        ensure!(line.is_none(), "{name} leaks a secret or record data: {line:?}");
     }
     ensure!(text(&files, "about.txt")?.contains("of broker 3"), "{}", text(&files, "about.txt")?);
     for (name, part) in [
@@ -99,13 +102,20 @@ async fn a_bundle_has_what_support_needs_and_no_secret() -> Result<()> {
         ("brokers/1/settings.json", "\"security.admin.password\""),
         ("brokers/2/log.txt", "the broker has started"),
     ] {
-        ensure!(text(&files, name)?.contains(part), "{name} has {part}: {}", text(&files, name)?);
+        ensure!(
+            text(&files, name)?.contains(part),
+            "{name} does not contain {part}: {}",
+            text(&files, name)?
+        );
     }
     let again = cli(&cluster, "admin", PASSWORD, &bundle("a.tar.gz"), "").await?;
-    ensure!(again.status.code() == Some(1), "it overwrites nothing: {}", said(&again));
+    ensure!(again.status.code() == Some(1), "an existing bundle must not be overwritten: {}", said(&again));
 
     done(&cluster, &format!("{} --records 5", bundle("b.tar.gz"))).await?;
     let files = unpacked(&dir.path().join("b.tar.gz"))?;
-    ensure!(text(&files, "records/orders.ndjson")?.contains(RECORD), "records come where they are asked for");
+    ensure!(
+        text(&files, "records/orders.ndjson")?.contains(RECORD),
+        "--records must add records to the bundle"
+    );
     Ok(())
 }

@@ -39,7 +39,7 @@ async fn a_full_disk_refuses_writes_serves_reads_and_resumes() -> Result<()> {
     let mut cluster = TestCluster::prepare(1, &[]).await?;
     let data = cluster.brokers.dir(1)?.join("data");
     let Some(_mount) = Mount::tmpfs(&data, "2500m")? else {
-        eprintln!("skipped: this test needs the right to mount a tmpfs");
+        eprintln!("skipped: this test needs permission to mount a tmpfs");
         return Ok(());
     };
     cluster.brokers.start_all(Duration::from_secs(60)).await?;
@@ -56,22 +56,22 @@ async fn a_full_disk_refuses_writes_serves_reads_and_resumes() -> Result<()> {
     let size = free.saturating_sub(LEFT_FREE).to_string();
     let filled = Command::new("fallocate").args(["-l", &size]).arg(&ballast).status().context("fallocate")?;
     ensure!(filled.success());
-    let refused = eventually("a refusal", Duration::from_secs(30), || async {
+    let refused = eventually("a write to be rejected", Duration::from_secs(30), || async {
         let delivery = producer.send(record()).await.ok()?;
         delivery.await.err()
     })
     .await?;
     // The producer retried until its deadline; the reason contains the broker's error.
     ensure!(refused.to_string().contains(ErrorCode::StorageFull.code()), "{refused}");
-    ensure!(refused.definite(), "a refusal before the append is definite: {refused}");
+    ensure!(refused.definite(), "a write that is rejected before the append must fail definitely: {refused}");
 
     let mut consumer = client.consumer(client::ConsumerConfig::default())?;
     consumer.assign([("orders", 0)]).await?;
     let read = consumer.poll(Duration::from_secs(10)).await?;
-    ensure!(!read.is_empty(), "reads go on while the disk is full");
+    ensure!(!read.is_empty(), "reads must succeed while the disk is full");
 
     std::fs::remove_file(&ballast)?;
-    eventually("writes again", Duration::from_secs(30), || async {
+    eventually("writes to resume", Duration::from_secs(30), || async {
         let delivery = producer.send(record()).await.ok()?;
         delivery.await.ok()
     })
@@ -89,7 +89,7 @@ async fn an_fsync_error_stops_the_broker_with_a_clear_last_line() -> Result<()> 
     let client = cluster.client().await?;
     cluster.topic(&client, "orders", 1, 1).await?;
     let local_cluster::supervise::ProcessState::Running { pid } = cluster.brokers.state(1)? else {
-        panic!("the broker does not run")
+        panic!("the broker is not running")
     };
     let mut tracer = Command::new("strace")
         .args([
@@ -107,7 +107,7 @@ async fn an_fsync_error_stops_the_broker_with_a_clear_last_line() -> Result<()> 
         .spawn()?;
     let producer =
         client.producer(ProducerConfig { delivery_timeout_ms: 1_000, ..ProducerConfig::default() })?;
-    let ended = eventually("the broker's end", Duration::from_secs(30), || async {
+    let ended = eventually("the broker to exit", Duration::from_secs(30), || async {
         let record = ProducerRecord::new("orders", Bytes::from_static(b"one")).partition(0);
         if let Ok(delivery) = producer.send(record).await {
             let _ = delivery.await;
@@ -120,12 +120,12 @@ async fn an_fsync_error_stops_the_broker_with_a_clear_last_line() -> Result<()> 
     .await;
     let _ = tracer.kill();
     let _ = tracer.wait();
-    ensure!(ended? == Some(1), "the broker must end by itself with code 1");
+    ensure!(ended? == Some(1), "the broker must exit on its own with code 1");
     let log = cluster.brokers.log_tail(1);
     let last = log.lines().last().unwrap_or_default();
     ensure!(
         last.contains("fdatasync") || last.contains("sync"),
-        "the last line does not name the cause: {log}"
+        "the last log line does not name the cause: {log}"
     );
     cluster.restart(1).await
 }

@@ -20,7 +20,8 @@ async fn text(cluster: &TestCluster, line: &str) -> Result<String> {
 }
 
 async fn json_of(cluster: &TestCluster, line: &str) -> Result<Value> {
-    serde_json::from_str(&text(cluster, &format!("{line} -o json")).await?).context("the output is JSON")
+    serde_json::from_str(&text(cluster, &format!("{line} -o json")).await?)
+        .context("the output is not valid JSON")
 }
 
 async fn code(cluster: &TestCluster, line: &str) -> Result<Option<i32>> {
@@ -52,7 +53,10 @@ async fn a_group_is_read_looked_at_moved_and_deleted() -> Result<()> {
     let mut numbers: Vec<u32> = lines.lines().map(str::parse).collect::<Result<_, _>>()?;
     numbers.sort_unstable();
     ensure!(numbers.into_iter().eq(0..20), "{lines}");
-    ensure!(text(&cluster, "consume orders --group billing").await?.is_empty(), "all of it is done");
+    ensure!(
+        text(&cluster, "consume orders --group billing").await?.is_empty(),
+        "all records must already be consumed"
+    );
 
     let list = json_of(&cluster, "group list").await?;
     ensure!(list["groups"][0]["group_id"] == "billing" && list["groups"][0]["state"] == "empty", "{list}");
@@ -63,7 +67,10 @@ async fn a_group_is_read_looked_at_moved_and_deleted() -> Result<()> {
     let preview = json_of(&cluster, "group seek billing --to -3 --dry-run").await?;
     let moved = json!([preview["partitions"][0]["before"], preview["partitions"][0]["after"]]);
     ensure!(moved == json!([10, 7]), "{preview}");
-    ensure!(text(&cluster, "consume orders --group billing").await?.is_empty(), "a preview moves nothing");
+    ensure!(
+        text(&cluster, "consume orders --group billing").await?.is_empty(),
+        "a dry run must not change the offsets"
+    );
     text(&cluster, "group seek billing --to -3 --yes").await?;
     text(&cluster, "group seek billing --shift -2 --partition orders/1 --yes").await?;
     let lag = json_of(&cluster, "group lag billing --partitions").await?;
@@ -83,7 +90,7 @@ async fn a_group_is_read_looked_at_moved_and_deleted() -> Result<()> {
         ("consume orders --group billing --from -5", 2),
     ] {
         let ended = code(&cluster, line).await?;
-        ensure!(ended == Some(expected), "{line}: {ended:?} instead of {expected}");
+        ensure!(ended == Some(expected), "{line}: exit code {ended:?}, expected {expected}");
     }
     Ok(())
 }
@@ -91,7 +98,7 @@ async fn a_group_is_read_looked_at_moved_and_deleted() -> Result<()> {
 /// Output of the commands while the group has a member.
 async fn with_a_member(cluster: &TestCluster) -> Result<()> {
     let member = Member::start(cluster.brokers.bootstrap(), GroupConfig::new("billing"), "orders").await?;
-    eventually("the rest of the records", std::time::Duration::from_secs(30), || async {
+    eventually("the member to consume the remaining records", std::time::Duration::from_secs(30), || async {
         (member.notes().read.len() == 8).then_some(())
     })
     .await?;
@@ -100,9 +107,12 @@ async fn with_a_member(cluster: &TestCluster) -> Result<()> {
     ensure!(group["partitions"][0]["member_id"] == group["members"][0]["member_id"], "{group}");
     let page = text(cluster, "group describe billing").await?;
     for part in ["group billing   stable", "joined; 0 partitions moved", "orders/0"] {
-        ensure!(page.contains(part), "{part:?} in\n{page}");
+        ensure!(page.contains(part), "{part:?} not found in:\n{page}");
     }
-    ensure!(code(cluster, "group delete billing --yes").await? == Some(4), "it has a member");
+    ensure!(
+        code(cluster, "group delete billing --yes").await? == Some(4),
+        "a group with a member must not be deleted"
+    );
     ensure!(text(cluster, "group pause billing").await?.contains("paused"));
     ensure!(json_of(cluster, "group resume billing").await?["groups"][0]["paused"] == false);
     member.close().await?;

@@ -26,7 +26,7 @@ async fn members(cluster: &TestCluster, count: usize, config: &GroupConfig) -> R
 /// Waits until the members share all partitions evenly.
 async fn share(members: &[Member], deadline: Duration) -> Result<()> {
     let each = PARTITIONS as usize / members.len();
-    eventually("a settled group", deadline, || async {
+    eventually("an even partition assignment", deadline, || async {
         members.iter().all(|member| member.partitions() == each).then_some(())
     })
     .await
@@ -56,12 +56,12 @@ async fn the_coordinator_dies_and_no_partition_moves() -> Result<()> {
     let client = cluster.client().await?;
     cluster.topic(&client, "orders", PARTITIONS, 3).await?;
     let members = members(&cluster, 3, &GroupConfig::new("billing")).await?;
-    let before = describe(&client).await.context("the group")?;
+    let before = describe(&client).await.context("failed to describe the group")?;
     let changes: Vec<usize> = members.iter().map(|member| member.notes().changes.len()).collect();
     let writer = Writer::start(&client, "orders", PARTITIONS)?;
-    let coordinator = before.coordinator_id.context("a coordinator")?;
+    let coordinator = before.coordinator_id.context("the group has no coordinator")?;
     cluster.brokers.kill(coordinator).await?;
-    let next = eventually("another coordinator", PATIENCE, || async {
+    let next = eventually("a new coordinator", PATIENCE, || async {
         describe(&client).await?.coordinator_id.filter(|id| *id != coordinator)
     })
     .await?;
@@ -78,7 +78,7 @@ async fn the_coordinator_dies_and_no_partition_moves() -> Result<()> {
     })
     .await?;
 
-    let after = eventually("the group", PATIENCE, || describe(&client)).await?;
+    let after = eventually("the group description", PATIENCE, || describe(&client)).await?;
     assert_eq!(after.summary.map(|now| now.generation), before.summary.map(|then| then.generation));
     for (member, changes) in members.iter().zip(changes) {
         assert_eq!(member.notes().changes.len(), changes, "{:?}", member.notes().changes);
@@ -90,7 +90,7 @@ async fn the_coordinator_dies_and_no_partition_moves() -> Result<()> {
         read += notes.read.len();
         all.append(&mut places(&notes));
     }
-    assert_eq!(read, all.len(), "without a rebalance no record comes twice");
+    assert_eq!(read, all.len(), "no record may be consumed twice without a rebalance");
     let request = pb::FetchOffsetsRequest {
         group_id: "billing".into(),
         linearizable: true,
@@ -98,7 +98,7 @@ async fn the_coordinator_dies_and_no_partition_moves() -> Result<()> {
     };
     let committed = client.groups().fetch_offsets(request).await?.partitions;
     let committed: u64 = committed.iter().filter_map(|at| at.offset).sum();
-    assert_eq!(committed, u64::try_from(all.len())?, "everything that was read is committed");
+    assert_eq!(committed, u64::try_from(all.len())?, "every consumed record must be committed");
     ledger.check(&client).await
 }
 
@@ -115,19 +115,19 @@ async fn a_dead_member_is_replaced_after_its_session_and_a_leaving_one_at_once()
     };
     let mut members = members(&cluster, 3, &config).await?;
     let writer = Writer::start(&client, "orders", PARTITIONS)?;
-    eventually("records at every member", PATIENCE, || async {
+    eventually("every member to consume records", PATIENCE, || async {
         members.iter().all(|member| member.notes().read.len() > 10).then_some(())
     })
     .await?;
 
     let died = Instant::now();
-    let mut seen = vec![members.pop().context("a member")?.die().await];
+    let mut seen = vec![members.pop().context("no member left")?.die().await];
     share(&members, PATIENCE).await?;
     let replaced = died.elapsed();
-    assert!(replaced > session / 2, "before its session could be over: {replaced:?}");
+    assert!(replaced > session / 2, "the member was evicted before its session timed out: {replaced:?}");
     because(&client, "silent").await?;
 
-    seen.push(members.pop().context("a member")?.close().await?);
+    seen.push(members.pop().context("no member left")?.close().await?);
     share(&members, PATIENCE).await?;
     because(&client, "left").await?;
 

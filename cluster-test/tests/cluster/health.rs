@@ -59,14 +59,14 @@ async fn a_cluster_without_a_quorum_is_unhealthy_and_names_who_is_missing() -> R
     let is_known = |status: &pb::ClusterStatusResponse| {
         status.stale_ms.is_some() && status.leaderless.len() + status.without_majority.len() == 3
     };
-    let lost = status(&left, "an old state in which nothing takes writes", is_known).await?;
+    let lost = status(&left, "a stale status in which no partition is writable", is_known).await?;
     ensure!(lost.verdict == "unhealthy" && lost.controller_id.is_none(), "{lost:?}");
     ensure!(lost.brokers.iter().filter(|broker| broker.state() == pb::BrokerState::Alive).count() == 1);
 
     let health = cli(&cluster, &[1], "cluster health").await?;
     ensure!(health.status.code() == Some(UNHEALTHY), "{}", said(&health));
     for broker in ["broker 2 ", "broker 3 "] {
-        ensure!(said(&health).contains(broker), "{broker}is not named: {}", said(&health));
+        ensure!(said(&health).contains(broker), "{broker}is not mentioned: {}", said(&health));
     }
     let listed = cli(&cluster, &[1], "topic list").await?;
     ensure!(listed.status.success() && said(&listed).contains("this is as of"), "{}", said(&listed));
@@ -78,7 +78,11 @@ async fn a_cluster_without_a_quorum_is_unhealthy_and_names_who_is_missing() -> R
         said(&queue)
     );
     let denied = cli(&cluster, &[1], "topic describe nothing").await?;
-    ensure!(denied.status.code() == Some(UNAVAILABLE), "nobody knows whether it is there: {}", said(&denied));
+    ensure!(
+        denied.status.code() == Some(UNAVAILABLE),
+        "without a quorum, the broker cannot know whether the topic exists: {}",
+        said(&denied)
+    );
     // The broker may try for 10 s. Producers do not wait that long, and would never hear why they get no id.
     let address = cluster.brokers.addresses(1)?.grpc.to_string();
     let impatient = ClientConfig { request_timeout_ms: 5_000, ..ClientConfig::new([address.clone()]) };
@@ -87,7 +91,7 @@ async fn a_cluster_without_a_quorum_is_unhealthy_and_names_who_is_missing() -> R
     ensure!(no_id.as_ref().is_err_and(|error| error.code() == ErrorCode::NoQuorum), "{no_id:?}");
     let read = cli(&cluster, &[1], "consume orders --timeout 4s").await?;
     ensure!(read.status.code() == Some(UNAVAILABLE), "{}", said(&read));
-    ensure!(!said(&read).contains("producer"), "advice for producers: {}", said(&read));
+    ensure!(!said(&read).contains("producer"), "a consumer was given a hint for producers: {}", said(&read));
 
     cluster.brokers.start(2)?;
     cluster.brokers.start(3)?;
@@ -108,7 +112,7 @@ async fn health_waits_until_every_broker_has_said_that_all_is_well() -> Result<(
         let waited = cli(&cluster, &[1, 2, 3], "--timeout 60s cluster health --wait").await?;
         ensure!(waited.status.success(), "{}", said(&waited));
         let now = cli(&cluster, &[1, 2, 3], "cluster status -o json").await?;
-        let now: Value = serde_json::from_slice(&now.stdout).context("the status is JSON")?;
+        let now: Value = serde_json::from_slice(&now.stdout).context("the status is not valid JSON")?;
         ensure!(now["verdict"] == "healthy", "{now:#}");
     }
     // Whoever is woken by errors sleeps through planned restarts.
@@ -136,7 +140,11 @@ async fn waiting_for_health_in_vain_ends_with_what_is_wrong() -> Result<()> {
     cluster.brokers.resume(3)?;
     let waited = waited?;
     ensure!(waited.status.code() == Some(UNHEALTHY), "{}", said(&waited));
-    ensure!(said(&waited).contains("broker 2 "), "broker 1 answered: {}", said(&waited));
+    ensure!(
+        said(&waited).contains("broker 2 "),
+        "the report of broker 1 must name broker 2: {}",
+        said(&waited)
+    );
     Ok(())
 }
 
@@ -144,16 +152,17 @@ async fn waiting_for_health_in_vain_ends_with_what_is_wrong() -> Result<()> {
 async fn lead_elsewhere(cluster: &TestCluster, topic: &str, both: [u32; 2]) -> Result<usize> {
     let all: Vec<u32> = cluster.brokers.ids().collect();
     let listed = cli(cluster, &all, &format!("partition list {topic} -o json")).await?;
-    let listed: Value = serde_json::from_slice(&listed.stdout).context("the list is JSON")?;
+    let listed: Value =
+        serde_json::from_slice(&listed.stdout).context("the partition list is not valid JSON")?;
     let mut count = 0;
-    for partition in listed["partitions"].as_array().context("there are partitions")? {
-        let replicas = partition["replicas"].as_array().context("there are replicas")?;
+    for partition in listed["partitions"].as_array().context("missing field: partitions")? {
+        let replicas = partition["replicas"].as_array().context("missing field: replicas")?;
         let others: Vec<&Value> =
             replicas.iter().filter(|id| both.iter().all(|broker| **id != *broker)).collect();
         if let [third] = others[..] {
             let line = format!("partition transfer-leader {topic}/{} --to {third}", partition["partition"]);
             // On a busy machine an election may take longer than the broker waits for it.
-            eventually("the leadership is moved", PATIENCE, || async {
+            eventually("the leadership transfer", PATIENCE, || async {
                 cli(cluster, &all, &line).await.ok()?.status.success().then_some(())
             })
             .await?;
@@ -185,7 +194,11 @@ async fn partitions_whose_leader_is_alone_are_counted_and_take_no_writes() -> Re
         |status: &pb::ClusterStatusResponse| status.stale_ms.is_none() && !status.without_majority.is_empty();
     let stuck = status(&client, "partitions without a majority", known).await?;
     ensure!(stuck.verdict == "unhealthy", "{stuck:?}");
-    let partition = stuck.without_majority.first().context("there is one")?.partition;
+    let partition = stuck
+        .without_majority
+        .first()
+        .context("no partition is reported as having lost its majority")?
+        .partition;
     let line = format!("produce orders -p {partition} --delivery-timeout 8s x");
     let others: Vec<u32> = cluster.brokers.ids().filter(|id| *id != gone).collect();
     let refused = cli(&cluster, &others, &line).await?;
@@ -214,9 +227,9 @@ async fn brokers_whose_partitions_work_are_ready_without_a_majority_for_metadata
     let addresses: Vec<_> = addresses.collect::<Result<_, _>>()?;
     let survivors = addresses.iter().map(|address| address.grpc.to_string());
     let survivors = Client::connect(ClientConfig::new(survivors)).await?;
-    status(&survivors, "metadata without a majority", |status| status.stale_ms.is_some()).await?;
+    status(&survivors, "the loss of the metadata quorum", |status| status.stale_ms.is_some()).await?;
     for address in addresses {
-        eventually("a ready broker", PATIENCE, || async {
+        eventually("the broker to be ready", PATIENCE, || async {
             let ready = http_get(address.http, "/health/ready", Duration::from_secs(5)).await.ok()?;
             (ready.status == 200).then_some(())
         })

@@ -48,7 +48,7 @@ async fn output(cluster: &TestCluster, line: &str, form: &str) -> Result<String>
 
 /// The object that a command printed, or those of its list.
 fn objects(document: Value, known: &BTreeSet<&str>) -> Result<Vec<Value>> {
-    let fields = document.as_object().context("a JSON object")?;
+    let fields = document.as_object().context("the output is not a JSON object")?;
     let list = fields.iter().find(|(name, value)| value.is_array() && !known.contains(name.as_str()));
     Ok(match list {
         Some((_, Value::Array(items))) => items.clone(),
@@ -66,11 +66,11 @@ async fn every_json_field_of_every_command_is_explained() -> Result<()> {
             rows.filter_map(|row| row.split(' ').next()).chain(["schema_version"]).collect();
         let document = serde_json::from_str(&output(&cluster, line, "json").await?)?;
         let objects = objects(document, &known)?;
-        ensure!(!objects.is_empty(), "{line} prints something");
+        ensure!(!objects.is_empty(), "{line} printed no objects");
         for name in objects.iter().filter_map(Value::as_object).flat_map(serde_json::Map::keys) {
             ensure!(
                 known.contains(name.as_str()),
-                "{line} -o json prints {name:?}, which -o help does not explain"
+                "{line} -o json prints {name:?}, which -o help does not document"
             );
         }
     }

@@ -32,7 +32,7 @@ async fn a_broker_whose_data_directory_was_removed_is_rebuilt_and_then_carries_t
     std::fs::remove_dir_all(cluster.brokers.dir(victim)?.join("data"))?;
     cluster.restart(victim).await?;
     for partition in 0..PARTITIONS {
-        eventually("a full set of replicas", REBUILT, || async {
+        eventually("a full ISR", REBUILT, || async {
             let partition = cluster.describe(&client, "orders", partition).await?;
             (partition.isr.len() == 3).then_some(())
         })
@@ -58,7 +58,8 @@ async fn a_replica_that_is_not_rebuilt_yet_answers_no_readers() -> Result<()> {
     let mut cluster = TestCluster::start(5).await?;
     let client = cluster.client().await?;
     cluster.topic(&client, "orders", 1, 2).await?;
-    let carriers = cluster.describe(&client, "orders", 0).await.context("the partition")?.replicas;
+    let carriers =
+        cluster.describe(&client, "orders", 0).await.context("failed to describe the partition")?.replicas;
     for id in &carriers {
         cluster.brokers.kill(*id).await?;
     }
@@ -66,14 +67,16 @@ async fn a_replica_that_is_not_rebuilt_yet_answers_no_readers() -> Result<()> {
     std::fs::remove_dir_all(cluster.brokers.dir(empty)?.join("data"))?;
     cluster.restart(empty).await?;
     let brokers = client.admin().brokers().await?;
-    let broker = client.pinned(&brokers.iter().find(|one| one.id == empty).context("the broker")?.address);
+    let broker = client.pinned(
+        &brokers.iter().find(|one| one.id == empty).context("the wiped broker is not listed")?.address,
+    );
 
     let code = |error: Option<pb::ErrorDetail>| error.map(|detail| ApiError::from(detail).code);
     let leads_not = |code| matches!(code, Some(ErrorCode::NoLeader | ErrorCode::NotLeader));
     for at in [At::Earliest(true), At::Latest(true), At::TimestampMs(0)] {
         let query = pb::PartitionOffsetQuery { topic: "orders".into(), partition: 0, at: Some(at) };
         let request = pb::ListOffsetsRequest { partitions: vec![query], linearizable: false };
-        let answer = eventually("an answer of the new replica", REBUILT, || async {
+        let answer = eventually("a response from the recreated replica", REBUILT, || async {
             let answer = code(broker.list_offsets(request.clone()).await.ok()?.partitions.pop()?.error);
             (answer != Some(ErrorCode::NotReady)).then_some(answer)
         })
@@ -82,7 +85,7 @@ async fn a_replica_that_is_not_rebuilt_yet_answers_no_readers() -> Result<()> {
     }
     let partitions = vec![pb::PartitionFetch { topic: "orders".into(), ..Default::default() }];
     let mut fetched = broker.fetch(pb::FetchRequest { partitions, ..Default::default() }).await?;
-    let answer = code(fetched.partitions.pop().context("an answer")?.error);
-    assert!(leads_not(answer), "a fetch: {answer:?}");
+    let answer = code(fetched.partitions.pop().context("the fetch response has no partitions")?.error);
+    assert!(leads_not(answer), "fetch: {answer:?}");
     Ok(())
 }

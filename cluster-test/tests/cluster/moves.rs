@@ -46,7 +46,7 @@ async fn settled(client: &Client, replicas: usize, with: &[u32], without: &[u32]
 async fn done(client: &Client, order: Order) -> Result<pb::StartJobResponse> {
     let admin = client.admin();
     let started = admin.start_job(pb::StartJobRequest { order: Some(order), dry_run: false }).await?;
-    eventually("the end of a job", MOVED, || async {
+    eventually("the job to complete", MOVED, || async {
         let jobs = admin.list_jobs(pb::ListJobsRequest {}).await.ok()?.jobs;
         jobs.iter().find(|job| Some(job.number) == started.job && job.state == "done").map(drop)
     })
@@ -78,7 +78,7 @@ async fn a_cluster_grows_loses_a_broker_and_shrinks_under_load_without_losing_a_
     done(&client, Order::RemoveBroker(5)).await?;
     settled(&client, 3, &[2, 3, 4], &[1, 5]).await?;
     // Whoever is asked may hear of it a little later than the one that told of the job.
-    eventually("the brokers that are left", MOVED, || async {
+    eventually("the removed brokers to leave the broker list", MOVED, || async {
         let brokers = client.admin().list_brokers(pb::ListBrokersRequest {}).await.ok()?.brokers;
         brokers.iter().map(|broker| broker.id).eq([2, 3, 4]).then_some(())
     })
@@ -106,7 +106,8 @@ async fn topics_get_more_and_fewer_replicas_and_orders_that_cannot_be_are_refuse
     // Three brokers cannot be two of them.
     let admin = client.admin();
     let drain = pb::StartJobRequest { order: Some(Order::DrainBroker(3)), dry_run: false };
-    let refused = admin.start_job(drain).await.expect_err("nobody could take the replicas").to_string();
+    let refused =
+        admin.start_job(drain).await.expect_err("no broker can host the drained replicas").to_string();
     assert!(refused.contains("only 2 brokers could take them"), "{refused}");
     assert!(admin.start_job(pb::StartJobRequest { order: Some(replicas(4)), dry_run: true }).await.is_err());
 

@@ -95,10 +95,10 @@ async fn the_package_index_comes_back_byte_for_byte_though_a_leader_dies() -> Re
     for (key, stanzas) in &expected {
         ensure!(
             read.get(key) == Some(stanzas),
-            "package {key} came back changed, missing, repeated or out of order"
+            "the records of package {key} are modified, missing, duplicated or out of order"
         );
     }
-    ensure!(read.len() == expected.len(), "{} names came back for {}", read.len(), expected.len());
+    ensure!(read.len() == expected.len(), "read {} package names, expected {}", read.len(), expected.len());
     Ok(())
 }
 
@@ -112,7 +112,7 @@ async fn by_key(consumer: &mut client::Consumer, count: usize) -> Result<BTreeMa
         silent = if records.is_empty() { silent + 1 } else { 0 };
         for record in records {
             came += 1;
-            let key = String::from_utf8(record.key.as_deref().context("a record without a key")?.to_vec())?;
+            let key = String::from_utf8(record.key.as_deref().context("a record has no key")?.to_vec())?;
             read.entry(key).or_default().push(record.value.as_deref().unwrap_or_default().to_vec());
         }
     }

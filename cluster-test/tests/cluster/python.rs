@@ -26,32 +26,41 @@ async fn the_python_example_writes_each_line_once_though_a_leader_dies() -> Resu
     let environment = match environment().await? {
         Ok(folder) => folder,
         Err(why) => {
-            ensure!(std::env::var_os("CI").is_none(), "the Python example lacks what it needs: {why}");
-            eprintln!("skipped: the Python example lacks what it needs: {why}");
+            ensure!(
+                std::env::var_os("CI").is_none(),
+                "the dependencies of the Python example are missing: {why}"
+            );
+            eprintln!("skipped: the dependencies of the Python example are missing: {why}");
             return Ok(());
         }
     };
     let mut cluster = TestCluster::start(3).await?;
     let client = cluster.client().await?;
     let mut tour = start(&environment, &cluster.brokers.bootstrap().join(","))?;
-    let mut input = tour.stdin.take().context("its input")?;
-    let mut output = BufReader::new(tour.stdout.take().context("its output")?).lines();
+    let mut input = tour.stdin.take().context("stdin is not piped")?;
+    let mut output = BufReader::new(tour.stdout.take().context("stdout is not piped")?).lines();
 
     (0..LINES_BEFORE).try_for_each(|line| writeln!(input, "{line}"))?;
     let mut said: Vec<String> =
         block_in_place(|| output.by_ref().take(LINES_BEFORE).collect::<Result<_, _>>())?;
-    ensure!(said.len() == LINES_BEFORE, "it ended early: {}", complaint(&mut tour));
+    ensure!(said.len() == LINES_BEFORE, "the example exited early: {}", complaint(&mut tour));
     let victim = cluster.leader(&client, "numbers", 0, None).await?;
     cluster.brokers.kill(victim).await?;
     (LINES_BEFORE..LINES).try_for_each(|line| writeln!(input, "{line}"))?;
     drop(input);
     said.extend(block_in_place(|| output.collect::<Result<Vec<_>, _>>())?);
-    ensure!(block_in_place(|| tour.wait())?.success(), "it failed: {}", complaint(&mut tour));
+    ensure!(block_in_place(|| tour.wait())?.success(), "the example failed: {}", complaint(&mut tour));
 
     let stored = stored(&client).await?;
     ensure!(stored.values().collect::<BTreeSet<_>>().len() == LINES, "{stored:?}");
-    ensure!(places(&said, "read")? == stored, "it read something else: {said:?}");
-    ensure!(places(&said, "wrote")?.keys().eq(stored.keys()), "its receipts name other places: {said:?}");
+    ensure!(
+        places(&said, "read")? == stored,
+        "the example read different records than the topic contains: {said:?}"
+    );
+    ensure!(
+        places(&said, "wrote")?.keys().eq(stored.keys()),
+        "the example reported different offsets than the topic contains: {said:?}"
+    );
     for ((partition, _), line) in &stored {
         ensure!(
             partition_for_key(line.as_bytes(), 3).0 == *partition,
@@ -104,7 +113,7 @@ fn places(said: &[String], verb: &str) -> Result<Places> {
         .map(|line| {
             let (place, text) = line.split_once(' ').unwrap_or((line, ""));
             let (partition, offset) =
-                place.split_once('@').with_context(|| format!("no place in {line:?}"))?;
+                place.split_once('@').with_context(|| format!("no partition and offset in {line:?}"))?;
             Ok(((partition.parse()?, offset.parse()?), text.to_owned()))
         })
         .collect()
@@ -116,7 +125,7 @@ async fn stored(client: &Client) -> Result<Places> {
     consumer.assign_topic("numbers").await?;
     let partition = |number: u32| TopicPartition { topic: "numbers".to_owned(), partition: number.into() };
     let ends = consumer.end_offsets(&(0..3).map(partition).collect::<Vec<_>>()).await?;
-    ensure!(ends.values().sum::<u64>() == LINES as u64, "{LINES} lines have the ends {ends:?}");
+    ensure!(ends.values().sum::<u64>() == LINES as u64, "the end offsets do not add up to {LINES}: {ends:?}");
     let (mut stored, mut silent) = (Places::new(), 0);
     while stored.len() < LINES && silent < SILENT_POLLS {
         let records = consumer.poll(Duration::from_millis(500)).await?;

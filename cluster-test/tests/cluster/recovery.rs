@@ -24,7 +24,7 @@ async fn expect(cluster: &TestCluster, line: &str, code: i32, words: &str) -> Re
     let (ended, text) = cli(cluster, line).await?;
     ensure!(
         ended == code && text.contains(words),
-        "{line}: exit code {ended}, not {code} with {words:?}:\n{text}"
+        "{line}: exit code {ended}, expected {code} and {words:?} in the output:\n{text}"
     );
     Ok(text)
 }
@@ -41,7 +41,7 @@ async fn write(client: &Client, topic: &str) -> Result<()> {
 async fn holds(cluster: &TestCluster, topic: &str, records: usize) -> Result<()> {
     let read = expect(cluster, &format!("consume {topic} --from earliest"), 0, "value-0").await?;
     let found = read.lines().filter(|line| line.contains("value-")).count();
-    ensure!(found == records, "{topic} has {found} records, not {records}");
+    ensure!(found == records, "{topic} has {found} records, expected {records}");
     Ok(())
 }
 
@@ -63,10 +63,11 @@ async fn a_partition_goes_on_with_its_last_replica_and_the_lost_one_does_not_com
     write(&client, "orders").await?;
 
     cluster.restart(lost).await?;
-    let partition = cluster.describe(&client, "orders", 0).await.context("the partition")?;
-    ensure!(partition.leader != Some(lost), "the lost replica leads again: {partition:?}");
+    let partition =
+        cluster.describe(&client, "orders", 0).await.context("failed to describe the partition")?;
+    ensure!(partition.leader != Some(lost), "the lost replica became leader again: {partition:?}");
     let groups = cluster.brokers.dir(lost)?.join("data/groups");
-    eventually("the end of the files that were given up", PATIENCE, || async {
+    eventually("the files of the fenced replica to be deleted", PATIENCE, || async {
         let shards = std::fs::read_dir(&groups).ok()?;
         let files =
             shards.flatten().filter_map(|shard| std::fs::read_dir(shard.path()).ok()).flatten().count();
@@ -87,14 +88,14 @@ async fn lose(cluster: &mut TestCluster, brokers: &[u32]) -> Result<()> {
 
 /// Waits until the survivors know that the others are gone, and recovers the cluster with broker 1.
 async fn recover_cluster(cluster: &TestCluster) -> Result<()> {
-    eventually("the end of the majority", PATIENCE, || async {
+    eventually("the loss of the quorum to be detected", PATIENCE, || async {
         cli(cluster, "cluster recover --dry-run").await.ok().filter(|(code, _)| *code == 0)
     })
     .await?;
     expect(cluster, "cluster recover --unsafe --gone 2", 4, "missing: 2, 3").await?;
     expect(cluster, "cluster recover --unsafe --gone 2,3", 0, "with the metadata of broker 1").await?;
     // Broker 1 starts anew, and places no topic on the others once it has found them silent.
-    eventually("the others are known to be down", PATIENCE, || async {
+    eventually("brokers 2 and 3 to be reported as down", PATIENCE, || async {
         let (_, text) = cli(cluster, "cluster status").await.ok()?;
         (text.contains("broker 2 is down") && text.contains("broker 3 is down")).then_some(())
     })
@@ -119,7 +120,7 @@ async fn a_cluster_goes_on_with_its_last_broker_and_takes_the_others_back_as_new
     cluster.brokers.start(1)?;
     recover_cluster(&cluster).await?;
     expect(&cluster, "partition recover orders/0 --unsafe", 0, "goes on at broker 1").await?;
-    let ours = cluster.describe(&client, "orders", 0).await.context("the partition")?;
+    let ours = cluster.describe(&client, "orders", 0).await.context("failed to describe the partition")?;
     ensure!(ours.replicas == [1], "{ours:?}");
     cluster.topic(&client, "later", 1, 1).await?;
     write(&client, "orders").await?;
@@ -153,7 +154,7 @@ async fn a_cluster_goes_on_with_its_last_broker_and_takes_the_others_back_as_new
     holds(&cluster, "later", ROUND).await?;
     cluster.healthy(&client).await?;
     // With two new voters the cluster bears the loss of its last old broker.
-    eventually("three voters", PATIENCE, || async {
+    eventually("three metadata voters", PATIENCE, || async {
         let brokers = client.admin().list_brokers(wire::pb::ListBrokersRequest {}).await.ok()?.brokers;
         (brokers.iter().filter(|broker| broker.metadata_role == "voter").count() == 3).then_some(())
     })

@@ -25,7 +25,7 @@ pub(crate) async fn secured_with(brokers: u32, more: &[(&str, &str)]) -> Result<
     ];
     let settings = [&settings, more].concat();
     let cluster = TestCluster::start_with(brokers, &settings).await?;
-    eventually("the first login", Duration::from_secs(30), || async {
+    eventually("the admin user to be able to log in", Duration::from_secs(30), || async {
         let output = cli(&cluster, "admin", PASSWORD, "user whoami", "").await.ok()?;
         output.status.success().then_some(())
     })
@@ -100,8 +100,8 @@ async fn no_secret_shows_up_in_logs_answers_metrics_or_arguments() -> Result<()>
     }
     let dir = cluster.brokers.dir(1)?.to_owned();
     let log = std::fs::read_to_string(dir.join("broker.log"))?;
-    ensure!(log.contains("a login failed"), "the log says what happened");
-    seen.push(("the log".into(), log));
+    ensure!(log.contains("a login failed"), "the failed login must be logged");
+    seen.push(("the broker log".into(), log));
     let config = dir.join("altair.yaml");
     let checked = Command::new(altair()).args(["check-config", "--config"]).arg(&config).output()?;
     ensure!(checked.status.success(), "{}", said(&checked));
@@ -116,7 +116,7 @@ async fn no_secret_shows_up_in_logs_answers_metrics_or_arguments() -> Result<()>
     }
     for (at, text) in seen {
         let line = text.lines().find(|line| line.contains(PLANTED));
-        ensure!(line.is_none(), "{at} shows a secret: {line:?}");
+        ensure!(line.is_none(), "{at} leaks a secret: {line:?}");
     }
     Ok(())
 }
@@ -129,7 +129,7 @@ async fn a_run_on_a_secured_cluster_is_clean_and_whoever_recovers_it_gets_an_ans
     ensure!(output.status.success(), "{}", said(&output));
     cluster.brokers.kill(1).await?;
     cluster.brokers.kill(2).await?;
-    eventually("the end of the majority", Duration::from_secs(30), || async {
+    eventually("the loss of the quorum to be detected", Duration::from_secs(30), || async {
         let output = cli(&cluster, "admin", PASSWORD, "cluster recover --dry-run", "").await.ok()?;
         output.status.success().then_some(())
     })
@@ -139,8 +139,8 @@ async fn a_run_on_a_secured_cluster_is_clean_and_whoever_recovers_it_gets_an_ans
     ensure!(output.status.success(), "{}", said(&output));
     // Once the trail can be written, it says who did that.
     for (what, line, told) in [
-        ("all partitions, the trail's too", "partition recover --all --unsafe", ""),
-        ("the entry", "audit search --principal admin", "recover_cluster"),
+        ("the recovery of all partitions, including the audit log", "partition recover --all --unsafe", ""),
+        ("the audit entry of the recovery", "audit search --principal admin", "recover_cluster"),
     ] {
         eventually(what, Duration::from_secs(60), || async {
             let output = cli(&cluster, "admin", PASSWORD, line, "").await.ok()?;

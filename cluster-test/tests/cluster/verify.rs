@@ -68,7 +68,7 @@ async fn progress(client: &Client, topic: &str) -> Option<(u64, u64)> {
 /// Waits until every partition has accepted many more records, and a leader has changed.
 async fn goes_on(client: &Client, topic: &str) -> Result<()> {
     let before = eventually("records in every partition", PATIENCE, || progress(client, topic)).await?;
-    eventually("more records and another leader", PATIENCE, || async {
+    eventually("more records and a leader change", PATIENCE, || async {
         let now = progress(client, topic).await?;
         (now.0 > before.0 + 100 && now.1 > before.1).then_some(())
     })
@@ -105,14 +105,16 @@ async fn a_run_through_a_killed_broker_is_clean_and_a_doctored_history_is_not() 
 
 /// Kills and restarts the leader of a partition of the run's topic while writes go on.
 async fn disturb(cluster: &mut TestCluster, client: &Client) -> Result<()> {
-    let topic =
-        eventually("the topic of the run", PATIENCE, || async { topics(client).await?.pop() }).await?;
+    let topic = eventually("the verification topic to be created", PATIENCE, || async {
+        topics(client).await?.pop()
+    })
+    .await?;
     goes_on(client, &topic).await?;
     let victim = cluster.leader(client, &topic, 0, None).await?;
     cluster.brokers.kill(victim).await?;
-    goes_on(client, &topic).await.context("with one broker dead")?;
+    goes_on(client, &topic).await.context("with one broker down")?;
     cluster.restart(victim).await?;
-    goes_on(client, &topic).await.context("with all brokers back")?;
+    goes_on(client, &topic).await.context("after the broker restarted")?;
     cluster.healthy(client).await
 }
 

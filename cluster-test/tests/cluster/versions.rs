@@ -37,7 +37,7 @@ pub(crate) fn released(version: &str, dir: &Path) -> Result<Option<PathBuf>> {
         return Ok(None);
     }
     let unpacked = Command::new("zstd").args(["-dq", "-o"]).args([&program, &packed]).status()?;
-    ensure!(unpacked.success(), "zstd cannot unpack {}", packed.display());
+    ensure!(unpacked.success(), "zstd failed to decompress {}", packed.display());
     std::fs::set_permissions(&program, PermissionsExt::from_mode(0o755))?;
     Ok(Some(program))
 }
@@ -126,16 +126,22 @@ async fn finalize(client: &Client, level: u32) -> Result<()> {
     let mut transfer = new_transfer(client)?;
     if level < TRANSACTIONS {
         let early = transfer.commit().await.map_err(ClientError::into_api);
-        ensure!(early.is_err_and(|error| error.code == ErrorCode::NotSupported), "older brokers know none");
-        ensure!(!takes_terms(client).await, "older brokers would forget them");
+        ensure!(
+            early.is_err_and(|error| error.code == ErrorCode::NotSupported),
+            "transactions must be rejected before finalization"
+        );
+        ensure!(
+            !takes_terms(client).await,
+            "webhook settings that older brokers would drop must be rejected before finalization"
+        );
     }
-    let finalized = eventually("the end of the upgrade", PATIENCE, || async {
+    let finalized = eventually("the upgrade to be finalized", PATIENCE, || async {
         client.admin().finalize_upgrade(pb::FinalizeUpgradeRequest { dry_run: false }).await.ok()
     })
     .await?;
     assert!(finalized.before == level && finalized.after > level, "{finalized:?}");
     transfer.commit().await?;
-    ensure!(takes_terms(client).await, "all brokers know them");
+    ensure!(takes_terms(client).await, "the webhook settings must be accepted after finalization");
     Ok(())
 }
 
@@ -182,7 +188,10 @@ async fn check_member(member: Member, acked: &BTreeSet<(u32, u64)>) -> Result<()
     let notes = member.close().await?;
     let read: BTreeSet<(u32, u64)> = places(&notes.read);
     let moved = notes.changes.iter().any(|change| matches!(change, Rebalance::Lost(_)));
-    assert!(moved || read.len() == notes.read.len(), "records came twice to a member that lost nothing");
+    assert!(
+        moved || read.len() == notes.read.len(),
+        "the member read duplicates although it lost no partition"
+    );
     Ok(())
 }
 
@@ -198,7 +207,7 @@ async fn was_there(cluster: &TestCluster, key: &str) -> Result<bool> {
     stream.write_all(request.as_bytes()).await?;
     let mut answer = String::new();
     stream.read_to_string(&mut answer).await?;
-    let (_, document) = answer.split_once("\r\n\r\n").context("a head")?;
+    let (_, document) = answer.split_once("\r\n\r\n").context("the HTTP response has no body")?;
     let document: serde_json::Value = serde_json::from_str(document)?;
     document["duplicate"].as_bool().with_context(|| answer.clone())
 }
@@ -222,7 +231,7 @@ async fn a_request_that_comes_again_after_an_upgrade_is_recognised() -> Result<(
     cluster.run_program(1, &altair())?;
     cluster.restart(1).await?;
     done(&cluster, "cluster upgrade finalize").await?;
-    ensure!(was_there(&cluster, "before").await?, "it is written once");
+    ensure!(was_there(&cluster, "before").await?, "the retried request must be reported as a duplicate");
     ensure!(!was_there(&cluster, "since").await? && was_there(&cluster, "since").await?);
     Ok(())
 }

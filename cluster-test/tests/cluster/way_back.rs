@@ -86,7 +86,7 @@ async fn refuses_what_is_new(cluster: &TestCluster, client: &Client) -> Result<(
     let topic = pb::UndeleteTopicRequest { name: "gone".to_owned(), ..Default::default() };
     let topic = client.admin().undelete_topic(topic).await.map(drop);
     for refused in [queue.map(drop), user, topic] {
-        let error = refused.err().context("it needs what the old version does not know")?.into_api();
+        let error = refused.err().context("a feature that the old version lacks was accepted")?.into_api();
         let says_how = error.code.command() == Some("altair-cli cluster upgrade status");
         ensure!(error.code == ErrorCode::NotSupported && says_how, "{error:?}");
     }
@@ -112,8 +112,8 @@ async fn there_and_back(
     }
     refuses_what_is_new(cluster, client).await?;
     for id in 1..=BROKERS {
-        replace(cluster, client, id, old).await.with_context(|| format!("taking broker {id} back"))?;
-        everyone_moves(progress).await.with_context(|| format!("with broker {id} taken back"))?;
+        replace(cluster, client, id, old).await.with_context(|| format!("rolling back broker {id}"))?;
+        everyone_moves(progress).await.with_context(|| format!("with broker {id} rolled back"))?;
     }
     Ok(())
 }
@@ -124,7 +124,8 @@ async fn an_upgrade_is_taken_back_under_load_and_no_record_is_lost_or_repeated()
     let mut cluster = TestCluster::prepare_programs(BROKERS, &[("peer.dead_ms", "5000")]).await?;
     let Some(old) = released(FIRST, cluster.dir())? else {
         eprintln!(
-            "skipped: the released broker is not there (../shared/compat/3974dc9/altair.zst beside the checkout)"
+            "skipped: the released binary ../shared/compat/3974dc9/altair.zst was not found next to \
+                 the checkout"
         );
         return Ok(());
     };

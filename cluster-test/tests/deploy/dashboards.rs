@@ -47,15 +47,15 @@ fn any_grafana_can_import_the_dashboards() {
     for name in BOARDS {
         let board = board(name);
         let variables = board["templating"]["list"].as_array().unwrap();
-        assert_eq!(variables[0]["type"], "datasource", "{name}: the data source can be chosen");
+        assert_eq!(variables[0]["type"], "datasource", "{name}: the data source must be selectable");
         for panel in board["panels"].as_array().unwrap() {
             let title = &panel["title"];
-            assert!(panel["fieldConfig"]["defaults"]["unit"].is_string(), "{name}, {title}: a unit");
+            assert!(panel["fieldConfig"]["defaults"]["unit"].is_string(), "{name}, {title}: missing unit");
             for part in panel["targets"].as_array().unwrap().iter().chain([panel]) {
                 assert_eq!(part["datasource"]["uid"], "${datasource}", "{name}, {title}");
             }
             for target in panel["targets"].as_array().unwrap() {
-                assert_ne!(target["legendFormat"], "", "{name}, {title}: a legend");
+                assert_ne!(target["legendFormat"], "", "{name}, {title}: missing legend");
             }
         }
     }

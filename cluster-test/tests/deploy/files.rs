@@ -21,7 +21,7 @@ pub(crate) fn yaml(text: &str) -> Value {
 }
 
 /// Whether a program is there. If not, the test that asks is skipped, and says so.
-#[expect(clippy::print_stderr, reason = "a skipped test says so")]
+#[expect(clippy::print_stderr, reason = "a skipped test prints the reason")]
 pub(crate) fn installed(program: &str, package: &str) -> bool {
     let found =
         Command::new(program).arg("--version").stdout(Stdio::null()).stderr(Stdio::null()).status().is_ok();

@@ -9,7 +9,9 @@ use super::files::{root, text, yaml};
 pub(crate) fn resource(kind: &str) -> Value {
     let manifests = text("deploy/kubernetes/altair.yaml");
     let all = manifests.split("\n---\n").map(yaml);
-    all.into_iter().find(|resource| resource["kind"] == kind).unwrap_or_else(|| panic!("a {kind}"))
+    all.into_iter()
+        .find(|resource| resource["kind"] == kind)
+        .unwrap_or_else(|| panic!("no {kind} in the manifests"))
 }
 
 /// The container of a broker.
@@ -31,7 +33,7 @@ fn config(number: u32) -> Value {
             "metadata.namespace" => "shop".to_owned(),
             "metadata.labels['apps.kubernetes.io/pod-index']" => number.to_string(),
             "metadata.labels['topology.kubernetes.io/zone']" => String::new(),
-            other => panic!("what is {other}?"),
+            other => panic!("unexpected field path {other}"),
         };
         command.env(variable["name"].as_str().unwrap(), value);
     }

@@ -14,7 +14,7 @@ use super::prometheus::Prometheus;
 /// Far more than needed, so that only a hang exceeds it.
 const PATIENCE: Duration = Duration::from_secs(180);
 /// Expressions that find nothing while all is well.
-const ONLY_IN_TROUBLE: [(&str, &str); 1] = [("absent(", "the brokers are known to Prometheus")];
+const ONLY_IN_TROUBLE: [(&str, &str); 1] = [("absent(", "Prometheus is scraping the brokers")];
 
 /// The alert rules.
 fn rules() -> Vec<Value> {
@@ -36,7 +36,7 @@ fn every_alert_fires_in_its_unit_test() {
     for rule in rules() {
         let of_rule = cases.iter().filter(|case| case["alertname"] == rule["alert"]);
         let fires: BTreeSet<bool> = of_rule.map(|case| case["exp_alerts"].is_array()).collect();
-        assert_eq!(fires.len(), 2, "{}: once it fires, once it does not", rule["alert"]);
+        assert_eq!(fires.len(), 2, "{}: needs one test case that fires and one that does not", rule["alert"]);
     }
     if installed("promtool", "prometheus") {
         output("deploy/monitoring", "promtool", &["check", "config", "prometheus.yml"]);
@@ -57,14 +57,15 @@ fn the_manual_says_what_to_do_about_each_alert() {
     let rules = rules();
     for rule in &rules {
         let (alert, runbook) = (&rule["alert"], rule["annotations"]["runbook"].as_str().unwrap());
-        let section = sections.get(runbook).unwrap_or_else(|| panic!("{alert}: {runbook} leads nowhere"));
+        let section =
+            sections.get(runbook).unwrap_or_else(|| panic!("{alert}: broken runbook link {runbook}"));
         let name = format!("`{}`", alert.as_str().unwrap());
-        assert!(section.contains(&name), "{runbook} does not speak of {name}");
+        assert!(section.contains(&name), "{runbook} does not mention {name}");
     }
     let known = |word: &&str| rules.iter().any(|rule| rule["alert"] == **word);
     let named = manual.split('`').filter(|word| word.starts_with("Altair"));
     let unknown: Vec<&str> = named.filter(|word| !known(word)).collect();
-    assert!(unknown.is_empty(), "{PAGE} has alerts that are not there: {unknown:?}");
+    assert!(unknown.is_empty(), "{PAGE} mentions undefined alerts: {unknown:?}");
 }
 
 /// What a link to a heading has after `#`.
@@ -131,7 +132,7 @@ async fn prometheus_finds_all_that_is_shown_and_tells_when_a_broker_stops() -> R
     }
     let writer = Writer::start(&client, "orders", 3)?;
     let prometheus = Prometheus::start(&cluster)?;
-    eventually("some readings of each broker", PATIENCE, || async {
+    eventually("several scrapes of each broker", PATIENCE, || async {
         let seen = prometheus.query("count(count_over_time((up == 1)[1m:1s]) > 3) == 3").await.ok()?;
         (!seen.is_empty()).then_some(())
     })
@@ -143,7 +144,7 @@ async fn prometheus_finds_all_that_is_shown_and_tells_when_a_broker_stops() -> R
         }
         // What is wrong is told at once; what is not there yet may come.
         prometheus.query(&query).await?;
-        eventually(&format!("a series of {query}"), PATIENCE, || async {
+        eventually(&format!("a series for {query}"), PATIENCE, || async {
             (!prometheus.query(&query).await.ok()?.is_empty()).then_some(())
         })
         .await?;
@@ -157,10 +158,10 @@ async fn prometheus_finds_all_that_is_shown_and_tells_when_a_broker_stops() -> R
             of_a_stop.iter().all(|name| firing.iter().any(|one| one == name) == wanted).then_some(())
         })
     };
-    fire(false, "no such alert while all brokers run").await?;
+    fire(false, "no broker-down alerts while all brokers are running").await?;
     cluster.brokers.stop(3, PATIENCE).await?;
-    fire(true, "the alerts of a stopped broker").await?;
+    fire(true, "the alerts to fire for the stopped broker").await?;
     cluster.restart(3).await?;
-    fire(false, "their end once it is back").await?;
+    fire(false, "the alerts to resolve after the restart").await?;
     writer.finish().await?.check(&client).await
 }

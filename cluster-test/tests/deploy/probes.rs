@@ -27,15 +27,15 @@ async fn a_broker_without_a_majority_is_alive_and_not_ready() -> Result<()> {
     let client = cluster.client().await?;
     cluster.topic(&client, "orders", 3, 3).await?;
     let http = cluster.brokers.addresses(1)?.http;
-    ensure!(probe("readinessProbe", http).await == Some(200), "all is well");
+    ensure!(probe("readinessProbe", http).await == Some(200), "a healthy broker must be ready");
     cluster.brokers.kill(2).await?;
     cluster.brokers.kill(3).await?;
-    eventually("a broker that is not ready", PATIENCE, || async {
+    eventually("the readiness probe to fail", PATIENCE, || async {
         (probe("readinessProbe", http).await? == 503).then_some(())
     })
     .await?;
     for name in ["livenessProbe", "startupProbe"] {
-        ensure!(probe(name, http).await == Some(200), "{name}: it is alive");
+        ensure!(probe(name, http).await == Some(200), "{name} must still succeed");
     }
     // Whoever was restarted meanwhile counts as started, too: only a majority brings readiness back.
     cluster.brokers.stop(1, PATIENCE).await?;
@@ -43,7 +43,10 @@ async fn a_broker_without_a_majority_is_alive_and_not_ready() -> Result<()> {
     for name in ["startupProbe", "livenessProbe"] {
         eventually(name, PATIENCE, || async { (probe(name, http).await? == 200).then_some(()) }).await?;
     }
-    ensure!(probe("readinessProbe", http).await == Some(503), "it hears no majority");
+    ensure!(
+        probe("readinessProbe", http).await == Some(503),
+        "the broker must not be ready without a quorum"
+    );
     cluster.brokers.start(2)?;
     for id in [1, 2] {
         cluster.brokers.wait_ready(id, PATIENCE).await?;
@@ -59,19 +62,19 @@ async fn a_broker_that_stops_says_so_before_it_closes_its_doors() -> Result<()> 
     cluster.topic(&client, "orders", 3, 3).await?;
     let http = cluster.brokers.addresses(3)?.http;
     let watched = async {
-        eventually("a broker that says that it is about to stop", PATIENCE, || async {
+        eventually("the readiness endpoint to report the shutdown", PATIENCE, || async {
             let answer = http_get(http, "/health/ready", PATIENCE).await.ok()?;
             answer.body.contains("about to stop").then_some(answer.status)
         })
         .await
         .map(|status| assert_eq!(status, 503))?;
         let topics = http_get(http, "/api/v1/topics/orders", PATIENCE).await?;
-        ensure!(topics.status == 200, "whoever comes is served: {} {}", topics.status, topics.body);
-        ensure!(probe("livenessProbe", http).await == Some(200), "it is alive");
+        ensure!(topics.status == 200, "requests must still be served: {} {}", topics.status, topics.body);
+        ensure!(probe("livenessProbe", http).await == Some(200), "the liveness probe must still succeed");
         Ok(())
     };
     let (stopped, watched) = tokio::join!(cluster.brokers.stop(3, PATIENCE), watched);
-    ensure!(stopped?, "it stopped by itself");
+    ensure!(stopped?, "the broker had to be killed");
     watched
 }
 
@@ -84,10 +87,10 @@ async fn a_rolling_restart_loses_and_refuses_nothing() -> Result<()> {
     cluster.topic(&client, "orders", 6, 3).await?;
     let writer = Writer::start(&client, "orders", 6)?;
     for id in (1..=3).rev() {
-        ensure!(cluster.brokers.stop(id, PATIENCE).await?, "broker {id} stopped by itself");
+        ensure!(cluster.brokers.stop(id, PATIENCE).await?, "broker {id} had to be killed");
         cluster.restart(id).await?;
     }
     let ledger = writer.finish().await?;
-    ensure!(ledger.unknown() == 0, "{} writes have no answer", ledger.unknown());
+    ensure!(ledger.unknown() == 0, "{} writes have an unknown outcome", ledger.unknown());
     ledger.check(&client).await
 }

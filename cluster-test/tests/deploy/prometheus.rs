@@ -35,7 +35,7 @@ impl Prometheus {
         let mut config = text("deploy/monitoring/prometheus.yml").replace("15s", "1s");
         for (id, port) in cluster.brokers.ids().zip(8080..) {
             let (target, address) = (format!("altair-{id}:{port}"), cluster.brokers.addresses(id)?.http);
-            ensure!(config.contains(&target), "{target} is no target of prometheus.yml");
+            ensure!(config.contains(&target), "{target} is not a target in prometheus.yml");
             config = config.replace(&target, &address.to_string());
         }
         let rules = text("deploy/monitoring/alerts.yml");
@@ -45,7 +45,7 @@ impl Prometheus {
         });
         std::fs::write(dir.path().join("prometheus.yml"), config)?;
         std::fs::write(dir.path().join("alerts.yml"), at_once.collect::<Vec<_>>().join("\n"))?;
-        let address = *free_addresses(1)?.first().context("a free port")?;
+        let address = *free_addresses(1)?.first().context("no free port")?;
         // The kernel ends it if this process is killed.
         let process = Command::new("setpriv")
             .args(["--pdeathsig", "KILL", "prometheus", "--config.file=prometheus.yml"])
@@ -61,7 +61,7 @@ impl Prometheus {
     /// What the API says under a path.
     pub(crate) async fn ask(&self, path: &str) -> Result<Value> {
         let answer = http_get(self.address, path, PATIENCE).await?;
-        let body: Value = serde_json::from_str(&answer.body).context("the answer is JSON")?;
+        let body: Value = serde_json::from_str(&answer.body).context("the response is not valid JSON")?;
         ensure!(body["status"] == "success", "{path}: {body}");
         Ok(body["data"].clone())
     }
@@ -70,13 +70,13 @@ impl Prometheus {
     pub(crate) async fn query(&self, expression: &str) -> Result<Vec<Value>> {
         let encoded: String = expression.bytes().map(|byte| format!("%{byte:02X}")).collect();
         let found = self.ask(&format!("/api/v1/query?query={encoded}")).await?;
-        Ok(found["result"].as_array().context("a list of series")?.clone())
+        Ok(found["result"].as_array().context("the response has no list of series")?.clone())
     }
 
     /// Names of the alerts that fire.
     pub(crate) async fn firing(&self) -> Result<Vec<String>> {
         let found = self.ask("/api/v1/alerts").await?;
-        let alerts = found["alerts"].as_array().context("a list of alerts")?;
+        let alerts = found["alerts"].as_array().context("the response has no list of alerts")?;
         let firing = alerts.iter().filter(|alert| alert["state"] == "firing");
         Ok(firing.filter_map(|alert| Some(alert["labels"]["alertname"].as_str()?.to_owned())).collect())
     }

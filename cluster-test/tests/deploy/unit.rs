@@ -11,7 +11,7 @@ use super::files::root;
 fn systemd_understands_every_line_of_the_unit() -> Result<()> {
     let text = std::fs::read_to_string(root().join("deploy/systemd/altair.service"))?;
     let installed = "/usr/local/bin/altair ";
-    assert!(text.contains(installed), "the unit runs what the manual installs");
+    assert!(text.contains(installed), "the unit must run the binary that the manual installs");
     let dir = tempfile::tempdir()?;
     let unit = dir.path().join("altair.service");
     std::fs::write(&unit, text.replace(installed, &format!("{} ", altair().display())))?;

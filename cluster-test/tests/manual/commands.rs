@@ -41,10 +41,10 @@ fn run(page: &Page, first: &str) -> Result<()> {
 }
 
 /// Runs the blocks of pages that follow each other, in one shell.
-#[expect(clippy::print_stderr, reason = "a skipped test says so")]
+#[expect(clippy::print_stderr, reason = "a skipped test must report that it was skipped")]
 fn run_all(pages: &[Page], first: &str) -> Result<()> {
     if !sandbox::possible() {
-        eprintln!("skipped: this test needs a network of its own (unshare and ip, as root)");
+        eprintln!("skipped: this test needs its own network namespace (requires unshare, ip and root)");
         return Ok(());
     }
     let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
@@ -71,7 +71,7 @@ fn run_all(pages: &[Page], first: &str) -> Result<()> {
         .env("XDG_STATE_HOME", dir.path().join("state"))
         .stdin(Stdio::null())
         .output()
-        .context("running the commands")?;
+        .context("failed to run the script")?;
     let [said, errors] = [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes));
     let paths: Vec<&str> = pages.iter().map(|page| page.path).collect();
     assert!(output.status.success(), "{paths:?}, {}:\n{said}\n{errors}", output.status);
@@ -94,7 +94,11 @@ fn script(pages: &[Page], first: &str, dir: &Path) -> Result<String> {
         for machine in places(block, &mut machines) {
             let folder = dir.join(format!("altair-{machine}"));
             if machine > 0 && !folder.exists() {
-                furnish(&folder, machine, config.context("no configuration stands before this")?)?;
+                furnish(
+                    &folder,
+                    machine,
+                    config.context("no YAML configuration block found in these pages")?,
+                )?;
             }
             write!(script, "\nroot='{}'\n", folder.display())?;
             writeln!(script, "echo '== {path}:{} {}'", block.number, block.before)?;

@@ -61,7 +61,7 @@ impl Page {
             inner.split('|').map(|cell| cell.replace('`', "").trim().to_owned()).collect()
         };
         let mut lines = self.text.lines().skip_while(|line| !line.starts_with(&format!("| {title} |")));
-        assert!(lines.next().is_some(), "{} has no table of each {title}", self.path);
+        assert!(lines.next().is_some(), "{} has no table whose first column is {title}", self.path);
         lines.skip(1).take_while(|line| line.starts_with('|')).map(cells).collect()
     }
 }

@@ -44,11 +44,14 @@ fn documented() -> BTreeMap<String, Metric> {
     let rows = Page::read("docs/metrics.md").table("Name");
     let metric = |row: Vec<String>| {
         let [name, kind, unit, labels, meaning, _]: [String; 6] =
-            row.try_into().unwrap_or_else(|row| panic!("six cells: {row:?}"));
+            row.try_into().unwrap_or_else(|row| panic!("expected six cells: {row:?}"));
         for (word, wanted) in [("_seconds", "s"), ("_bytes", "bytes")] {
-            assert!(!name.contains(word) || unit == wanted, "the unit of {name} is {wanted}, not {unit:?}");
+            assert!(
+                !name.contains(word) || unit == wanted,
+                "the unit of {name} should be {wanted}, but is {unit:?}"
+            );
         }
-        assert!(!meaning.is_empty(), "{name} says something");
+        assert!(!meaning.is_empty(), "{name} has no description");
         (name, (kind, labels.split_whitespace().map(str::to_owned).collect()))
     };
     rows.into_iter().map(metric).collect()
@@ -72,7 +75,7 @@ async fn the_table_of_metrics_is_what_a_broker_shows() -> Result<()> {
         ensure!(output.status.success(), "{command}: {}", String::from_utf8_lossy(&output.stderr));
     }
     let http = cluster.brokers.addresses(1)?.http;
-    let answer = http_get(http, "/metrics", PATIENCE).await.context("asking for metrics")?;
+    let answer = http_get(http, "/metrics", PATIENCE).await.context("failed to fetch metrics")?;
     assert_eq!(shown(&answer.body), documented(), "left: the broker, right: docs/metrics.md");
     for line in ["altair_topic_stored_records_total{topic=\"orders\"} 2", "altair_partitions_leaderless 0"] {
         assert!(answer.body.lines().any(|shown| shown == line), "{line}: {}", answer.body);
@@ -113,7 +116,7 @@ fn the_table_of_topic_settings_is_the_engines() {
     assert_eq!(rows.iter().map(|row| row[0].as_str()).collect::<Vec<_>>(), KEYS);
     let read = |key: &str, value: &str| parse_setting(key, value).unwrap_or_else(|error| panic!("{error}"));
     for row in &rows {
-        let [key, default, from, to, ..] = row.as_slice() else { panic!("five cells: {row:?}") };
+        let [key, default, from, to, ..] = row.as_slice() else { panic!("expected five cells: {row:?}") };
         assert_eq!(Some(read(key, default)), TopicConfig::default().get(key));
         if key == "description" {
             let bytes: usize = to.trim_end_matches(" bytes").parse().unwrap_or_default();
@@ -135,11 +138,17 @@ fn the_table_of_topic_settings_is_the_engines() {
             assert!(told && parse_setting(key, "1").is_err(), "{row:?}");
             continue;
         }
-        let least = number(&read(key, from)).unwrap_or_else(|| panic!("{key} begins somewhere"));
+        let least = number(&read(key, from)).unwrap_or_else(|| panic!("{key} should have a minimum"));
         let less = i128::from(least) - 1;
-        assert!(parse_setting(key, &less.to_string()).is_err(), "{key} may be less than {from}");
+        assert!(
+            parse_setting(key, &less.to_string()).is_err(),
+            "{key} accepts a value below the documented minimum {from}"
+        );
         if let Some(most) = Some(to).filter(|to| !to.is_empty()).and_then(|to| number(&read(key, to))) {
-            assert!(parse_setting(key, &(most + 1).to_string()).is_err(), "{key} may be more than {to}");
+            assert!(
+                parse_setting(key, &(most + 1).to_string()).is_err(),
+                "{key} accepts a value above the documented maximum {to}"
+            );
         }
     }
 }

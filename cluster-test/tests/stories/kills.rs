@@ -96,7 +96,7 @@ async fn a_broker_that_is_told_to_stop_hands_its_leaderships_over_first() -> Res
         }
         gaps.push(gap);
     }
-    panic!("no ack for {gaps:?} around three orderly stops");
+    panic!("all three graceful shutdowns paused acks for too long: {gaps:?}");
 }
 
 /// The longest time without an ack while the leader of a partition is stopped properly.
@@ -125,7 +125,7 @@ async fn leadership_goes_back_to_the_preferred_broker_once_it_has_caught_up() ->
     cluster.brokers.kill(preferred).await?;
     cluster.leader(&client, "orders", 1, Some(preferred)).await?;
     cluster.restart(preferred).await?;
-    eventually("the move back", Duration::from_secs(60), || async {
+    eventually("leadership to return to the preferred leader", Duration::from_secs(60), || async {
         let partition = cluster.describe(&client, "orders", 1).await?;
         (partition.leader == Some(partition.preferred_leader) && partition.isr.len() == 3).then_some(())
     })

@@ -71,19 +71,23 @@ async fn a_killed_leader_takes_no_record_with_it_and_none_comes_after_its_end() 
     let ledger = writer.finish().await?;
 
     let acked: Vec<Place> = ledger.places().collect();
-    eventually("the end of every record", PATIENCE, || async {
+    eventually("the workers to acknowledge every record", PATIENCE, || async {
         let notes = notes.lock().unwrap_or_else(PoisonError::into_inner);
         acked.iter().all(|place| notes.ended.contains_key(place)).then_some(())
     })
     .await?;
     if let Some(ended) = workers.try_join_next() {
-        ended?.context("a worker gave up")?;
+        ended?.context("a worker failed")?;
     }
     workers.shutdown().await;
     let notes = notes.lock().unwrap_or_else(PoisonError::into_inner);
     for (place, asked) in &notes.came {
         let ended = notes.ended.get(place).filter(|ended| *ended < asked);
-        ensure!(ended.is_none(), "{place:?} came {:?} after its end", ended.map(|ended| *asked - *ended));
+        ensure!(
+            ended.is_none(),
+            "{place:?} was redelivered {:?} after its acknowledgment",
+            ended.map(|ended| *asked - *ended)
+        );
     }
     Ok(())
 }

@@ -31,14 +31,14 @@ async fn impossible_topics_are_refused_by_name() -> Result<()> {
         (request("wider", 1, 100), ErrorCode::InvalidReplicationFactor),
     ] {
         let name = asked.name.clone();
-        let error = client.admin().create_topic(asked).await.expect_err("it must be refused");
+        let error = client.admin().create_topic(asked).await.expect_err("the request must be rejected");
         ensure!(error.code() == wanted, "{name}: {error}");
     }
     let unknown = client
         .admin()
         .delete_topic(DeleteTopicRequest { name: "nothing".to_owned(), dry_run: false })
         .await
-        .expect_err("it must be refused");
+        .expect_err("the request must be rejected");
     ensure!(unknown.code() == ErrorCode::UnknownTopic, "{unknown}");
     Ok(())
 }
@@ -56,17 +56,21 @@ async fn every_replica_ends_with_the_same_log() -> Result<()> {
     producer.flush().await?;
     let request =
         DescribePartitionsRequest { topic: "orders".to_owned(), ..DescribePartitionsRequest::default() };
-    eventually("three equal replicas of each partition", Duration::from_secs(30), || async {
-        let replicas = client.admin().describe_partitions(request.clone()).await.ok()?.replicas;
-        let mut ends = std::collections::BTreeMap::new();
-        for replica in &replicas {
-            ends.entry(replica.partition).or_insert_with(Vec::new).push(replica.high_watermark);
-        }
-        let complete = ends.len() == 2
-            && ends.values().all(|all| all.len() == 3 && all.iter().all(|end| end == &all[0]));
-        let total: u64 = ends.values().filter_map(|all| all.first()).sum();
-        (complete && total == 500).then_some(())
-    })
+    eventually(
+        "equal high watermarks on all three replicas of each partition",
+        Duration::from_secs(30),
+        || async {
+            let replicas = client.admin().describe_partitions(request.clone()).await.ok()?.replicas;
+            let mut ends = std::collections::BTreeMap::new();
+            for replica in &replicas {
+                ends.entry(replica.partition).or_insert_with(Vec::new).push(replica.high_watermark);
+            }
+            let complete = ends.len() == 2
+                && ends.values().all(|all| all.len() == 3 && all.iter().all(|end| end == &all[0]));
+            let total: u64 = ends.values().filter_map(|all| all.first()).sum();
+            (complete && total == 500).then_some(())
+        },
+    )
     .await
 }
 
@@ -79,7 +83,8 @@ async fn an_offset_past_the_end_is_out_of_range() -> Result<()> {
         .consumer(ConsumerConfig { offset_reset: client::OffsetReset::Error, ..ConsumerConfig::default() })?;
     consumer.assign([("orders", 0)]).await?;
     consumer.seek("orders", 0, Position::Offset(1_000))?;
-    let error = consumer.poll(Duration::from_secs(10)).await.expect_err("there is nothing at offset 1000");
+    let error =
+        consumer.poll(Duration::from_secs(10)).await.expect_err("offset 1000 is past the end of the log");
     ensure!(error.code() == ErrorCode::OffsetOutOfRange, "{error}");
     Ok(())
 }
@@ -91,7 +96,7 @@ async fn a_topic_made_during_a_restart_has_all_its_replicas_afterwards() -> Resu
     let client = cluster.client().await?;
     cluster.healthy(&client).await?;
     cluster.brokers.kill(3).await?;
-    eventually("broker 3 counts as down", Duration::from_secs(30), || async {
+    eventually("broker 3 to be fenced", Duration::from_secs(30), || async {
         let brokers = client.admin().list_brokers(ListBrokersRequest {}).await.ok()?.brokers;
         brokers.iter().any(|broker| broker.id == 3 && broker.state() == BrokerState::Fenced).then_some(())
     })
@@ -109,6 +114,6 @@ async fn a_topic_made_during_a_restart_has_all_its_replicas_afterwards() -> Resu
     let request = DescribeTopicsRequest { names: vec!["orders".to_owned()] };
     let described = client.admin().describe_topics(request).await?;
     let replicas = described.topics.first().map(|topic| topic.replication_factor);
-    ensure!(replicas == Some(3), "{replicas:?} instead of 3");
+    ensure!(replicas == Some(3), "replication factor is {replicas:?}, expected 3");
     Ok(())
 }

@@ -59,10 +59,10 @@ async fn a_workload_goes_on_over_a_killed_leader_and_every_replica_holds_what_wa
         everyone_moves(&progress).await?;
         let victim = cluster.leader(&client, "orders", 0, None).await?;
         cluster.brokers.kill(victim).await?;
-        everyone_moves(&progress).await.context("with one broker dead")?;
+        everyone_moves(&progress).await.context("with one broker down")?;
         cluster.restart(victim).await?;
-        everyone_moves(&progress).await.context("with all brokers back")?;
-        eventually("enough committed records to judge by", PATIENCE, || async {
+        everyone_moves(&progress).await.context("after the broker restarted")?;
+        eventually("enough committed records for the check", PATIENCE, || async {
             let now = progress.snapshot();
             (now.partitions.values().map(|partition| partition.acked).sum::<u64>() > 100).then_some(())
         })
@@ -108,14 +108,17 @@ fn holds_what_was_acked(history: &History) {
     for (part, offset, value) in &committed {
         for (_, read) in contents.range((*part, 0)..(*part + 1, 0)) {
             let found = read.recs.iter().find(|record| record.off == *offset).map(|record| record.val);
-            assert_eq!(found, Some(*value), "partition {part} at {offset}");
+            assert_eq!(found, Some(*value), "partition {part}, offset {offset}");
         }
     }
     for part in 0..3 {
         let copies: Vec<_> = contents.range((part, 0)..(part + 1, 0)).collect();
         assert_eq!(copies.len(), 3);
-        assert!(copies.windows(2).all(|pair| pair[0].1 == pair[1].1), "replicas of {part} differ");
+        assert!(
+            copies.windows(2).all(|pair| pair[0].1 == pair[1].1),
+            "the replicas of partition {part} differ"
+        );
     }
     let seen = committed.iter().filter(|(_, _, value)| polled.contains(value)).count();
-    assert!(seen > 0, "the readers saw none of {} committed records", committed.len());
+    assert!(seen > 0, "the consumers read none of the {} committed records", committed.len());
 }

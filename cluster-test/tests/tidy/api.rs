@@ -62,7 +62,7 @@ const NO_REQUESTS: &[&str] = &[
 #[test]
 fn each_request_has_a_context_and_an_operation_of_its_own() {
     let table = operations(&text("broker/api/src/access/operations.rs"));
-    assert!(table.len() > 20, "the table is not found: {table:?}");
+    assert!(table.len() > 20, "failed to parse the table of operations: {table:?}");
     let mut used: BTreeMap<String, Vec<String>> = table.into_iter().map(|name| (name, Vec::new())).collect();
     let mut wrong = Vec::new();
     for source in sources().iter().filter(|source| source.path.starts_with("broker/api/src/")) {
@@ -74,9 +74,9 @@ fn each_request_has_a_context_and_an_operation_of_its_own() {
         }
     }
     used.remove("");
-    wrong.extend(
-        used.iter().filter(|(_, by)| by.len() != 1).map(|(name, by)| format!("{name} is named by {by:?}")),
-    );
+    wrong.extend(used.iter().filter(|(_, by)| by.len() != 1).map(|(name, by)| {
+        format!("operation {name} must be used by exactly one method, but is used by {by:?}")
+    }));
     assert!(wrong.is_empty(), "{wrong:#?}");
 }
 
@@ -95,15 +95,15 @@ struct Method {
 fn fault(method: &Method) -> Option<&'static str> {
     // Both are compiled again in every crate that calls them.
     if method.head.starts_with("async") || method.head.contains(&format!("{}<", method.name)) {
-        return Some("is an async fn or generic, return a boxed future");
+        return Some("must not be async or generic; return a boxed future instead");
     }
     if NO_REQUESTS.contains(&method.name.as_str()) {
         return None;
     }
     if !method.head.contains("(&self, context: &RequestContext") {
-        return Some("does not take a context first");
+        return Some("must take a request context as its first parameter");
     }
-    (method.operations.len() != 1).then_some("does not name one operation")
+    (method.operations.len() != 1).then_some("must admit exactly one operation")
 }
 
 /// Names in the table of operations.
@@ -174,9 +174,12 @@ fn messages_of_the_protocol_stay_in_the_door_that_speaks_it() {
     };
     let is_between = |path: &str| BETWEEN_BROKERS.iter().any(|file| path.ends_with(file));
     let users: Vec<&str> = sources.iter().filter(names_messages).map(|source| source.path.as_str()).collect();
-    assert!(users.iter().any(|path| is_between(path)), "nobody names them: {users:?}");
+    assert!(
+        users.iter().any(|path| is_between(path)),
+        "expected at least one peer RPC file to use protobuf types: {users:?}"
+    );
     let is_wrong =
         |path: &&&str| WITHOUT_MESSAGES.iter().any(|folder| path.starts_with(folder)) && !is_between(path);
     let wrong: Vec<_> = users.iter().filter(is_wrong).collect();
-    assert!(wrong.is_empty(), "take the types of `api` instead of wire::pb: {wrong:#?}");
+    assert!(wrong.is_empty(), "use the types of `api` instead of wire::pb: {wrong:#?}");
 }

@@ -26,7 +26,7 @@ fn files_do_not_use_each_other_in_circles() {
             }
         }
     }
-    assert!(wrong.is_empty(), "files that use each other in circles: {wrong:#?}");
+    assert!(wrong.is_empty(), "dependency cycles between files: {wrong:#?}");
 }
 
 /// Names from a crate's root on, the last of which may be anything.

@@ -12,7 +12,7 @@ use super::seed::Seed;
 pub(super) const PAGE: usize = 4096;
 /// Bytes that the simulated device writes atomically.
 pub(super) const SECTOR: usize = 512;
-const _: () = assert!(PAGE == 8 * SECTOR, "one byte says which sectors of a page were written");
+const _: () = assert!(PAGE == 8 * SECTOR, "the dirty sectors of a page must fit in a one-byte bitmap");
 
 type Image = Box<[u8; PAGE]>;
 
@@ -112,7 +112,7 @@ impl Content {
         }
         self.len = len;
         let behind = self.pages.range(len.div_ceil(PAGE as u64)..).next();
-        assert!(behind.is_none(), "a file that grows again shows zeros");
+        assert!(behind.is_none(), "no page may remain past the end of a truncated file");
         if !track {
             self.durable_len = len;
         }
@@ -143,7 +143,10 @@ impl Content {
                 entry.insert(lost.unwrap_or_else(clean))
             }
         };
-        assert!(span.count > 0 && span.from + span.count <= PAGE, "a span lies in one page");
+        assert!(
+            span.count > 0 && span.from + span.count <= PAGE,
+            "a span must be non-empty and lie within one page"
+        );
         let (first, last) = (span.from / SECTOR, (span.from + span.count - 1) / SECTOR);
         for sector in first..=last {
             before.sectors |= 1 << sector;

@@ -65,7 +65,7 @@ impl FaultyFile {
             left -= count;
         }
         if fails {
-            return Err(failed(OpKind::Write, &self.path, "planned failure"));
+            return Err(failed(OpKind::Write, &self.path, "injected failure"));
         }
         Ok(())
     }
@@ -76,7 +76,7 @@ impl DiskFile for FaultyFile {
         self.check_direct(OpKind::Read, buf, offset)?;
         let mut world = self.shared.begin(OpKind::Read, &self.path, Some(self.life))?;
         if world.plan.read_fails() {
-            return Err(failed(OpKind::Read, &self.path, "planned failure"));
+            return Err(failed(OpKind::Read, &self.path, "injected failure"));
         }
         drop(world);
         Ok(locked(&self.content).read(buf, offset))
@@ -105,7 +105,7 @@ impl DiskFile for FaultyFile {
         let mut content = locked(&self.content);
         if world.plan.sync_fails(&self.path) {
             content.fail_sync();
-            return Err(failed(OpKind::Sync, &self.path, "planned failure"));
+            return Err(failed(OpKind::Sync, &self.path, "injected failure"));
         }
         content.sync();
         Ok(())

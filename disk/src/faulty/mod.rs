@@ -244,7 +244,7 @@ impl Disk for FaultyDisk {
             return Err(DiskError::NotFound { path: path.to_path_buf() });
         }
         if world.plan.sync_fails(path) {
-            return Err(failed(OpKind::SyncDir, path, "planned failure"));
+            return Err(failed(OpKind::SyncDir, path, "injected failure"));
         }
         world.names.sync(path);
         if self.shared.track {

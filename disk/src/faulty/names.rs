@@ -180,7 +180,7 @@ impl Names {
                 self.durable.insert(path.clone(), *node);
             }
         }
-        assert!(self.pending.is_empty(), "after a crash the tree is what the disk has");
+        assert!(self.pending.is_empty(), "no pending changes may remain after a crash");
         self.live = self.durable.clone();
     }
 }

@@ -156,9 +156,9 @@ impl Plan {
         let Some(hook) = &self.hook else { return Ok(()) };
         match hook(&Op { kind, path, number: self.stats.changes }) {
             Verdict::Proceed => Ok(()),
-            Verdict::Fail => Err(failed(kind, path, "failed by the hook")),
+            Verdict::Fail => Err(failed(kind, path, "failure injected by hook")),
             Verdict::Full if matches!(kind, OpKind::Sync | OpKind::SyncDir) => {
-                Err(failed(kind, path, "no room"))
+                Err(failed(kind, path, "no space left on device"))
             }
             Verdict::Full => Err(DiskError::Full { path: path.to_path_buf() }),
             Verdict::TooManyOpen if matches!(kind, OpKind::Open | OpKind::SyncDir) => {
@@ -200,7 +200,10 @@ impl Plan {
 
 impl fmt::Debug for Plan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Plan").field("off", &self.off).field("stats", &self.stats).finish_non_exhaustive()
+        f.debug_struct("FaultPlan")
+            .field("powered_off", &self.off)
+            .field("stats", &self.stats)
+            .finish_non_exhaustive()
     }
 }
 

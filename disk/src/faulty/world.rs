@@ -45,7 +45,7 @@ impl Shared {
     ) -> Result<MutexGuard<'_, World>> {
         let mut world = self.world();
         if life.is_some_and(|life| life != world.life) {
-            return Err(failed(kind, path, "the process that opened it is dead"));
+            return Err(failed(kind, path, "the process that opened the file is dead"));
         }
         world.plan.admit(kind, path)?;
         Ok(world)

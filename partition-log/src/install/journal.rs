@@ -7,7 +7,7 @@
 //! | size | field of the framed payload, little endian |
 //! |---|---|
 //! | 4 | length c of the next field |
-//! | c | base offset of each collected segment, 8 bytes each |
+//! | c | base offset of each downloaded segment, 8 bytes each |
 //! | 4 | length t of the next field |
 //! | t | append times of the snapshot's segments, as in `segments.taken` |
 //! | rest | the caller's encoding of the snapshot |

@@ -1,6 +1,6 @@
 //! A log under test, and the simplest possible model of it: a vector of stamped batches.
 
-#![allow(dead_code, reason = "each test file uses its own part")]
+#![allow(dead_code, reason = "each test file uses only some of the helpers")]
 
 use std::cell::RefCell;
 use std::path::{Path, PathBuf};
@@ -234,7 +234,7 @@ pub(crate) fn read_all(log: &PartitionLog) -> Result<Vec<Bytes>, LogError> {
     while from < log.next_offset() {
         match log.reader().read(from, log.next_offset(), usize::MAX, false)? {
             ReadOutcome::Data(batches) => all.extend(batches),
-            ReadOutcome::WouldBlock => panic!("a read that may wait never would block"),
+            ReadOutcome::WouldBlock => panic!("a blocking read never returns WouldBlock"),
         }
         from = BatchHeader::parse(all.last().unwrap()).unwrap().next_offset();
     }
@@ -250,7 +250,10 @@ pub(crate) fn append(log: &mut PartitionLog, input: &Input) -> Result<(), LogErr
 /// Appends everything above the restored state again, as the WAL does after a recovery.
 pub(crate) fn replay(log: &mut PartitionLog, model: &Model, inputs: &[Input]) -> Result<(), LogError> {
     let from = log.next_offset().0;
-    assert!(from == 0 || model.batches.iter().any(|stored| stored.next == from), "cut within a batch");
+    assert!(
+        from == 0 || model.batches.iter().any(|stored| stored.next == from),
+        "the log was truncated in the middle of a batch"
+    );
     for (stored, input) in model.batches.iter().zip(inputs) {
         if stored.base >= from {
             append(log, input)?;

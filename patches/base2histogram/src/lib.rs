@@ -36,7 +36,7 @@ impl<T> Histogram<T> {
 
 /// Percentiles of no samples.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-#[expect(missing_docs, reason = "the names say it, and all of them are 0")]
+#[expect(missing_docs, reason = "the field names are self-explanatory and every value is 0")]
 pub struct PercentileStats {
     pub samples: u64,
     pub p0_1: u64,

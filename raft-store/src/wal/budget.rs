@@ -102,7 +102,7 @@ impl ByteBudget {
     /// Counts `bytes` that the WAL released.
     pub(crate) fn released(&self, bytes: u64) {
         let mut usage = self.inner.lock();
-        assert!(bytes <= usage.used, "only what was written is released");
+        assert!(bytes <= usage.used, "cannot release more bytes than were written");
         usage.used -= bytes;
         self.inner.give(&mut usage, clamp(bytes));
     }
@@ -110,7 +110,7 @@ impl ByteBudget {
     /// Changes the bound: lower when the disk has no space for more files.
     pub(crate) fn set_limit(&self, limit: u64) {
         let limit = clamp(limit);
-        assert!(limit <= self.whole, "the configured bound is never exceeded");
+        assert!(limit <= self.whole, "the limit must not exceed the configured limit");
         let mut usage = self.inner.lock();
         let old = std::mem::replace(&mut usage.limit, limit);
         if limit >= old {

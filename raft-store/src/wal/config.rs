@@ -72,7 +72,7 @@ impl WalConfig {
             } else if self.file_bytes > 1 << 32 {
                 "file_bytes must be at most 4 GiB"
             } else if self.reserve >= self.outstanding_max {
-                "reserve must be smaller than outstanding_max"
+                "reserved_bytes must be smaller than max_outstanding_bytes"
             } else {
                 return Ok(());
             };

@@ -68,7 +68,7 @@ struct FailOnPanic(Arc<Shared>);
 impl Drop for FailOnPanic {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            self.0.fail(&WalError::Failed { reason: "the writer panicked".to_owned() });
+            self.0.fail(&WalError::Failed { reason: "the WAL writer panicked".to_owned() });
         }
     }
 }
@@ -94,7 +94,7 @@ impl WalThread {
     fn join(&mut self) {
         self.shared.queue.close();
         if self.thread.take().is_some_and(|thread| thread.join().is_err()) {
-            tracing::error!("the WAL thread panicked");
+            tracing::error!("WAL writer thread panicked");
         }
     }
 }

@@ -79,7 +79,7 @@ pub(super) struct Encoder {
 
 impl Encoder {
     pub(super) fn new(shared: &Arc<Shared>, next_lsn: u64) -> Self {
-        assert!(next_lsn > 0, "no frame has the number 0");
+        assert!(next_lsn > 0, "LSNs must start at 1");
         Self {
             shared: Arc::clone(shared),
             buf: WriteBuffer::with_capacity(256 << 10),
@@ -102,7 +102,7 @@ impl Encoder {
     ///
     /// Groups with a large entry of this broker's own come last, so that all before them can go past the page cache in one piece.
     pub(super) fn encode(&mut self, requests: Vec<Request>, salt: u64, durable_lsn: u64) -> Unwritten {
-        assert_eq!(self.buf.len(), 0, "one write at a time");
+        assert_eq!(self.buf.len(), 0, "the previous write must finish before the next one is encoded");
         self.salt = salt;
         let first_lsn = self.next_lsn;
         self.put_group_start(durable_lsn);
@@ -177,7 +177,11 @@ impl Encoder {
             Op::Vote { group, vote } => {
                 let mut body = Vec::with_capacity(entry::VOTE_LEN);
                 entry::encode_vote(vote, &mut body);
-                assert_eq!(body.len(), entry::VOTE_LEN, "recovery reads votes of this length");
+                assert_eq!(
+                    body.len(),
+                    entry::VOTE_LEN,
+                    "an encoded vote must have the length that recovery expects"
+                );
                 self.put(Frame::new(FrameKind::Vote, [group.group, 0, vote.leader_id.term], body));
                 self.owe(|| WalEvent::VoteDurable { of: group.of(), vote: *vote });
                 self.touch(group, groups);
@@ -271,7 +275,7 @@ impl Encoder {
     fn put(&mut self, frame: Frame) {
         let Frame { kind, flags, about: [group, index, term], body, crc, is_cached } = frame;
         let body_len = u32::try_from(body.len()).unwrap_or(u32::MAX);
-        assert!(body_len < u32::MAX, "bodies are bounded by half a file where they enter");
+        assert!(body_len < u32::MAX, "body length must have been limited to half a file on append");
         let body_crc = crc.unwrap_or_else(|| crc32c::crc32c(&body));
         let header = FrameHeader { body_len, kind, flags, lsn: self.next_lsn, group, index, term, body_crc };
         self.next_lsn += 1;
@@ -287,6 +291,6 @@ impl Encoder {
         };
         let zeros = vec![0; room - FRAME_HEADER];
         self.put(Frame::new(FrameKind::Pad, [0; 3], zeros));
-        assert!(self.buf.len().is_multiple_of(BLOCK), "the next write begins on a block border");
+        assert!(self.buf.len().is_multiple_of(BLOCK), "the next write must start on a block boundary");
     }
 }

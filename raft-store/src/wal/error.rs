@@ -18,7 +18,7 @@ pub enum WalError {
     #[error("the write-ahead log is closed")]
     Closed,
     /// No such group has a log here.
-    #[error("group {group} has no log here")]
+    #[error("group {group} has no log on this broker")]
     UnknownGroup {
         /// The group.
         group: u64,
@@ -38,7 +38,7 @@ pub enum WalError {
         group: u64,
     },
     /// An entry is longer than a WAL file can take.
-    #[error("an entry of {bytes} bytes is longer than {max}")]
+    #[error("entry of {bytes} bytes exceeds the maximum of {max} bytes")]
     EntryTooLarge {
         /// Its length.
         bytes: u64,
@@ -46,7 +46,7 @@ pub enum WalError {
         max: u64,
     },
     /// An entry does not follow the last one.
-    #[error("entry {index} of group {group} does not follow the log, which goes on at {next}")]
+    #[error("cannot append entry {index} to the log of group {group}: expected index {next}")]
     Gap {
         /// The group.
         group: u64,
@@ -64,7 +64,7 @@ pub enum WalError {
         index: u64,
     },
     /// An entry that was read back fails its checksum.
-    #[error("entry {index} of group {group} is damaged in WAL file {file}")]
+    #[error("entry {index} of group {group} is corrupt in WAL file {file}")]
     DamagedEntry {
         /// The group.
         group: u64,
@@ -81,13 +81,13 @@ pub enum WalError {
         reason: &'static str,
     },
     /// The configuration makes no sense.
-    #[error("wrong configuration: {reason}")]
+    #[error("invalid WAL configuration: {reason}")]
     Config {
         /// What is wrong.
         reason: &'static str,
     },
     /// The disk failed while the WAL was being opened or read.
-    #[error("using the write-ahead log")]
+    #[error("failed to access the write-ahead log")]
     Disk(#[from] DiskError),
 }
 

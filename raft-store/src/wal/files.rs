@@ -89,7 +89,7 @@ pub(crate) fn open_file(
     let options = OpenOptions { create: true, write: true, direct, ..OpenOptions::default() };
     match disk.open(path, options) {
         Err(DiskError::DirectRefused { .. }) => {
-            tracing::info!("the filesystem refuses direct I/O, the WAL goes through the page cache");
+            tracing::info!("filesystem does not support direct I/O; the WAL will use buffered I/O");
             Ok((disk.open(path, OpenOptions { direct: false, ..options })?, false))
         }
         opened => Ok((opened?, direct)),
@@ -135,7 +135,7 @@ impl WalFiles {
     /// Adds a file in use that recovery found.
     pub(crate) fn add_used(&self, seq: u64, file: UsedFile) {
         let other = self.lock().used.insert(seq, file);
-        assert!(other.is_none(), "no two files have one number");
+        assert!(other.is_none(), "WAL file sequence numbers must be unique");
     }
 
     /// Adds a ready file that recovery found.
@@ -148,7 +148,7 @@ impl WalFiles {
     pub(crate) fn wrote(&self, seq: u64, bytes: u64) {
         let mut table = self.lock();
         let file = table.used.get_mut(&seq);
-        assert!(file.is_some(), "the file that is written to is in use");
+        assert!(file.is_some(), "the file being written must be live");
         if let Some(file) = file {
             file.bytes += bytes;
         }
@@ -243,7 +243,7 @@ impl WalFiles {
         };
         let made = self.check_room(making).and_then(|()| self.new_file(&path, fast));
         let mut table = self.lock();
-        assert!(table.making > 0, "only wanted files are created");
+        assert!(table.making > 0, "a spare file number must be reserved before the file is created");
         table.making -= 1;
         table.full = made.as_ref().is_err_and(DiskError::is_shortage);
         if made.is_ok() {
@@ -281,7 +281,7 @@ impl WalFiles {
         let bytes = {
             let mut table = self.lock();
             let newest = table.used.keys().next_back();
-            assert!(newest.is_some_and(|newest| floor <= *newest), "the file that is written to stays");
+            assert!(newest.is_some_and(|newest| floor <= *newest), "the active file must not be released");
             let kept = table.used.split_off(&floor);
             let gone = std::mem::replace(&mut table.used, kept);
             table.leaving.extend(gone.keys());
@@ -293,7 +293,7 @@ impl WalFiles {
             match self.retire(seq) {
                 // It keeps its name until the next attempt.
                 Err(error) if error.is_shortage() => {
-                    tracing::warn!(%error, file = seq, "an unneeded WAL file could not be removed yet");
+                    tracing::warn!(%error, file = seq, "failed to remove released WAL file; will retry");
                     break;
                 }
                 other => other?,

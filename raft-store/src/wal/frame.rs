@@ -62,9 +62,10 @@ const HEADER_COPIES: usize = 4;
 const HEADER_COPY_STEP: usize = BLOCK / HEADER_COPIES;
 const _: () = assert!(
     HEADER_COPY_STEP.is_multiple_of(512),
-    "no two copies share 512 bytes, the least that a disk loses"
+    "header copies must not share a 512-byte sector, the smallest unit that a disk can lose"
 );
-const _: () = assert!(FRAME_HEADER.is_multiple_of(8), "a frame without a body keeps the next one aligned");
+const _: () =
+    assert!(FRAME_HEADER.is_multiple_of(8), "a frame without a body must keep the next frame 8-byte aligned");
 
 /// Flag of a frame whose entry belongs to openraft: blank or membership.
 pub(crate) const FLAG_INTERNAL: u8 = 1 << 1;
@@ -205,7 +206,7 @@ impl GroupStart {
         out.put_u64_le(self.previous_first_lsn);
         let listed = self.previous_groups.as_ref();
         let once = |groups: &Vec<u64>| groups.is_sorted_by(|a, b| a < b);
-        assert!(listed.is_none_or(once), "a group is listed once");
+        assert!(listed.is_none_or(once), "the group list must be sorted and free of duplicates");
         out.put_u32_le(listed.map_or(NOT_LISTED, |groups| u32::try_from(groups.len()).unwrap_or(NOT_LISTED)));
         for group in listed.into_iter().flatten() {
             out.put_u64_le(*group);
@@ -253,7 +254,7 @@ impl FileHeader {
         copy.put_u64_le(self.previous_last_lsn);
         copy.put_bytes(0, 24);
         copy.put_u32_le(crc32c::crc32c(&copy));
-        assert_eq!(copy.len(), FILE_HEADER, "the checksum is at its fixed offset");
+        assert_eq!(copy.len(), FILE_HEADER, "the encoded file header must have its fixed length");
         copy.resize(HEADER_COPY_STEP, 0);
         copy.repeat(HEADER_COPIES)
     }

@@ -62,7 +62,7 @@ mod tests {
             gather_policy.note(&BTreeSet::new(), 0, now);
             gather_policy.gathering
         };
-        assert_eq!(after(12, 100), None, "busy, but few");
+        assert_eq!(after(12, 100), None, "many requests from few groups must not cause a delay");
         assert_eq!(after(64, 1), Some(WHILE_MORE_COME));
         assert_eq!(after(64, 10), Some(FULL_TIME));
         assert_eq!(after(0, 0), None);

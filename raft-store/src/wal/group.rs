@@ -141,7 +141,7 @@ impl GroupState {
     }
 
     pub(crate) fn push(&mut self, index: u64, slot: Slot) {
-        assert!(self.next_index().is_none_or(|next| next == index), "a log has no gaps");
+        assert!(self.next_index().is_none_or(|next| next == index), "log indexes must be contiguous");
         if self.slots.is_empty() {
             self.first = index;
             self.evicted = 0;
@@ -216,7 +216,7 @@ impl GroupState {
 
     /// Evicts payloads of entries before `end`; returns the cached bytes freed.
     pub(crate) fn evict(&mut self, end: Place) -> u64 {
-        assert!(self.evicted <= self.slots.len(), "only existing entries are counted as evicted");
+        assert!(self.evicted <= self.slots.len(), "the evicted count must not exceed the number of entries");
         let mut freed = 0;
         while let Some(slot) = self.slots.get_mut(self.evicted) {
             if slot.place.is_none_or(|place| place >= end) {

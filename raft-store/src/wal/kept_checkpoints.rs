@@ -34,7 +34,7 @@ pub(super) fn load_checkpoints(
             Some(checkpoint) => kept.kept.push(checkpoint),
             None => {
                 report.damaged_checkpoints += 1;
-                tracing::error!(checkpoint = id, "checkpoint is damaged and set aside");
+                tracing::error!(checkpoint = id, "checkpoint is corrupt; moving it to quarantine");
                 let aside = layout::quarantine_dir(root);
                 disk.create_dir_all(&aside)?;
                 disk.rename(&layout::checkpoint_file(root, id), &aside.join(&item.name))?;

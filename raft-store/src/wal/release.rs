@@ -91,12 +91,12 @@ impl Shared {
             false => self.fail(&error),
         })?;
         let newest = kept.kept.last().map(|newest| newest.id);
-        assert!(newest < Some(checkpoint.id), "the newest checkpoint has the highest number");
+        assert!(newest < Some(checkpoint.id), "checkpoint IDs must increase");
         kept.next_id = checkpoint.id + 1;
         kept.kept.retain(|old| !removed.contains(&old.id));
         self.note(|| checkpoint.event());
         kept.kept.push(checkpoint);
-        assert!(kept.kept.len() <= 2, "the third checkpoint replaces the first");
+        assert!(kept.kept.len() <= 2, "at most two checkpoints may be retained");
         Ok(())
     }
 

@@ -83,7 +83,10 @@ impl Shared {
                 done: Done::Nobody,
             });
         }
-        assert!(requests.len() as u64 <= end.saturating_sub(start), "each entry is written once");
+        assert!(
+            requests.len() as u64 <= end.saturating_sub(start),
+            "each entry must be relocated at most once"
+        );
         let moved = requests.len() as u64;
         self.queue.push(requests)?;
         self.metrics.relocated.inc_by(moved);

@@ -66,11 +66,11 @@ impl Replay {
         let first = headers.iter().find_map(|(_, header)| header.map(|header| header.first_lsn));
         match (base, first) {
             (None, Some(first)) if first > 1 => {
-                let reason = "no checkpoint is readable and older WAL files were released";
+                let reason = "no checkpoint is readable and older WAL files have already been released";
                 Err(WalError::Unrecoverable { reason })
             }
             (None, None) if !headers.is_empty() && self.report.damaged_checkpoints > 0 => {
-                Err(WalError::Unrecoverable { reason: "neither a checkpoint nor a WAL file is readable" })
+                Err(WalError::Unrecoverable { reason: "no checkpoint and no WAL file is readable" })
             }
             (None, _) => Ok(()),
             (Some(base), first) => {

@@ -65,7 +65,7 @@ impl FileImage {
                 break;
             }
         }
-        assert!(self.filled <= self.length, "nothing is read behind the end");
+        assert!(self.filled <= self.length, "must not read past the end of the file");
         let end = end.min(self.filled);
         Ok(self.bytes.get(position..end).unwrap_or(&[]))
     }

@@ -117,9 +117,10 @@ impl Shared {
         }
         match by {
             Some(error) => {
-                tracing::error!(%error, "the write-ahead log waits for space or descriptors; nothing is acknowledged meanwhile")
+                tracing::error!(%error, "write-ahead log is stalled waiting for disk space or file descriptors; no writes are \
+                     acknowledged until it resumes")
             }
-            None => tracing::info!("the write-ahead log goes on"),
+            None => tracing::info!("write-ahead log resumed"),
         }
         self.update_levels();
     }
@@ -142,7 +143,7 @@ impl Shared {
                 match shared.files.make_file(number) {
                     Err(error) if error.is_failed_sync() => drop(shared.fail(&error)),
                     // This is called every second, so log only the first failure.
-                    Err(error) if !was_full => tracing::warn!(%error, "no new WAL file can be made"),
+                    Err(error) if !was_full => tracing::warn!(%error, "failed to create spare WAL file"),
                     Err(_) | Ok(()) => {}
                 }
                 shared.update_levels();

@@ -42,7 +42,10 @@ impl WriteBuffer {
 
     /// Appends a frame, padded to a multiple of 8. With `is_cached` a large body goes through the page cache.
     pub(super) fn put(&mut self, header: &[u8; FRAME_HEADER], body: Bytes, is_cached: bool) {
-        assert!(self.len.is_multiple_of(8), "recovery looks for frames at every eighth byte");
+        assert!(
+            self.len.is_multiple_of(8),
+            "frames must be 8-byte aligned, because recovery scans in 8-byte steps"
+        );
         self.frames.push(self.copied.len());
         self.copied.extend_from_slice(header);
         let len = self.len + FRAME_HEADER + body.len();
@@ -61,7 +64,7 @@ impl WriteBuffer {
         for frame in &self.frames {
             let Some(bytes) = copied[*frame..].first_chunk_mut::<FRAME_HEADER>() else { continue };
             let header = FrameHeader::decode(bytes, old_salt);
-            assert!(header.is_some(), "each frame has a header to update");
+            assert!(header.is_some(), "each buffered frame must have a valid header");
             if let Some(header) = header {
                 *bytes = header.encode(salt);
             }
@@ -81,7 +84,11 @@ impl WriteBuffer {
         }
         pieces.push(&copied[from..]);
         let length: usize = pieces.iter().map(|piece| piece.len()).sum();
-        assert_eq!(direct + length, self.len, "entries stand where their places say");
+        assert_eq!(
+            direct + length,
+            self.len,
+            "the chunks must add up to the buffer length, or entry locations would be wrong"
+        );
         (&copied[..direct], pieces)
     }
 }
@@ -92,7 +99,8 @@ mod tests {
     use super::*;
 
     fn header(body: &[u8], salt: u64) -> [u8; FRAME_HEADER] {
-        let (body_len, body_crc) = (u32::try_from(body.len()).expect("short"), crc32c::crc32c(body));
+        let (body_len, body_crc) =
+            (u32::try_from(body.len()).expect("body length fits in u32"), crc32c::crc32c(body));
         let (kind, about) = (FrameKind::Entry, 7);
         let header = FrameHeader {
             body_len,

@@ -240,9 +240,9 @@ impl WalWriter {
     fn write_out(&mut self) -> Result<(), DiskError> {
         let (buf, position) = (&self.encoder.buf, self.active.position);
         let bytes = buf.len() as u64;
-        assert!(position.is_multiple_of(BLOCK as u64), "a write begins on a block border");
-        assert!(bytes.is_multiple_of(BLOCK as u64), "a write fills whole blocks");
-        assert!(position + bytes <= self.active.length, "no write goes past the end of its file");
+        assert!(position.is_multiple_of(BLOCK as u64), "a write must start on a block boundary");
+        assert!(bytes.is_multiple_of(BLOCK as u64), "a write must consist of whole blocks");
+        assert!(position + bytes <= self.active.length, "a write must not extend past the end of its file");
         let (direct, cached) = buf.parts();
         // A sync of either descriptor is one of the whole file.
         let file = if cached.is_empty() { &self.active.file } else { &self.active.cached };
@@ -293,7 +293,11 @@ impl WalWriter {
 
     fn rotate(&mut self, first_lsn: u64) -> Result<(), DiskError> {
         if self.shared.config.fsync {
-            assert_eq!(first_lsn, self.durable_lsn + 1, "a later file proves that all before it was on disk");
+            assert_eq!(
+                first_lsn,
+                self.durable_lsn + 1,
+                "all earlier frames must be durable before the next file is started"
+            );
         }
         let salt = (self.random)();
         let (active, direct) = begin_file(&self.shared, self.active.seq + 1, first_lsn, self.direct, salt)?;
@@ -306,7 +310,7 @@ impl WalWriter {
 
     /// Records the place of each entry, in a write that begins at `base`.
     fn set_places(&self, base: u64, placed: Vec<Placed>) {
-        assert!(base >= BLOCK as u64, "the first block of a file is its header");
+        assert!(base >= BLOCK as u64, "a write must not overlap the file header block");
         self.shared.metrics.entries.inc_by(placed.len() as u64);
         for Placed { group, index, ticket, offset, relocated } in placed {
             let mut state = group.lock();
@@ -346,7 +350,11 @@ impl WalWriter {
     /// reported: openraft takes the newest completed write as a watermark.
     fn complete(&self, requests: Vec<Request>) {
         if self.shared.config.fsync {
-            assert_eq!(self.durable_lsn, self.encoder.last_lsn(), "nobody is answered before the sync (I2)");
+            assert_eq!(
+                self.durable_lsn,
+                self.encoder.last_lsn(),
+                "requests must not be completed before the fsync (I2)"
+            );
         }
         let mut newest = BTreeMap::new();
         for (at, request) in requests.iter().enumerate() {

@@ -4,7 +4,7 @@
     unreachable_pub,
     clippy::unwrap_used,
     clippy::expect_used,
-    reason = "helpers of tests; each binary uses its own part"
+    reason = "test helpers; each test binary uses only some of them"
 )]
 
 use std::io;

@@ -5,7 +5,7 @@
     unreachable_pub,
     clippy::unwrap_used,
     clippy::expect_used,
-    reason = "helpers of tests; each binary uses its own part"
+    reason = "test helpers; each test binary uses only some of them"
 )]
 
 use std::collections::BTreeMap;
@@ -122,7 +122,7 @@ impl Sim {
             }
             self.writer.step(Wait::No);
         }
-        panic!("the WAL does not answer");
+        panic!("the WAL request did not complete within 1000 steps");
     }
 
     pub fn step(&mut self, wait: Wait) -> Step {
@@ -301,7 +301,7 @@ impl Sim {
         let state = log.get_log_state().now_or_never().unwrap().unwrap();
         let entries = log.try_get_log_entries(0..).now_or_never().unwrap().unwrap();
         let entries = entries.into_iter().map(|entry| {
-            let Payload::Normal(data) = entry.payload else { panic!("only normal entries were written") };
+            let Payload::Normal(data) = entry.payload else { panic!("expected only normal entries") };
             (entry.log_id.index, entry.log_id.leader_id.term, data.body.to_vec())
         });
         State {
@@ -327,14 +327,22 @@ impl Sim {
         drop((wal, writer));
         how(&disk);
         let (mut sim, recovery) = Self::open(&disk, seed).unwrap();
-        assert!(recovery.report.damaged_groups.is_empty(), "false alarm: {:?}", recovery.report);
-        assert!(recovery.report.lost.is_empty(), "false alarm: {:?}", recovery.report);
+        assert!(
+            recovery.report.damaged_groups.is_empty(),
+            "recovery falsely reported corrupt groups: {:?}",
+            recovery.report
+        );
+        assert!(
+            recovery.report.lost.is_empty(),
+            "recovery falsely reported lost frames: {:?}",
+            recovery.report
+        );
         for (group, model) in &mut models {
             let found = Self::state_of(&sim.wal, &recovery, *group);
             let known = model.states[model.acked..].iter().position(|state| *state == found);
             assert!(
                 known.is_some(),
-                "group {group} came back as {}, which is none of {:?}",
+                "group {group} recovered as {}, expected one of {:?}",
                 brief(&found),
                 model.states[model.acked..].iter().map(brief).collect::<Vec<_>>()
             );

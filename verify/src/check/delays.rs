@@ -47,7 +47,7 @@ fn not_early(
         if let Some(early) = { seen }.find(is_early) {
             evidence.found(Anomaly::TooEarly, place, || {
                 let (value, sent) = (tell_value(*value), evidence.tell(index));
-                format!("value {value} of {sent} was {}", evidence.tell_sighting(early))
+                format!("value {value} from {sent} was {}", evidence.tell_sighting(early))
             });
         }
     }
@@ -68,7 +68,11 @@ fn appeared(
     }
     for value in delay.send.vals.iter().filter(|value| partition.offset_of(**value).is_none()) {
         evidence.found(Anomaly::NeverAppeared, place, || {
-            format!("value {} was accepted from {}, and is nowhere", tell_value(*value), evidence.tell(index))
+            format!(
+                "value {} was accepted in {}, but never appeared in the topic",
+                tell_value(*value),
+                evidence.tell(index)
+            )
         });
     }
 }

@@ -214,8 +214,8 @@ impl<'h> Evidence<'h> {
     /// A description of a sighting: where the value was seen.
     pub(super) fn tell_sighting(&self, seen: &Sighting) -> String {
         match seen.source {
-            Source::Ack => format!("acknowledged to {}", self.tell(seen.call)),
-            Source::Poll | Source::Receive | Source::Final => format!("seen by {}", self.tell(seen.call)),
+            Source::Ack => format!("acknowledged in {}", self.tell(seen.call)),
+            Source::Poll | Source::Receive | Source::Final => format!("returned by {}", self.tell(seen.call)),
         }
     }
 }
@@ -234,30 +234,30 @@ pub(super) fn tell(history: &History, call: &Call) -> String {
     let what = match &call.op {
         Op::Send(send) => match send.acks {
             AckLevel::All => "send".to_owned(),
-            AckLevel::Leader => "send (acks=leader)".to_owned(),
-            AckLevel::None => "send (acks=none)".to_owned(),
+            AckLevel::Leader => "acks=leader send".to_owned(),
+            AckLevel::None => "acks=none send".to_owned(),
         },
-        Op::Poll(poll) => format!("poll of consumer {}", poll.consumer),
-        Op::Seek(seek) => format!("seek of consumer {}", seek.consumer),
-        Op::ListOffsets(_) => "list offsets".to_owned(),
-        Op::Metadata(_) => "metadata".to_owned(),
-        Op::FinalRead(read) => format!("final read of replica {}", read.replica),
-        Op::Assign(assign) => format!("assignment to consumer {}", assign.consumer),
-        Op::Release(release) => format!("release by consumer {}", release.consumer),
-        Op::Commit(commit) => format!("commit of consumer {}", commit.consumer),
-        Op::Committed(ask) => format!("committed offset of {:?}", ask.group),
-        Op::Drain(drain) => format!("drain of {:?}", drain.group),
-        Op::OpenQueue(open) => format!("creation of queue {:?}", open.queue),
-        Op::Receive(receive) => format!("receive from queue {:?}", receive.queue),
-        Op::Settle(settle) => format!("{} to queue {:?}", settle.word.name(), settle.queue),
-        Op::Empty(empty) => format!("emptying of queue {:?}", empty.queue),
-        Op::Letters(letters) => format!("dead letters of queue {:?}", letters.queue),
-        Op::Delay(delay) => format!("send with a delay of {} ms", delay.delay_ms),
+        Op::Poll(poll) => format!("consumer {} poll", poll.consumer),
+        Op::Seek(seek) => format!("consumer {} seek", seek.consumer),
+        Op::ListOffsets(_) => "list-offsets request".to_owned(),
+        Op::Metadata(_) => "metadata request".to_owned(),
+        Op::FinalRead(read) => format!("replica {} final read", read.replica),
+        Op::Assign(assign) => format!("consumer {} assignment", assign.consumer),
+        Op::Release(release) => format!("consumer {} partition release", release.consumer),
+        Op::Commit(commit) => format!("consumer {} commit", commit.consumer),
+        Op::Committed(ask) => format!("group {:?} offset fetch", ask.group),
+        Op::Drain(drain) => format!("group {:?} drain", drain.group),
+        Op::OpenQueue(open) => format!("queue {:?} creation", open.queue),
+        Op::Receive(receive) => format!("queue {:?} receive", receive.queue),
+        Op::Settle(settle) => format!("{} on queue {:?}", settle.word.name(), settle.queue),
+        Op::Empty(empty) => format!("queue {:?} drain", empty.queue),
+        Op::Letters(letters) => format!("queue {:?} dead letter listing", letters.queue),
+        Op::Delay(delay) => format!("delayed ({} ms) send", delay.delay_ms),
         Op::Arrive(_) => "wait for delayed records".to_owned(),
     };
     let (until, lines) = match call.completed {
         Some(at) => (tell_time(at), format!("lines {} and {}", call.invoked.line, at.line)),
-        None => ("unanswered".to_owned(), format!("line {}", call.invoked.line)),
+        None => ("no response".to_owned(), format!("line {}", call.invoked.line)),
     };
     format!(
         "{what} {} by worker {} ({}..{until}, {lines})",
@@ -275,7 +275,7 @@ pub(super) fn tell_time(at: Moment) -> String {
 /// A value as text: its worker and its number, as in `7:981`.
 pub(super) fn tell_value(value: u64) -> String {
     if value == FOREIGN {
-        return "that is not of this workload".to_owned();
+        return "<not from this workload>".to_owned();
     }
     let (worker, n) = value_parts(value);
     format!("{worker}:{n}")

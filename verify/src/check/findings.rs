@@ -37,39 +37,39 @@ macro_rules! anomalies {
 }
 
 anomalies! {
-    InconsistentOffset "inconsistent-offset" "two values were seen at one offset",
+    InconsistentOffset "inconsistent-offset" "two different values were observed at the same offset",
     ReplicaDivergence "replica-divergence"
-        "two replicas hold different records below both their high watermarks",
-    LostWrite "lost-write" "a record that was acknowledged or seen has disappeared",
-    Unseen "unseen" "a record is missing on a replica that lags, or a replica was not read at the end",
-    Duplicate "duplicate" "a value of an idempotent producer is stored at two offsets",
-    FailedRead "failed-read" "the value of a send that certainly failed was seen",
-    Phantom "phantom" "a value was seen that nobody had sent there, or before it was sent",
-    NonmonotonicPoll "nonmonotonic-poll" "a reader returned an offset at or below one it had returned",
-    PollSkip "poll-skip" "a consumer skipped a record although others prove that it was visible",
+        "two replicas have different records at an offset below both high watermarks",
+    LostWrite "lost-write" "a record that was acknowledged or read is missing from the log",
+    Unseen "unseen" "a record is missing on a lagging replica, or a replica was not read at the end of the run",
+    Duplicate "duplicate" "a record from an idempotent producer is stored at two offsets",
+    FailedRead "failed-read" "a record was read although its send definitely failed",
+    Phantom "phantom" "a record was read that was never sent to that partition, or before it was sent",
+    NonmonotonicPoll "nonmonotonic-poll" "a read returned an offset at or below one that it had already returned",
+    PollSkip "poll-skip" "a consumer skipped a record that other clients observed",
     NonmonotonicSend "nonmonotonic-send"
-        "a record that was sent after another was acknowledged has a lower offset",
+        "a record has a lower offset than one that was acknowledged before it was sent",
     ProducerOrder "producer-order"
-        "records of an idempotent producer are not in the order in which they were sent",
+        "records from an idempotent producer are not stored in send order",
     RealtimeStale "realtime-stale"
-        "a linearizable end offset is lower than what was known before the request",
-    WatermarkRegress "watermark-regress" "a high watermark or log start moved back for one client",
-    MissingOffset "missing-offset" "acks=all was acknowledged without offsets",
-    OffsetHole "offset-hole" "an offset below the high watermark holds no record",
-    TopicChanged "topic-changed" "a topic changed its id or its number of partitions, or shares its id",
-    TwoLeaders "two-leaders" "two brokers led one partition in one leader epoch",
+        "a linearizable end offset is lower than one observed before the request started",
+    WatermarkRegress "watermark-regress" "a client observed the high watermark or log start offset decrease",
+    MissingOffset "missing-offset" "an acks=all send was acknowledged without offsets",
+    OffsetHole "offset-hole" "an offset below the high watermark has no record",
+    TopicChanged "topic-changed" "a topic's ID or partition count changed unexpectedly, or two topics have the same ID",
+    TwoLeaders "two-leaders" "a partition had two leaders in the same leader epoch",
     TwoOwners "two-owners" "two members of a consumer group owned a partition at the same time",
     StaleCommit "stale-commit"
-        "a commit was accepted from a member although its partition belonged to another one already",
-    CommitRegress "commit-regress" "a committed offset of a consumer group went back",
+        "an offset commit was accepted from a member after its partition had been reassigned",
+    CommitRegress "commit-regress" "a consumer group's committed offset decreased",
     Unprocessed "unprocessed" "a consumer group skipped a record",
-    DoneAgain "done-again" "a worker of a queue got a record again after its end was confirmed",
+    DoneAgain "done-again" "a queue redelivered a record after its acknowledgement or rejection was confirmed",
     KeyOvertaken "key-overtaken"
-        "a keyed queue handed out a record before an earlier one of its key had ended",
-    Dropped "dropped" "a queue ended a record that was neither done nor became a dead letter",
-    LetterRepeated "letter-repeated" "a record became a dead letter of one queue twice",
-    TooEarly "too-early" "a delayed record was seen before its time",
-    NeverAppeared "never-appeared" "a delayed record that was accepted did not appear in its topic",
+        "a keyed queue delivered a record before an earlier record with the same key was settled",
+    Dropped "dropped" "a queue dropped a record that was neither acknowledged nor dead-lettered",
+    LetterRepeated "letter-repeated" "a queue dead-lettered the same record twice",
+    TooEarly "too-early" "a delayed record was read before it was due",
+    NeverAppeared "never-appeared" "an accepted delayed record never appeared in its topic",
 }
 
 impl fmt::Display for Anomaly {

@@ -107,6 +107,6 @@ mod tests {
         assert_eq!(frontier.before(at(5, 2, 1)), None);
         assert_eq!(frontier.before(at(6, 2, 2)), Some(known(20)));
         frontier.tell(at(7, 0, 3), known(15));
-        assert_eq!(frontier.before(at(8, 0, 4)), Some(known(20)), "it never goes back");
+        assert_eq!(frontier.before(at(8, 0, 4)), Some(known(20)), "the maximum must never decrease");
     }
 }

@@ -96,7 +96,7 @@ impl<'h> Groups<'h> {
         if let Some((_, other)) = same.into_iter().find(|((_, other), _)| *other != consumer) {
             evidence.found(Anomaly::TwoOwners, &place, || {
                 format!(
-                    "group {:?}: two members have it since epoch {}: {} and {}",
+                    "group {:?}: two members were assigned the partition in epoch {}: {} and {}",
                     assign.group,
                     assign.since,
                     evidence.tell(other.call),
@@ -119,7 +119,10 @@ impl<'h> Groups<'h> {
         let since = turn.filter(|(_, is_over)| !is_over).map(|(since, _)| since);
         if since.is_none() {
             evidence.found(Anomaly::TwoOwners, &place, || {
-                format!("group {group:?}: read by a member that does not have it: {}", evidence.tell(call))
+                format!(
+                    "group {group:?}: a member read the partition without owning it: {}",
+                    evidence.tell(call)
+                )
             });
         }
         if let Some(since) = since
@@ -127,7 +130,8 @@ impl<'h> Groups<'h> {
         {
             evidence.found(Anomaly::TwoOwners, &place, || {
                 format!(
-                    "group {group:?}: {} brought records after another member had it: {}",
+                    "group {group:?}: {} returned records after the partition was assigned to another \
+                         member in {}",
                     evidence.tell(call),
                     evidence.tell(other.call)
                 )
@@ -146,7 +150,8 @@ impl<'h> Groups<'h> {
             if let Some(other) = other {
                 evidence.found(Anomaly::StaleCommit, &place, || {
                     format!(
-                        "group {:?}: offset {} was committed by {} after another member had it: {}",
+                        "group {:?}: offset {} was committed in {} after the partition was assigned to \
+                             another member in {}",
                         commit.group,
                         part.off,
                         evidence.tell(call),
@@ -177,7 +182,7 @@ impl<'h> Groups<'h> {
                 for seen in missed {
                     evidence.found(Anomaly::Unprocessed, place, || {
                         format!(
-                            "group {:?}: offset {} was given to no member, {}",
+                            "group {:?}: offset {} was not delivered to any member, but was {}",
                             drain.group,
                             seen.offset,
                             evidence.tell_sighting(seen)
@@ -203,7 +208,7 @@ impl Shared {
         let tell = |offset: u64, call: usize, before: &Reached| {
             evidence.found(Anomaly::CommitRegress, place, || {
                 format!(
-                    "group {group:?}: it is at offset {offset} for {} and was at {} for {}",
+                    "group {group:?}: the offset is {offset} in {}, but was already {} in {}",
                     evidence.tell(call),
                     before.offset,
                     evidence.tell(before.call)
@@ -259,7 +264,8 @@ impl Shared {
         for offset in visible.filter(|offset| self.given.binary_search(offset).is_err()) {
             evidence.found(Anomaly::Unprocessed, place, || {
                 format!(
-                    "group {group:?}: offset {offset} was given to no member, though the group is at {limit} for {}",
+                    "group {group:?}: offset {offset} was not delivered to any member, but the group \
+                         reached offset {limit} in {}",
                     evidence.tell(call)
                 )
             });

@@ -18,7 +18,8 @@ pub(super) fn check(evidence: &Evidence<'_>) {
     }
     if unread > 0 && evidence.expectations.replicas == 0 {
         evidence.note(format!(
-            "{unread} partitions were not read at the end: a record that was lost there may not be noticed"
+            "{unread} partitions were not read at the end of the run, so data loss in them may go \
+                 undetected"
         ));
     }
 }
@@ -30,7 +31,7 @@ fn replicas_read(evidence: &Evidence<'_>, place: Place<'_>, partition: &Partitio
     if read < wanted && !partition.sends.is_empty() {
         evidence.found(Anomaly::Unseen, &place, || {
             let replicas: Vec<_> = partition.finals.keys().collect();
-            format!("{read} of {wanted} replicas were read at the end: {replicas:?}")
+            format!("only {read} of {wanted} replicas were read at the end of the run: {replicas:?}")
         });
     }
 }
@@ -112,12 +113,12 @@ fn tell(evidence: &Evidence<'_>, seen: &Sighting, walks: &[Walk<'_>]) -> String 
     for walk in walks {
         let answer = walk.read.answer;
         let what = match walk.held {
-            Held::Same => "has it".to_owned(),
-            Held::Other(value) => format!("has value {} there", tell_value(value)),
-            Held::Nothing if seen.offset < answer.start => format!("begins at {}", answer.start),
-            Held::Nothing => "has nothing there".to_owned(),
-            Held::Retired => format!("retired it, its log starts at {}", answer.start),
-            Held::Beyond => format!("ends at {}", answer.hw),
+            Held::Same => "has the record".to_owned(),
+            Held::Other(value) => format!("has value {} at that offset", tell_value(value)),
+            Held::Nothing if seen.offset < answer.start => format!("has log start offset {}", answer.start),
+            Held::Nothing => "has no record at that offset".to_owned(),
+            Held::Retired => format!("deleted it by retention and has log start offset {}", answer.start),
+            Held::Beyond => format!("has high watermark {}", answer.hw),
         };
         let call = evidence.history.call_name(evidence.call(walk.read.call));
         // Writing to a string cannot fail.

@@ -44,7 +44,7 @@ impl<'h> Known<'h> {
         if id != view.id {
             evidence.found(Anomaly::TopicChanged, &topic, || {
                 format!(
-                    "its id is {} to {} and was {id} to {}",
+                    "the topic ID is {} in {}, but was {id} in {}",
                     view.id,
                     evidence.tell(call),
                     evidence.tell(by)
@@ -55,7 +55,7 @@ impl<'h> Known<'h> {
         if owner != topic {
             evidence.found(Anomaly::TopicChanged, &topic, || {
                 format!(
-                    "its id {} ({}) is also that of {owner} ({})",
+                    "the topic ID {} ({}) is also the ID of topic {owner} ({})",
                     view.id,
                     evidence.tell(call),
                     evidence.tell(by)
@@ -75,7 +75,7 @@ impl<'h> Known<'h> {
         if (broker == 0 && now != before) || (now < before && ordered) {
             evidence.found(Anomaly::TopicChanged, &topic, || {
                 format!(
-                    "it has {now} partitions to {} and had {before} to {}",
+                    "the topic has {now} partitions in {}, but had {before} in {}",
                     evidence.tell(call),
                     evidence.tell(by)
                 )
@@ -94,7 +94,7 @@ impl<'h> Known<'h> {
             if before != leader {
                 evidence.found(Anomaly::TwoLeaders, &place, || {
                     format!(
-                        "leader epoch {} is led by broker {leader} to {} and by broker {before} to {}",
+                        "leader epoch {} has broker {leader} as leader in {}, but broker {before} in {}",
                         told.epoch,
                         evidence.tell(call),
                         evidence.tell(by)

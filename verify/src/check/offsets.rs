@@ -19,7 +19,7 @@ fn inconsistent_offsets(evidence: &Evidence<'_>, place: Place<'_>, partition: &P
             evidence.found(Anomaly::InconsistentOffset, &place, || {
                 let tell = |seen| evidence.tell_sighting(seen);
                 format!(
-                    "offset {} is value {} ({}) and value {} ({})",
+                    "offset {} has both value {} ({}) and value {} ({})",
                     one.offset,
                     tell_value(one.value),
                     tell(one),
@@ -42,10 +42,13 @@ fn duplicates(evidence: &Evidence<'_>, place: Place<'_>, partition: &Partition<'
         }
         evidence.found(Anomaly::Duplicate, &place, || {
             let seen = |offset| {
-                partition.sighting(offset, value).map_or_else(String::new, |seen| evidence.tell_sighting(seen))
+                partition
+                    .sighting(offset, value)
+                    .map_or_else(String::new, |seen| evidence.tell_sighting(seen))
             };
             format!(
-                "value {} of idempotent producer {}, sent once by {}, is at offset {first} ({}) and at offset {second} ({})",
+                "value {} from idempotent producer {} was sent once in {}, but is stored at offset \
+                     {first} ({}) and at offset {second} ({})",
                 tell_value(value),
                 send.producer,
                 super::evidence::tell(evidence.history, call),
@@ -62,7 +65,7 @@ fn missing_offsets(evidence: &Evidence<'_>, place: Place<'_>, partition: &Partit
         let Outcome::Ok(Answer::Send(receipt)) = &call.outcome else { continue };
         if send.acks == AckLevel::All && receipt.off.is_empty() && !send.vals.is_empty() {
             evidence.found(Anomaly::MissingOffset, &place, || {
-                format!("{} asked for acks=all and its receipt has no offset", evidence.tell(*index))
+                format!("{} used acks=all, but its acknowledgement has no offset", evidence.tell(*index))
             });
         }
     }

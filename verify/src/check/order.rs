@@ -32,7 +32,7 @@ fn real_time(evidence: &Evidence<'_>, place: Place<'_>, partition: &Partition<'_
     for (later, earlier) in falls_behind(steps) {
         evidence.found(Anomaly::NonmonotonicSend, &place, || {
             format!(
-                "offset {} of {} is below offset {}, which was acknowledged before to {}",
+                "offset {} from {} is lower than offset {}, which was acknowledged earlier in {}",
                 later.number,
                 evidence.tell(later.call),
                 earlier.number,
@@ -75,7 +75,8 @@ fn producers(evidence: &Evidence<'_>, place: Place<'_>, partition: &Partition<'_
                 {
                     evidence.found(Anomaly::ProducerOrder, &place, || {
                         format!(
-                            "value {} of producer {producer} is at offset {offset}, but value {}, sent before it, is at offset {earlier} ({})",
+                            "value {} from producer {producer} is at offset {offset}, but value {}, \
+                                 which was sent before it, is at offset {earlier} ({})",
                             tell_value(*value),
                             tell_value(at),
                             evidence.tell(index)

@@ -68,7 +68,8 @@ impl Judge<'_, '_> {
                 if *offset < due {
                     self.evidence.found(Anomaly::NonmonotonicPoll, &self.place, || {
                         format!(
-                            "offset {offset} (value {}) came again where offset {due} was due ({})",
+                            "offset {offset} (value {}) was returned again when offset {due} was \
+                                 expected ({})",
                             tell_value(*value),
                             self.evidence.tell(self.call)
                         )
@@ -99,7 +100,8 @@ impl Judge<'_, '_> {
             let witness = self.partition.sightings.partition_point(|seen| seen.offset < skipped);
             let witness = self.partition.sightings.get(witness);
             format!(
-                "offset {came} came where offset {due} was due: {} visible records skipped, the first at offset {skipped} ({}) ({})",
+                "offset {came} was returned when offset {due} was expected: {} visible records were \
+                     skipped, starting at offset {skipped} ({}) ({})",
                 end - first,
                 witness.map_or_else(String::new, |seen| self.evidence.tell_sighting(seen)),
                 self.evidence.tell(self.call)

@@ -49,7 +49,10 @@ pub(super) fn check(evidence: &Evidence<'_>) {
             if let ([first, second, ..], Some(read)) = (course.letters.as_slice(), queue.letters_read) {
                 evidence.found(Anomaly::LetterRepeated, place, || {
                     let (first, second, call) = (&first.reason, &second.reason, evidence.tell(read));
-                    format!("queue {name:?}: offset {offset} was given up for {first:?} and for {second:?}, see {call}")
+                    format!(
+                        "queue {name:?}: offset {offset} was dead-lettered twice, with reasons {first:?} \
+                         and {second:?}; see {call}"
+                    )
                 });
             }
         }
@@ -208,7 +211,8 @@ impl<'h> Queue<'h> {
                     if !is_over {
                         evidence.found(Anomaly::Dropped, place, || {
                             format!(
-                                "queue {name:?}: value {} at offset {}, {}, was neither done nor given up before {}",
+                                "queue {name:?}: value {} at offset {}, {}, was neither acknowledged \
+                                     nor dead-lettered before {}",
                                 tell_value(seen.value),
                                 seen.offset,
                                 evidence.tell_sighting(seen),
@@ -256,13 +260,15 @@ impl Before {
         {
             let (call, other) = (call(), evidence.tell(other));
             return Some(format!(
-                "came before offset {earlier} had ended, by {call}, and the other one later by {other}"
+                "was delivered by {call} before offset {earlier} was settled; the earlier record was \
+                     delivered afterwards by {other}"
             ));
         }
         let (end, earlier) = self.ended.filter(|(end, _)| end.is_none_or(|(end, _)| first.before(end)))?;
-        let (call, end) = (call(), end.map_or("nobody".to_owned(), |(_, end)| evidence.tell(end)));
+        let (call, end) = (call(), end.map_or("no call".to_owned(), |(_, end)| evidence.tell(end)));
         Some(format!(
-            "came before offset {earlier} had ended, by {call}, and the other one was ended by {end}"
+            "was delivered by {call} before offset {earlier} was settled; the earlier record was \
+                 settled by {end}"
         ))
     }
 
@@ -275,7 +281,10 @@ impl Before {
         let is_over = course.letters.is_empty() && answered.before(again);
         is_over.then(|| {
             let (last, other) = (evidence.tell(last), evidence.tell(other));
-            format!("came for the last time by {last}, and offset {earlier} before it again by {other}")
+            format!(
+                "was last delivered by {last}, but the earlier offset {earlier} was redelivered afterwards \
+                 by {other}"
+            )
         })
     }
 }
@@ -287,7 +296,7 @@ impl Course<'_> {
         {
             evidence.found(Anomaly::DoneAgain, place, || {
                 format!(
-                    "queue {name:?}: offset {offset} came with {} after {} was confirmed",
+                    "queue {name:?}: offset {offset} was redelivered by {} after {} was confirmed",
                     evidence.tell(call),
                     evidence.tell(end)
                 )

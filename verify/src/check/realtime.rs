@@ -42,7 +42,7 @@ pub(super) fn check(evidence: &Evidence<'_>) {
         for (own, known) in falls_behind(steps) {
             evidence.found(Anomaly::RealtimeStale, &place, || {
                 format!(
-                    "the end is {} to {}, but {} was known before it was asked: {}",
+                    "the end offset is {} in {}, but {} was observed before that request started, in {}",
                     own.number,
                     evidence.tell(own.call),
                     known.number,
@@ -55,7 +55,7 @@ pub(super) fn check(evidence: &Evidence<'_>) {
         for (own, known) in falls_behind(steps) {
             evidence.found(Anomaly::WatermarkRegress, &reader.place, || {
                 format!(
-                    "the {} is {} to {}, after it was {} to {}",
+                    "the {} is {} in {}, but was already {} in {}",
                     reader.bound,
                     own.number,
                     evidence.tell(own.call),

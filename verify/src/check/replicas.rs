@@ -49,7 +49,8 @@ fn without_holes(evidence: &Evidence<'_>, place: Place<'_>, (replica, read): (u3
     if let Some(first) = first {
         evidence.found(Anomaly::OffsetHole, &place, || {
             format!(
-                "replica {replica} holds [{}, {}) and has no record at offset {first}, {missing} such offsets in all ({})",
+                "replica {replica} covers offsets [{}, {}) but has no record at offset {first}; \
+                     {missing} offsets are missing in total ({})",
                 answer.start,
                 answer.hw,
                 evidence.tell(read.call)
@@ -79,7 +80,8 @@ fn same(evidence: &Evidence<'_>, place: Place<'_>, pair: [(u32, Final<'_>); 2]) 
     let Some((offset, at_left, at_right)) = first else { return };
     evidence.found(Anomaly::ReplicaDivergence, &place, || {
         format!(
-            "offset {offset} is {} on replica {one} and {} on replica {other}, {differing} offsets of [{from}, {to}) differ ({}; {})",
+            "offset {offset} has {} on replica {one} and {} on replica {other}; {differing} offsets in \
+                 [{from}, {to}) differ ({}; {})",
             tell(at_left),
             tell(at_right),
             evidence.tell(a.call),
@@ -97,7 +99,7 @@ fn agree(one: Option<&FinalRecord>, other: Option<&FinalRecord>) -> bool {
 
 fn tell(record: Option<&FinalRecord>) -> String {
     record.map_or_else(
-        || "nothing".to_owned(),
+        || "no record".to_owned(),
         |record| {
             let value = tell_value(record.val);
             format!("value {value} (leader epoch {}, checksum {:08x})", record.epoch, record.sum)

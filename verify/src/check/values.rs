@@ -19,19 +19,19 @@ fn check_partition(evidence: &Evidence<'_>, place: Place<'_>, partition: &Partit
             format!("value {value} at offset {} was {}", seen.offset, evidence.tell_sighting(seen))
         };
         let Some((call, send)) = evidence.sender(seen.value) else {
-            evidence.found(Anomaly::Phantom, &place, || format!("{}, and nobody sent it", told()));
+            evidence.found(Anomaly::Phantom, &place, || format!("{}, but it was never sent", told()));
             continue;
         };
         let sent = || super::evidence::tell(evidence.history, call);
         if *send.topic != *place.topic || send.part != place.part {
             evidence.found(Anomaly::Phantom, &place, || {
-                format!("{}, but it was sent to {}/{} by {}", told(), send.topic, send.part, sent())
+                format!("{}, but it was sent to {}/{} in {}", told(), send.topic, send.part, sent())
             });
             continue;
         }
         if let Outcome::Fail(error) = &call.outcome {
             evidence.found(Anomaly::FailedRead, &place, || {
-                format!("{}, but {} certainly failed ({error})", told(), sent())
+                format!("{}, but {} definitely failed ({error})", told(), sent())
             });
         }
         let too_early = |seen: &&super::evidence::Sighting| {
@@ -42,7 +42,11 @@ fn check_partition(evidence: &Evidence<'_>, place: Place<'_>, partition: &Partit
             evidence.found(Anomaly::Phantom, &place, || {
                 let value = tell_value(early.value);
                 let who = evidence.tell_sighting(early);
-                format!("value {value} at offset {} was {who}, before {} sent it", early.offset, sent())
+                format!(
+                    "value {value} at offset {} was {who}, before it was sent in {}",
+                    early.offset,
+                    sent()
+                )
             });
         }
     }

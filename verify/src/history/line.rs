@@ -52,8 +52,8 @@ impl Event {
     /// A description of what is wrong.
     pub fn parse(line: &[u8]) -> Result<Self, String> {
         let head: Head = read(line)?;
-        let id = || head.id.ok_or_else(|| "a call without \"id\"".to_owned());
-        let op = || head.op.ok_or_else(|| "a call without \"op\"".to_owned());
+        let id = || head.id.ok_or_else(|| "call event is missing \"id\"".to_owned());
+        let op = || head.op.ok_or_else(|| "call event is missing \"op\"".to_owned());
         let kind = match head.e {
             LineName::Begin => EventKind::Begin { version: read::<Begin>(line)?.version },
             LineName::Expect => EventKind::Expect(read(line)?),

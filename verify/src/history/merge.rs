@@ -91,7 +91,7 @@ pub enum HistoryError {
         source: std::io::Error,
     },
     /// The recording is incomplete because it could not be written.
-    #[error("the history could not be written; free some space or choose another place, and run again")]
+    #[error("failed to write the history; free up disk space or choose another location, then run again")]
     Write {
         /// Why.
         #[source]
@@ -110,21 +110,24 @@ pub enum HistoryError {
         advice: &'static str,
     },
     /// A directory without histories.
-    #[error("{path}: no .jsonl file in it; give the directory of one run, or its files")]
+    #[error("{path}: no .jsonl file found; pass the directory of one run, or its history files")]
     NoneThere {
         /// The directory.
         path: String,
     },
     /// There is nothing in it.
     #[error(
-        "{path}: no line at all; a history has one JSON event a line, as the sim, the chaos harness and `altair-cli verify` write them"
+        "{path}: the file is empty; expected one JSON event per line, as written by the simulator, the \
+             chaos harness and `altair-cli verify`"
     )]
     Empty {
         /// The file.
         path: String,
     },
     /// Too many files, or too many lines in one.
-    #[error("{path}: too large to judge at once: at most {limit}; check its parts by themselves")]
+    #[error(
+        "{path}: the history is too large to check at once (at most {limit}); check its parts separately"
+    )]
     TooLarge {
         /// The file.
         path: String,
@@ -134,15 +137,16 @@ pub enum HistoryError {
 }
 
 const ADVICE_CUT: &str =
-    "the writer was killed in the middle of a line: delete that line to judge what stands before it";
-const ADVICE_LINE: &str = "the file was changed or is no history: record the run again";
-const ADVICE_HOLE: &str = "lines are missing: give the file as it was recorded, not an extract";
+    "the writer was killed in the middle of a line: delete that line to check the preceding events";
+const ADVICE_LINE: &str = "the file was modified or is not a history: record the run again";
+const ADVICE_HOLE: &str = "lines are missing: pass the complete file as it was recorded, not an excerpt";
 const ADVICE_VERSION: &str = "check it with the version of Altair that recorded it";
 const ADVICE_BEGIN: &str =
-    "give the whole file as a recorder wrote it: its first line says \"begin\", and only its first";
-const ADVICE_EXPECT: &str = "give the files of one run only";
-const ADVICE_VALUE: &str = "each value must be sent once: give each worker of a run a number of its own, and the files of one run only";
-const ADVICE_ORDER: &str = "sort nothing and join nothing by hand: give each recorder's file as it is";
+    "pass the complete file as it was recorded: the first line, and no other, must be a \"begin\" event";
+const ADVICE_EXPECT: &str = "pass the files of only one run";
+const ADVICE_VALUE: &str = "each value must be sent only once: give each worker of a run a unique number, and pass the files of \
+     only one run";
+const ADVICE_ORDER: &str = "do not sort or concatenate history files: pass each recorded file unchanged";
 
 impl History {
     /// Reads the files of one run and merges them by time.
@@ -226,7 +230,9 @@ impl History {
                     return Err(HistoryError::Damaged {
                         path: self.files.get(file).cloned().unwrap_or_default(),
                         line: call.invoked.line,
-                        problem: format!("call {call_name} sends value {value}, and so did call {first}"),
+                        problem: format!(
+                            "call {call_name} sends value {value}, which call {first} already sent"
+                        ),
                         advice: ADVICE_VALUE,
                     });
                 }
@@ -249,7 +255,7 @@ fn parse_lines<'a>(path: &'a str, bytes: &'a [u8]) -> impl Iterator<Item = Resul
             advice,
         };
         if cut && index + 1 == count {
-            return Err(damaged("the last line is cut off".to_owned(), ADVICE_CUT));
+            return Err(damaged("the last line is truncated".to_owned(), ADVICE_CUT));
         }
         Event::parse(text).map_err(|problem| damaged(problem, ADVICE_LINE))
     })
@@ -271,16 +277,20 @@ struct Joiner<'a> {
 impl Joiner<'_> {
     fn take(&mut self, history: &mut History, line: u32, event: Event) -> Result<(), HistoryError> {
         if self.ended {
-            return Err(self.damaged(line, "a line after the end of the recording".to_owned(), ADVICE_ORDER));
+            return Err(self.damaged(
+                line,
+                "unexpected line after the \"end\" event".to_owned(),
+                ADVICE_ORDER,
+            ));
         }
         if event.t < self.last {
-            let problem = format!("time goes back, from {} ns to {} ns", self.last, event.t);
+            let problem = format!("time goes backwards from {} ns to {} ns", self.last, event.t);
             return Err(self.damaged(line, problem, ADVICE_ORDER));
         }
         let at = Moment { t: event.t, file: self.file, line };
         let begins = matches!(event.kind, EventKind::Begin { .. });
         if begins != (self.lines == 0) {
-            let problem = if begins { "a second beginning" } else { "the beginning is missing" };
+            let problem = if begins { "duplicate \"begin\" event" } else { "missing \"begin\" event" };
             return Err(self.damaged(line, problem.to_owned(), ADVICE_BEGIN));
         }
         match event.kind {
@@ -293,8 +303,10 @@ impl Joiner<'_> {
             EventKind::Fault(fault) => history.faults.push(Installed { at, fault }),
             EventKind::End { events } if events == self.lines => self.ended = true,
             EventKind::End { events } => {
-                let problem =
-                    format!("the recording had {events} lines before its end, here are {}", self.lines);
+                let problem = format!(
+                    "the \"end\" event expects {events} preceding lines, but there are {}",
+                    self.lines
+                );
                 return Err(self.damaged(line, problem, ADVICE_HOLE));
             }
         }
@@ -307,7 +319,7 @@ impl Joiner<'_> {
         if version == VERSION {
             return Ok(());
         }
-        let problem = format!("version {version} of the format, this is version {VERSION}");
+        let problem = format!("unsupported history format version {version} (expected {VERSION})");
         Err(self.damaged(line, problem, ADVICE_VERSION))
     }
 
@@ -319,9 +331,7 @@ impl Joiner<'_> {
     ) -> Result<(), HistoryError> {
         match history.expectations.replace(expectations) {
             None => Ok(()),
-            Some(_) => {
-                Err(self.damaged(line, "expectations are told a second time".to_owned(), ADVICE_EXPECT))
-            }
+            Some(_) => Err(self.damaged(line, "duplicate \"expect\" event".to_owned(), ADVICE_EXPECT)),
         }
     }
 
@@ -332,7 +342,7 @@ impl Joiner<'_> {
         (id, worker, op): (CallId, u32, Op),
     ) -> Result<(), HistoryError> {
         if id.0 != self.calls + 1 {
-            let problem = format!("call {id} begins where call #{} is due", self.calls + 1);
+            let problem = format!("found call {id}, but expected call #{}", self.calls + 1);
             return Err(self.damaged(at.line, problem, ADVICE_HOLE));
         }
         self.calls += 1;
@@ -353,11 +363,11 @@ impl Joiner<'_> {
                 .and_then(|before| usize::try_from(before).ok())
                 .and_then(|before| history.calls.get_mut(self.first + before));
         let Some(call) = call else {
-            let problem = format!("an outcome of call {id}, which never began");
+            let problem = format!("outcome for call {id}, which was never invoked");
             return Err(self.damaged(at.line, problem, ADVICE_HOLE));
         };
         if let Some(earlier) = call.completed {
-            let problem = format!("a second outcome of call {id}, the first is in line {}", earlier.line);
+            let problem = format!("call {id} has a second outcome; the first is on line {}", earlier.line);
             return Err(self.damaged(at.line, problem, ADVICE_LINE));
         }
         if let Some(problem) = misfit(&call.op, &outcome) {
@@ -377,13 +387,13 @@ impl Joiner<'_> {
 fn misfit(op: &Op, outcome: &Outcome) -> Option<String> {
     let Outcome::Ok(answer) = outcome else { return None };
     if op.name() != answer.name() {
-        return Some(format!("is a {:?} and was answered as a {:?}", op.name(), answer.name()));
+        return Some(format!("is a {:?} request, but has a {:?} response", op.name(), answer.name()));
     }
     if let (Op::Send(send), Answer::Send(receipt)) = (op, answer)
         && !receipt.off.is_empty()
         && receipt.off.len() != send.vals.len()
     {
-        return Some(format!("sent {} values and got {} offsets", send.vals.len(), receipt.off.len()));
+        return Some(format!("sent {} values, but received {} offsets", send.vals.len(), receipt.off.len()));
     }
     None
 }

@@ -85,10 +85,10 @@ impl Word {
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
-            Self::Done => "done",
+            Self::Done => "acknowledgement",
             Self::Reject => "rejection",
-            Self::Fail => "failure",
-            Self::GiveBack => "return",
+            Self::Fail => "nack",
+            Self::GiveBack => "release",
         }
     }
 

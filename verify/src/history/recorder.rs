@@ -57,7 +57,7 @@ impl Recorder {
     /// [`HistoryError::Io`] if the file cannot be created.
     #[expect(
         clippy::disallowed_types,
-        reason = "a history is a file of whoever runs the check, not broker data"
+        reason = "a history file belongs to the user who runs the check and is not broker data"
     )]
     pub fn file(clock: Clock, path: &Path) -> Result<Self, HistoryError> {
         let file = std::fs::File::create(path)

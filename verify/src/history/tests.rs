@@ -181,7 +181,10 @@ fn files_are_merged_by_time() {
     let order: Vec<_> = history.calls.iter().map(|call| (call.invoked.t, call.invoked.file)).collect();
     assert_eq!(order, [(10, 0), (10, 1), (20, 1), (30, 0)]);
     let (first, second) = (history.calls[0].invoked, history.calls[1].invoked);
-    assert!(!first.before(second) && !second.before(first), "the same time in two files is no order");
+    assert!(
+        !first.before(second) && !second.before(first),
+        "events with the same time in different files must be unordered"
+    );
     assert!(first.before(history.calls[2].invoked));
     assert!(
         history.call_name(&history.calls[2]).ends_with("b#2"),
@@ -201,51 +204,60 @@ fn damaged_histories_are_refused_with_line_and_advice() {
     let two_values = "{\"t\":1,\"e\":\"invoke\",\"id\":1,\"op\":\"send\",\"topic\":\"t\",\"part\":0,\"producer\":1,\"idem\":true,\"acks\":\"all\",\"seq\":0,\"vals\":[1,2]}\n";
     let cases = [
         (invoke(1, 1) + "\n" + &ok(2, 1), "h:3: EOF"),
-        (invoke(1, 1) + &ok(2, 2), "h:3: an outcome of call #2, which never began"),
-        (invoke(1, 1) + &ok(2, 0), "h:3: an outcome of call #0, which never began"),
-        (invoke(1, 1) + &ok(2, 1) + &ok(3, 1), "h:4: a second outcome of call #1, the first is in line 3"),
-        (invoke(1, 2), "h:2: call #2 begins where call #1 is due"),
-        (invoke(1, 1) + &invoke(2, 1), "h:3: call #1 begins where call #2 is due"),
-        (invoke(5, 1) + &invoke(4, 2), "h:3: time goes back, from 5 ns to 4 ns"),
-        (invoke(1, 1) + ok(2, 1).trim_end(), "h:3: the last line is cut off; the writer was killed"),
-        (invoke(1, 1) + &ok(2, 1)[..30], "h:3: the last line is cut off"),
+        (invoke(1, 1) + &ok(2, 2), "h:3: outcome for call #2, which was never invoked"),
+        (invoke(1, 1) + &ok(2, 0), "h:3: outcome for call #0, which was never invoked"),
+        (invoke(1, 1) + &ok(2, 1) + &ok(3, 1), "h:4: call #1 has a second outcome; the first is on line 3"),
+        (invoke(1, 2), "h:2: found call #2, but expected call #1"),
+        (invoke(1, 1) + &invoke(2, 1), "h:3: found call #1, but expected call #2"),
+        (invoke(5, 1) + &invoke(4, 2), "h:3: time goes backwards from 5 ns to 4 ns"),
+        (invoke(1, 1) + ok(2, 1).trim_end(), "h:3: the last line is truncated; the writer was killed"),
+        (invoke(1, 1) + &ok(2, 1)[..30], "h:3: the last line is truncated"),
         (
             invoke(1, 1) + "{\"t\":2,\"e\":\"end\",\"events\":3}\n",
-            "h:3: the recording had 3 lines before its end, here are 2",
+            "h:3: the \"end\" event expects 3 preceding lines, but there are 2",
         ),
-        ("{\"t\":2,\"e\":\"end\",\"events\":1}\n".to_owned() + &invoke(3, 1), "h:3: a line after the end"),
+        (
+            "{\"t\":2,\"e\":\"end\",\"events\":1}\n".to_owned() + &invoke(3, 1),
+            "h:3: unexpected line after the \"end\" event",
+        ),
         (
             "{\"t\":1,\"e\":\"invoke\",\"op\":\"poll\",\"consumer\":1}\n".to_owned(),
-            "h:2: a call without \"id\"",
+            "h:2: call event is missing \"id\"",
         ),
-        ("{\"t\":1,\"e\":\"invoke\",\"id\":1,\"consumer\":1}\n".to_owned(), "h:2: a call without \"op\""),
+        (
+            "{\"t\":1,\"e\":\"invoke\",\"id\":1,\"consumer\":1}\n".to_owned(),
+            "h:2: call event is missing \"op\"",
+        ),
         ("{\"t\":1,\"e\":\"invoke\",\"id\":1,\"op\":\"dance\"}\n".to_owned(), "h:2: unknown variant `dance`"),
         ("{\"t\":1,\"e\":\"invoke\",\"id\":1,\"op\":\"poll\"}\n".to_owned(), "h:2: missing field `consumer`"),
         ("{\"t\":-1,\"e\":\"end\",\"events\":0}\n".to_owned(), "h:2: invalid value"),
         (
             two_values.to_owned() + &two_values.replace("\"id\":1", "\"id\":2"),
-            "h:3: call #2 sends value 1, and so did call #1",
+            "h:3: call #2 sends value 1, which call #1 already sent",
         ),
-        (two_values.to_owned() + &ok(2, 1), "h:3: call #1 is a Send and was answered as a Poll"),
+        (two_values.to_owned() + &ok(2, 1), "h:3: call #1 is a Send request, but has a Poll response"),
         (
             two_values.to_owned() + "{\"t\":2,\"e\":\"ok\",\"id\":1,\"op\":\"send\",\"off\":[4]}\n",
-            "h:3: call #1 sent 2 values and got 1 offsets",
+            "h:3: call #1 sent 2 values, but received 1 offsets",
         ),
     ];
     let cases = cases.map(|(text, expected)| (BEGIN.to_owned() + &text, expected));
     let expect = "{\"t\":0,\"e\":\"expect\",\"replicas\":3}\n";
     let beginnings = [
-        (String::new(), "no line at all"),
+        (String::new(), "the file is empty"),
         ("not json\n".to_owned(), "h:1: expected"),
-        (invoke(1, 1), "h:1: the beginning is missing"),
-        (BEGIN.repeat(2), "h:2: a second beginning"),
-        (BEGIN.replace("\"version\":1", "\"version\":2"), "h:1: version 2 of the format, this is version 1"),
+        (invoke(1, 1), "h:1: missing \"begin\" event"),
+        (BEGIN.repeat(2), "h:2: duplicate \"begin\" event"),
+        (
+            BEGIN.replace("\"version\":1", "\"version\":2"),
+            "h:1: unsupported history format version 2 (expected 1)",
+        ),
         (BEGIN.replace(",\"version\":1", ""), "h:1: missing field `version`"),
-        (BEGIN.to_owned() + expect + expect, "h:3: expectations are told a second time"),
+        (BEGIN.to_owned() + expect + expect, "h:3: duplicate \"expect\" event"),
     ];
     for (text, expected) in beginnings.into_iter().chain(cases) {
         let error = History::from_bytes("h", text.as_bytes()).unwrap_err().to_string();
-        assert!(error.contains(expected), "{text}\ngave {error}\ninstead of {expected}");
+        assert!(error.contains(expected), "{text}\nfailed with {error}\nexpected {expected}");
     }
 }
 

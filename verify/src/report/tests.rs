@@ -82,17 +82,17 @@ fn run(lost: usize) -> Report {
 #[test]
 fn a_clean_run_is_told_in_a_few_lines() {
     let expected = "\
-verdict      clean: nothing that clients saw contradicts the cluster's promises
+verdict      clean: no client observed a violation of the cluster's guarantees
 history      1 file, 20 lines, 2.0 s; 1 topic, 2 partitions
 acks=all     4 records sent: 3 acknowledged, 1 failed, 0 unknown
 acks=leader  1 records sent: 0 acknowledged, 0 failed, 1 unknown
-read         1 records by polls: 1 ok, 0 failed, 0 unknown; 0 seeks
-final reads  6 records of replicas: 2 ok, 0 failed, 0 unknown
-asked        offsets: 0 ok, 0 failed, 0 unknown; metadata: 0 ok, 0 failed, 0 unknown
+reads        1 records consumed; polls: 1 ok, 0 failed, 0 unknown; 0 seeks
+final reads  6 records read from replicas; reads: 2 ok, 0 failed, 0 unknown
+queries      offsets: 0 ok, 0 failed, 0 unknown; metadata: 0 ok, 0 failed, 0 unknown
 faults       kill 1 (and 1 skipped)
-without ack  1 times for 0.5 s or more: p50 1.5 s, p90 1.5 s, p99 1.5 s, longest 1.5 s
-             t/0: 1.5 s, beginning at 0.1 s
-note         1 partitions were not read at the end: a record that was lost there may not be noticed
+write stalls 1 lasting 0.5 s or more: p50 1.5 s, p90 1.5 s, p99 1.5 s, longest 1.5 s
+             t/0: 1.5 s, starting at 0.1 s
+note         1 partitions were not read at the end of the run, so data loss in them may go undetected
 ";
     assert_eq!(run(0).to_string(), expected);
     assert!(run(0).is_clean());
@@ -103,7 +103,8 @@ fn lost_records_are_told_with_the_lines_that_prove_it() {
     let report = run(2);
     let text = report.to_string();
     assert!(text.starts_with("verdict      VIOLATED, 2 findings: lost-write 2\n"), "{text}");
-    let proof = "t/0: value 7:1 at offset 1 was acknowledged to send #2 by worker 7 (0.120000 s..1.620000 s, lines 6 and 9)";
+    let proof = "t/0: value 7:1 at offset 1 was acknowledged in send #2 by worker 7 (0.120000 s..1.620000 s, lines \
+         6 and 9)";
     assert!(text.contains(proof), "{text}");
     assert_eq!((report.lost, report.duplicated, report.violations), (2, 0, 2));
 }

@@ -29,12 +29,17 @@ impl fmt::Display for Report {
         }
         let reads = &counts.reads;
         let records = number(reads.records);
-        writeln!(f, "read         {records} records by polls: {}; {} seeks", told(reads.polls), reads.seeks)?;
-        let records = number(reads.final_records);
-        writeln!(f, "final reads  {records} records of replicas: {}", told(reads.final_reads))?;
         writeln!(
             f,
-            "asked        offsets: {}; metadata: {}",
+            "reads        {records} records consumed; polls: {}; {} seeks",
+            told(reads.polls),
+            reads.seeks
+        )?;
+        let records = number(reads.final_records);
+        writeln!(f, "final reads  {records} records read from replicas; reads: {}", told(reads.final_reads))?;
+        writeln!(
+            f,
+            "queries      offsets: {}; metadata: {}",
             told(counts.list_offsets),
             told(counts.metadata)
         )?;
@@ -74,9 +79,10 @@ impl Report {
     /// The statement behind a clean verdict, limited to what was checked.
     fn promise(&self) -> String {
         match self.expectations.replicas {
-            0 => "nothing that clients saw contradicts the cluster's promises".to_owned(),
+            0 => "no client observed a violation of the cluster's guarantees".to_owned(),
             replicas => format!(
-                "nothing acknowledged is lost, nothing is stored twice, {replicas} replicas of each partition agree"
+                "no acknowledged record was lost, no record was duplicated, and {replicas} replicas of \
+                     each partition match"
             ),
         }
     }
@@ -101,12 +107,12 @@ impl Report {
             let longest = gaps.longest_ms;
             return writeln!(
                 f,
-                "without ack  never for {least} or more while a send waited; longest {longest} ms"
+                "write stalls none lasting {least} or more; longest wait for an ack {longest} ms"
             );
         }
         writeln!(
             f,
-            "without ack  {} times for {least} or more: p50 {}, p90 {}, p99 {}, longest {}",
+            "write stalls {} lasting {least} or more: p50 {}, p90 {}, p99 {}, longest {}",
             number(gaps.windows),
             seconds(gaps.p50_ms),
             seconds(gaps.p90_ms),
@@ -168,8 +174,8 @@ fn told_faults(counts: &FaultCounts) -> String {
 }
 
 fn told_gap(gap: &Gap) -> String {
-    let end = if gap.ended { "" } else { ", until the end" };
-    format!("{}: {}, beginning at {}{end}", gap.place, seconds(gap.ms), seconds(gap.from_ms))
+    let end = if gap.ended { "" } else { ", until the end of the run" };
+    format!("{}: {}, starting at {}{end}", gap.place, seconds(gap.ms), seconds(gap.from_ms))
 }
 
 /// `1.2 s`.

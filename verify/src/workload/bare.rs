@@ -72,13 +72,15 @@ impl Bare {
     pub(super) async fn run(mut self, stop: CancellationToken) {
         let client = match Client::start(self.worker.config.clone()) {
             Ok(client) => client,
-            Err(error) => return tracing::error!(worker = self.worker.number, %error, "no client"),
+            Err(error) => {
+                return tracing::error!(worker = self.worker.number, %error, "failed to create client");
+            }
         };
         while !stop.is_cancelled() {
             let places = Arc::clone(&self.worker.places);
             let Some(place) = self.worker.choices.one_of(&places) else { return };
             if let Err(error) = self.turn(&client, place).await {
-                tracing::debug!(worker = self.worker.number, %error, "no turn");
+                tracing::debug!(worker = self.worker.number, %error, "failed to send batch");
             }
             pause(self.spec.pace, &stop).await;
         }

@@ -174,22 +174,24 @@ async fn look_at<'a>(client: &Client, cluster: &pb::GetMetadataResponse, place: 
     let topic = cluster.topics.iter().find(|topic| *topic.name == *place.topic && topic.error.is_none());
     let partition =
         topic.and_then(|topic| topic.partitions.iter().find(|found| found.partition == place.part));
-    let Some(partition) = partition else { return of_no_use("the cluster does not know it") };
-    let Some(leader) = partition.leader.and_then(pinned) else { return of_no_use("it has no leader") };
+    let Some(partition) = partition else { return of_no_use("the partition is not in the cluster metadata") };
+    let Some(leader) = partition.leader.and_then(pinned) else {
+        return of_no_use("the partition has no leader");
+    };
     let end = match replica::bound(&leader, place, LATEST, true).await {
         Ok(end) => end,
-        Err(error) => return of_no_use(&format!("its leader does not prove its end: {error}")),
+        Err(error) => return of_no_use(&format!("the leader failed to confirm the end offset: {error}")),
     };
     let (mut replicas, mut troubles) = Found::default();
     for broker in partition.replicas.iter().copied() {
         let in_sync = partition.isr.contains(&broker);
         let Some(pinned) = pinned(broker) else {
-            troubles.push(trouble(place, Some((broker, in_sync)), "its address is not known"));
+            troubles.push(trouble(place, Some((broker, in_sync)), "the broker's address is unknown"));
             continue;
         };
         let behind = match replica::bound(&pinned, place, LATEST, false).await {
             Ok(own) if own == end => None,
-            Ok(own) => Some(format!("its high watermark is {own}, the leader's is {end}")),
+            Ok(own) => Some(format!("the replica's high watermark is {own}, but the leader's is {end}")),
             Err(error) => Some(error.to_string()),
         };
         if behind.is_none() || in_sync {
@@ -212,7 +214,10 @@ async fn read_one(spec: &FinalReadSpec, recorder: &Recorder, replica: Replica<'_
             // It had reached the end a moment ago, so a new replica has replaced it, perhaps because this
             // very read found damage. If it stays behind, its content is accepted in the end.
             Ok(Ok(content)) if content.hw < end && Instant::now() + LOOK_EVERY < deadline => {
-                let what = format!("its high watermark fell back to {}, the leader's is {end}", content.hw);
+                let what = format!(
+                    "the replica's high watermark dropped to {}, but the leader's is {end}",
+                    content.hw
+                );
                 ApiError::new(ErrorCode::NotReady, what)
             }
             Ok(Ok(content)) => {
@@ -223,7 +228,7 @@ async fn read_one(spec: &FinalReadSpec, recorder: &Recorder, replica: Replica<'_
             Ok(Err(error)) => error,
             Err(_elapsed) => {
                 recorder.fail(call, "timeout");
-                return Err(in_trouble(format!("reading it took longer than {:?}", spec.read)));
+                return Err(in_trouble(format!("reading the replica timed out after {:?}", spec.read)));
             }
         };
         recorder.fail(call, error.code.name());

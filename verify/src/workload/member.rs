@@ -51,7 +51,9 @@ impl Member {
         while !stop.is_cancelled() {
             match self.join() {
                 Ok((asking, consumer)) => self.live(&asking, consumer, &stop).await,
-                Err(error) => tracing::debug!(worker = self.worker.number, %error, "no member"),
+                Err(error) => {
+                    tracing::debug!(worker = self.worker.number, %error, "failed to create group member")
+                }
             }
             pause(ERROR_PAUSE, &stop).await;
         }
@@ -264,7 +266,7 @@ impl Member {
 
 /// Why a group could not be drained.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("group {group:?} was not drained: {why}")]
+#[error("failed to drain group {group:?}: {why}")]
 pub struct NotDrained {
     /// The group.
     pub group: String,
@@ -289,7 +291,11 @@ pub async fn drain(spec: &DrainSpec, recorder: &Recorder) -> Result<(), NotDrain
         }
         Ok(Err(error)) => error.to_string(),
         Err(_) => {
-            format!("not at its ends after {:?}; it owns {} partitions", spec.patience, last.owned.len())
+            format!(
+                "the end offsets were not reached after {:?}; the member owns {} partitions",
+                spec.patience,
+                last.owned.len()
+            )
         }
     };
     recorder.info(call, &why);

@@ -30,7 +30,7 @@ impl Observer {
         let (consumer, client) = match made {
             Ok(made) => made,
             Err(error) => {
-                return tracing::error!(worker = self.worker.number, %error, "no client");
+                return tracing::error!(worker = self.worker.number, %error, "failed to create client");
             }
         };
         while !stop.is_cancelled() {

@@ -87,7 +87,7 @@ where
             Ok(_) => return Ok(()),
             Err(error) if error.code() == exists => return Ok(()),
             Err(error) if error.retriable() || matches!(error, ClientError::Unknown(_)) => {
-                tracing::debug!(%error, "not made yet");
+                tracing::debug!(%error, "creation failed, retrying");
             }
             Err(error) => return Err(error),
         }
@@ -119,12 +119,12 @@ pub async fn empty(spec: &EmptySpec, recorder: &Recorder) -> Result<(), NotDrain
 
 /// Waits until all delayed records have appeared.
 async fn arrive(worker: &Worker, client: &Client, deadline: Instant) -> Result<(), String> {
-    let mut waiting = "nobody says how many delayed records wait".to_owned();
+    let mut waiting = "no broker reported the number of pending delayed records".to_owned();
     loop {
         let request = pb::ListScheduledRequest { limit: 1, ..pb::ListScheduledRequest::default() };
         match timeout_at(deadline, client.queues().list_scheduled(request)).await {
             Ok(Ok(answer)) if answer.waiting == 0 => break,
-            Ok(Ok(answer)) => waiting = format!("{} delayed records wait", answer.waiting),
+            Ok(Ok(answer)) => waiting = format!("{} delayed records are still pending", answer.waiting),
             Ok(Err(error)) => waiting = error.to_string(),
             // What was said before says more.
             Err(_) => {}
@@ -159,7 +159,7 @@ async fn do_rest(
         }
         let left = match open(client, &name).await {
             Ok(0) => break,
-            Ok(open) => format!("{open} records are open"),
+            Ok(open) => format!("{open} records are still unsettled"),
             Err(why) => why,
         };
         if Instant::now() >= deadline {
@@ -189,7 +189,7 @@ async fn letters(
             }
             Err(error) if Instant::now() >= deadline => {
                 recorder.fail(call, error.code().name());
-                return Err(format!("its dead letters cannot be read: {error}"));
+                return Err(format!("failed to read the dead letters: {error}"));
             }
             Err(error) => recorder.fail(call, error.code().name()),
         }
@@ -204,8 +204,8 @@ async fn forgets_who_is_gone(client: &Client, queue: &QueueSpec) -> Result<(), S
         match timeout(GONE_AFTER, receive(client, &queue.name, BATCH, GONE_WAIT)).await {
             // That was the wait.
             Err(_) => {}
-            Ok(Ok(records)) => return Err(format!("{} records came out of an empty queue", records.len())),
-            Ok(Err(error)) => return Err(format!("nobody can wait for records: {error}")),
+            Ok(Ok(records)) => return Err(format!("received {} records from an empty queue", records.len())),
+            Ok(Err(error)) => return Err(format!("long poll on the empty queue failed: {error}")),
         }
     }
     tokio::time::sleep(GONE_AFTER).await;
@@ -217,10 +217,11 @@ async fn forgets_who_is_gone(client: &Client, queue: &QueueSpec) -> Result<(), S
     client.queues().seek_queue(request).await.map_err(|error| error.to_string())?;
     let first = receive(client, &queue.name, BATCH, GONE_WAIT).await.map_err(|error| error.to_string())?;
     match first.iter().find(|leased| leased.attempt() > 1) {
-        Some(leased) => {
-            Err(format!("a worker who had hung up got a record: this is attempt {}", leased.attempt()))
-        }
-        None if first.is_empty() => Err("a queue that was moved back hands out nothing".to_owned()),
+        Some(leased) => Err(format!(
+            "a record was leased to a disconnected worker: this is delivery attempt {}",
+            leased.attempt()
+        )),
+        None if first.is_empty() => Err("the queue delivered no records after seeking backwards".to_owned()),
         None => Ok(()),
     }
 }
@@ -231,7 +232,10 @@ async fn open(client: &Client, queue: &str) -> Result<u64, String> {
     let queue = client.queues().describe_queue(request).await.map_err(|error| error.to_string())?;
     let silent = queue.partitions.iter().find(|partition| partition.error.is_some());
     match silent {
-        Some(silent) => Err(format!("nobody says what is open in {}/{}", silent.topic, silent.partition)),
+        Some(silent) => Err(format!(
+            "the number of unsettled records in {}/{} is unavailable",
+            silent.topic, silent.partition
+        )),
         None => Ok(queue.partitions.iter().map(|partition| partition.open).sum()),
     }
 }

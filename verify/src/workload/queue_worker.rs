@@ -58,7 +58,9 @@ impl QueueWorker {
     pub(super) async fn run(mut self, stop: CancellationToken) {
         let client = match Client::start(self.worker.config.clone()) {
             Ok(client) => client,
-            Err(error) => return tracing::error!(worker = self.worker.number, %error, "no client"),
+            Err(error) => {
+                return tracing::error!(worker = self.worker.number, %error, "failed to create client");
+            }
         };
         while !stop.is_cancelled() {
             let most = 1 + self.worker.choices.below(u64::from(self.spec.batch));

@@ -54,7 +54,7 @@ impl Reader {
             match assigned {
                 Ok(consumer) => self.read(consumer, &stop).await,
                 Err(error) => {
-                    tracing::debug!(worker = self.worker.number, %error, "not assigned");
+                    tracing::debug!(worker = self.worker.number, %error, "failed to assign partitions");
                     self.worker.count(|worker| worker.errors += 1);
                 }
             }

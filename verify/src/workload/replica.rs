@@ -53,8 +53,11 @@ pub(super) async fn content(broker: &PinnedBroker, place: &Place) -> Result<Fina
             return Ok(read);
         }
         if next == from {
-            let message =
-                format!("{} gave nothing at offset {from}, below its end {}", broker.address(), read.hw);
+            let message = format!(
+                "{} returned no data at offset {from}, which is below its high watermark {}",
+                broker.address(),
+                read.hw
+            );
             return Err(ApiError::new(ErrorCode::Internal, message));
         }
         from = next;
@@ -105,5 +108,8 @@ fn take(read: &mut FinalReadAnswer, from: u64, batches: bytes::Bytes) -> Result<
 }
 
 fn lacking(broker: &PinnedBroker) -> ApiError {
-    ApiError::new(ErrorCode::Internal, format!("the answer of {} lacks the partition", broker.address()))
+    ApiError::new(
+        ErrorCode::Internal,
+        format!("the response from {} does not include the partition", broker.address()),
+    )
 }

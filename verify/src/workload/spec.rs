@@ -280,9 +280,9 @@ impl fmt::Debug for WorkloadSpec {
             .field("readers", &self.readers)
             .field("observers", &self.observers)
             .field("members", &self.members)
-            .field("bare", &self.bare)
+            .field("raw_writers", &self.bare)
             .field("queue_workers", &self.queue_workers)
-            .field("settle", &self.settle)
+            .field("shutdown_timeout", &self.settle)
             .finish_non_exhaustive()
     }
 }
@@ -331,37 +331,55 @@ impl WorkloadSpec {
         check(self.topics.iter().all(|topic| topic.partitions > 0), "a topic needs at least one partition");
         check(
             u64::from(self.first_worker) + u64::from(self.workers()) <= u64::from(WORKERS_END),
-            "worker numbers end below 2^24 - 1",
+            "worker numbers must be less than 2^24 - 1",
         );
         for writer in &self.writers {
-            check((1..=10_000).contains(&writer.window), "the window of a writer is 1 to 10,000 records");
-            check((value::DIGITS..=1 << 20).contains(&writer.value_bytes), "a value has 16 bytes to 1 MiB");
-            check(writer.placement != Placement::Keyed(0), "keyed placement needs at least one key");
+            check(
+                (1..=10_000).contains(&writer.window),
+                "a writer's in-flight limit must be between 1 and 10,000 records",
+            );
+            check(
+                (value::DIGITS..=1 << 20).contains(&writer.value_bytes),
+                "the value size must be between 16 bytes and 1 MiB",
+            );
+            check(writer.placement != Placement::Keyed(0), "keyed partitioning needs at least one key");
             let partitions = self.topics.first().map_or(0, |topic| topic.partitions);
             let pinned = |part| part < partitions;
             check(
                 !matches!(writer.placement, Placement::Pinned(part) if !pinned(part)),
-                "a pinned writer needs a partition that the first topic has",
+                "a pinned writer must use a partition that exists in the first topic",
             );
-            check(writer.restart_after != Some(0), "a writer that restarts sends at least one record before");
+            check(
+                writer.restart_after != Some(0),
+                "a writer must send at least one record before it restarts",
+            );
             if let Err(problems) = writer.producer.validate() {
                 check(false, &problems.to_string());
             }
         }
         for member in &self.members {
-            check(!member.group.is_empty(), "a member needs a group");
+            check(!member.group.is_empty(), "a group member needs a group name");
             let range = 1_000..=1_800_000;
-            check(range.contains(&member.session_timeout_ms), "a session has 1,000 to 1,800,000 ms");
+            check(
+                range.contains(&member.session_timeout_ms),
+                "the session timeout must be between 1,000 and 1,800,000 ms",
+            );
         }
         for bare in &self.bare {
-            check(bare.timeout_ms > 0 && bare.overtake_every > 0, "a bare writer needs a timeout and turns");
+            check(
+                bare.timeout_ms > 0 && bare.overtake_every > 0,
+                "a raw writer's timeout and reordering frequency must be at least 1",
+            );
         }
         for worker in &self.queue_workers {
-            check(!worker.queue.name.is_empty(), "a worker of a queue needs a queue");
-            check((1..=10_000).contains(&worker.batch), "a worker of a queue takes 1 to 10,000 records");
+            check(!worker.queue.name.is_empty(), "a queue worker needs a queue name");
+            check(
+                (1..=10_000).contains(&worker.batch),
+                "a queue worker's batch size must be between 1 and 10,000 records",
+            );
             check(
                 (1_000..=43_200_000).contains(&worker.queue.lease_ms),
-                "a lease has 1,000 to 43,200,000 ms",
+                "the lease duration must be between 1,000 and 43,200,000 ms",
             );
         }
         for worker in (self.first_worker..).take(self.workers() as usize) {

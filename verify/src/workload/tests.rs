@@ -57,7 +57,7 @@ async fn run(spec: WorkloadSpec, time: Duration) -> (History, Progress) {
 async fn without_a_cluster_every_send_certainly_fails_and_the_writers_go_on() {
     let (history, progress) = run(spec(1), Duration::from_secs(60)).await;
     let sends: Vec<_> = history.calls.iter().filter(|call| matches!(call.op, Op::Send(_))).collect();
-    assert!(sends.len() >= 2 * 15, "only {} sends in a minute of 3 s each", sends.len());
+    assert!(sends.len() >= 2 * 15, "only {} sends in one minute, with 3 s per send", sends.len());
     for call in &sends {
         assert!(matches!(call.outcome, Outcome::Fail(_)), "{call:?}");
         assert!(call.completed.is_some());
@@ -119,7 +119,9 @@ fn a_workload_that_cannot_work_names_every_problem() {
     spec.writers[1].placement = Placement::Keyed(0);
     spec.writers.push(WriterSpec { placement: Placement::Pinned(0), ..WriterSpec::default() });
     let problems = Workload::new(spec, Recorder::memory(Arc::new(|| 0))).unwrap_err().to_string();
-    for part in ["at least one topic", "window", "one key", "a pinned writer", "`nowhere` is not host:port"] {
+    for part in
+        ["at least one topic", "in-flight", "one key", "a pinned writer", "`nowhere` is not host:port"]
+    {
         assert!(problems.contains(part), "{part} in {problems}");
     }
 }

@@ -92,7 +92,9 @@ impl Writer {
                     self.producers += 1;
                     self.seq = 0;
                 }
-                Err(error) => tracing::error!(worker = self.worker.number, %error, "no producer"),
+                Err(error) => {
+                    tracing::error!(worker = self.worker.number, %error, "failed to create producer")
+                }
             }
         }
         current.clone()

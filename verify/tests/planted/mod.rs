@@ -1,6 +1,6 @@
 //! Histories of a correct cluster, and the same histories broken in one way: what a judge is tested with.
 
-#![expect(clippy::unwrap_used, reason = "test material whose bugs must be loud")]
+#![expect(clippy::unwrap_used, reason = "bugs in test fixtures must panic")]
 
 mod generate;
 mod mutate;

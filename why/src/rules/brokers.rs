@@ -30,8 +30,8 @@ pub(super) fn one(facts: &Facts, id: u32) -> Found {
     if broker.presence == Presence::Down {
         return outage::all(facts).with(found);
     }
-    let leads = broker.leaders.map(|leaders| format!(", and leads {}", counted(leaders, "partition")));
-    let what = if broker.presence == Presence::Draining { "is being emptied" } else { "is there" };
+    let leads = broker.leaders.map(|leaders| format!(" and leads {}", counted(leaders, "partition")));
+    let what = if broker.presence == Presence::Draining { "is draining" } else { "is up" };
     let line = format!("Broker {id} {what}{}.", leads.unwrap_or_default());
     let of_writes = writes::led_by(facts, id);
     Found { lines: vec![line], ..Found::default() }.with(found).with(of_writes)
@@ -65,15 +65,15 @@ fn refuses(id: u32, broker: &Broker) -> Option<Cause> {
     match (&broker.refuses, disk) {
         (Some(_), Some(disk)) if is_full => {
             let room = format!("{} of {}", size_text(disk.free), size_text(disk.total));
-            let text = format!("broker {id} has {room} free and takes no records{}", filled_by(disk));
+            let text = format!("broker {id} is rejecting writes with only {room} free{}", filled_by(disk));
             // Its leaderships go to others, where there are any.
             let weight = if broker.leaders == Some(0) { Weight::Slows } else { Weight::Stops };
             Some(Cause::new(Code::DiskFull, text).weighs(weight).next(largest(disk)))
         }
-        (Some(why), _) => Some(Cause::new(Code::DiskFull, format!("broker {id} takes no records: {why}"))),
+        (Some(why), _) => Some(Cause::new(Code::DiskFull, format!("broker {id} is rejecting writes: {why}"))),
         (None, Some(disk)) if disk.total > 0 && disk.free < disk.reserve.saturating_mul(2) => {
             let text = format!(
-                "broker {id} has {} of {} free{}",
+                "broker {id} is low on disk space, with {} of {} free{}",
                 size_text(disk.free),
                 size_text(disk.total),
                 filled_by(disk)
@@ -91,12 +91,12 @@ fn filled_by(disk: &Disk) -> String {
     let mut parts: Vec<(String, u64)> =
         disk.topics.iter().map(|(name, bytes)| (name.clone(), *bytes)).collect();
     parts.push(("deleted topics".to_owned(), disk.deleted));
-    parts.push(("other programs' files".to_owned(), used.saturating_sub(ours)));
+    parts.push(("files of other applications".to_owned(), used.saturating_sub(ours)));
     parts.sort_by_key(|(_, bytes)| std::cmp::Reverse(*bytes));
     let parts = parts.iter().take(2).filter(|(_, bytes)| percent(*bytes, disk.total) >= 5);
     let told: Vec<String> =
-        parts.map(|(name, bytes)| format!("{name} {} %", percent(*bytes, disk.total))).collect();
-    if told.is_empty() { String::new() } else { format!("; of the disk have {}", told.join(", ")) }
+        parts.map(|(name, bytes)| format!("{name} {}%", percent(*bytes, disk.total))).collect();
+    if told.is_empty() { String::new() } else { format!("; largest disk usage: {}", told.join(", ")) }
 }
 
 fn largest(disk: &Disk) -> String {
@@ -125,9 +125,9 @@ fn slow_disk(facts: &Facts, id: u32, broker: &Broker) -> Option<Cause> {
     if *mean_us < SLOW_SYNC_US || !is_slower && *mean_us < SLOWEST_SYNC_US {
         return None;
     }
-    let beside = others.map(|others| format!("; {} on the others", time(others))).unwrap_or_default();
+    let beside = others.map(|others| format!("; other brokers average {}", time(others))).unwrap_or_default();
     let text = format!(
-        "a sync of broker {id}'s disk takes {}, the slowest took {}{beside}",
+        "fsync on broker {id} takes {} on average and {} at most{beside}",
         time(*mean_us),
         time(*slowest_us)
     );
@@ -137,7 +137,7 @@ fn slow_disk(facts: &Facts, id: u32, broker: &Broker) -> Option<Cause> {
 fn quick_disks(facts: &Facts, ids: &BTreeSet<u32>) -> Option<String> {
     let brokers = facts.brokers.iter().filter(|(id, _)| ids.contains(id));
     let slowest = brokers.filter_map(|(_, broker)| Some(broker.syncs.as_ref()?.slowest_us)).max()?;
-    (slowest < SLOW_SYNC_US).then(|| format!("disks (the slowest sync took {})", time(slowest)))
+    (slowest < SLOW_SYNC_US).then(|| format!("slow disks (the slowest fsync took {})", time(slowest)))
 }
 
 /// The way to those that a leader waits for: a majority with itself.
@@ -153,7 +153,8 @@ fn far_away(facts: &Facts, id: u32, broker: &Broker) -> Option<Cause> {
     let others = others(facts, id, nearest).filter(|others| *others < way / TIMES_SLOWER)?;
     let leads = counted(broker.leaders.unwrap_or(0), "partition");
     let text = format!(
-        "broker {id} leads {leads}, and hears from the next broker after {}; {} between the others",
+        "broker {id} leads {leads}, and the round trip to its nearest peer takes {}, compared with {} \
+             for the other brokers",
         time(way),
         time(others)
     );
@@ -178,7 +179,7 @@ fn wrong_clock(id: u32, broker: &Broker) -> Option<Cause> {
     let off = broker.clock_off_ms?;
     let way = if off < 0 { "behind" } else { "ahead of" };
     let text = format!(
-        "the clock of broker {id} is {} {way} the others': it removes nothing by age",
+        "the clock of broker {id} is {} {way} the other brokers: time-based retention is suspended on it",
         duration_text(off.unsigned_abs())
     );
     Some(Cause::new(Code::WrongClock, text))
@@ -191,10 +192,10 @@ fn certificate(facts: &Facts, id: u32, broker: &Broker) -> Option<Cause> {
         return None;
     }
     let (text, weight) = if left <= 0 {
-        (format!("the certificate of broker {id} ran out at {}", clock_text(ends_ms)), Weight::Stops)
+        (format!("the certificate of broker {id} expired at {}", clock_text(ends_ms)), Weight::Stops)
     } else {
         let left = duration_text(left.unsigned_abs() / 60_000 * 60_000);
-        (format!("the certificate of broker {id} ends in {left}"), Weight::Threatens)
+        (format!("the certificate of broker {id} expires in {left}"), Weight::Threatens)
     };
     Some(Cause::new(Code::CertificateExpired, text).since((left <= 0).then_some(ends_ms)).weighs(weight))
 }
@@ -207,7 +208,7 @@ fn busy(facts: &Facts, id: u32, broker: &Broker) -> Option<Cause> {
     if all.len() < 3 || sum < BUSY_BYTES || share < BUSY_SHARE {
         return None;
     }
-    let text = format!("broker {id} takes {share} % of all that is written, {}/s", size_text(own / 60));
+    let text = format!("broker {id} receives {share}% of all produced bytes ({}/s)", size_text(own / 60));
     Some(
         Cause::new(Code::BusyBroker, text)
             .but(Certainty::Likely)

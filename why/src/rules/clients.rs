@@ -49,23 +49,24 @@ fn cause(facts: &Facts, trouble: &Trouble) -> Option<Cause> {
     let (code, text, next) = match trouble.error.as_str() {
         "denied" | "login_required" => (
             Code::MissingRight,
-            format!("{who} was refused {times}, retries included: {}", trouble.text),
+            format!("{who} was denied access {times}, including retries: {}", trouble.text),
             "altair-cli acl list".to_owned(),
         ),
         "quota_exceeded" => (
             Code::Quota,
-            format!("{who} waited {times}: {}", trouble.text),
+            format!("{who} was throttled {times}: {}", trouble.text),
             "altair-cli quota list".to_owned(),
         ),
         "record_too_large" => {
             let topic = &trouble.about;
-            let text = format!("{who} sent records to {topic} that are too large, {times}: {}", trouble.text);
+            let text = format!("{who} sent oversized records to {topic} {times}: {}", trouble.text);
             (Code::RecordsTooLarge, text, format!("altair-cli topic describe {}", word(topic)))
         }
         "lease_lost" => {
             let queue = &trouble.about;
             let text = format!(
-                "{who} answered after the lease had ended, {times}: these records are delivered twice"
+                "{who} responded after the lease had expired {times}: the affected records are \
+                     redelivered"
             );
             (Code::LeaseTooShort, text, format!("altair-cli group describe {}", word(queue)))
         }
@@ -80,7 +81,7 @@ fn who(trouble: &Trouble) -> String {
     match (who, trouble.host.as_str()) {
         (Some(who), "") => who,
         (Some(who), host) => format!("{who} ({host})"),
-        (None, "") => "somebody".to_owned(),
+        (None, "") => "an unknown client".to_owned(),
         (None, host) => format!("a client at {host}"),
     }
 }

@@ -35,7 +35,7 @@ pub(super) fn one(facts: &Facts, name: &str, late_ms: u64) -> Found {
     }
     found.causes.extend(refused);
     if group.paused {
-        let text = format!("{name} is paused: its members read nothing");
+        let text = format!("{name} is paused: its members receive no records");
         found
             .causes
             .push(Cause::new(Code::Paused, text).next(format!("altair-cli group resume {}", word(name))));
@@ -70,29 +70,32 @@ fn state(group: &Group) -> String {
     let unknown = group.partitions.values().filter(|reading| reading.error.is_some()).count();
     if unknown > 0 {
         let known = if lag > 0 {
-            format!("; it is at least {} behind", counted(lag, "record"))
+            format!("; the total is at least {}", counted(lag, "record"))
         } else {
             String::new()
         };
-        return format!("Its lag is unknown in {unknown} of {} partitions{known}.", group.partitions.len());
+        return format!("Lag is unknown for {unknown} of {} partitions{known}.", group.partitions.len());
     }
     if lag == 0 {
-        return "It has read everything.".to_owned();
+        return "The group has no lag.".to_owned();
     }
     let (written, read) = (minute(&group.written).unwrap_or(0), minute(&group.read).unwrap_or(0));
     // What came in one go, and is over, is no trend.
     let comes = group.written.iter().rev().take(2).any(|count| *count > 0);
     let trend = match read.checked_sub(written) {
         None if !comes => String::new(),
-        None => format!("; it grows by {}, and is never caught up like this", rate_text(written - read)),
+        None => format!(
+            "; the lag is growing by {}, so the group will not catch up at this rate",
+            rate_text(written - read)
+        ),
         Some(0) => String::new(),
         Some(gain) => format!(
-            "; caught up in {}",
+            "; expected to catch up in {}",
             duration_text(lag.saturating_mul(60).div_ceil(gain).saturating_mul(1_000))
         ),
     };
     let oldest = duration_text(oldest / 1_000 * 1_000);
-    format!("{} behind, the oldest for {oldest}{trend}.", counted(lag, "record"))
+    format!("Lag is {}, and the oldest is {oldest} old{trend}.", counted(lag, "record"))
 }
 
 fn removed(facts: &Facts, name: &str, group: &Group) -> Found {
@@ -105,13 +108,14 @@ fn removed(facts: &Facts, name: &str, group: &Group) -> Found {
     let Some((worst, _)) = hit.iter().max_by_key(|(_, removed)| *removed) else { return Found::default() };
     let all: u64 = hit.iter().map(|(_, removed)| removed).sum();
     let topic = topic_of(worst);
-    let text = format!("{} of {topic} were removed before {name} had read them", counted(all, "record"));
+    let text = format!("{} of {topic} expired before {name} could consume them", counted(all, "record"));
     let is_old =
         |reading: &Reading| reading.removed_ms.is_some_and(|ms| facts.time_ms - ms >= LOSS_RECENT_MS);
     if group.partitions.values().all(|reading| reading.removed == 0 || is_old(reading)) {
         return Found { lines: vec![format!("{text}, more than an hour ago.")], ..Found::default() };
     }
-    let effects = vec!["they are gone; the group goes on with the first record there is".to_owned()];
+    let effects =
+        vec!["the records are lost, and the group resumes at the earliest available offset".to_owned()];
     let next = format!("altair-cli topic describe {}", word(topic));
     // A group that has committed past every gap works again, but its retention may still be too short.
     let has_resumed =
@@ -167,14 +171,15 @@ fn flapping(facts: &Facts, group: &Group) -> Option<Cause> {
         (rejoins > members).then_some((rejoins, members, client, moves))
     });
     let (_, members, client, moves) = candidates.max_by_key(|(rejoins, ..)| *rejoins)?;
-    let text = format!("{client} came or went {} times lately; last: {}", moves.len(), moves.last()?.text);
+    let text =
+        format!("{client} recently joined or left {} times; latest: {}", moves.len(), moves.last()?.text);
     let certainty = if members == 1 { Certainty::Proven } else { Certainty::Likely };
     Some(Cause::new(Code::FlappingMember, text).but(certainty).since(moves.first().map(|one| one.time_ms)))
 }
 
 fn steady(facts: &Facts, group: &Group) -> Option<String> {
     let moves = recent(facts, group).len();
-    (moves < MOVES_MAX).then(|| format!("rebalances ({moves} in 10m)"))
+    (moves < MOVES_MAX).then(|| format!("rebalances ({moves} in the last 10 minutes)"))
 }
 
 /// Each late partition gives its lag to one cause.
@@ -194,8 +199,11 @@ fn blamed(facts: &Facts, name: &str, group: &Group, late: &[(&String, &Reading)]
         }
     }
     let causes = by_code.into_values().map(|(lag, most, blame)| {
-        let more =
-            if lag > most { format!(" ({} unread records in all)", count_text(lag)) } else { String::new() };
+        let more = if lag > most {
+            format!(" ({} unconsumed records in total)", count_text(lag))
+        } else {
+            String::new()
+        };
         let next = match blame.code {
             Code::PoisonRecord => {
                 let (at, reading) =

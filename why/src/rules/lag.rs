@@ -69,7 +69,7 @@ impl Late<'_> {
         }
         let text = match self.group.members.len() {
             0 => "the group has no members".to_owned(),
-            _ => format!("no member has {}", self.name),
+            _ => format!("no member is assigned to {}", self.name),
         };
         blame(Code::NobodyReads, Certainty::Proven, text)
     }
@@ -87,7 +87,7 @@ impl Late<'_> {
             comes && reader.began == committed && is_of_group(&reader.client)
         });
         let again = readers.map(|reader| reader.again).max().filter(|again| *again >= AGAIN)?;
-        let text = format!("{}@{committed} was begun {} times, and never committed", self.name, again + 1);
+        let text = format!("{}@{committed} was fetched {} times but never committed", self.name, again + 1);
         blame(Code::PoisonRecord, Certainty::Likely, text)
     }
 
@@ -103,9 +103,12 @@ impl Late<'_> {
         }
         let have = count_text(reader.read.saturating_sub(committed.unwrap_or(0)));
         let text = match committed {
-            None => format!("{} read {have} records of {} and never committed one", reader.client, self.name),
+            None => format!(
+                "{} fetched {have} records from {} but has never committed an offset",
+                reader.client, self.name
+            ),
             Some(at) => format!(
-                "{} read {have} records of {} beyond {at}, and commits nothing",
+                "{} fetched {have} records from {} beyond offset {at} but is not committing",
                 reader.client, self.name
             ),
         };
@@ -120,11 +123,11 @@ impl Late<'_> {
         if self.reading.lag < most.saturating_mul(2) {
             return None;
         }
-        let which = if key.key.is_empty() { "one key".to_owned() } else { format!("{:?}", key.key) };
+        let which = if key.key.is_empty() { "a single key".to_owned() } else { format!("key {:?}", key.key) };
         blame(
             Code::HotKey,
             Certainty::Proven,
-            format!("{which} has {} % of the unread records of {}", key.share, self.name),
+            format!("{which} accounts for {}% of the unconsumed records in {}", key.share, self.name),
         )
     }
 
@@ -135,7 +138,7 @@ impl Late<'_> {
         if now < before.saturating_mul(BURST) || before == 0 || read_now * 5 < read_before * 4 {
             return None;
         }
-        let text = format!("{} records come, {} before", rate_text(now), rate_text(before));
+        let text = format!("the produce rate rose to {} from {}", rate_text(now), rate_text(before));
         blame(Code::Burst, Certainty::Likely, text)
     }
 
@@ -152,9 +155,9 @@ impl Late<'_> {
         if self.reading.lag < behind.saturating_mul(10).max(100) {
             return None;
         }
-        let who = self.reading.owner.as_deref().unwrap_or("nobody");
+        let who = self.reading.owner.as_deref().unwrap_or("the group");
         let text = format!(
-            "{who} is {} behind in {}, and at most {} elsewhere",
+            "{who} has a lag of {} in {}, but at most {} in the group's other partitions",
             count_text(self.reading.lag),
             self.name,
             count_text(behind)
@@ -172,16 +175,16 @@ impl Late<'_> {
             }
             (Some(written), Some(read)) if read > 0 => {
                 format!(
-                    "{who} is slower than records come: the group does {}, and {} come",
+                    "{who} cannot keep up: the group consumes {} while {} are produced",
                     rate_text(read),
                     rate_text(written)
                 )
             }
-            _ => format!("{who} is slower than records come to {}", self.name),
+            _ => format!("{who} cannot keep up with the records produced to {}", self.name),
         };
         let busy = busy.filter(|busy| *busy >= BUSY);
         let certainty = if busy.is_some() { Certainty::Proven } else { Certainty::Likely };
-        let busy = busy.map(|busy| format!("; it is busy {busy} % of its time")).unwrap_or_default();
+        let busy = busy.map(|busy| format!("; it spends {busy}% of its time processing")).unwrap_or_default();
         Blame { code: Code::SlowHandler, certainty, text: text + &busy }
     }
 }

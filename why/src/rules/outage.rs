@@ -78,9 +78,10 @@ fn cause(facts: &Facts, down: &[u32], hit: &Hit) -> Option<Cause> {
     let since = down.iter().filter_map(|id| facts.brokers.get(id)?.since_ms).max();
     let who = if down.is_empty() { String::new() } else { format!("{} down", brokers_are(down)) };
     let with = |what: String| if who.is_empty() { what } else { format!("{who}: {what}") };
-    let undecided = facts.undecided.as_ref().map(|why| format!("topics and leaders cannot change: {why}"));
+    let undecided =
+        facts.undecided.as_ref().map(|why| format!("topic changes and leader updates are blocked: {why}"));
     let cause = if hit.stopped > 0 {
-        let lack = if hit.stopped == 1 { "lacks most of its" } else { "lack most of their" };
+        let lack = if hit.stopped == 1 { "lacks a majority of its" } else { "lack a majority of their" };
         let text = with(format!("{} {lack} replicas", counted(hit.stopped, "partition")));
         let certainty = if down.is_empty() { Certainty::Likely } else { Certainty::Proven };
         Cause::new(Code::NoMajority, text).but(certainty)
@@ -89,10 +90,11 @@ fn cause(facts: &Facts, down: &[u32], hit: &Hit) -> Option<Cause> {
         let what = counted(hit.too_few, "partition");
         Cause::new(
             Code::TooFewInSync,
-            with(format!("{what} {verb} fewer replicas in sync than min_insync_replicas")),
+            with(format!("{what} {verb} fewer in-sync replicas than min_insync_replicas")),
         )
     } else if let Some(why) = &undecided {
-        let effects = vec!["records go on where a leader is there".to_owned()];
+        let effects =
+            vec!["only partitions that already have a leader keep serving reads and writes".to_owned()];
         return Some(
             Cause::new(Code::NoQuorum, why).since(since).effects(effects).next("altair-cli broker list"),
         );
@@ -110,14 +112,14 @@ fn cause(facts: &Facts, down: &[u32], hit: &Hit) -> Option<Cause> {
 }
 
 fn take_no_writes(partitions: u64) -> String {
-    let verb = if partitions == 1 { "takes" } else { "take" };
-    format!("{} {verb} no writes", counted(partitions, "partition"))
+    let verb = if partitions == 1 { "rejects" } else { "reject" };
+    format!("{} {verb} writes", counted(partitions, "partition"))
 }
 
 /// An outage in four lines: cause, effect, what may still fail, what comes next.
 fn told(facts: &Facts, down: &[u32], hit: &Hit) -> Vec<String> {
     let since = down.iter().filter_map(|id| facts.brokers.get(id)?.since_ms).max();
-    let since = since.map(|ms| format!(" since {}", clock_text(ms))).unwrap_or_default();
+    let since = since.map(|ms| format!(" (since {})", clock_text(ms))).unwrap_or_default();
     let mut lines = Vec::new();
     if !down.is_empty() {
         let who = brokers_are(down).replacen('b', "B", 1);
@@ -130,37 +132,36 @@ fn told(facts: &Facts, down: &[u32], hit: &Hit) -> Vec<String> {
     let stopped = hit.stopped + hit.too_few;
     lines.push(match stopped {
         0 if facts.undecided.is_some() => {
-            "Reads and writes go on; topics and leaders cannot change.".to_owned()
+            "Reads and writes continue, but topic changes and leader updates are blocked.".to_owned()
         }
-        0 => "Nothing is lost; reads and writes go on.".to_owned(),
+        0 => "No data is lost, and reads and writes continue.".to_owned(),
         _ if !alone.is_empty() => {
-            format!(
-                "{} had the only copy there, and cannot be read until the broker is back.",
-                listed(&alone)
-            )
+            format!("{} had no other replica and cannot be read until the broker is back.", listed(&alone))
         }
-        _ => format!("{}; what was acknowledged is kept.", take_no_writes(stopped)),
+        _ => format!("{}; acknowledged records are safe.", take_no_writes(stopped)),
     });
     let alive = || facts.brokers.values().filter(|broker| broker.presence != Presence::Down);
     let most = alive().filter_map(|broker| broker.carries_alone).max();
     // Where something stands still already, nobody asks for what else may fail.
     if let Some(most) = most.filter(|_| stopped == 0 && facts.undecided.is_none()) {
         lines.push(match most {
-            0 => "One more broker may fail without stopping anything.".to_owned(),
+            0 => "The cluster can tolerate one more broker failure.".to_owned(),
             _ => format!("If one more broker fails, {}.", take_no_writes(most)),
         });
     }
     let replaceable = down.iter().filter_map(|id| facts.brokers.get(id)?.replaceable).reduce(|a, b| a && b);
-    let it = if let [_] = down { "it" } else { "them" };
+    let it = if let [_] = down { "the broker that is down" } else { "the brokers that are down" };
     match replaceable {
         _ if down.is_empty() => {}
         Some(true) => {
             let begins = down.iter().filter_map(|id| facts.brokers.get(id)?.replaced_ms).min();
             let when = begins.map_or_else(|| "soon".to_owned(), |ms| format!("at {}", clock_text(ms)));
-            lines.push(format!("Start {it} again, or the other brokers build the replicas anew {when}."));
+            lines.push(format!(
+                "Restart {it}, or the other brokers will start rebuilding the replicas {when}."
+            ));
         }
-        Some(false) => lines.push(format!("No other broker has room for the replicas: start {it} again.")),
-        None => lines.push(format!("Start {it} again.")),
+        Some(false) => lines.push(format!("No spare broker can host the affected replicas. Restart {it}.")),
+        None => lines.push(format!("Restart {it}.")),
     }
     lines
 }

@@ -23,7 +23,7 @@ pub(super) fn one(facts: &Facts, name: &str, late_ms: u64) -> Found {
     found.causes.extend(refused);
     if queue.removed > 0 {
         let text = format!(
-            "{} were removed before {name} had done them, during the last hour",
+            "in the last hour, {} expired before {name} could process them",
             counted(queue.removed, "record")
         );
         let weight = if is_late { Weight::Stops } else { Weight::Threatens };
@@ -34,7 +34,7 @@ pub(super) fn one(facts: &Facts, name: &str, late_ms: u64) -> Found {
         );
     }
     if queue.paused && queue.open > 0 {
-        let text = format!("{name} is paused: it hands out nothing");
+        let text = format!("{name} is paused: no records are delivered");
         found
             .causes
             .push(Cause::new(Code::Paused, text).next(format!("altair-cli group resume {}", word(name))));
@@ -45,19 +45,22 @@ pub(super) fn one(facts: &Facts, name: &str, late_ms: u64) -> Found {
             Some(cause) => found.causes.push(cause),
             None => found
                 .ruled_out
-                .push(format!("the endpoint ({} answered well)", counted(endpoint.delivered, "request"))),
+                .push(format!("the endpoint ({} succeeded)", counted(endpoint.delivered, "request"))),
         },
         None if is_late && queue.leased == 0 && queue.waiting < queue.open && !is_served => {
-            let text = format!("{} wait, and no worker asks for them", counted(queue.open, "record"));
+            let text = format!(
+                "the backlog is {}, and no worker is receiving from the queue",
+                counted(queue.open, "record")
+            );
             found.causes.push(
                 Cause::new(Code::NobodyReads, text).next(format!("altair-cli queue receive {}", word(name))),
             );
         }
         None if is_late => {
             let text = format!(
-                "workers have {} of {}, and more come than they do",
+                "workers cannot keep up: {} in flight out of {}",
                 queue.leased,
-                counted(queue.open, "open record")
+                counted(queue.open, "unacknowledged record")
             );
             found.causes.push(
                 Cause::new(Code::SlowHandler, text)
@@ -68,7 +71,10 @@ pub(super) fn one(facts: &Facts, name: &str, late_ms: u64) -> Found {
         None => {}
     }
     if queue.dead > 0 && found.causes.is_empty() {
-        let text = format!("{} failed at every attempt and were given up", counted(queue.dead, "record"));
+        let text = format!(
+            "{} failed on every attempt and went to the dead-letter queue",
+            counted(queue.dead, "record")
+        );
         found.causes.push(
             Cause::new(Code::PoisonRecord, text)
                 .but(Certainty::Likely)
@@ -84,7 +90,7 @@ fn of_partitions(facts: &Facts, queue: &Queue, late_ms: u64, is_late: bool) -> F
     let partitions: BTreeSet<&str> = partitions.map(|(name, _)| name.as_str()).collect();
     let blockers = transactions::blockers(facts, partitions.iter().copied());
     let mut lines = vec![state(queue, !blockers.is_empty())];
-    lines.extend(blockers.first().map(|blocker| format!("Not counted yet: {}.", blocker.text())));
+    lines.extend(blockers.first().map(|blocker| format!("Not included in the backlog: {}.", blocker.text())));
     // With an old backlog, the workers have not reached the transaction yet.
     let weight = if is_late { Weight::Threatens } else { Weight::Stops };
     let mut causes = transactions::causes(facts, partitions.iter().copied(), late_ms, weight);
@@ -96,16 +102,19 @@ fn of_partitions(facts: &Facts, queue: &Queue, late_ms: u64, is_late: bool) -> F
 
 fn state(queue: &Queue, is_blocked: bool) -> String {
     match (&queue.error, queue.open) {
-        (Some(_), 0) => return "Its backlog is unknown.".to_owned(),
-        (Some(_), open) => return format!("Its backlog is unknown: at least {}.", counted(open, "record")),
-        (None, 0) if is_blocked => return "All its readable records are done.".to_owned(),
-        (None, 0) => return "All its records are done.".to_owned(),
+        (Some(_), 0) => return "The backlog is unknown.".to_owned(),
+        (Some(_), open) => {
+            return format!("The exact backlog is unknown, but it is at least {}.", counted(open, "record"));
+        }
+        (None, 0) if is_blocked => return "All readable records have been processed.".to_owned(),
+        (None, 0) => return "All records have been processed.".to_owned(),
         (None, _) => {}
     }
     let oldest = duration_text(queue.oldest_ms / 1_000 * 1_000);
     let (leased, waiting) = (queue.leased, queue.waiting);
     format!(
-        "{} open, the oldest for {oldest}; workers have {leased}, {waiting} wait for their next attempt.",
+        "The backlog is {}, and the oldest is {oldest} old; {leased} in flight, {waiting} awaiting \
+             retry.",
         counted(queue.open, "record")
     )
 }
@@ -118,7 +127,7 @@ fn dead(name: &str, queue: &Queue, endpoint: &Endpoint) -> Option<Cause> {
     }
     let since = endpoint.since_ms.map(|ms| format!(" since {}", clock_text(ms))).unwrap_or_default();
     let why = endpoint.error.as_ref().map(|error| format!(": {error}")).unwrap_or_default();
-    let text = format!("{} does not take records{since}{why}", endpoint.address);
+    let text = format!("deliveries to {} have been failing{since}{why}", endpoint.address);
     let next = if endpoint.is_topic {
         format!("altair-cli sub describe {}", word(name))
     } else {

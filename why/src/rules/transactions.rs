@@ -39,8 +39,10 @@ impl Blocker<'_> {
             id => format!("altair-cli transaction describe {}", word(id)),
         };
         let timeout = timeout_ms.map(|ms| format!("; its timeout is {}", duration_text(ms)));
-        let effect =
-            format!("readers of committed records wait until it ends{}", timeout.unwrap_or_default());
+        let effect = format!(
+            "read_committed consumers are blocked until the transaction ends{}",
+            timeout.unwrap_or_default()
+        );
         let cause = Cause::new(Code::OpenTransaction, self.text());
         cause.weighs(weight).since(Some(*since_ms)).effects(vec![effect]).next(next)
     }

@@ -52,7 +52,7 @@ fn small_batches(topic: &str, partitions: &[(&str, &Partition)]) -> Option<Cause
     if batches < MANY_BATCHES || records >= batches.saturating_mul(2) {
         return None;
     }
-    let text = format!("producers send {} to {topic} one by one, {}", "records", rate_text(records));
+    let text = format!("producers send {} to {topic} without batching, at {}", "records", rate_text(records));
     Some(
         Cause::new(Code::SmallBatches, text)
             .but(Certainty::Possible)
@@ -69,9 +69,12 @@ fn cold_reads(topic: &str, partitions: &[(&str, &Partition)]) -> Option<Cause> {
     let furthest = readers.min_by_key(|reader| reader.read).map(|reader| reader.client.as_str());
     let who = furthest
         .filter(|client| !client.is_empty())
-        .map(|client| format!("; {client} reads the oldest"))
+        .map(|client| format!("; {client} is reading the oldest records"))
         .unwrap_or_default();
-    let text = format!("{} reads of {topic} a minute wait for the disk{who}", count_text(cold));
+    let text = format!(
+        "{} reads per minute from {topic} miss the cache and wait for the disk{who}",
+        count_text(cold)
+    );
     Some(Cause::new(Code::ColdReads, text).but(Certainty::Likely).next("altair-cli group lag"))
 }
 
@@ -80,8 +83,8 @@ fn hot_key(name: &str, partition: &Partition) -> Option<Cause> {
     if partition.written.unwrap_or(0) < MANY_RECORDS {
         return None;
     }
-    let which = if key.key.is_empty() { "one key".to_owned() } else { format!("the key {:?}", key.key) };
-    let text = format!("{} % of the records of {name} have {which}", key.share);
+    let which = if key.key.is_empty() { "the same key".to_owned() } else { format!("the key {:?}", key.key) };
+    let text = format!("{}% of the records in {name} have {which}", key.share);
     Some(Cause::new(Code::HotKey, text).next(format!("altair-cli topic describe {}", word(topic_of(name)))))
 }
 
@@ -89,5 +92,5 @@ fn quick_writes(facts: &Facts, partitions: &BTreeSet<&str>) -> Option<String> {
     let writes = partitions.iter().filter_map(|name| facts.partitions.get(*name)?.writes.as_ref());
     let slowest = writes.filter(|writes| writes.entries > 0).max_by_key(|writes| writes.done_us)?;
     let disk = percent(slowest.disk_us, slowest.done_us.max(1));
-    Some(format!("writes (they take {}, {disk} % of it the leader's disk)", time(slowest.done_us)))
+    Some(format!("slow writes (latency is {}, of which {disk}% is the leader's disk)", time(slowest.done_us)))
 }

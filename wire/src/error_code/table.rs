@@ -116,394 +116,487 @@ macro_rules! errors {
 
 errors! {
     InvalidRequest: "ALT-1001", "invalid_request", INVALID_ARGUMENT, http 400, kafka 42, retriable false, definite true,
-        "the request is not valid",
-        "A field is missing, out of its range or contradicts another.",
-        "correct the field that the message names";
+        "invalid request",
+        "A request field is missing, is out of range, or conflicts with another field.",
+        "add the missing field, set the value within its allowed range, or remove one of the \
+             conflicting fields, then resend the request";
     RequestTooLarge: "ALT-1002", "request_too_large", RESOURCE_EXHAUSTED, http 413, kafka 10, retriable false, definite true,
-        "the request or response exceeds the message limit",
-        "A request or an answer has at most limits.message_bytes: 16 MiB unless it was changed.",
-        "send less at a time, or ask for less";
+        "request or response too large",
+        "The request or response is larger than limits.message_bytes (16 MiB by default).",
+        "split the request into smaller ones, or request fewer records or bytes at a time";
     UnsupportedVersion: "ALT-1003", "unsupported_version", UNIMPLEMENTED, http 501, kafka 35, retriable false, definite true,
-        "this broker does not know the call or its version",
-        "Client and broker are of different versions, and one asks for what the other does not have.",
-        "upgrade the older one", run "altair-cli broker list -o wide";
+        "unsupported API or API version",
+        "The client and the broker run different versions, and one uses an API that the other does not \
+             support.",
+        "upgrade the client or the broker, whichever is older", run "altair-cli broker list -o wide";
     Timeout: "ALT-1004", "timeout", DEADLINE_EXCEEDED, http 504, kafka 7, retriable true, definite true,
-        "the time ran out before anything was changed",
-        "The request waited too long, for example for a leader or for a place in a queue.",
-        "try again, with more time if the cluster is healthy", run "altair-cli cluster status";
+        "request timed out without taking effect",
+        "The request timed out while waiting, for example for a leader or in a request queue. Nothing \
+             was changed.",
+        "retry the request; if timeouts persist, restart any brokers that are down, or increase the \
+             timeout if the cluster is healthy", run "altair-cli cluster status";
     NotSupported: "ALT-1005", "not_supported", UNIMPLEMENTED, http 501, kafka 42, retriable false, definite true,
-        "this version cannot do it, or not yet",
-        "Some brokers run an older version, the upgrade is not finalized, or this version does not have the option.",
-        "finish the upgrade, or omit the option", run "altair-cli cluster upgrade status";
+        "feature not supported by this cluster",
+        "Some brokers run an older version, a rolling upgrade has not been finalized, or this version \
+             does not support the option.",
+        "upgrade all brokers and finalize the upgrade, or omit the option", run "altair-cli cluster upgrade status";
 
     LoginRequired: "ALT-1101", "login_required", UNAUTHENTICATED, http 401, kafka 58, retriable false, definite true,
-        "this needs a login",
-        "The cluster asks for logins, and the request has none.",
-        "log in with a password or a token", run "altair-cli user whoami";
+        "authentication required",
+        "The cluster requires authentication, and the request has no credentials.",
+        "log in with a username and password, or with a token", run "altair-cli user whoami";
     LoginFailed: "ALT-1102", "login_failed", UNAUTHENTICATED, http 401, kafka 58, retriable false, definite true,
-        "the login is not valid",
-        "The name or password is wrong, or the token or key was changed, has ended, or belongs to a user who is gone.",
-        "check the name and the password, or the token";
+        "authentication failed",
+        "The username or password is wrong, or the token has been altered, has expired, or belongs to \
+             a deleted user.",
+        "correct the username and password, or use a new token";
     LoginExpired: "ALT-1103", "login_expired", UNAUTHENTICATED, http 401, kafka 58, retriable true, definite true,
-        "the login has ended",
-        "A login holds for 12 hours, or until the user gets another password or is deleted.",
-        "log in again, as the SDK does";
+        "session expired",
+        "A session ends after 12 hours, or when the user's password is changed or the user is deleted.",
+        "log in again (the SDK does this automatically)";
     Denied: "ALT-1104", "denied", PERMISSION_DENIED, http 403, kafka 29, retriable false, definite true,
-        "the user may not do this",
-        "No rule allows it, or one denies it, whether or not the topic or group exists.",
-        "ask an administrator for the right";
+        "permission denied",
+        "No ACL allows the operation, or an ACL denies it. This error is returned whether or not the \
+             topic or group exists.",
+        "ask an administrator to add an ACL that grants the permission, or to remove the ACL that \
+             denies it";
     UserExists: "ALT-1105", "user_exists", ALREADY_EXISTS, http 409, kafka 42, retriable false, definite true,
-        "there is such a user already",
-        "No two users have the same name.",
-        "choose another name, or change that user";
+        "user already exists",
+        "A user with this name already exists, and usernames must be unique.",
+        "choose a different name, or update the existing user";
     UnknownUser: "ALT-1106", "unknown_user", NOT_FOUND, http 404, kafka 42, retriable false, definite true,
-        "there is no such user, rule or key",
-        "The user, rule or key was never created, or was deleted.",
-        "check the name", run "altair-cli user list";
+        "user, ACL or API token not found",
+        "The user, ACL or API token was never created or has been deleted.",
+        "correct the name or ID, or create the user, ACL or API token first", run "altair-cli user list";
     QuotaExceeded: "ALT-1107", "quota_exceeded", RESOURCE_EXHAUSTED, http 429, kafka 89, retriable true, definite true,
-        "a quota is used up",
-        "The user, client id or topic has reached its limit of bytes, requests or connections.",
-        "wait as long as the answer says, as the SDK does, or ask an administrator for more", run "altair-cli quota list";
+        "quota exceeded",
+        "The user, client ID or topic has reached its quota for bytes, requests or connections.",
+        "retry after the delay given in the response (the SDK does this automatically), or ask an \
+             administrator to raise the quota", run "altair-cli quota list";
     UnknownTopic: "ALT-2001", "unknown_topic", NOT_FOUND, http 404, kafka 3, retriable false, definite true,
-        "there is no such topic",
-        "The topic was never created, was deleted, or is misspelt. A broker that is catching up may not know a new one yet.",
-        "check the name, or create the topic", run "altair-cli topic list";
+        "topic not found",
+        "The topic was never created or has been deleted, or its name is misspelled. A broker with \
+             stale metadata may not know about a new topic yet.",
+        "correct the topic name, or create the topic", run "altair-cli topic list";
     UnknownPartition: "ALT-2002", "unknown_partition", NOT_FOUND, http 404, kafka 3, retriable false, definite true,
-        "the topic has no such partition",
-        "A topic with ten partitions has the numbers 0 to 9.",
-        "choose one of its partitions", run "altair-cli partition list <topic>";
+        "partition not found",
+        "The topic has no partition with this number. Partitions are numbered from 0, so a topic with \
+             10 partitions has partitions 0 to 9.",
+        "use a partition number lower than the topic's partition count", run "altair-cli partition list <topic>";
     UnknownBroker: "ALT-2003", "unknown_broker", NOT_FOUND, http 404, kafka 102, retriable false, definite true,
-        "there is no such broker",
-        "No broker with this id ever joined the cluster.",
-        "choose one of the cluster's brokers", run "altair-cli broker list";
+        "broker not found",
+        "No broker with this ID has ever joined the cluster.",
+        "use the ID of a broker in the cluster", run "altair-cli broker list";
     UnknownJob: "ALT-2004", "unknown_job", NOT_FOUND, http 404, kafka 42, retriable false, definite true,
-        "there is no job with this number",
-        "Of the jobs that ended, the last hundred are kept.",
-        "look at the jobs that there are", run "altair-cli job list --all";
+        "job not found",
+        "No job has this ID. Only the 100 most recently finished jobs are retained.",
+        "list the jobs and use one of the listed IDs", run "altair-cli job list --all";
     TopicExists: "ALT-2101", "topic_exists", ALREADY_EXISTS, http 409, kafka 36, retriable false, definite true,
-        "a topic with this name exists already",
-        "No two topics have the same name.",
-        "choose another name, or change that topic", run "altair-cli topic describe <topic>";
+        "topic already exists",
+        "A topic with this name already exists, and topic names must be unique.",
+        "choose a different name, or update the existing topic", run "altair-cli topic describe <topic>";
     InvalidTopicName: "ALT-2102", "invalid_topic_name", INVALID_ARGUMENT, http 400, kafka 17, retriable false, definite true,
-        "the topic name is not allowed",
-        "A name has 1 to 249 characters of a–z, A–Z, 0–9, '.', '_' and '-', and is neither '.' nor '..'. Some names that begin with '__' are the brokers' or Kafka's own, such as __consumer_offsets.",
-        "choose a name such as orders.eu-1";
+        "invalid topic name",
+        "A topic name must have 1 to 249 characters from a–z, A–Z, 0–9, '.', '_' and '-', and cannot \
+             be '.' or '..'. Some names that start with '__', such as __consumer_offsets, are reserved for \
+             internal topics.",
+        "choose a valid name, such as orders.eu-1";
     InvalidPartitionCount: "ALT-2103", "invalid_partition_count", INVALID_ARGUMENT, http 400, kafka 37, retriable false, definite true,
-        "the number of partitions is not allowed",
-        "The partition count of a topic cannot decrease, and no broker can host more replicas than its limit (limits.replicas).",
-        "choose a number from 1 to 10,000 that is not below what the topic has; at the replica limit, delete unused topics or add brokers";
+        "invalid partition count",
+        "The partition count is out of range or lower than the topic's current count, or it would \
+             exceed a broker's replica limit (limits.replicas).",
+        "choose a count from 1 to 10,000 that is not lower than the current count; at the replica \
+             limit, delete unused topics or add brokers";
     InvalidReplicationFactor: "ALT-2104", "invalid_replication_factor", INVALID_ARGUMENT, http 400, kafka 38, retriable false, definite true,
-        "the replication factor is not allowed",
-        "A partition has 1 to 7 replicas. Odd numbers are sensible: 3 survive the loss of one broker and 5 of two, but 4 no more than 3.",
-        "take 3, the usual number";
+        "invalid replication factor",
+        "The replication factor must be between 1 and 7. Odd values are recommended: 3 replicas \
+             tolerate one broker failure and 5 tolerate two, but 4 still tolerate only one.",
+        "choose a replication factor from 1 to 7, typically 3";
     InvalidConfig: "ALT-2105", "invalid_config", INVALID_ARGUMENT, http 400, kafka 40, retriable false, definite true,
-        "a setting is unknown or has an impossible value",
-        "The key is unknown, or its value is of the wrong kind or outside its range; the message names it.",
-        "look it up in docs/topics.md for topics, in docs/config.md for brokers";
+        "invalid configuration",
+        "The setting named in the message is unknown, or its value has the wrong type or is out of \
+             range.",
+        "use a setting and value listed in docs/topics.md for topics, or in docs/config.md for brokers";
     Conflict: "ALT-2106", "conflict", ABORTED, http 409, kafka 42, retriable true, definite true,
-        "another change came first",
-        "What the request was based on has changed, or another change of it is under way.",
-        "look at the present state, and repeat what still makes sense";
+        "conflict with a concurrent change",
+        "The resource has changed since the request was prepared, or another change to it is in \
+             progress.",
+        "wait for any change in progress to finish, reload the current state, and retry if the change \
+             is still needed";
     NotEnoughBrokers: "ALT-2107", "not_enough_brokers", FAILED_PRECONDITION, http 409, kafka 38, retriable true, definite true,
-        "too few brokers for the replication factor",
-        "Each new replica of a partition needs a living broker of its own.",
-        "start more brokers, or choose a smaller replication factor", run "altair-cli broker list";
+        "not enough brokers for the replication factor",
+        "Each replica of a partition must be placed on a different live broker, and too few brokers \
+             are available.",
+        "start more brokers, or choose a lower replication factor", run "altair-cli broker list";
     TopicProtected: "ALT-2108", "topic_protected", FAILED_PRECONDITION, http 409, kafka 44, retriable false, definite true,
-        "the topic is protected",
-        "The topic can neither be deleted nor told to keep fewer records than now.",
-        "ask whoever needs its records, then lift the protection", run "altair-cli topic update <topic> --unprotect";
+        "topic is protected",
+        "A protected topic cannot be deleted or changed to retain fewer records.",
+        "confirm that the records are no longer needed, then remove the protection and retry", run "altair-cli topic update <topic> --unprotect";
 
     CorruptBatch: "ALT-3001", "corrupt_batch", DATA_LOSS, http 422, kafka 2, retriable false, definite true,
-        "the record batch is damaged",
-        "The batch was damaged on the way or encoded wrongly: its checksum, counts or lengths contradict its bytes.",
-        "send the records again; if that fails too, the message says where the client library is wrong";
+        "corrupt record batch",
+        "The batch was corrupted in transit or encoded incorrectly: its checksum, record count or \
+             lengths do not match its contents.",
+        "resend the records; if the error persists, upgrade or fix the client library that encodes them";
     InvalidRecord: "ALT-3002", "invalid_record", INVALID_ARGUMENT, http 400, kafka 87, retriable false, definite true,
-        "a record cannot be stored as it is",
-        "The record has a form that this topic or version does not take, such as transactional attributes, or neither a key nor a partition where one is needed.",
-        "correct what the message names";
+        "invalid record",
+        "The topic or broker version does not accept the record, for example because it has \
+             unsupported transactional attributes, or has neither a key nor a partition where one is \
+             required.",
+        "set a key or partition if one is required, or remove the unsupported attribute, then resend \
+             the record";
     RecordTooLarge: "ALT-3003", "record_too_large", INVALID_ARGUMENT, http 413, kafka 10, retriable false, definite true,
-        "the record or batch exceeds the topic's limit",
-        "A batch has at most max_batch_bytes of its topic: 1 MiB by default, never more than 8 MiB. The compressed size counts, but a batch of more than 1 MiB that would shrink to less than a hundredth is sent uncompressed.",
+        "record or batch too large",
+        "The batch is larger than the topic's max_batch_bytes (1 MiB by default, at most 8 MiB). The \
+             limit applies to the compressed size, but a batch larger than 1 MiB is sent uncompressed if \
+             its compression ratio would exceed 100:1.",
         "send smaller batches or records, or raise the topic's max_batch_bytes", run "altair-cli topic describe <topic>";
     UnsupportedCompression: "ALT-3004", "unsupported_compression", INVALID_ARGUMENT, http 415, kafka 76, retriable false, definite true,
-        "the compression is unknown",
-        "The batch is compressed in a way that brokers do not know.",
-        "take gzip, snappy, lz4 or zstd, or none";
+        "unsupported compression type",
+        "The batch uses a compression codec that the broker does not support.",
+        "set the producer's compression to gzip, snappy, lz4, zstd or none";
     NotEnoughReplicas: "ALT-3005", "not_enough_replicas", UNAVAILABLE, http 503, kafka 19, retriable true, definite true,
-        "fewer replicas are in sync than the topic demands",
-        "Too many replicas of the partition are down, too far behind or out of disk space for the topic's min_insync_replicas.",
-        "start the missing brokers and make room on full disks; writes then go on by themselves", run "altair-cli cluster status";
+        "not enough in-sync replicas",
+        "Too many replicas of the partition are down, lagging or out of disk space. Either fewer \
+             replicas are in sync than the topic's min_insync_replicas requires, or the partition has lost \
+             its majority. Without a majority, the partition rejects all writes, and lowering \
+             min_insync_replicas cannot help.",
+        "restart the brokers that are down and free space on full disks, after which writes resume \
+             automatically; lowering min_insync_replicas helps only if the partition still has a majority", run "altair-cli cluster status";
     OutcomeUnknown: "ALT-3006", "outcome_unknown", DEADLINE_EXCEEDED, http 504, kafka 7, retriable true, definite false,
-        "it is not known whether the request took effect",
-        "The deadline passed or the leader was lost before the outcome was known. The request may still take effect.",
-        "look whether it took effect before you repeat it; only an idempotent producer may simply retry";
+        "request outcome unknown",
+        "The request timed out, or the leader failed, before the outcome was known. The request may \
+             have taken effect or may still do so.",
+        "check whether the request took effect, and retry only if it did not; an idempotent producer \
+             can retry safely without checking";
     OutOfOrderSequence: "ALT-3007", "out_of_order_sequence", ABORTED, http 409, kafka 45, retriable false, definite true,
-        "an earlier batch of this producer is missing",
-        "A producer's batches are numbered in each partition, and one before this one failed or was lost.",
-        "take a new producer id; the SDK recovers by itself";
+        "out-of-order sequence number",
+        "An idempotent producer's batches must arrive in sequence in each partition, and an earlier \
+             batch failed or was lost.",
+        "request a new producer ID and resend the records (the SDK recovers automatically)";
     ProducerFenced: "ALT-3008", "producer_fenced", ABORTED, http 409, kafka 47, retriable false, definite true,
-        "a newer instance of this producer took over",
-        "A newer instance of the producer took over, or its transaction was aborted: by somebody, or because it took longer than its time-out.",
-        "stop this instance; if it is the one that should run, start it anew";
+        "producer fenced",
+        "A newer instance of the producer has taken over, or its transaction was aborted, either \
+             explicitly or because it exceeded the transaction timeout.",
+        "close this producer; if it is the instance that should be running, restart it";
     UnknownProducer: "ALT-3009", "unknown_producer", FAILED_PRECONDITION, http 409, kafka 59, retriable false, definite true,
-        "the producer's state has expired",
-        "The producer was silent for so long that the partition forgot its numbers, and could not recognise a duplicate.",
-        "take a new producer id, as the SDK does";
+        "producer state expired",
+        "The producer was idle for so long that the partition discarded its sequence numbers and can \
+             no longer detect duplicates.",
+        "request a new producer ID (the SDK does this automatically)";
     DuplicateSequence: "ALT-3010", "duplicate_sequence", ALREADY_EXISTS, http 409, kafka 46, retriable false, definite true,
-        "the batch was stored before, too long ago to say where",
-        "The batch is stored, but older than the last sixteen of its producer in the partition, so that its offset is not known any more.",
-        "treat the records as written";
+        "duplicate batch with unknown offset",
+        "The batch has already been written, but its offset is no longer known because the partition \
+             tracks only the last 16 batches of each producer.",
+        "treat the records as written and do not resend them";
     KeyReused: "ALT-3011", "idempotency_key_reused", FAILED_PRECONDITION, http 422, kafka 42, retriable false, definite true,
-        "the idempotency key was used for other records",
-        "Other records were written under this key, and these were not.",
-        "take a new key for each new request, and the same one only to repeat it";
+        "idempotency key reused with different records",
+        "Different records were already written with this idempotency key. The records in this request \
+             were not written.",
+        "use a new idempotency key for each new request, and reuse a key only to retry the same request";
     TransactionNotOpen: "ALT-3012", "transaction_not_open", ABORTED, http 409, kafka 48, retriable false, definite true,
-        "no transaction is open",
-        "It has ended, or it was aborted because it took longer than its time-out.",
-        "begin a new one, and read on from the last committed offsets";
+        "no open transaction",
+        "The transaction has already ended, or it was aborted because it exceeded the transaction \
+             timeout.",
+        "begin a new transaction and resume consuming from the last committed offsets";
     OffsetUndecided: "ALT-3013", "offset_undecided", UNAVAILABLE, http 503, kafka 88, retriable true, definite true,
-        "an open transaction may change the committed offset",
-        "A producer commits it together with its records, and has not ended that transaction yet.",
-        "try again in a moment; the transaction ends, or takes too long and is aborted";
+        "offset commit pending in an open transaction",
+        "A producer has committed this offset as part of a transaction that is still open, so the \
+             committed offset may change.",
+        "retry after the transaction has committed, aborted or timed out";
 
     OffsetOutOfRange: "ALT-4001", "offset_out_of_range", OUT_OF_RANGE, http 416, kafka 1, retriable false, definite true,
-        "the offset is outside the partition's log",
-        "Retention or a purge removed the records there, or the offset lies beyond the end of the log.",
-        "go on from the first or the last record that there is", run "altair-cli partition list <topic>";
+        "offset out of range",
+        "The records at this offset were deleted by retention or a purge, or the offset is beyond the \
+             end of the log.",
+        "seek to the earliest or latest offset of the partition", run "altair-cli partition list <topic>";
     NotReady: "ALT-4002", "not_ready", UNAVAILABLE, http 503, kafka 78, retriable true, definite true,
-        "the replica is still catching up",
-        "After a start or a change of leader, the replica does not know yet how far its log is committed.",
-        "try again in a moment";
+        "replica not ready",
+        "After a restart or leader change, the replica is still catching up and does not yet know its \
+             high watermark.",
+        "retry after a short delay";
 
     NotLeader: "ALT-5001", "not_leader", UNAVAILABLE, http 421, kafka 6, retriable true, definite true,
-        "another broker leads this partition",
-        "Leaders move when brokers stop, fail or return. The error names the present one if it is known.",
-        "send it to the leader, as the SDK does";
+        "broker is not the partition leader",
+        "Leadership moves when brokers stop, fail or restart. The error includes the current leader if \
+             it is known.",
+        "send the request to the current leader (the SDK does this automatically)";
     NoLeader: "ALT-5002", "no_leader", UNAVAILABLE, http 503, kafka 5, retriable true, definite true,
-        "the partition has no leader now",
-        "An election is under way, or no majority of the partition's replicas is alive.",
-        "try again in a moment; if it lasts, start the missing brokers; if they are gone for good, recover the partition without them", run "altair-cli topic describe <topic>";
+        "partition has no leader",
+        "A leader election is in progress, or a majority of the partition's replicas is unavailable.",
+        "retry after a short delay; if the error persists, restart the brokers that are down; if they \
+             are permanently lost, recover the partition from the remaining replicas", run "altair-cli topic describe <topic>";
     FencedLeaderEpoch: "ALT-5003", "fenced_leader_epoch", FAILED_PRECONDITION, http 409, kafka 74, retriable true, definite true,
-        "the client's leader epoch is out of date",
-        "The leader has changed since the client last looked.",
-        "refresh the metadata and try again, as the SDK does";
+        "stale leader epoch",
+        "The partition leader has changed since the client last refreshed its metadata.",
+        "refresh the metadata and retry (the SDK does this automatically)";
     UnknownLeaderEpoch: "ALT-5004", "unknown_leader_epoch", UNAVAILABLE, http 503, kafka 75, retriable true, definite true,
-        "the client's leader epoch is newer than the broker's",
-        "The client has heard of a leader that this broker does not know yet.",
-        "try again in a moment";
+        "unknown leader epoch",
+        "The client's leader epoch is newer than the broker's, because the broker has not yet learned \
+             of the latest leader change.",
+        "retry after a short delay";
     NotReplica: "ALT-5005", "not_replica", UNAVAILABLE, http 421, kafka 6, retriable true, definite true,
-        "this broker holds no replica of the partition",
-        "The replicas of the partition are on other brokers.",
-        "refresh the metadata and ask a replica, as the SDK does";
+        "broker does not host the partition",
+        "This broker has no replica of the partition. The replicas are on other brokers.",
+        "refresh the metadata and send the request to a broker that hosts a replica (the SDK does this \
+             automatically)";
     NotController: "ALT-5006", "not_controller", UNAVAILABLE, http 421, kafka 41, retriable true, definite true,
-        "another broker leads the metadata group",
-        "Changes of topics and brokers go to the leader of the metadata group, which has just moved.",
-        "try again in a moment";
+        "broker is not the controller",
+        "Topic and broker changes are handled by the controller (the leader of the metadata group), \
+             which has just moved to another broker.",
+        "retry after a short delay";
     NoQuorum: "ALT-5007", "no_quorum", UNAVAILABLE, http 503, kafka 8, retriable true, definite true,
-        "the metadata group has no quorum",
-        "At most half of the brokers that vote on metadata reach each other. Partitions may go on working, but topics and brokers cannot be changed.",
-        "start the missing brokers or mend the network; if they are gone for good, recover the cluster without them", run "altair-cli broker list";
+        "metadata quorum unavailable",
+        "A majority of the metadata voters is down or unreachable. Partitions may keep working, but \
+             topics and brokers cannot be changed.",
+        "restart the brokers that are down or restore network connectivity; if they are permanently \
+             lost, recover the cluster from the remaining brokers", run "altair-cli broker list";
     WrongCluster: "ALT-5008", "wrong_cluster", FAILED_PRECONDITION, http 409, kafka 104, retriable false, definite true,
-        "this belongs to another cluster",
-        "The data directory or the peer has another cluster id, and joining would mix the data of two clusters.",
-        "check cluster.seeds and storage.data_dir; to start afresh, a broker needs an empty directory";
+        "cluster ID mismatch",
+        "The data directory or the peer has a different cluster ID. Joining would mix the data of two \
+             clusters.",
+        "point cluster.seeds and storage.data_dir at the same cluster; to join as a new broker, use an \
+             empty data directory";
     ShuttingDown: "ALT-5009", "shutting_down", UNAVAILABLE, http 503, kafka 8, retriable true, definite true,
-        "the broker is stopping",
-        "The broker hands its leaderships over and takes no new requests.",
-        "ask another broker, as the SDK does";
+        "broker is shutting down",
+        "The broker is transferring its partition leaderships and does not accept new requests.",
+        "send the request to another broker (the SDK does this automatically)";
     Draining: "ALT-5010", "draining", FAILED_PRECONDITION, http 409, kafka 8, retriable true, definite true,
-        "the broker takes no new partitions",
-        "The broker is to be taken out of service, and gets neither new replicas nor leaderships.",
-        "choose another broker";
+        "broker is draining",
+        "The broker is being taken out of service and does not accept new replicas or leaderships.",
+        "choose a broker that is not draining";
     Unavailable: "ALT-5011", "unavailable", UNAVAILABLE, http 503, kafka 8, retriable true, definite true,
-        "the service cannot answer now",
-        "What the request needs is starting, stopping or out of reach; the message names it.",
-        "try again in a moment", run "altair-cli cluster status";
+        "service unavailable",
+        "A component that the request needs, named in the message, is starting, stopping or unreachable.",
+        "retry after a short delay; if the error persists, restart any brokers that are down", run "altair-cli cluster status";
     Overloaded: "ALT-5012", "overloaded", RESOURCE_EXHAUSTED, http 429, kafka 89, retriable true, definite true,
-        "the broker has more work than it may take",
-        "A queue, the memory or the write-ahead log has reached its bound.",
-        "wait as long as the answer says; if it lasts, add brokers or partitions, or send less";
+        "broker overloaded",
+        "The broker is applying backpressure because an internal queue, its memory or its write-ahead \
+             log has reached its limit.",
+        "retry after the delay given in the response; if the error persists, add brokers or \
+             partitions, or reduce the request rate";
 
     StorageFull: "ALT-6001", "storage_full", RESOURCE_EXHAUSTED, http 507, kafka 56, retriable true, definite true,
-        "the broker lacks disk space or file descriptors",
-        "Less space is free than the broker keeps in reserve: it refuses writes until there is more, and reads go on. Or a partition needs one more file than the broker may have open; other partitions go on.",
-        "free space, shorten the retention of topics or enlarge the disk; if the reason speaks of open files, raise their limit (`ulimit -n`, `LimitNOFILE=` of systemd) and restart the broker", run "altair-cli partition list";
+        "broker is out of disk space or file descriptors",
+        "Free disk space is below the broker's reserve, so it rejects writes until space is freed, but \
+             still serves reads. Alternatively, a partition cannot open a file because the broker has \
+             reached its open-file limit, while other partitions keep working.",
+        "free disk space, reduce topic retention or enlarge the disk; if the error mentions open \
+             files, raise the limit (`ulimit -n`, or `LimitNOFILE=` in systemd) and restart the broker", run "altair-cli partition list";
     StorageFault: "ALT-6002", "storage_fault", INTERNAL, http 500, kafka 56, retriable true, definite false,
-        "the broker's disk failed",
-        "A write, read or fsync failed. After a failed fsync nobody knows what is on the disk, so the broker stops.",
-        "look at the broker's last log line and at its disk; the other replicas go on";
+        "broker disk failure",
+        "A disk write, read or fsync failed. After a failed fsync the contents of the disk are \
+             unknown, so the broker stops. Replicas on other brokers are not affected.",
+        "find the I/O error at the end of the broker's log, repair or replace the disk, and restart \
+             the broker";
     DirectoryLocked: "ALT-6003", "directory_locked", FAILED_PRECONDITION, http 409, kafka 56, retriable false, definite true,
-        "the data directory is in use",
-        "Another process uses this data directory, and two would destroy it.",
-        "stop that process, or give another directory";
+        "data directory is locked",
+        "Another process is using this data directory. Sharing it would corrupt the data.",
+        "stop the other process, or use a different data directory";
     InvalidDataDirectory: "ALT-6004", "invalid_data_directory", FAILED_PRECONDITION, http 409, kafka 56, retriable false, definite true,
-        "this is not a usable data directory",
-        "The directory does not exist, was not written by Altair, or was written by a version that this one cannot read.",
-        "check the path";
+        "invalid data directory",
+        "The directory does not exist, is not an Altair data directory, or was written by an \
+             incompatible version.",
+        "correct the path, or use the Altair version that wrote the directory";
 
     ConnectionFailed: "ALT-7001", "connection_failed", UNAVAILABLE, http 503, kafka 13, retriable true, definite true,
-        "no connection to the cluster",
-        "No broker runs at the given addresses, or a firewall is between.",
-        "check the addresses, and that a broker runs there";
+        "cannot connect to the cluster",
+        "No broker is listening at the given addresses, or a firewall blocks the connection.",
+        "correct the broker addresses, start the broker, or allow its port through the firewall";
     ConnectionLost: "ALT-7002", "connection_lost", UNAVAILABLE, http 503, kafka 13, retriable true, definite false,
-        "the connection broke during a request",
-        "The request was sent, and no answer came.",
-        "look whether it took effect before you repeat it; only an idempotent producer may simply retry";
+        "connection lost during a request",
+        "The request was sent, but the connection failed before a response arrived.",
+        "check whether the request took effect, and retry only if it did not; an idempotent producer \
+             can retry safely without checking";
     DeliveryExpired: "ALT-7003", "delivery_expired", DEADLINE_EXCEEDED, http 504, kafka 7, retriable false, definite true,
-        "the record was not delivered within its deadline",
-        "Until the delivery deadline every attempt failed without effect, or the record never left the producer's buffer.",
-        "send it again when the cluster is healthy; the reason has the last error", run "altair-cli cluster status";
+        "record delivery timed out",
+        "The record was not written before the delivery timeout: every attempt failed without effect, \
+             or the record never left the producer's buffer.",
+        "fix the last error, which is given as the reason, and resend the record; if the cluster is \
+             only slow, raise the producer's delivery_timeout_ms", run "altair-cli cluster status";
     BufferFull: "ALT-7004", "buffer_full", RESOURCE_EXHAUSTED, http 429, kafka 89, retriable true, definite true,
-        "the producer's buffer is full",
-        "Records come in faster than the cluster takes them.",
-        "send more slowly, wait for deliveries, or raise the producer's buffer";
+        "producer buffer is full",
+        "The application is producing records faster than the cluster accepts them.",
+        "produce more slowly, wait for pending deliveries, or raise the producer's buffer_bytes";
     ClientClosed: "ALT-7005", "client_closed", FAILED_PRECONDITION, http 409, kafka 42, retriable false, definite true,
-        "the client is closed",
-        "The producer, consumer or client was closed before the call.",
-        "create a new client";
+        "client is closed",
+        "The producer, consumer or client was used after it had been closed.",
+        "create a new producer, consumer or client";
     LocalIo: "ALT-7006", "local_io", FAILED_PRECONDITION, http 500, kafka -1, retriable false, definite true,
-        "a local file or stream cannot be read or written",
-        "This concerns a file or stream of the machine where the command runs, not the cluster.",
-        "check the path and its permissions";
+        "local I/O error",
+        "A file or stream on the machine that runs the command could not be read or written. The error \
+             does not come from the cluster.",
+        "correct the path, or grant the current user permission to access it";
     InvalidHistory: "ALT-7007", "invalid_history", INVALID_ARGUMENT, http 400, kafka 42, retriable false, definite true,
-        "a recorded history cannot be judged",
-        "The file is missing, has holes, was changed or cut off, or comes from another version.",
-        "give the files of one run as they were recorded";
+        "invalid verification history",
+        "A history file is missing, incomplete, modified or truncated, or it was recorded by a \
+             different version.",
+        "provide the complete, unmodified history files of a single run";
     UnknownBackup: "ALT-7008", "unknown_backup", NOT_FOUND, http 404, kafka 42, retriable false, definite true,
-        "there is no such backup",
-        "No finished backup has this name at this place, or it lacks the topic or moment that was asked for.",
-        "look at what is there; to finish a backup that was broken off, make it again under the same name", run "altair-cli backup list --from <place>";
+        "backup not found",
+        "The backup location has no completed backup with this name, or the backup does not contain \
+             the requested topic or point in time.",
+        "list the backups and choose an existing one; to complete an interrupted backup, run it again \
+             with the same name", run "altair-cli backup list --from <place>";
     DamagedBackup: "ALT-7009", "damaged_backup", DATA_LOSS, http 422, kafka 2, retriable false, definite true,
-        "files of the backup are missing or changed",
-        "A file of the backup is missing, cut off, or does not fit its checksum.",
-        "bring the file back from another copy, or restore an earlier moment that does not need it", run "altair-cli backup verify <name> --from <place>";
+        "corrupt backup",
+        "A backup file is missing or truncated, or does not match its checksum.",
+        "replace the file from another copy, or restore to an earlier point in time that does not need \
+             it", run "altair-cli backup verify <name> --from <place>";
     BackupStore: "ALT-7010", "backup_store", UNAVAILABLE, http 503, kafka -1, retriable true, definite true,
-        "the place where backups are kept does not do what it was asked",
-        "The folder or bucket cannot be reached, or refuses the request; the message has its own words.",
-        "check the address, the credentials and the free space there, then repeat the command, which goes on where it was";
+        "backup storage request failed",
+        "The backup directory or bucket is unreachable or rejected the request. The message includes \
+             the underlying error.",
+        "correct the address or credentials, or free space at the backup location, then rerun the \
+             command, which resumes where it stopped";
 
     InvalidGroupId: "ALT-8001", "invalid_group_id", INVALID_ARGUMENT, http 400, kafka 24, retriable false, definite true,
-        "the group id is not allowed",
-        "An id has 1 to 249 bytes of printable text, without spaces at its ends.",
-        "choose an id such as billing or eu.fraud-check";
+        "invalid group ID",
+        "A group ID must be 1 to 249 bytes of printable text without leading or trailing spaces.",
+        "choose a valid ID, such as billing or eu.fraud-check";
     UnknownGroup: "ALT-8002", "unknown_group", NOT_FOUND, http 404, kafka 69, retriable false, definite true,
-        "there is no such consumer group",
-        "The group was never created, was deleted, or was a stream without members for so long that its offsets expired.",
-        "check the id; a stream begins with its first member or commit, a queue or subscription when it is created", run "altair-cli group list";
+        "consumer group not found",
+        "The group was never created or has been deleted, or it was a stream group that had no members \
+             for so long that its offsets expired.",
+        "correct the group ID, or create the queue or subscription first; a stream group is created by \
+             its first member or commit", run "altair-cli group list";
     UnknownMember: "ALT-8003", "unknown_member", NOT_FOUND, http 404, kafka 25, retriable false, definite true,
-        "the group has no such member",
-        "The member left, was silent for longer than its session_timeout_ms, or lost its instance id to another process.",
-        "join again, as the SDK does, which reports the partitions as lost";
+        "unknown group member",
+        "The member left the group, sent no heartbeat within its session_timeout_ms, or was replaced \
+             by another process with the same instance ID.",
+        "rejoin the group (the SDK does this automatically and reports the partitions as lost)";
     FencedMemberEpoch: "ALT-8004", "fenced_member_epoch", ABORTED, http 409, kafka 110, retriable false, definite true,
-        "the member's epoch is not one that it was given",
-        "The request carries an epoch that the coordinator did not give to this member.",
-        "join again, as the SDK does";
+        "member epoch fenced",
+        "The request has a member epoch that the coordinator did not issue to this member.",
+        "rejoin the group (the SDK does this automatically)";
     StaleGeneration: "ALT-8005", "stale_generation", ABORTED, http 409, kafka 113, retriable false, definite true,
-        "the partition has been assigned again since the member last looked",
-        "The partition has moved, or its offset was reset, since the member last looked.",
-        "read on from the committed offset of the present assignment, as the SDK does";
+        "stale partition assignment",
+        "The partition was reassigned, or its offset was reset, after the member received its \
+             assignment.",
+        "resume from the committed offset of the current assignment (the SDK does this automatically)";
     NotOwner: "ALT-8006", "not_owner", ABORTED, http 409, kafka 22, retriable false, definite true,
-        "the member does not own the partition",
-        "Only the member that has a partition may commit for it, and others only while the group has no members.",
-        "commit only what poll returned from partitions that are still assigned";
+        "partition is not assigned to this member",
+        "Only the member that owns a partition can commit its offsets. Other clients can commit only \
+             while the group has no members.",
+        "commit only offsets that poll returned for partitions that are still assigned";
     UnknownAssignor: "ALT-8007", "unknown_assignor", INVALID_ARGUMENT, http 400, kafka 112, retriable false, definite true,
-        "there is no such assignor",
-        "The assignor shares out the partitions; the default is sticky.",
-        "take sticky, range or round_robin";
+        "unknown partition assignor",
+        "The requested partition assignment strategy is not supported. The default is sticky.",
+        "set the assignor to sticky, range or round_robin";
     InvalidTopicPattern: "ALT-8008", "invalid_topic_pattern", INVALID_ARGUMENT, http 400, kafka 128, retriable false, definite true,
-        "the topic pattern is not allowed",
-        "A pattern is a topic name in which '*' may stand for any one part between dots, and '>' for one or more at the end. No part is empty.",
-        "write for example orders.* or orders.>";
+        "invalid topic pattern",
+        "A pattern is a topic name in which '*' matches exactly one dot-separated segment and a final \
+             '>' matches one or more. Segments cannot be empty.",
+        "use a pattern such as orders.* or orders.>";
     InstanceIdInUse: "ALT-8009", "instance_id_in_use", ALREADY_EXISTS, http 409, kafka 111, retriable true, definite true,
-        "another live member has this group.instance.id",
-        "A static member's instance id belongs to one process at a time, and the one that has it is still alive.",
-        "stop the other process, or give this one an id of its own; after a crash the id is free after half of the session timeout";
+        "group.instance.id is already in use",
+        "Only one process at a time can use a static member's instance ID, and another process with \
+             this ID is still active.",
+        "stop the other process, or give this process a unique instance ID; after a crash, retry once \
+             half of the session timeout has passed";
     CommitGoesBack: "ALT-8010", "commit_goes_back", FAILED_PRECONDITION, http 409, kafka 42, retriable false, definite true,
-        "the commit lies before the committed offset",
-        "After a late or repeated commit, records that are done would be processed again.",
-        "to read records again on purpose, reset the group's offsets", run "altair-cli group seek <group> --to earliest --dry-run";
+        "offset is lower than the committed offset",
+        "The commit would move the committed offset backwards. It is rejected so that a late or \
+             repeated commit cannot cause records to be processed again.",
+        "discard the stale commit; to reprocess records deliberately, reset the group's offsets", run "altair-cli group seek <group> --to earliest --dry-run";
     GroupNotEmpty: "ALT-8011", "group_not_empty", FAILED_PRECONDITION, http 409, kafka 68, retriable true, definite true,
-        "the group still has members",
-        "A group can be deleted only without members, and a partition's offsets only while no member owns it.",
-        "stop the group's consumers, then try again", run "altair-cli group describe <group>";
+        "group is not empty",
+        "A group can be deleted only when it has no members, and a partition's offsets only when no \
+             member owns the partition.",
+        "stop the group's consumers, then retry", run "altair-cli group describe <group>";
     GroupLimit: "ALT-8012", "group_limit", RESOURCE_EXHAUSTED, http 409, kafka 81, retriable false, definite true,
-        "a limit of consumer groups is reached",
-        "The group has as many members, its subscription as many topics, or the cluster as many groups as are allowed; the message says which.",
-        "use fewer groups or members, and delete groups that nobody uses", run "altair-cli group list";
+        "consumer group limit reached",
+        "The limit on members per group, topics per subscription, or groups per cluster has been \
+             reached. The message says which one.",
+        "use fewer members or subscribed topics, or delete unused groups", run "altair-cli group list";
     CommitMetadataTooLarge: "ALT-8013", "commit_metadata_too_large", INVALID_ARGUMENT, http 400, kafka 12, retriable false, definite true,
-        "the text beside the offset is too long",
-        "A commit carries up to 4,096 bytes of text.",
-        "shorten the text, or commit a reference to it";
+        "offset metadata too large",
+        "The metadata of an offset commit is limited to 4,096 bytes.",
+        "shorten the metadata, or store it elsewhere and commit a reference to it";
     NotCoordinator: "ALT-8014", "not_coordinator", UNAVAILABLE, http 421, kafka 16, retriable true, definite true,
-        "another broker coordinates the groups",
-        "The leader of the metadata group coordinates the groups. It has just changed, or there is none.",
-        "try again in a moment, as the SDK does";
+        "broker is not the group coordinator",
+        "The group coordinator is the leader of the metadata group. That leader has just changed, or \
+             there is currently none.",
+        "retry after a short delay (the SDK does this automatically)";
     NoCommittedOffset: "ALT-8015", "no_committed_offset", OUT_OF_RANGE, http 409, kafka 1, retriable false, definite true,
-        "the group has no offset for the partition",
-        "The partition has no committed offset, or one that is no longer in its log, and the consumer's offset_reset is none.",
-        "set the group's offsets, or use the offset_reset earliest or latest", run "altair-cli group seek <group> --to earliest --topic <topic>";
+        "no committed offset for the partition",
+        "The group has no committed offset for the partition, or the offset is no longer in the log, \
+             and the consumer's offset_reset is none.",
+        "reset the group's offsets, or set offset_reset to earliest or latest", run "altair-cli group seek <group> --to earliest --topic <topic>";
 
     OtherGroupProtocol: "ALT-8016", "other_group_protocol", FAILED_PRECONDITION, http 409, kafka 23, retriable false, definite true,
-        "the members of the group speak another protocol",
-        "While a group has members, all join in one way: as Altair's SDKs do, by Kafka's classic protocol with a protocol type and an assignor in common, or with group.protocol=consumer.",
-        "stop the present members, or set the new one up as they are; committed offsets stay", run "altair-cli group describe <group>";
+        "inconsistent group protocol",
+        "All members of a group must use the same protocol: the Altair SDK protocol, Kafka's classic \
+             protocol with a common protocol type and assignor, or Kafka's group.protocol=consumer.",
+        "configure the new consumer like the existing members, or stop the existing members first; \
+             committed offsets are kept", run "altair-cli group describe <group>";
     IllegalGeneration: "ALT-8017", "illegal_generation", ABORTED, http 409, kafka 22, retriable false, definite true,
-        "the member is of an earlier generation of its group",
-        "The members of a Kafka group shared out their partitions again, and this one was not there.",
-        "join again, as Kafka's clients do";
+        "stale group generation",
+        "The Kafka consumer group completed a rebalance that this member did not take part in.",
+        "rejoin the group (Kafka clients do this automatically)";
     RebalanceInProgress: "ALT-8018", "rebalance_in_progress", ABORTED, http 409, kafka 27, retriable true, definite true,
-        "the group is sharing out its partitions",
-        "Members of a Kafka group came or went, and all of them have to join again.",
-        "join again, as Kafka's clients do";
+        "group rebalance in progress",
+        "A member joined or left the Kafka consumer group, so all members must rejoin.",
+        "rejoin the group (Kafka clients do this automatically)";
     FencedInstanceId: "ALT-8019", "fenced_instance_id", ABORTED, http 409, kafka 82, retriable false, definite true,
-        "another process has taken over this group.instance.id",
-        "The id belongs to the process that joined with it last.",
-        "give each process an id of its own";
+        "static member fenced",
+        "Another process joined with the same group.instance.id and replaced this member.",
+        "give each process a unique group.instance.id";
     InvalidSessionTimeout: "ALT-8020", "invalid_session_timeout", INVALID_ARGUMENT, http 400, kafka 26, retriable false, definite true,
-        "the session timeout is not allowed",
-        "A member may not be silent for so short or so long a time.",
+        "invalid session timeout",
+        "The requested session timeout is outside the range that the broker allows.",
         "set session.timeout.ms to a value from 1 second to 30 minutes";
     CoordinatorLoading: "ALT-8021", "coordinator_loading", UNAVAILABLE, http 503, kafka 14, retriable true, definite true,
-        "the coordinator of the groups has just begun",
-        "The new coordinator of the groups is still reading what the earlier one left.",
-        "try again in a moment, as Kafka's clients do";
+        "group coordinator is loading",
+        "A new group coordinator has taken over and is still loading the group state.",
+        "retry after a short delay (Kafka clients do this automatically)";
 
     NoCoordinator: "ALT-8022", "no_coordinator", UNAVAILABLE, http 503, kafka 15, retriable true, definite true,
-        "no broker coordinates the groups at this moment",
-        "The leader of the metadata group coordinates the groups, and there is none that a majority follows.",
-        "try again in a moment; if it lasts, start the missing brokers", run "altair-cli cluster status";
+        "group coordinator not available",
+        "The group coordinator is the leader of the metadata group, which currently has no leader \
+             supported by a majority.",
+        "retry after a short delay; if the error persists, restart the brokers that are down", run "altair-cli cluster status";
 
     GroupModeDiffers: "ALT-8101", "group_mode_differs", FAILED_PRECONDITION, http 409, kafka 68, retriable false, definite true,
-        "the group reads in another way",
-        "A group is a stream, whose members share partitions, or a queue, whose workers share records. It stays what it was created as.",
-        "take another name, or delete this group first", run "altair-cli group describe <group>";
+        "group mode mismatch",
+        "A group is either a stream, whose members are assigned partitions, or a queue, whose workers \
+             lease individual records. The mode cannot be changed after the group is created.",
+        "use a different group name, or delete the existing group first", run "altair-cli group describe <group>";
     LeaseLost: "ALT-8102", "lease_lost", ABORTED, http 409, kafka 35, retriable false, definite true,
-        "the lease of the record holds no longer",
-        "A worker has a record for a limited time, which another leader of the partition or a move of the queue may cut short. Then another worker gets it.",
-        "do nothing more with this record; if the work took too long, ask for longer leases, or extend them";
+        "record lease lost",
+        "The record's lease (visibility timeout) expired, or was ended early by a leader change or an \
+             offset reset of the queue. The record is redelivered to another worker.",
+        "stop processing this record; if processing took too long, request a longer lease or extend \
+             the lease while processing";
     UnknownLease: "ALT-8103", "unknown_lease", INVALID_ARGUMENT, http 400, kafka 42, retriable false, definite true,
-        "nobody was given this lease",
-        "A lease is the text that came with a record, and holds at the record's queue.",
-        "send the lease as it came, to the same queue";
+        "unknown lease",
+        "The lease token was not issued by this queue. A token is delivered with each record and is \
+             valid only for that record's queue.",
+        "send the lease token unchanged to the queue that delivered the record";
     InvalidFilter: "ALT-8104", "invalid_filter", INVALID_ARGUMENT, http 400, kafka 42, retriable false, definite true,
-        "the filter cannot be understood",
-        "A filter compares the key and headers of a record, as in key = 7 and header.type ~ \"order-*\".",
-        "correct it at the place that the error names";
+        "invalid filter",
+        "The filter expression cannot be parsed. A filter compares a record's key and headers, for \
+             example key = 7 and header.type ~ \"order-*\".",
+        "fix the syntax at the reported position: compare key or header.NAME using =, != or ~, and \
+             combine comparisons with \"and\" or \"or\"";
     InvalidEndpoint: "ALT-8105", "invalid_endpoint", INVALID_ARGUMENT, http 400, kafka 42, retriable false, definite true,
-        "the broker may not send requests to this address",
-        "Endpoints have http or https, and no loopback, private or link-local address: there a broker may reach what its users may not.",
-        "if it is meant to be reached, name the host or network in push.allow on every broker";
+        "webhook URL not allowed",
+        "A webhook URL must use http or https and must not point to a loopback, private or link-local \
+             address. This prevents users from reaching internal services through a broker (SSRF).",
+        "use a public http or https URL, or add the host or network to push.allow on every broker";
     NoDeadLetterTopic: "ALT-8106", "no_dead_letter_topic", FAILED_PRECONDITION, http 409, kafka 42, retriable false, definite true,
-        "there is no topic for records that are given up",
-        "Records that fail for good go to a topic that exists, and that the queue does not read.",
-        "create the topic, and name it in the queue's settings", run "altair-cli topic create <topic>";
+        "no usable dead-letter topic",
+        "The dead-letter topic (DLQ) must be configured, must exist, and must not be a topic that the \
+             queue itself reads.",
+        "create the topic and set it as the queue's dead-letter topic", run "altair-cli topic create <topic>";
     UnknownSchedule: "ALT-8107", "unknown_schedule", NOT_FOUND, http 404, kafka 42, retriable false, definite true,
-        "no record waits under this id",
-        "The record appeared in its topic already or was cancelled, or the id is wrong.",
-        "look at what waits", run "altair-cli schedule list";
+        "delayed record not found",
+        "The delayed record has already been delivered to its topic or cancelled, or the ID is wrong.",
+        "list the pending delayed records and use one of the listed IDs", run "altair-cli schedule list";
 
     Internal: "ALT-9001", "internal", INTERNAL, http 500, kafka -1, retriable false, definite false,
-        "a fault inside Altair",
-        "Something happened that should be impossible.",
-        "please report it with the broker's log around this time";
+        "internal error",
+        "Altair reached an unexpected state, which indicates a bug.",
+        "check whether the request took effect before retrying it, and report the bug with the \
+             broker's log from around the time of the error";
 }

@@ -42,7 +42,7 @@ pub fn admit_split(
     (header, batch): (BatchHeader, Bytes),
     left: &mut usize,
 ) -> Result<(BatchHeader, Bytes), RecordError> {
-    debug_assert_eq!(BatchHeader::parse(&batch).ok(), Some(header), "the header is the batch's own");
+    debug_assert_eq!(BatchHeader::parse(&batch).ok(), Some(header), "the header must belong to the batch");
     check_envelope(&header, &batch, true)?;
     if header.is_control() || header.is_transactional() && header.producer().is_none() {
         return Err(RecordError::UnsupportedAttributes(header.attributes));
@@ -53,10 +53,7 @@ pub fn admit_split(
         compression => {
             check_possible_count(&header, block.len())?;
             let records = inflate(compression, block, INFLATED_BYTES_MAX.min(*left))?;
-            assert!(
-                records.len() <= *left,
-                "the batches of a request inflate to no more than they may together"
-            );
+            assert!(records.len() <= *left, "the decompressed size must be within the request's budget");
             *left -= records.len();
             newest(&header, &records)?
         }

@@ -93,7 +93,7 @@ impl RecordBatchBuilder {
             put_nullable(out, Some(name.as_bytes()));
             put_nullable(out, unless_null(value));
         }
-        debug_assert_eq!(out.len() - begin, body, "a record is as long as it says");
+        debug_assert_eq!(out.len() - begin, body, "the encoded record must match its declared length");
         self.count += 1;
     }
 
@@ -150,7 +150,7 @@ impl RecordBatchBuilder {
                 i16::try_from(epoch)
                     .map_err(|_| RecordError::Malformed("the producer epoch exceeds 15 bits"))?,
                 i32::try_from(sequence)
-                    .map_err(|_| RecordError::Malformed("the sequence exceeds 31 bits"))?,
+                    .map_err(|_| RecordError::Malformed("the sequence number exceeds 31 bits"))?,
             ),
         };
         let mut out = &mut self.batch[..BATCH_HEADER_LEN];
@@ -167,8 +167,8 @@ impl RecordBatchBuilder {
         out.put_i16(epoch);
         out.put_i32(sequence);
         out.put_i32(count);
-        assert!(out.is_empty(), "a header has {BATCH_HEADER_LEN} bytes");
-        assert!(BatchHeader::parse(&self.batch).is_ok(), "every reader takes the header");
+        assert!(out.is_empty(), "the header must be exactly {BATCH_HEADER_LEN} bytes");
+        assert!(BatchHeader::parse(&self.batch).is_ok(), "the encoded header must be valid");
         self.batch.shrink_to_fit();
         Ok(self.batch)
     }

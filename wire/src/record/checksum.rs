@@ -69,11 +69,11 @@ mod tests {
     fn batch(value: &[u8]) -> Vec<u8> {
         let mut builder = RecordBatchBuilder::new(Compression::None);
         builder.push(5, Some(b"key"), Some(value), &[]);
-        builder.build().expect("a batch").to_vec()
+        builder.build().expect("the batch must encode").to_vec()
     }
 
     fn both(before: u32, batch: &[u8]) -> (u32, u32) {
-        let (header, records) = batch.split_first_chunk().expect("a whole batch");
+        let (header, records) = batch.split_first_chunk().expect("the batch must have a complete header");
         (append_checksum(before, header, records), crc32c::crc32c_append(before, batch))
     }
 

@@ -70,7 +70,7 @@ fn xerial(raw: &[u8]) -> io::Result<Vec<u8>> {
 pub(crate) fn inflate(compression: Compression, block: &[u8], max: usize) -> Result<Vec<u8>, RecordError> {
     let limit = inflate_limit(block.len(), max);
     let inflated = inflate_within(compression, block, limit)?;
-    assert!(inflated.len() <= limit, "no codec gives more than it may (I14)");
+    assert!(inflated.len() <= limit, "the decompressed size must be within the limit (I14)");
     Ok(inflated)
 }
 
@@ -106,13 +106,14 @@ fn snappy(block: &[u8], limit: usize) -> Result<Vec<u8>, RecordError> {
         return Ok(out);
     }
     let mut rest =
-        block.get(XERIAL_HEADER_LEN..).ok_or_else(|| snappy_error("the framing header is cut short"))?;
+        block.get(XERIAL_HEADER_LEN..).ok_or_else(|| snappy_error("the framing header is truncated"))?;
     while !rest.is_empty() {
         let (length, tail) =
-            rest.split_first_chunk().ok_or_else(|| snappy_error("a block length is cut short"))?;
+            rest.split_first_chunk().ok_or_else(|| snappy_error("a block length is truncated"))?;
         let length = usize::try_from(u32::from_be_bytes(*length)).unwrap_or(usize::MAX);
-        let (head, tail) =
-            tail.split_at_checked(length).ok_or_else(|| snappy_error("a block reaches past the end"))?;
+        let (head, tail) = tail
+            .split_at_checked(length)
+            .ok_or_else(|| snappy_error("a block extends past the end of the data"))?;
         snappy_block(head, limit, &mut out)?;
         rest = tail;
     }
@@ -130,7 +131,7 @@ fn snappy_block(block: &[u8], limit: usize, out: &mut Vec<u8>) -> Result<(), Rec
         return Err(RecordError::InflatedTooLarge { limit });
     }
     if declared > block.len().saturating_mul(SNAPPY_RATIO_MAX) {
-        return Err(snappy_error("a block declares more than its bytes can inflate to"));
+        return Err(snappy_error("a block declares an impossible decompressed size"));
     }
     let start = out.len();
     out.resize(start + declared, 0);

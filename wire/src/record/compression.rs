@@ -69,7 +69,7 @@ impl fmt::Display for Compression {
 
 /// A word that names no codec.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("unknown compression {0:?}: none, gzip, snappy, lz4 or zstd")]
+#[error("unknown compression {0:?}: must be none, gzip, snappy, lz4 or zstd")]
 pub struct UnknownCompressionName(String);
 
 impl FromStr for Compression {

@@ -6,7 +6,7 @@ use super::compression::Compression;
 #[derive(Debug, thiserror::Error)]
 pub enum RecordError {
     /// The bytes end before the batch does.
-    #[error("record batch is cut short: {needed} bytes needed, {have} there")]
+    #[error("record batch is truncated: expected {needed} bytes, found {have}")]
     Truncated {
         /// Bytes that the batch needs, as far as is known.
         needed: usize,
@@ -14,7 +14,7 @@ pub enum RecordError {
         have: usize,
     },
     /// There are bytes after the batch.
-    #[error("{extra} bytes follow the record batch")]
+    #[error("record batch has {extra} trailing bytes")]
     Trailing {
         /// How many.
         extra: usize,
@@ -23,7 +23,7 @@ pub enum RecordError {
     #[error("record batch has format version {0}, only 2 is supported")]
     Magic(i8),
     /// The checksum does not match: the bytes were damaged.
-    #[error("record batch fails its checksum: stored {stored:#010x}, computed {computed:#010x}")]
+    #[error("record batch checksum mismatch: stored {stored:#010x}, computed {computed:#010x}")]
     Crc {
         /// In the header.
         stored: u32,
@@ -48,7 +48,7 @@ pub enum RecordError {
     #[error("record batch is malformed: {0}")]
     Malformed(&'static str),
     /// The compressed block does not inflate.
-    #[error("record batch does not inflate as {compression}")]
+    #[error("failed to decompress record batch with {compression}")]
     Inflate {
         /// As declared.
         compression: Compression,
@@ -57,7 +57,7 @@ pub enum RecordError {
         source: std::io::Error,
     },
     /// The block inflates to more than allowed; see [`inflate_limit`](super::inflate_limit).
-    #[error("record batch inflates to more than {limit} bytes")]
+    #[error("record batch decompresses to more than {limit} bytes")]
     InflatedTooLarge {
         /// In bytes.
         limit: usize,
@@ -69,7 +69,7 @@ pub enum RecordError {
     #[error("the records do not fit in one batch")]
     TooLarge,
     /// The block could not be compressed.
-    #[error("compressing with {compression}")]
+    #[error("failed to compress record batch with {compression}")]
     Deflate {
         /// As asked for.
         compression: Compression,

@@ -19,7 +19,7 @@ pub(super) const MAX_TIMESTAMP_AT: usize = 35;
 pub(super) const PRODUCER_AT: usize = 43;
 /// Where the record count stands.
 pub(super) const COUNT_AT: usize = 57;
-const _: () = assert!(CRC_START == CRC_AT + 4, "the checksum covers what follows it");
+const _: () = assert!(CRC_START == CRC_AT + 4, "the checksummed data must start directly after the checksum");
 pub(super) const ATTRIBUTE_COMPRESSION: i16 = 0b111;
 const ATTRIBUTE_APPEND_TIME: i16 = 1 << 3;
 pub(super) const ATTRIBUTE_TRANSACTIONAL: i16 = 1 << 4;
@@ -130,7 +130,10 @@ impl BatchHeader {
         if !(0..=i64::from(self.last_offset_delta) + 1).contains(&declared.into())
             || self.last_offset_delta < 0
         {
-            return Err(RecordError::Count { declared, reason: "its last offset delta says otherwise" });
+            return Err(RecordError::Count {
+                declared,
+                reason: "but its last offset delta does not allow that count",
+            });
         }
         // Offsets are signed in the format, and the one after the last must be expressible too.
         if self.base_offset >= i64::MAX.cast_unsigned() - u64::from(self.last_offset_delta.cast_unsigned()) {
@@ -139,7 +142,7 @@ impl BatchHeader {
         let idempotent = self.producer_id >= 0;
         if idempotent != (self.producer_epoch >= 0) || idempotent != (self.base_sequence >= 0) {
             return Err(RecordError::Malformed(
-                "producer id, epoch and sequence are neither all set nor all absent",
+                "the producer ID, epoch and sequence must be either all set or all absent",
             ));
         }
         Ok(())
@@ -233,9 +236,9 @@ pub fn is_outside_transactions(batch: &[u8]) -> bool {
 /// # Panics
 /// If `batch` is shorter than a header: the caller stamps only what [`validate_batch`](super::validate_batch) passed.
 pub fn stamp(batch: &mut [u8], base_offset: Offset, epoch: LeaderEpoch) {
-    assert!(batch.len() >= BATCH_HEADER_LEN, "only a whole batch is stamped");
-    assert!(base_offset.0 <= i64::MAX.cast_unsigned(), "offsets have 63 bits");
-    assert!(epoch.0 <= i32::MAX.cast_unsigned(), "leader epochs have 31 bits");
+    assert!(batch.len() >= BATCH_HEADER_LEN, "the batch must have a complete header");
+    assert!(base_offset.0 <= i64::MAX.cast_unsigned(), "the base offset must fit in 63 bits");
+    assert!(epoch.0 <= i32::MAX.cast_unsigned(), "the leader epoch must fit in 31 bits");
     batch[0..8].copy_from_slice(&base_offset.0.to_be_bytes());
     batch[12..16].copy_from_slice(&epoch.0.to_be_bytes());
 }
@@ -245,7 +248,7 @@ pub fn stamp(batch: &mut [u8], base_offset: Offset, epoch: LeaderEpoch) {
 /// # Panics
 /// If `batch` is shorter than a header.
 pub fn set_append_time(batch: &mut [u8], time_ms: i64) {
-    assert!(batch.len() >= BATCH_HEADER_LEN, "only a whole batch has a time");
+    assert!(batch.len() >= BATCH_HEADER_LEN, "the batch must have a complete header");
     // The attributes are the first that the checksum covers.
     batch[CRC_START + 1] |= ATTRIBUTE_APPEND_TIME.to_be_bytes()[1];
     batch[MAX_TIMESTAMP_AT..MAX_TIMESTAMP_AT + 8].copy_from_slice(&time_ms.to_be_bytes());
@@ -257,7 +260,7 @@ pub fn set_append_time(batch: &mut [u8], time_ms: i64) {
 /// # Panics
 /// If `batch` is shorter than a header.
 pub fn set_producer(batch: &mut [u8], id: ProducerId, epoch: u16, first_sequence: u32) {
-    assert!(batch.len() >= BATCH_HEADER_LEN, "only a whole batch has a producer");
+    assert!(batch.len() >= BATCH_HEADER_LEN, "the batch must have a complete header");
     batch[PRODUCER_AT..PRODUCER_AT + 8].copy_from_slice(&id.0.to_be_bytes());
     batch[PRODUCER_AT + 8..PRODUCER_AT + 10].copy_from_slice(&epoch.to_be_bytes());
     batch[PRODUCER_AT + 10..PRODUCER_AT + 14].copy_from_slice(&first_sequence.to_be_bytes());
@@ -269,7 +272,7 @@ pub fn set_producer(batch: &mut [u8], id: ProducerId, epoch: u16, first_sequence
 /// # Panics
 /// If `batch` is shorter than a header.
 pub fn set_transaction(batch: &mut [u8], id: ProducerId, epoch: u16, first_sequence: u32) {
-    assert!(batch.len() >= BATCH_HEADER_LEN, "only a whole batch has a producer");
+    assert!(batch.len() >= BATCH_HEADER_LEN, "the batch must have a complete header");
     batch[CRC_START + 1] |= ATTRIBUTE_TRANSACTIONAL.to_be_bytes()[1];
     set_producer(batch, id, epoch, first_sequence);
 }
@@ -290,7 +293,7 @@ pub fn settled(batch: &[u8]) -> Bytes {
 /// # Panics
 /// If `batch` is shorter than a header.
 pub fn seal(batch: &mut [u8]) {
-    assert!(batch.len() >= BATCH_HEADER_LEN, "only a whole batch is sealed");
+    assert!(batch.len() >= BATCH_HEADER_LEN, "the batch must have a complete header");
     let crc = crc32c::crc32c(&batch[CRC_START..]);
     batch[CRC_AT..CRC_START].copy_from_slice(&crc.to_be_bytes());
 }

@@ -68,7 +68,11 @@ mod tests {
         assert_eq!(without_leftovers(given), [&none[..], &none, &real].concat());
         half[CRC_AT] ^= 1;
         let damaged = Bytes::from(half);
-        assert_eq!(without_leftovers(damaged.clone()), damaged, "whoever damaged it hears of that");
+        assert_eq!(
+            without_leftovers(damaged.clone()),
+            damaged,
+            "a corrupt batch must stay unchanged so that validation rejects it"
+        );
     }
 
     proptest! {

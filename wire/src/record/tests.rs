@@ -52,7 +52,7 @@ fn a_header_without_a_value_is_not_an_empty_one() {
         let mut read = crate::pb::Record::decode(sent.as_slice()).unwrap();
         assert_eq!(are_null(&read.take_headers()), [true, false, false]);
     }
-    assert_eq!(headers[0].1, empty, "whoever does not ask reads it as empty");
+    assert_eq!(headers[0].1, empty, "a null header value compares equal to an empty one");
 }
 
 #[test]
@@ -72,7 +72,7 @@ fn a_checksum_is_left_unchecked_only_for_whoever_says_so() {
     assert!(matches!(decode_records(&batch, 1 << 20), Err(RecordError::Crc { .. })));
     let (header, records) = decode_batch(&batch, 1 << 20, false).unwrap();
     assert_eq!((header.record_count, records.len()), (20, 20));
-    assert!(decode_batch(&batch[..batch.len() - 1], 1 << 20, false).is_err(), "all else is checked");
+    assert!(decode_batch(&batch[..batch.len() - 1], 1 << 20, false).is_err(), "the other checks still apply");
 }
 
 #[test]

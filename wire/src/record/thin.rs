@@ -113,7 +113,7 @@ pub fn passed_over(offsets: Range<u64>, epoch: LeaderEpoch) -> Bytes {
 #[must_use]
 pub fn filler(offsets: Range<u64>, epoch: LeaderEpoch) -> Bytes {
     let last_delta = i32::try_from(offsets.end - offsets.start - 1);
-    assert!(last_delta.is_ok(), "the last offset of a batch has 31 bits");
+    assert!(last_delta.is_ok(), "the last offset delta must fit in 31 bits");
     let mut out = vec![0; BATCH_HEADER_LEN];
     out[16] = MAGIC.cast_unsigned();
     out[LAST_DELTA_AT..LAST_DELTA_AT + 4].copy_from_slice(&last_delta.unwrap_or_default().to_be_bytes());
@@ -122,7 +122,7 @@ pub fn filler(offsets: Range<u64>, epoch: LeaderEpoch) -> Bytes {
     out[MAX_TIMESTAMP_AT + 8..COUNT_AT].fill(0xff);
     stamp(&mut out, Offset(offsets.start), epoch);
     let filler = finish(out).unwrap_or_default();
-    assert!(BatchHeader::parse(&filler).is_ok(), "every reader takes the header");
+    assert!(BatchHeader::parse(&filler).is_ok(), "the filler header must be valid");
     filler
 }
 

@@ -51,7 +51,7 @@ pub(super) fn check_possible_count(header: &BatchHeader, compressed: usize) -> R
     let declared = header.record_count;
     let fit = inflate_limit(compressed, INFLATED_BYTES_MAX) / RECORD_LEN_MIN;
     if usize::try_from(declared).map_or(true, |n| n > fit) {
-        return Err(RecordError::Count { declared, reason: "its bytes cannot inflate to that many" });
+        return Err(RecordError::Count { declared, reason: "but its compressed data cannot hold that many" });
     }
     Ok(())
 }

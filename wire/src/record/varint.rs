@@ -45,14 +45,14 @@ impl<'a> Cursor<'a> {
         let (head, tail) = self
             .rest
             .split_at_checked(n)
-            .ok_or(RecordError::Malformed("a length reaches past the end of the records"))?;
+            .ok_or(RecordError::Malformed("a length extends past the end of the records"))?;
         self.rest = tail;
         Ok(head)
     }
 
     pub(crate) fn byte(&mut self) -> Result<u8, RecordError> {
         let (&first, tail) =
-            self.rest.split_first().ok_or(RecordError::Malformed("the records end within a record"))?;
+            self.rest.split_first().ok_or(RecordError::Malformed("a record is truncated"))?;
         self.rest = tail;
         Ok(first)
     }
@@ -79,7 +79,7 @@ impl<'a> Cursor<'a> {
                 return Ok((value >> 1).cast_signed() ^ -((value & 1).cast_signed()));
             }
         }
-        Err(RecordError::Malformed("a variable-length integer does not end"))
+        Err(RecordError::Malformed("a variable-length integer exceeds 64 bits"))
     }
 
     /// A varint: a varlong that fits in 32 bits.

@@ -35,7 +35,7 @@ pub(crate) fn walk<'a>(
     let declared = header.record_count;
     let fit = records.len() / RECORD_LEN_MIN;
     if usize::try_from(declared).map_or(true, |n| n > fit) {
-        return Err(RecordError::Count { declared, reason: "its bytes cannot hold that many" });
+        return Err(RecordError::Count { declared, reason: "but its data cannot hold that many" });
     }
     let mut cursor = Cursor::new(records);
     let mut least = 0;
@@ -44,14 +44,16 @@ pub(crate) fn walk<'a>(
         let mut view = parse_record(&mut cursor)?;
         // Without gaps in the batch, this leaves each record one number.
         if !(least..=header.last_offset_delta).contains(&view.offset_delta) {
-            return Err(RecordError::Malformed("offset deltas do not count up to the last one"));
+            return Err(RecordError::Malformed(
+                "offset deltas are not increasing or exceed the last offset delta",
+            ));
         }
         least = view.offset_delta.saturating_add(1);
         view.bytes = &records[begin..records.len() - cursor.remaining()];
         visit(view)?;
     }
     if cursor.remaining() > 0 {
-        return Err(RecordError::Count { declared, reason: "but more bytes follow them" });
+        return Err(RecordError::Count { declared, reason: "but has trailing bytes after them" });
     }
     Ok(())
 }
@@ -72,7 +74,7 @@ fn parse_record<'a>(cursor: &mut Cursor<'a>) -> Result<RecordView<'a>, RecordErr
         next_header(&mut body)?;
     }
     if body.remaining() > 0 {
-        return Err(RecordError::Malformed("bytes follow the last header of a record"));
+        return Err(RecordError::Malformed("a record has trailing bytes after its last header"));
     }
     Ok(RecordView { bytes: &[], timestamp_delta, offset_delta, key, value, headers: (header_count, headers) })
 }

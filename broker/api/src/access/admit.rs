@@ -29,7 +29,10 @@ impl Access {
         let trace = trace.map(tracing::field::display);
         tracing::trace!(?operation, ?principal, %client_id, ?host, %listener, trace, ?reach, node_id = %self.me, "request");
         if Instant::now() >= *deadline {
-            return Err(ApiError::new(ErrorCode::Timeout, "the request came after its deadline"));
+            return Err(ApiError::new(
+                ErrorCode::Timeout,
+                "the request's deadline expired before it could be processed",
+            ));
         }
         self.check_joined()?;
         if names.is_empty() {

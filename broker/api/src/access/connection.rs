@@ -250,15 +250,11 @@ mod tests {
         let connection =
             Arc::new(OpenConnections::behind(&proxies)).enter([10, 0, 0, 1].into(), None).unwrap();
         let client = |from: &str, header| connection.client(from.parse().unwrap(), header).to_string();
-        assert_eq!(
-            client("10.0.0.1", "6.6.6.6, 1.2.3.4"),
-            "1.2.3.4",
-            "the first one is what the client says"
-        );
+        assert_eq!(client("10.0.0.1", "6.6.6.6, 1.2.3.4"), "1.2.3.4", "the first entry is client-supplied");
         assert_eq!(client("10.0.0.1", "6.6.6.6, 1.2.3.4, 10.0.0.2"), "1.2.3.4", "two proxies");
         assert_eq!(client("fd00::1", "[2001:db8::7]:4711"), "2001:db8::7");
         assert_eq!(client("10.0.0.1", "1.2.3.4:80"), "1.2.3.4");
-        assert_eq!(client("1.2.3.4", "10.9.9.9"), "1.2.3.4", "anybody can send the header");
+        assert_eq!(client("1.2.3.4", "10.9.9.9"), "1.2.3.4", "the header is ignored from untrusted peers");
         for nothing in ["", "unknown", "6.6.6.6, unknown"] {
             assert_eq!(client("10.0.0.1", nothing), "10.0.0.1", "{nothing}");
         }
@@ -274,13 +270,13 @@ mod tests {
         assert!(two.seat(Some(&login("alice")), "", &quotas).unwrap());
         assert!(two.seat(Some(&login("bob")), "", &quotas).unwrap());
         open.check(|login| login.name != "alice");
-        assert!(!one.ended().is_cancelled(), "at the second look");
+        assert!(!one.ended().is_cancelled(), "closed only on the second check");
         open.check(|login| login.name != "alice");
         let ended = [&one, &two, &nobody].map(|connection| connection.ended().is_cancelled());
         assert_eq!(ended, [true, false, false]);
         two.rest();
         (0..2).for_each(|_| open.check(|_| false));
-        assert!(!two.ended().is_cancelled(), "nobody is using it");
+        assert!(!two.ended().is_cancelled(), "an idle connection stays open");
         assert!(!two.seat(Some(&login("bob")), "", &quotas).unwrap());
         (0..2).for_each(|_| open.check(|_| false));
         assert!(two.ended().is_cancelled());

@@ -104,7 +104,7 @@ impl Connections {
             self.metrics.connection_errors.inc();
             self.metrics.connections_refused(limit).inc();
             ApiError::new(ErrorCode::Overloaded, message)
-                .reason(format!("limits.{limit} bounds how many may be open at once"))
+                .reason(format!("limits.{limit} limits the number of open connections"))
                 .retry_after_ms(RETRY_AFTER_MS)
         };
         // Behind a proxy are many clients, and each of its connections may be another's.
@@ -117,7 +117,7 @@ impl Connections {
         };
         let strangers_max = self.strangers_max.filter(|_| !is_proxy);
         let Some(connection) = self.open.enter(counted_as(from), strangers_max) else {
-            let message = format!("too many connections from {from} on which nobody has logged in");
+            let message = format!("too many unauthenticated connections from {from}");
             return Err(refused(CONNECTIONS_BEFORE_LOGIN, message));
         };
         self.metrics.active_connections.inc();
@@ -260,7 +260,7 @@ impl InFlight {
             .requests
             .clone()
             .try_acquire_owned()
-            .map_err(|_| overloaded("too many requests in progress on this connection"))?;
+            .map_err(|_| overloaded("too many requests in flight on this connection"))?;
         let totals = [self.bytes.clone(), self.all_bytes.clone()];
         Ok(RequestGuard { _place: place, totals, own: AtomicU64::new(0), beyond: None })
     }
@@ -268,7 +268,7 @@ impl InFlight {
 
 fn overloaded(message: &str) -> ApiError {
     ApiError::new(ErrorCode::Overloaded, message)
-        .reason("limits.in_flight_requests and limits.in_flight_bytes bound what one connection may have in progress")
+        .reason("each connection is limited by limits.in_flight_requests and limits.in_flight_bytes")
         .retry_after_ms(RETRY_AFTER_MS)
 }
 
@@ -292,15 +292,15 @@ impl RequestGuard {
         let bytes = u64::try_from(bytes).unwrap_or(u64::MAX);
         let [connection, all] = &self.totals;
         if !connection.add(bytes) {
-            return Err(overloaded("too many bytes in progress on this connection"));
+            return Err(overloaded("too many bytes in flight on this connection"));
         }
         if self.beyond.is_some() {
             all.taken.fetch_add(bytes, Ordering::Relaxed);
         } else if !all.add(bytes) {
             connection.give_back(bytes);
-            let message = "too many bytes in progress on all connections together";
+            let message = "too many bytes in flight across all connections";
             return Err(ApiError::new(ErrorCode::Overloaded, message)
-                .reason("they may take an eighth of the broker's memory, at most 512 MiB")
+                .reason("in-flight requests may use an eighth of the broker's memory, up to 512 MiB")
                 .retry_after_ms(RETRY_AFTER_MS));
         }
         self.own.fetch_add(bytes, Ordering::Relaxed);
@@ -340,14 +340,14 @@ mod tests {
     }
 
     fn address(text: &str) -> IpAddr {
-        text.parse().expect("an address")
+        text.parse().expect("valid IP address")
     }
 
     #[test]
     fn a_connection_too_many_is_refused_until_another_closes() {
         let doors = connections(LimitsConfig { connections: 1, ..Default::default() });
-        let first = doors.admit(address("10.0.0.1")).expect("the first");
-        let refused = doors.admit(address("10.0.0.2")).expect_err("a second");
+        let first = doors.admit(address("10.0.0.1")).expect("first connection is admitted");
+        let refused = doors.admit(address("10.0.0.2")).expect_err("second connection is rejected");
         assert_eq!((refused.code, refused.retry_after_ms), (ErrorCode::Overloaded, RETRY_AFTER_MS));
         drop(first);
         assert!(doors.admit(address("10.0.0.2")).is_ok());
@@ -382,24 +382,31 @@ mod tests {
     #[test]
     fn requests_and_bytes_of_one_connection_are_bounded_and_given_back() {
         let limits = LimitsConfig { in_flight_requests: 2, in_flight_bytes: 100, ..Default::default() };
-        let connection = connections(limits).admit(address("10.0.0.1")).expect("a place").in_flight();
-        let first = connection.begin().expect("the first");
-        let second = connection.begin().expect("the second");
-        assert_eq!(connection.begin().expect_err("a third").code, ErrorCode::Overloaded);
+        let connection =
+            connections(limits).admit(address("10.0.0.1")).expect("connection is admitted").in_flight();
+        let first = connection.begin().expect("first request is admitted");
+        let second = connection.begin().expect("second request is admitted");
+        assert_eq!(connection.begin().expect_err("third request is rejected").code, ErrorCode::Overloaded);
         first.add_bytes(60).expect("60 of 100");
         let refused = second.add_bytes(60).expect_err("120 of 100");
         assert_eq!((refused.code, refused.retry_after_ms), (ErrorCode::Overloaded, RETRY_AFTER_MS));
         drop((first, second));
-        connection.begin().expect("room again").add_bytes(100).expect("all bytes back");
+        connection
+            .begin()
+            .expect("request permits were released")
+            .add_bytes(100)
+            .expect("all bytes were released");
     }
 
     #[test]
     fn bytes_of_all_connections_together_are_bounded() {
         let mut doors = connections(LimitsConfig { in_flight_bytes: 100, ..Default::default() });
         doors.bytes = Bytes::new(150);
-        let places = ["10.0.0.1", "10.0.0.2"].map(|from| doors.admit(address(from)).expect("a place"));
-        let [first, second] = places.each_ref().map(|place| place.in_flight().begin().expect("a request"));
-        first.add_bytes(100).expect("all that is its own");
+        let places =
+            ["10.0.0.1", "10.0.0.2"].map(|from| doors.admit(address(from)).expect("connection is admitted"));
+        let [first, second] =
+            places.each_ref().map(|place| place.in_flight().begin().expect("request is admitted"));
+        first.add_bytes(100).expect("within the per-connection limit");
         let refused = second.add_bytes(60).expect_err("160 of 150");
         assert_eq!((refused.code, refused.retry_after_ms), (ErrorCode::Overloaded, RETRY_AFTER_MS));
         drop((first, second));
@@ -410,16 +417,17 @@ mod tests {
     fn of_requests_that_wait_for_each_other_one_goes_on() {
         let mut doors = connections(LimitsConfig { in_flight_bytes: 100, ..Default::default() });
         doors.bytes = Bytes::new(100);
-        let places = ["10.0.0.1", "10.0.0.2"].map(|from| doors.admit(address(from)).expect("a place"));
+        let places =
+            ["10.0.0.1", "10.0.0.2"].map(|from| doors.admit(address(from)).expect("connection is admitted"));
         let [mut first, mut second] =
-            places.each_ref().map(|place| place.in_flight().begin().expect("a request"));
-        first.grow(50).expect("half of all");
-        second.grow(50).expect("the other half");
-        first.grow(30).expect("more than there is");
-        assert!(second.grow(30).is_err(), "only one at a time");
-        first.grow(20).expect("as much as a connection may have");
+            places.each_ref().map(|place| place.in_flight().begin().expect("request is admitted"));
+        first.grow(50).expect("first half of the total limit");
+        second.grow(50).expect("second half of the total limit");
+        first.grow(30).expect("one request may exceed the total limit");
+        assert!(second.grow(30).is_err(), "only one request at a time may exceed the limit");
+        first.grow(20).expect("up to the per-connection limit");
         drop(first);
-        second.grow(30).expect("its room is free");
+        second.grow(30).expect("the first request released its bytes");
         drop(second);
         assert_eq!(doors.bytes.taken.load(Ordering::Relaxed), 0);
     }

@@ -133,7 +133,7 @@ pub struct TraceParent {
 
 /// The text is no `traceparent`; the standard has it ignored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("this is no traceparent")]
+#[error("invalid traceparent header")]
 pub struct NoTraceParent;
 
 impl TraceParent {

@@ -58,8 +58,8 @@ impl Access {
     /// What a broker that has not joined its cluster waits for.
     pub(crate) fn waits_for(&self) -> String {
         match self.parts().metadata.waits_for() {
-            what if what.is_empty() => "it has just started".to_owned(),
-            what => format!("it waits for {what}"),
+            what if what.is_empty() => "the broker has just started".to_owned(),
+            what => format!("the broker is waiting for {what}"),
         }
     }
 
@@ -71,7 +71,7 @@ impl Access {
     fn why_in_doubt(&self) -> Doubt {
         let metadata = &self.parts().metadata;
         Doubt(metadata.quorum().trouble().unwrap_or_else(|| match metadata.is_joined() {
-            true => "it lags behind the others".to_owned(),
+            true => "this broker's metadata is lagging behind the cluster".to_owned(),
             false => self.waits_for(),
         }))
     }

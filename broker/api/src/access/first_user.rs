@@ -56,7 +56,9 @@ impl Access {
                 };
                 match made {
                     Ok(()) => return api.tell_of_idle_rules(),
-                    Err(error) => tracing::debug!(%error, "there is no first user yet"),
+                    Err(error) => {
+                        tracing::debug!(%error, "failed to create the initial administrator; retrying")
+                    }
                 }
                 tokio::select! {
                     biased;
@@ -71,7 +73,7 @@ impl Access {
     fn tell_of_idle_rules(&self) {
         for rule in self.vault().rules.values() {
             if let Err(error) = check_rule(rule) {
-                tracing::warn!(%rule, why = %format_args!("{error:#}"), "a rule has no effect");
+                tracing::warn!(%rule, why = %format_args!("{error:#}"), "ACL has no effect");
             }
         }
     }
@@ -136,7 +138,7 @@ impl Access {
         changes.push(put(key_at(FIRST), &Entry::Key(Key { is_first: true, ..key }), Expected::Anything));
         self.secure(changes, deadline).await?;
         tracing::warn!(
-            "nobody can administer the cluster yet; whoever has this token can give {name:?} a password: {}",
+            "the cluster has no administrator yet; set a password for user {name:?} with this token: {}",
             text.0
         );
         Ok(())

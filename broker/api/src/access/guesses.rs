@@ -168,7 +168,7 @@ mod tests {
                 tried += 1;
             }
         }
-        assert!((60..=70).contains(&tried), "{tried} in a minute");
+        assert!((60..=70).contains(&tried), "{tried} attempts in one minute");
         let now = begun + Duration::from_millis(59_500);
         assert!(!guesses.wait(HERE, "alice", now).is_zero());
         assert!(guesses.wait(HERE, "bob", now).is_zero());
@@ -182,7 +182,7 @@ mod tests {
         let end = now + Duration::from_secs(300);
         let mut tried = 0;
         while now < end {
-            assert!(guesses.wait(HERE, "shop", now).is_zero(), "after {tried}");
+            assert!(guesses.wait(HERE, "shop", now).is_zero(), "throttled after {tried} attempts");
             now += guesses.wrong(HERE, "shop", now);
             tried += 1;
         }

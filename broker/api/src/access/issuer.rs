@@ -43,7 +43,7 @@ impl Access {
     /// A token of the issuer. One that was checked is known at once.
     pub(crate) async fn token(&self, text: &str) -> Result<Arc<Login>, ApiError> {
         if self.parts().config.oidc.issuer.is_empty() {
-            return Err(failed("tokens of issuers are not taken"));
+            return Err(failed("OIDC authentication is not configured"));
         }
         let tokens = &self.logins.tokens;
         let mut read = tokens.read(text, self.now_ms())?;

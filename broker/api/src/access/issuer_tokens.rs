@@ -91,7 +91,7 @@ impl IssuerTokens {
 
 /// Nobody can say yet whether a token is right.
 pub(crate) fn no_keys() -> ApiError {
-    ApiError::new(ErrorCode::NotReady, "the keys of the issuer of tokens are not there yet")
-        .hint("try again in a moment; if it lasts, the broker's log says why they cannot be had")
+    ApiError::new(ErrorCode::NotReady, "the OIDC issuer's signing keys (JWKS) are not available yet")
+        .hint("retry shortly; if the error persists, check the broker log for why the keys cannot be fetched")
         .retry_after_ms(1_000)
 }

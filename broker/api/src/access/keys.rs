@@ -79,13 +79,16 @@ impl Access {
                 return Err(unknown(&request.user));
             }
             if request.note.len() > NOTE_BYTES_MAX {
-                return Err(invalid("the note of a key is longer than 1,000 bytes", "say less"));
+                return Err(invalid("the API token's note is longer than 1,000 bytes", "shorten the note"));
             }
             let own = vault.keys.iter().filter(|(_, key)| key.user == request.user);
             let (ended, good): (Vec<_>, Vec<_>) =
                 own.partition(|(_, key)| key.expires_ms.is_some_and(|expires_ms| expires_ms <= now_ms));
             if good.len() >= KEYS_MAX {
-                return Err(invalid("the user has 1,000 keys already", "delete those that nobody uses"));
+                return Err(invalid(
+                    "the user has reached the limit of 1,000 API tokens",
+                    "delete unused tokens",
+                ));
             }
             let (text, key) = self.new_key(&id, &request.user);
             let lasts = request.lasts.map(|lasts| i64::try_from(lasts.as_millis()).unwrap_or(i64::MAX));

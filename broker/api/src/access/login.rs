@@ -100,7 +100,7 @@ pub struct LoginReply {
 
 /// The first user is made as soon as the cluster is there.
 fn no_users() -> ApiError {
-    ApiError::new(ErrorCode::NotReady, "this broker does not know the users of the cluster yet")
+    ApiError::new(ErrorCode::NotReady, "this broker has not loaded the cluster's users yet")
         .retry_after_ms(200)
 }
 
@@ -174,16 +174,16 @@ impl Access {
         let is_private =
             credentials.is_private || credentials.host.is_some_and(|host| host.to_canonical().is_loopback());
         let error = if !kind.eq_ignore_ascii_case("basic") {
-            failed("this kind of login is not known").hint("send Basic or Bearer")
+            failed("unsupported authentication scheme").hint("use Basic or Bearer authentication")
         } else if let Some((name, password)) = basic(rest) {
             if is_private || self.takes_clear_passwords() {
                 let actor = actor(&name);
                 return self.clone().password(name, password, actor).boxed();
             }
-            failed("a password is not taken on a connection that others can read")
-                .hint("use TLS; or log in by SCRAM, as the SDK does; or set security.clear_passwords")
+            failed("plaintext passwords are not accepted on unencrypted connections")
+                .hint("use TLS, authenticate with SCRAM (as the SDK does), or set security.clear_passwords")
         } else {
-            failed("the login cannot be understood")
+            failed("malformed authorization header")
         };
         self.clone().refused_login(actor(""), error).boxed()
     }
@@ -201,7 +201,7 @@ impl Access {
             let host = actor.host;
             let pause = self.logins.guesses.wrong(host, &actor.user, Instant::now());
             self.note_login(actor, Some(&error));
-            tracing::info!(from = ?host, error = %format_args!("{error:#}"), "a login failed");
+            tracing::info!(from = ?host, error = %format_args!("{error:#}"), "authentication failed");
             tokio::time::sleep(pause).await;
         }
         Err(error)
@@ -216,10 +216,16 @@ impl Access {
                 return Ok(());
             }
             if now + wait > until {
-                return Err(ApiError::new(ErrorCode::Overloaded, "too many logins of this user were wrong")
-                    .reason("somebody at this address, or at many others, sends wrong passwords all the time")
-                    .hint("stop the programs that have an old one, and try again")
-                    .retry_after_ms(u32::try_from(wait.as_millis()).unwrap_or(u32::MAX)));
+                return Err(ApiError::new(
+                    ErrorCode::Overloaded,
+                    "too many failed login attempts for this user",
+                )
+                .reason(
+                    "wrong passwords are being sent repeatedly from this address, or from many other \
+                         addresses",
+                )
+                .hint("stop the clients that use an outdated password, then retry")
+                .retry_after_ms(u32::try_from(wait.as_millis()).unwrap_or(u32::MAX)));
             }
             tokio::time::sleep(wait).await;
         }
@@ -257,13 +263,13 @@ impl Access {
             Some(rest) => {
                 let id = rest.split_once('_').map_or("", |(id, _)| id);
                 let key = vault.keys.get(id).filter(|key| key.digest == key_digest(text));
-                let key = key.ok_or_else(|| failed("the key is not valid"))?;
+                let key = key.ok_or_else(|| failed("invalid API token"))?;
                 let (name, proof) = (key.user.clone(), Proof::Key(id.to_owned()));
                 Login { name, proof, until_ms: key.expires_ms, roles: Vec::new() }
             }
             None => {
                 let session = vault.seal.as_ref().and_then(|seal| seal.open_session(text));
-                let (name, stamp, until_ms) = session.ok_or_else(|| failed("the token is not valid"))?;
+                let (name, stamp, until_ms) = session.ok_or_else(|| failed("invalid bearer token"))?;
                 let proof = Proof::Session(stamp, session_id(text));
                 Login { name, proof, until_ms: Some(until_ms), roles: Vec::new() }
             }
@@ -295,7 +301,7 @@ impl Access {
                 || self.parts().seams.io.run(move || verifier.is_some_and(|one| one.fits(&password))).await;
             drop(turn);
             if !fits {
-                return self.refused_login(actor, failed("the name or the password is wrong")).await;
+                return self.refused_login(actor, failed("invalid user name or password")).await;
             }
             self.logins.learn(digest, stamp.unwrap_or_default());
             self.logins.guesses.right(host, &name);
@@ -389,8 +395,8 @@ impl Access {
 
     fn scram(&self, request: &LoginRequest) -> Result<LoginReply, ApiError> {
         let hash = Hash::of_mechanism(&request.mechanism).ok_or_else(|| {
-            ApiError::new(ErrorCode::InvalidRequest, "the mechanism is not known")
-                .hint("SCRAM-SHA-256 or SCRAM-SHA-512")
+            ApiError::new(ErrorCode::InvalidRequest, "unsupported SASL mechanism")
+                .hint("use SCRAM-SHA-256 or SCRAM-SHA-512")
         })?;
         let vault = self.vault();
         let seal = vault.seal.as_ref().filter(|_| !vault.users.is_empty()).ok_or_else(no_users)?;
@@ -410,13 +416,13 @@ impl Access {
         }
         let sent = request.answered.as_deref().map(|sent| sent.trim_start_matches("r=").split(',').next());
         if sent.is_some_and(|nonce| nonce != Some(last.nonce)) {
-            return Err(failed("the nonce is not that of this connection"));
+            return Err(failed("the SCRAM nonce was not issued on this connection"));
         }
         let own = last.nonce.strip_prefix(first.nonce).and_then(|own| own.rsplit_once('.'));
-        let (told, code) = own.ok_or_else(|| failed("the nonce is not ours"))?;
+        let (told, code) = own.ok_or_else(|| failed("invalid SCRAM nonce"))?;
         let begun_s: i64 = told.split_once('.').and_then(|(time, _)| time.parse().ok()).unwrap_or_default();
         if code != mark(seal, request, told) || (now_s - begun_s).abs() > ANSWERED_WITHIN_S {
-            return Err(failed("the nonce is not ours, or too old"));
+            return Err(failed("invalid or expired SCRAM nonce"));
         }
         let message = verifier.finish(&first, &last).map_err(|error| wrong(&error))?;
         let user = vault.users.get(&first.user).ok_or_else(|| wrong(&ScramError::Wrong))?;
@@ -455,10 +461,13 @@ fn mark(seal: &Seal, request: &LoginRequest, told: &str) -> String {
 /// The kind of a login, and what is said.
 fn split(header: &[u8]) -> Result<(&str, &str), ApiError> {
     if header.len() > HEADER_BYTES_MAX {
-        let message = format!("the login is too long: {} bytes, at most {HEADER_BYTES_MAX}", header.len());
-        return Err(failed(&message).hint("let the issuer put fewer claims into its tokens"));
+        let message = format!(
+            "the authorization header is too long: {} bytes, the limit is {HEADER_BYTES_MAX}",
+            header.len()
+        );
+        return Err(failed(&message).hint("configure the issuer to include fewer claims in its tokens"));
     }
-    let text = std::str::from_utf8(header).map_err(|_| failed("the login cannot be understood"))?;
+    let text = std::str::from_utf8(header).map_err(|_| failed("malformed authorization header"))?;
     let (kind, said) = text.trim().split_once(' ').unwrap_or_default();
     Ok((kind, said.trim()))
 }

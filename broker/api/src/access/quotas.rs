@@ -57,8 +57,8 @@ impl Access {
         let amount = u64::try_from(amount).unwrap_or(u64::MAX);
         let told = |(wait, (kind, meter, name)): (Duration, Key)| {
             let what = match meter {
-                Meter::Produced => "bytes written",
-                Meter::Fetched => "bytes read",
+                Meter::Produced => "produced bytes",
+                Meter::Fetched => "fetched bytes",
                 Meter::Requests => "requests",
             };
             let error = exceeded(kind, &name, what, wait);
@@ -100,8 +100,8 @@ impl Access {
             check_quota(&quota)?;
             if quota.is_idle() {
                 return Err(invalid(
-                    "the quota limits nothing",
-                    "say how many bytes, requests or connections",
+                    "the quota has no limits",
+                    "set a limit on bytes, requests or connections",
                 ));
             }
             self.secure(vec![put(at, &Entry::Quota(quota), Expected::Anything)], deadline).await
@@ -171,17 +171,26 @@ impl Access {
 /// Fails if nobody can have such a quota.
 fn check_quota(quota: &Quota) -> Result<(), ApiError> {
     if !(1..=NAME_BYTES_MAX).contains(&quota.name.len()) {
-        return Err(invalid("a quota is for a name of 1 to 249 bytes", "or * for all without one"));
+        return Err(invalid(
+            "invalid quota name: must be 1 to 249 bytes long",
+            "use * to set the default quota",
+        ));
     }
     if quota.kind == QuotaKind::Topic {
         check_thing((ResourceKind::Topic, &quota.name), false)?;
     }
     let limits = [quota.produced, quota.fetched, quota.requests, quota.connections.map(u64::from)];
     if limits.contains(&Some(0)) {
-        return Err(invalid("a quota of 0 would let nothing through", "deny it with a rule"));
+        return Err(invalid(
+            "invalid quota: a limit of 0 would block all requests",
+            "use a deny ACL to block access",
+        ));
     }
     if quota.kind == QuotaKind::Topic && quota.connections.is_some() {
-        return Err(invalid("connections are of users and clients", "limit the bytes of the topic"));
+        return Err(invalid(
+            "connection quotas apply only to users and clients",
+            "set a byte rate for the topic instead",
+        ));
     }
     Ok(())
 }

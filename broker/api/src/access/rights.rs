@@ -75,7 +75,8 @@ impl Access {
         match patterns.into_iter().find(|pattern| !self.may_read_all(context, pattern)) {
             None => Ok(()),
             Some(pattern) => Err(denied(context, READ_TOPIC, pattern).hint(
-                "a pattern needs a rule for all names that begin as it does, and none of them denied; or name the topics",
+                "a pattern requires an ACL that allows its whole prefix, with no deny ACL under that \
+                     prefix; alternatively, list the topics by name",
             )),
         }
     }
@@ -100,7 +101,8 @@ impl Access {
     /// Fails unless there can be a topic that the one who asks may read.
     pub(crate) fn may_read_some(&self, context: &RequestContext, pattern: &str) -> Result<(), ApiError> {
         let may = self.may_read_all(context, pattern) || decide_anywhere(&self.vault(), context, READ_TOPIC);
-        let refused = || denied(context, READ_TOPIC, pattern).hint("a rule has to allow reading some topic");
+        let refused =
+            || denied(context, READ_TOPIC, pattern).hint("add an ACL that allows reading at least one topic");
         may.then_some(()).ok_or_else(refused)
     }
 
@@ -143,7 +145,7 @@ impl Access {
     /// Fails unless somebody has logged in, where that is asked for.
     pub(crate) fn needs_login(&self, context: &RequestContext) -> Result<(), ApiError> {
         if self.is_secured() && context.principal == Principal::Anonymous {
-            return Err(ApiError::new(ErrorCode::LoginRequired, "without a login nobody may do this"));
+            return Err(ApiError::new(ErrorCode::LoginRequired, "authentication required"));
         }
         Ok(())
     }
@@ -242,7 +244,10 @@ pub(crate) fn check_login(vault: &Vault, login: &Login, now_ms: i64) -> Result<(
     if holds && login.until_ms.is_none_or(|until_ms| now_ms < until_ms) {
         return Ok(());
     }
-    Err(ApiError::new(ErrorCode::LoginExpired, format!("the login of {:?} has ended", login.name)))
+    Err(ApiError::new(
+        ErrorCode::LoginExpired,
+        format!("the credentials of user {:?} have expired or were revoked", login.name),
+    ))
 }
 
 fn denied(context: &RequestContext, (right, kind): (Right, ResourceKind), name: &str) -> ApiError {
@@ -254,7 +259,7 @@ fn denied(context: &RequestContext, (right, kind): (Right, ResourceKind), name: 
             ApiError::new(ErrorCode::Denied, format!("user {:?} may not {what}", login.name))
         }
         Principal::Anonymous | Principal::Broker => {
-            ApiError::new(ErrorCode::LoginRequired, format!("without a login nobody may {what}"))
+            ApiError::new(ErrorCode::LoginRequired, format!("authentication required to {what}"))
         }
     }
 }

@@ -25,8 +25,8 @@ pub(crate) fn check_name(name: &str) -> Result<(), ApiError> {
         return Ok(());
     }
     Err(invalid(
-        "the name of a user or role is not allowed",
-        "1 to 249 bytes of printable text without ':' and '/', such as alice or shop.billing",
+        "invalid user or role name",
+        "use 1 to 249 bytes of printable text without ':' or '/', such as alice or shop.billing",
     ))
 }
 
@@ -39,7 +39,7 @@ pub(crate) fn check_rule(rule: &Rule) -> Result<(), ApiError> {
     }
     check_thing((rule.kind, &rule.name), rule.prefix)?;
     check_right(rule)?;
-    rule.check().map_err(|error| invalid(&error.to_string(), "for example 10.1.0.0/16"))
+    rule.check().map_err(|error| invalid(&error.to_string(), "use a value such as 10.1.0.0/16"))
 }
 
 /// Fails where a right that only Kafka has would mean something else here.
@@ -48,12 +48,13 @@ fn check_right(rule: &Rule) -> Result<(), ApiError> {
         Right::DescribeConfigs | Right::AlterConfigs => (
             matches!(rule.kind, ResourceKind::Topic | ResourceKind::Group | ResourceKind::Cluster),
             "access to settings can be allowed on a topic, a group or the cluster, and cannot be denied separately",
-            "speak of describe or alter, which mean the whole",
+            "use the describe or alter permission, which applies to the whole resource",
         ),
         Right::IdempotentWrite => (
             rule.kind == ResourceKind::Cluster,
-            "whoever may write may write idempotently, which is allowed for the cluster and never denied",
-            "leave it out, or speak of write",
+            "idempotent-write can only be allowed on the cluster and cannot be denied, because the \
+                 write permission includes it",
+            "omit this ACL, or use the write permission",
         ),
         _ => return Ok(()),
     };
@@ -66,7 +67,10 @@ pub(crate) fn check_thing((kind, name): (ResourceKind, &str), is_prefix: bool) -
         return Ok(());
     }
     if name.is_empty() || name.len() > NAME_BYTES_MAX {
-        return Err(invalid("a rule names a thing with 1 to 249 bytes", "or * for all of them"));
+        return Err(invalid(
+            "invalid resource name: must be 1 to 249 bytes long",
+            "use * to match all resources",
+        ));
     }
     let is_topic = kind == ResourceKind::Topic;
     // Groups may be called like a pattern. Hardly any is, and a rule for one that is can still name how it begins.
@@ -86,11 +90,11 @@ fn no_pattern(kind: ResourceKind, name: &str) -> ApiError {
     let begin: String = name.chars().take_while(|sign| !"*>".contains(*sign)).collect();
     let shown: String = name.chars().take(60).collect();
     let hint = if begin.is_empty() {
-        format!("name one {}, or say how the names begin; * alone is all", kind.name())
+        format!("specify one {} or a name prefix, or use * alone to match all", kind.name())
     } else {
         format!("did you mean the prefix {begin:?}?")
     };
-    invalid(&format!("rules know no patterns, and {shown:?} is one"), &hint)
+    invalid(&format!("ACLs do not support patterns such as {shown:?}"), &hint)
 }
 
 #[cfg(test)]
@@ -138,7 +142,7 @@ mod tests {
         }
         let told = fault("reader", Topic, "shop.>", false).unwrap();
         assert!(told.contains("did you mean the prefix \"shop.\"?"), "{told}");
-        assert!(fault("role:*", Topic, "t", false).is_some(), "no role is called so");
+        assert!(fault("role:*", Topic, "t", false).is_some(), "* is not a valid role name");
         assert_eq!(fault("*", Topic, "t", false), None);
     }
 

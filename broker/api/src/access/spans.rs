@@ -154,6 +154,6 @@ mod tests {
         assert_eq!((span.parent.parent_id, span.id), (0x00f0_67aa_0ba9_02b7, begun.place().parent_id));
         assert_eq!(dropped.get(), 2);
         let off = Spans::default();
-        assert!(off.begin(|| panic!("nobody asks")).is_none());
+        assert!(off.begin(|| panic!("must not be called when tracing is disabled")).is_none());
     }
 }

@@ -153,8 +153,8 @@ impl Access {
             }
         }
         Err(ApiError::new(ErrorCode::NotSupported, lacks)
-            .reason("some brokers run an older version, or the upgrade is not finalized")
-            .hint("see how far the upgrade is, then finalize it"))
+            .reason("some brokers run an older version, or the upgrade has not been finalized")
+            .hint("check the upgrade status, then finalize the upgrade"))
     }
 
     /// The level that the cluster could have now; its present one while some broker stands in the way.
@@ -168,7 +168,7 @@ impl Access {
         let present = image.feature_level;
         let level_of = |broker| levels.get(&broker).copied();
         let common = level::common(&image, level_of).map_err(|away| {
-            in_the_way("these brokers are away and may come back with an older version", &away)
+            in_the_way("these brokers are down and may restart with an older version", &away)
         })?;
         let behind = level::behind(&image, level_of);
         if common <= present && !behind.is_empty() {
@@ -207,7 +207,7 @@ fn in_the_way(what: &str, brokers: &[BrokerId]) -> ApiError {
     let names: Vec<String> = brokers.iter().map(BrokerId::to_string).collect();
     ApiError::new(ErrorCode::Conflict, "the upgrade cannot be finalized yet")
         .reason(format!("{what}: {}", names.join(", ")))
-        .hint("start every broker with the new version, then finalize")
+        .hint("start every broker with the new version, then finalize the upgrade")
 }
 
 #[cfg(test)]

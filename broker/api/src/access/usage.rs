@@ -120,7 +120,7 @@ impl Usage {
 
 pub(crate) fn exceeded(kind: QuotaKind, name: &str, what: &str, wait: Duration) -> ApiError {
     let wait_ms = u32::try_from(wait.min(TOLD_MAX).as_millis()).unwrap_or(u32::MAX).max(1);
-    let message = format!("the quota of {what} for {} {name:?} is used up", kind.name());
+    let message = format!("{} {name:?} has exceeded its quota for {what}", kind.name());
     ApiError::new(ErrorCode::QuotaExceeded, message).retry_after_ms(wait_ms)
 }
 

@@ -72,12 +72,12 @@ fn check_password(password: &SecretText) -> Result<(), ApiError> {
     if (1..=PASSWORD_BYTES_MAX).contains(&password.0.len()) {
         return Ok(());
     }
-    Err(invalid("a password has 1 to 1,024 bytes", "choose another one"))
+    Err(invalid("invalid password: must be 1 to 1,024 bytes long", "choose a different password"))
 }
 
 fn text_of(entry: &Entry) -> SecretText {
     let text = serde_json::to_string(entry);
-    assert!(text.is_ok(), "entries are plain values, which can always be written");
+    assert!(text.is_ok(), "serializing a security entry cannot fail");
     SecretText(text.unwrap_or_default())
 }
 
@@ -158,7 +158,7 @@ impl Access {
                     User { stamp, verifiers: Vec::new(), roles: Vec::new(), created_ms }
                 }
                 (_, false) => {
-                    let message = format!("there is a user {name:?} already");
+                    let message = format!("user {name:?} already exists");
                     return Err(ApiError::new(ErrorCode::UserExists, message));
                 }
                 (_, true) => return Err(unknown(&name)),
@@ -201,7 +201,10 @@ impl Access {
                 saved => return saved.map(|()| edited),
             }
         }
-        Err(ApiError::new(ErrorCode::Conflict, format!("others change {at:?} all the time")))
+        Err(ApiError::new(
+            ErrorCode::Conflict,
+            format!("failed to update {at:?}: too many concurrent modifications"),
+        ))
     }
 
     /// Removes a user with its keys and the rules that name it. What it has open ends in seconds.
@@ -255,13 +258,16 @@ impl Access {
         let about: Vec<String> = rules.iter().take(RULES_MAX).map(rule_at).collect();
         self.serve(admitted.map(|pass| pass.about(self, about)), async move {
             if !(1..=RULES_MAX).contains(&rules.len()) {
-                return Err(invalid("name 1 to 1,000 rules", "change them in several calls"));
+                return Err(invalid(
+                    "a request must contain 1 to 1,000 ACLs",
+                    "split larger changes into several requests",
+                ));
             }
             // Those from before can be removed, whatever is taken now.
             if add {
                 rules.iter().try_for_each(check_rule)?;
                 if rules.iter().any(|rule| Right::OF_KAFKA.contains(&rule.right)) {
-                    let lacks = "the cluster knows no rights that only Kafka has yet";
+                    let lacks = "the cluster does not support Kafka-specific permissions yet";
                     self.knows_level(level::RIGHTS_OF_KAFKA, lacks, deadline).await?;
                 }
                 let is_for_settings =
@@ -423,18 +429,21 @@ impl Access {
         if has_administrator(&self.vault_after(changes)) {
             return Ok(());
         }
-        Err(ApiError::new(ErrorCode::Conflict, "nobody could administer the cluster after this")
-            .hint("give another user the role admin and a password before"))
+        Err(ApiError::new(
+            ErrorCode::Conflict,
+            "this change would leave the cluster without an administrator",
+        )
+        .hint("first give another user the admin role and a password"))
     }
 
     pub(crate) async fn knows_security(&self, deadline: Instant) -> Result<(), ApiError> {
-        self.knows_level(level::SECURED, "the cluster knows no users yet", deadline).await
+        self.knows_level(level::SECURED, "the cluster does not support users yet", deadline).await
     }
 }
 
 pub(crate) fn unknown(name: &str) -> ApiError {
     let shown: String = name.chars().take(60).collect();
-    ApiError::new(ErrorCode::UnknownUser, format!("there is no user {shown:?}"))
+    ApiError::new(ErrorCode::UnknownUser, format!("user {shown:?} does not exist"))
 }
 
 fn description(name: &str, user: &User) -> UserDescription {

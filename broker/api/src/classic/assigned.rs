@@ -105,7 +105,7 @@ impl ConsumerGroups {
             if self.coordinator() != Some(self.me) {
                 return Err(ApiError::new(
                     ErrorCode::NotCoordinator,
-                    "another broker coordinates the groups",
+                    "this broker is not the group coordinator",
                 ));
             }
             let group = group_id(&request.group)?;

@@ -17,13 +17,14 @@ const PROTOCOLS_MAX: usize = 100;
 
 /// Whether every broker knows groups of Kafka's clients.
 pub(super) async fn level(api: &ConsumerGroups, deadline: Instant) -> Result<(), ApiError> {
-    api.knows_level(level::KAFKA_GROUPS, "the cluster knows no groups of Kafka's clients yet", deadline).await
+    api.knows_level(level::KAFKA_GROUPS, "the cluster does not support Kafka consumer groups yet", deadline)
+        .await
 }
 
 /// The id of a member, as this broker gave it. Any other text was never given to anybody.
 pub(super) fn member(text: &str) -> Result<MemberId, ApiError> {
     let id = Uuid::try_parse(text).ok().filter(|id| !id.is_nil()).map(MemberId);
-    id.ok_or_else(|| ApiError::new(ErrorCode::UnknownMember, "the group has no member with this id"))
+    id.ok_or_else(|| ApiError::new(ErrorCode::UnknownMember, "the group has no member with this ID"))
 }
 
 pub(super) fn identity(said: &ClassicMemberIdentity) -> Result<ClassicIdentity, ApiError> {
@@ -35,7 +36,7 @@ pub(super) fn session_timeout(asked_ms: i32) -> Result<u32, ApiError> {
     let fits = u32::try_from(asked_ms).ok().filter(|ms| SESSION_TIMEOUT_MS.contains(ms));
     fits.ok_or_else(|| {
         let (least, most) = (SESSION_TIMEOUT_MS.start(), SESSION_TIMEOUT_MS.end());
-        let message = format!("the session timeout of {asked_ms} ms is outside {least}..={most}");
+        let message = format!("invalid session timeout {asked_ms} ms: must be between {least} and {most} ms");
         ApiError::new(ErrorCode::InvalidSessionTimeout, message)
     })
 }

@@ -65,7 +65,7 @@ impl ConsumerGroups {
         let known = self.controller();
         let broker =
             known.and_then(|known| self.all_brokers(&image).into_iter().find(|broker| broker.id == known));
-        let message = "no broker coordinates the groups at this moment";
+        let message = "no group coordinator is currently available";
         broker.ok_or_else(|| ApiError::new(ErrorCode::NoCoordinator, message).retry_after_ms(100))
     }
 
@@ -111,7 +111,8 @@ impl ConsumerGroups {
             let unknown = || ApiError::from(engine::group::GroupError::UnknownGroup { group: id.clone() });
             let entry = image.consumer_groups.get(&id).ok_or_else(unknown)?;
             if !entry.group.members.is_empty() {
-                let message = format!("the broker assigns the partitions of group {group:?}");
+                let message =
+                    format!("group {group:?} uses broker-side assignment, not the classic protocol");
                 return Err(ApiError::new(ErrorCode::OtherGroupProtocol, message));
             }
             let group = entry.classic.as_deref().cloned().unwrap_or_default();

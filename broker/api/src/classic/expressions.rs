@@ -43,7 +43,7 @@ impl Expressions {
                     known.values().map(|expression| expression.as_str()).collect();
                 if different.len() >= EXPRESSIONS {
                     return Err(engine::group::GroupError::limit(
-                        "regular expressions of all groups",
+                        "distinct regular expressions across all groups",
                         EXPRESSIONS,
                     )
                     .into());
@@ -63,7 +63,7 @@ impl Expressions {
 fn compile(whole: &str) -> Result<Arc<Regex>, ApiError> {
     let built = RegexBuilder::new(whole).size_limit(EXPRESSION_BYTES).build();
     built.map(Arc::new).map_err(|error| {
-        let message = "the regular expression is not understood";
+        let message = "invalid regular expression";
         ApiError::new(ErrorCode::InvalidTopicPattern, message).reason(error.to_string())
     })
 }

@@ -168,5 +168,5 @@ impl ConsumerGroups {
 }
 
 fn odd() -> ApiError {
-    ApiError::new(ErrorCode::Internal, "a group answered something else than it was asked")
+    ApiError::new(ErrorCode::Internal, "unexpected response type from the group state machine")
 }

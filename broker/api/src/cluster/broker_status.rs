@@ -43,11 +43,11 @@ impl Api {
     pub(crate) async fn own_status(&self, version: u64) -> BrokerStatus {
         let metadata = &self.parts().metadata;
         let follows = metadata.shows(version, Instant::now() + FOLLOW_WITHIN).await;
-        let lags = || "it does not follow the metadata group yet".to_owned();
+        let lags = || "its metadata has not caught up with the metadata quorum yet".to_owned();
         let not_ready = self.check_service().err().or_else(|| (!follows).then(lags));
         let failures = self.parts().partitions.failures();
         let failure =
-            failures.values().next().map(|why| format!("{} replicas cannot serve: {why}", failures.len()));
+            failures.values().next().map(|why| format!("{} replicas have failed: {why}", failures.len()));
         BrokerStatus {
             not_ready,
             refuses: self.parts().partitions.refusal(),

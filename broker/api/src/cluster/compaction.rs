@@ -53,7 +53,7 @@ impl Api {
             match replica.compact(false, max_lag_ms).await {
                 Ok(true) => continue,
                 Err(error) => {
-                    tracing::debug!(partition = %replica.name(), %error, "no round of compaction was ordered")
+                    tracing::debug!(partition = %replica.name(), %error, "failed to start compaction round")
                 }
                 Ok(false) => {}
             }
@@ -109,8 +109,8 @@ impl Api {
                     ErrorCode::InvalidConfig,
                     format!("topic {name:?} is not compacted"),
                 )
-                .reason("its old records are deleted by age and size")
-                .hint("set its cleanup_policy to compact first"));
+                .reason("its cleanup policy deletes old records by age and size")
+                .hint("set the topic's cleanup_policy to compact first"));
             }
             let mut of_brokers: BTreeMap<BrokerId, Vec<PartitionIndex>> = BTreeMap::new();
             partitions.iter().try_for_each(|index| route::partition(topic, *index).map(drop))?;
@@ -150,6 +150,6 @@ impl Api {
 }
 
 fn no_leader(topic: &str, partition: PartitionIndex) -> ApiError {
-    ApiError::new(ErrorCode::NoLeader, format!("{topic}/{partition} has no leader at the moment"))
+    ApiError::new(ErrorCode::NoLeader, format!("{topic}/{partition} currently has no leader"))
         .retry_after_ms(500)
 }

@@ -241,7 +241,7 @@ mod tests {
         let hour = Hour::default();
         let topic = || HourOf::Topic("orders".into());
         hour.kept().add(topic(), 9, &[0, 0]);
-        assert!(hour.series(&topic()).is_empty(), "what is idle takes no memory");
+        assert!(hour.series(&topic()).is_empty(), "an idle topic must not be tracked");
         for (step, count) in [(10, 1), (10, 2), (13, 4)] {
             hour.kept().add(topic(), step, &[count, 100]);
         }
@@ -283,6 +283,10 @@ mod tests {
         assert!(hour.series(&later(1)).is_empty());
         hour.kept().add(later(1), 400, &[1, 8_000_000_000]);
         let found = hour.series(&later(1));
-        assert_eq!(found[1].counts, [Some(8_000_000_000)], "whoever was silent for an hour made room");
+        assert_eq!(
+            found[1].counts,
+            [Some(8_000_000_000)],
+            "a topic that was idle for an hour must be evicted"
+        );
     }
 }

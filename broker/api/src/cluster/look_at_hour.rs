@@ -121,7 +121,7 @@ fn changes(before: &Arc<MetadataImage>, now: &Arc<MetadataImage>) -> Vec<(HourOf
         let fenced = before.broker(*id).map(|known| known.fenced);
         let what = match (fenced, broker.fenced) {
             (Some(false), true) => "left",
-            (Some(true), false) => "is back",
+            (Some(true), false) => "rejoined",
             (None, false) => "joined",
             _ => continue,
         };

@@ -501,6 +501,10 @@ mod tests {
         let series = Series { name: "lag".into(), last: 3, counts: vec![Some(0), None] };
         assert_eq!(series_in(series_out(series.clone())), series);
         let late = transfer_out(&request, Duration::ZERO);
-        assert_eq!(transfer_in(late).1, Duration::from_millis(1), "no time left is not the default time");
+        assert_eq!(
+            transfer_in(late).1,
+            Duration::from_millis(1),
+            "a zero timeout must not become the default timeout"
+        );
     }
 }

@@ -232,7 +232,7 @@ impl Api {
                 let mut found = stopped(topic, partition, replica);
                 match self.parts().groups.status(partition.group) {
                     Some(raft) if raft.replica == replica.id => fill_raft(&mut found, &raft),
-                    _ => "the replica does not run here".clone_into(&mut found.error),
+                    _ => "the replica is not running on this broker".clone_into(&mut found.error),
                 }
                 found.answers = true;
                 if let Some(log) = self.parts().wal.found(partition.group.0) {
@@ -298,10 +298,11 @@ impl Api {
             Some(epoch) => Ok(PartitionLeader { broker: to.broker, epoch }),
             None => {
                 let message = format!(
-                    "broker {} is not reported as leader of {}/{} yet",
+                    "broker {} has not been confirmed as the leader of {}/{} yet",
                     to.broker, topic.name, partition.index
                 );
-                Err(ApiError::new(ErrorCode::OutcomeUnknown, message).hint("look who leads it in a moment"))
+                Err(ApiError::new(ErrorCode::OutcomeUnknown, message)
+                    .hint("describe the partition again shortly to see its leader"))
             }
         }
     }
@@ -313,7 +314,7 @@ fn wanted<'a>(image: &'a MetadataImage, request: &DescribePartitionsRequest) -> 
     if request.partitions.len() > ASKED_MAX {
         return Err(ApiError::new(
             ErrorCode::InvalidRequest,
-            format!("at most {ASKED_MAX} partitions can be named"),
+            format!("too many partitions in the request: the maximum is {ASKED_MAX}"),
         ));
     }
     let Some(name) = &request.topic else {
@@ -392,12 +393,12 @@ fn target<'a>(image: &'a MetadataImage, request: &TransferLeaderRequest) -> Resu
                     partition.replicas.iter().map(|replica| replica.broker.to_string()).collect();
                 // Not `NotReplica`: that sends a client to another broker, and here it named the wrong one.
                 ApiError::new(ErrorCode::InvalidRequest, message)
-                    .reason(format!("these brokers have one: {}", have.join(", ")))
-                    .hint("name a broker that has one")
+                    .reason(format!("the replicas are on these brokers: {}", have.join(", ")))
+                    .hint("choose a broker that hosts a replica of the partition")
             })?
         }
         None => partition.replica(partition.preferred).ok_or_else(|| {
-            ApiError::new(ErrorCode::Internal, "the preferred leader is no replica of the partition")
+            ApiError::new(ErrorCode::Internal, "the preferred leader is not a replica of the partition")
         })?,
     };
     Ok((topic, partition, to))
@@ -411,7 +412,7 @@ fn refused(topic: &Topic, partition: &Partition, error: &GroupError) -> ApiError
         GroupError::Timeout(_) => ErrorCode::OutcomeUnknown,
         GroupError::Open(_) | GroupError::Wal { .. } | GroupError::Stopped { .. } => ErrorCode::Unavailable,
     };
-    ApiError::new(code, format!("the leadership of {name} was not moved")).reason(error.to_string())
+    ApiError::new(code, format!("failed to transfer the leadership of {name}")).reason(error.to_string())
 }
 
 #[cfg(test)]
@@ -437,7 +438,7 @@ mod tests {
                 Err(error) => {
                     assert_ne!(BrokerId(broker), carrier);
                     assert!(error.code == ErrorCode::InvalidRequest && !error.retriable(), "{error}");
-                    assert!(error.to_string().contains(&format!("have one: {carrier}")), "{error}");
+                    assert!(error.to_string().contains(&format!("on these brokers: {carrier}")), "{error}");
                 }
             }
         }

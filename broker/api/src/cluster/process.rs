@@ -25,6 +25,6 @@ pub struct Process {
 
 impl fmt::Debug for Process {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Process({} settings)", self.settings.len())
+        write!(f, "ProcessInfo({} settings)", self.settings.len())
     }
 }

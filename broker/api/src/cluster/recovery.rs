@@ -182,19 +182,25 @@ fn plan(
     let back = away.iter().find(|replica| replica.answers && !is_lost(replica));
     let back = back.map(|back| {
         // Nobody has to be told twice: clients try again while it starts.
-        let message = format!("broker {} answers, so its replica of {name} is not lost", back.broker);
+        let message = format!("broker {} is reachable, so its replica of {name} is not lost", back.broker);
         ApiError::new(ErrorCode::NotReady, message)
             .reason(back.error.clone())
-            .hint("wait until it runs")
+            .hint("wait for the replica to start")
             .retry_after_ms(BACK_SOON_MS)
     });
     let Some(survivor) = alive.iter().max_by_key(rank) else {
         if let Some(back) = back {
             return Err(back.into());
         }
-        return Err(conflict(format!("no replica of {name} is left"))
-            .reason(format!("it had replicas on {}", brokers(replicas.iter().map(|replica| replica.broker))))
-            .hint("start one of these brokers with its data directory; if all of them are gone, delete the topic")
+        return Err(conflict(format!("{name} has no surviving replica"))
+            .reason(format!(
+                "its replicas were on {}",
+                brokers(replicas.iter().map(|replica| replica.broker))
+            ))
+            .hint(
+                "start one of these brokers with its data directory; if all of them are permanently lost, \
+                 delete the topic",
+            )
             .into());
     };
     let voters: BTreeSet<ReplicaId> = match survivor.voters.as_slice() {
@@ -204,9 +210,13 @@ fn plan(
     let majority = voters.len() / 2 + 1;
     let living = alive.iter().filter(|replica| voters.contains(&replica.id)).count();
     if living >= majority {
-        let error = conflict(format!("{name} has a majority of its replicas, and needs no recovery"))
-            .reason(format!("{} answer", brokers(alive.iter().map(|replica| replica.broker))))
-            .hint("look at its replicas");
+        let error =
+            conflict(format!("{name} still has a majority of its replicas and does not need recovery"))
+                .reason(format!(
+                    "replicas are running on {}",
+                    brokers(alive.iter().map(|replica| replica.broker))
+                ))
+                .hint("describe the partition to check its replicas");
         return Err(Refusal::Needless(error));
     }
     if let Some(back) = back {
@@ -247,16 +257,22 @@ fn check_level(image: &MetadataImage) -> Result<(), ApiError> {
     if image.feature_level >= level::MOVES || old.is_empty() {
         return Ok(());
     }
-    let message = "an older version does not understand this, and may still be in use";
+    let message = "recovery is not supported by an older broker version that may still be in use";
     Err(ApiError::new(ErrorCode::Conflict, message)
-        .reason(format!("it ran last on {}", brokers(old)))
-        .hint("start these brokers with the new version"))
+        .reason(format!("the older version last ran on {}", brokers(old)))
+        .hint("upgrade these brokers and start them"))
 }
 
 fn unaccepted(what: &str) -> ApiError {
-    ApiError::new(ErrorCode::InvalidRequest, format!("{what} is recovered only if you accept a loss"))
-        .reason("the lost brokers may have acknowledged what no other has, and are given up for good")
-        .hint("look first what may be missing, then accept it")
+    ApiError::new(
+        ErrorCode::InvalidRequest,
+        format!("recovering {what} requires accepting possible data loss"),
+    )
+    .reason(
+        "the lost brokers may hold acknowledged writes that no other broker has, and they are fenced \
+             permanently",
+    )
+    .hint("do a dry run to see what may be lost, then repeat the request and accept the loss")
 }
 
 /// "broker 1", "brokers 1 and 2".
@@ -310,7 +326,7 @@ mod tests {
     }
 
     fn away(cluster: &Cluster, id: u64) -> ReplicaDescription {
-        ReplicaDescription { answers: false, error: "it is silent".into(), ..running(cluster, id, 0, 0) }
+        ReplicaDescription { answers: false, error: "no response".into(), ..running(cluster, id, 0, 0) }
     }
 
     fn planned(cluster: &Cluster, replicas: &[ReplicaDescription]) -> Result<Plan, Refusal> {
@@ -328,14 +344,14 @@ mod tests {
             [vec![running(&cluster, 1, 1, 5), starts.clone(), away(&cluster, 3)], vec![starts.clone()]]
         {
             let Err(Refusal::Other(error)) = planned(&cluster, &replicas) else {
-                panic!("it is about to run")
+                panic!("expected a rejection because a replica is starting")
             };
             assert!(error.code == ErrorCode::NotReady && error.retriable(), "{error}");
         }
         let damaged = ReplicaDescription { lost: true, ..starts };
         assert!(planned(&cluster, &[running(&cluster, 1, 1, 5), damaged, away(&cluster, 3)]).is_ok());
         let Err(Refusal::Other(error)) = planned(&cluster, &[away(&cluster, 1)]) else {
-            panic!("nobody is left")
+            panic!("expected a rejection because no replica survives")
         };
         assert_eq!(error.code, ErrorCode::Conflict);
     }
@@ -355,7 +371,7 @@ mod tests {
             replicas.push(survivor);
             planned(cluster, &replicas).unwrap().outcome.loss
         };
-        assert_eq!(loss(&cluster, running(&cluster, 1, 4, 9)), Loss::Nothing, "it was the leader");
+        assert_eq!(loss(&cluster, running(&cluster, 1, 4, 9)), Loss::Nothing, "the survivor was the leader");
         assert!(matches!(loss(&cluster, running(&cluster, 2, 4, 9)), Loss::Recent { .. }));
         let mut told = running(&cluster, 2, 4, 9);
         told.raft.told_committed = 12;
@@ -364,7 +380,11 @@ mod tests {
         let report =
             engine::metadata::command::IsrReport { group, leader: ReplicaId(1), epoch: LeaderEpoch(4), isr };
         cluster.fine(Command::ReportIsr(vec![report]));
-        assert_eq!(loss(&cluster, running(&cluster, 3, 4, 9)), Loss::Unknown, "it had fallen behind");
+        assert_eq!(
+            loss(&cluster, running(&cluster, 3, 4, 9)),
+            Loss::Unknown,
+            "the survivor was not in the ISR"
+        );
     }
 
     #[test]
@@ -390,7 +410,7 @@ mod tests {
         cluster.fine(Command::CreateTopic(create(1, "t", 1, 3)));
         let replicas = [running(&cluster, 1, 1, 5), away(&cluster, 2), away(&cluster, 3)];
         let Err(Refusal::Other(error)) = planned(&cluster, &replicas) else {
-            panic!("nobody said what it knows")
+            panic!("expected a rejection because no broker reported its feature level")
         };
         assert!(error.to_string().contains("brokers 1, 2 and 3"), "{error}");
     }

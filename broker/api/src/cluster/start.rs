@@ -55,7 +55,7 @@ impl PeerService for Answers {
 /// Each floor answers what it knows.
 async fn answer(api: &Api, mut body: Bytes) -> Result<Bytes, String> {
     if body.is_empty() {
-        return Err("the question is empty".to_owned());
+        return Err("the request is empty".to_owned());
     }
     let question = body.split_to(1)[0];
     match question {

@@ -103,8 +103,8 @@ impl Api {
         let mut reasons = Vec::new();
         if !is_confirmed {
             let why =
-                quorum.trouble().unwrap_or_else(|| "the metadata group has no leader that answers".into());
-            reasons.push((Health::Unhealthy, format!("{why}: topics and leaders cannot change")));
+                quorum.trouble().unwrap_or_else(|| "the metadata quorum has no reachable leader".into());
+            reasons.push((Health::Unhealthy, format!("{why}: topic changes and leader updates are blocked")));
         }
         reasons.extend(found.reasons());
         reasons.extend(metadata.joining().into_iter().map(|broker| (Health::Degraded, not_joined(broker))));
@@ -159,9 +159,9 @@ impl Api {
             .map(|replica| replica.broker)
             .collect();
         short.retain(|broker| behind.contains(broker));
-        short.into_iter().map(|broker| {
-            format!("broker {broker} is short of disk space, and replicas there are not in sync")
-        })
+        short
+            .into_iter()
+            .map(|broker| format!("broker {broker} is low on disk space and has out-of-sync replicas"))
     }
 }
 
@@ -212,23 +212,19 @@ impl Partitions {
 
     fn reasons(&self) -> impl Iterator<Item = (Health, String)> + use<> {
         let all = [
-            (Health::Unhealthy, self.leaderless.len(), "{} cannot be written: no leader answers"),
+            (Health::Unhealthy, self.leaderless.len(), "writes to {} are failing: no leader is reachable"),
             (
                 Health::Unhealthy,
                 self.without_majority.len(),
-                "{} cannot be written: most replicas are missing",
+                "writes to {} are failing: a majority of the replicas is unavailable",
             ),
             (
                 Health::Unhealthy,
                 self.refusing,
-                "{} cannot be written: fewer replicas are in sync than min_insync_replicas",
+                "writes to {} are failing: fewer replicas are in sync than min_insync_replicas",
             ),
-            (Health::Degraded, self.under_replicated.len(), "replicas of {} are not in sync"),
-            (
-                Health::Degraded,
-                self.unknown,
-                "{} just got a new leader, which has not heard of all replicas yet",
-            ),
+            (Health::Degraded, self.under_replicated.len(), "out-of-sync replicas in {}"),
+            (Health::Degraded, self.unknown, "the new leader of {} has not heard from all replicas yet"),
         ];
         all.into_iter().filter(|(_, count, _)| *count > 0).map(|(health, count, what)| {
             let plural = if count == 1 { "" } else { "s" };
@@ -270,7 +266,7 @@ fn of_broker(
         (_, BrokerState::Fenced) => degraded(format!("broker {id} is down")),
         (Some(StatusAnswer::Nothing), BrokerState::Alive) => Vec::new(),
         (Some(StatusAnswer::Nothing), BrokerState::Draining) => degraded(format!("broker {id} is draining")),
-        (Some(StatusAnswer::Silent) | None, _) => degraded(format!("broker {id} does not answer")),
+        (Some(StatusAnswer::Silent) | None, _) => degraded(format!("broker {id} is not responding")),
     }
 }
 
@@ -285,7 +281,7 @@ fn of_word(image: &MetadataImage, id: BrokerId, word: &BrokerStatus) -> Vec<(Hea
         // Where it leads nothing, others take the records.
         let leads = partitions.any(|partition| partition.leader_broker() == Some(id));
         let health = if leads { Health::Unhealthy } else { Health::Degraded };
-        (health, format!("broker {id} refuses records: {why}"))
+        (health, format!("broker {id} is rejecting writes: {why}"))
     });
     // An operator emptied it, and it says so.
     let is_aside = image.broker(id).is_some_and(|broker| broker.draining) && is_empty(image, id);
@@ -340,17 +336,17 @@ mod tests {
         assert_eq!(
             verdict(&image, &words).0,
             None,
-            "an older version says nothing, and metadata calls it alive"
+            "an older broker sends no report, and the metadata shows it as alive"
         );
         words.insert(BrokerId(2), StatusAnswer::Silent);
         let (worst, reasons) = verdict(&image, &words);
-        assert_eq!(worst, Some(Health::Unhealthy), "it leads a partition");
-        assert!(reasons.contains(&"broker 2 does not answer".to_owned()), "{reasons:?}");
-        let starts = BrokerStatus { not_ready: Some("it starts".into()), ..BrokerStatus::default() };
+        assert_eq!(worst, Some(Health::Unhealthy), "the unreachable broker leads a partition");
+        assert!(reasons.contains(&"broker 2 is not responding".to_owned()), "{reasons:?}");
+        let starts = BrokerStatus { not_ready: Some("starting".into()), ..BrokerStatus::default() };
         words.insert(BrokerId(2), StatusAnswer::Told(starts));
         assert_eq!(
             verdict(&image, &words),
-            (Some(Health::Degraded), vec!["broker 2 is not ready: it starts".into()])
+            (Some(Health::Degraded), vec!["broker 2 is not ready: starting".into()])
         );
     }
 
@@ -389,7 +385,7 @@ mod tests {
         cluster.fine(Command::RecoverReplica { group, survivor, known });
         cluster.fine(Command::ReportLeaders(vec![LeaderReport { group, replica: survivor, epoch }]));
         let said = verdict(cluster.state.image(), &fine());
-        assert_eq!(said, (Some(Health::Degraded), vec!["replicas of 1 partition are not in sync".into()]));
+        assert_eq!(said, (Some(Health::Degraded), vec!["out-of-sync replicas in 1 partition".into()]));
     }
 
     #[test]
@@ -400,7 +396,7 @@ mod tests {
         words.insert(BrokerId(1), full);
         assert_eq!(
             verdict(&image, &words),
-            (Some(Health::Unhealthy), vec!["broker 1 refuses records: full".into()])
+            (Some(Health::Unhealthy), vec!["broker 1 is rejecting writes: full".into()])
         );
         let mut cluster = Cluster::of(3);
         cluster.fine(Command::CreateTopic(create(1, "t", 1, 3)));

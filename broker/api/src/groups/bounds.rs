@@ -55,7 +55,7 @@ impl ConsumerGroups {
         let mut answers: Vec<Result<Bounds, ApiError>> = Vec::with_capacity(queries.len());
         let mut by_leader: BTreeMap<BrokerId, Vec<usize>> = BTreeMap::new();
         for (place, query) in queries.iter().enumerate() {
-            answers.push(Err(ApiError::new(ErrorCode::Unavailable, "the partition's leader did not answer")));
+            answers.push(Err(ApiError::new(ErrorCode::Unavailable, "the partition leader did not respond")));
             match leader(image, &query.of) {
                 Ok(leader) => by_leader.entry(leader).or_default().push(place),
                 Err(error) => answers[place] = Err(error),

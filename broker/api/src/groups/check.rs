@@ -33,20 +33,20 @@ fn shown(text: &str) -> String {
 /// Why a text cannot be a name, if it cannot.
 fn fault(text: &str) -> Option<String> {
     if text.len() > NAME_BYTES_MAX {
-        return Some(format!("it has {} bytes, at most {NAME_BYTES_MAX} are allowed", text.len()));
+        return Some(format!("the value is {} bytes long, but the limit is {NAME_BYTES_MAX}", text.len()));
     }
     if let Some(c) = text.chars().find(|c| c.is_control()) {
-        return Some(format!("{c:?} is a control character"));
+        return Some(format!("the value contains the control character {c:?}"));
     }
-    (text.trim() != text).then(|| "it begins or ends with a space".to_owned())
+    (text.trim() != text).then(|| "the value starts or ends with whitespace".to_owned())
 }
 
 pub(crate) fn group_id(text: &str) -> Result<GroupId, ApiError> {
-    let reason = if text.is_empty() { Some("it is empty".to_owned()) } else { fault(text) };
+    let reason = if text.is_empty() { Some("the value is empty".to_owned()) } else { fault(text) };
     match reason {
         None => Ok(GroupId(text.to_owned())),
         Some(reason) => {
-            let message = format!("group id {:?} is not allowed", shown(text));
+            let message = format!("invalid group id {:?}", shown(text));
             Err(ApiError::new(ErrorCode::InvalidGroupId, message).reason(reason))
         }
     }
@@ -55,8 +55,8 @@ pub(crate) fn group_id(text: &str) -> Result<GroupId, ApiError> {
 pub(super) fn member_id(text: &str) -> Result<MemberId, ApiError> {
     let id = Uuid::try_parse(text).ok().filter(|id| !id.is_nil());
     id.map(MemberId).ok_or_else(|| {
-        invalid(format!("member_id {:?} is no UUID", shown(text)))
-            .hint("send the member_id that JoinGroup answered")
+        invalid(format!("invalid member_id {:?}: must be a UUID", shown(text)))
+            .hint("send the member_id that JoinGroup returned")
     })
 }
 
@@ -64,7 +64,7 @@ pub(super) fn member_id(text: &str) -> Result<MemberId, ApiError> {
 pub(crate) fn name(field: &str, text: String) -> Result<String, ApiError> {
     match fault(&text) {
         None => Ok(text),
-        Some(reason) => Err(invalid(format!("{field} {:?} is not allowed", shown(&text))).reason(reason)),
+        Some(reason) => Err(invalid(format!("invalid {field} {:?}", shown(&text))).reason(reason)),
     }
 }
 
@@ -79,7 +79,7 @@ pub(super) fn session_timeout(asked_ms: Option<u32>, default_ms: u32) -> Result<
         Some(ms) if SESSION_TIMEOUT_MS.contains(&ms) => Ok(ms),
         Some(ms) => {
             let (least, most) = (SESSION_TIMEOUT_MS.start(), SESSION_TIMEOUT_MS.end());
-            Err(invalid(format!("session_timeout_ms {ms} is outside {least}..={most}")))
+            Err(invalid(format!("invalid session_timeout_ms {ms}: must be between {least} and {most}")))
         }
     }
 }
@@ -93,7 +93,7 @@ pub(super) fn subscriptions(count: usize) -> Result<(), ApiError> {
     if count <= SUBSCRIPTIONS_MAX {
         return Ok(());
     }
-    let message = format!("the subscription names {count} topics and patterns");
+    let message = format!("the subscription has {count} topics and patterns");
     let reason = format!("at most {SUBSCRIPTIONS_MAX} are allowed");
     Err(ApiError::new(ErrorCode::GroupLimit, message).reason(reason))
 }
@@ -105,7 +105,7 @@ pub(super) fn fits(subscription: &Subscription) -> Result<(), ApiError> {
     if bytes <= SUBSCRIPTION_BYTES_MAX {
         return Ok(());
     }
-    let message = format!("the names in the subscription have {bytes} bytes");
+    let message = format!("the names in the subscription total {bytes} bytes");
     let reason = format!("at most {SUBSCRIPTION_BYTES_MAX} are allowed");
     Err(ApiError::new(ErrorCode::GroupLimit, message).reason(reason))
 }
@@ -114,7 +114,7 @@ pub(super) fn subscription(topics: Vec<String>, patterns: &[String]) -> Result<S
     let count = topics.len() + patterns.len();
     subscriptions(count)?;
     if count == 0 {
-        return Err(invalid("the subscription names neither a topic nor a pattern"));
+        return Err(invalid("the subscription must include at least one topic or pattern"));
     }
     topics.iter().try_for_each(|name| topic_name::validate(name))?;
     let patterns =
@@ -125,9 +125,9 @@ pub(super) fn subscription(topics: Vec<String>, patterns: &[String]) -> Result<S
 /// At least one partition and not more than one request may name.
 pub(super) fn count(partitions: usize) -> Result<(), ApiError> {
     match partitions {
-        0 => Err(invalid("the request names no partition")),
+        0 => Err(invalid("the request must include at least one partition")),
         n if n > PARTITIONS_MAX => {
-            Err(invalid(format!("the request names {n} partitions, at most {PARTITIONS_MAX} are allowed")))
+            Err(invalid(format!("the request has {n} partitions, but the limit is {PARTITIONS_MAX}")))
         }
         _ => Ok(()),
     }

@@ -88,7 +88,7 @@ impl ConsumerGroups {
             ),
             async move {
                 if request.groups.is_empty() || request.groups.len() > DESCRIBED_MAX {
-                    let message = format!("name 1 to {DESCRIBED_MAX} groups");
+                    let message = format!("the request must include between 1 and {DESCRIBED_MAX} groups");
                     return Err(ApiError::new(ErrorCode::InvalidRequest, message));
                 }
                 let ids =

@@ -59,7 +59,7 @@ mod tests {
         assert_eq!(Lag::of(10, 0, 10, None), Lag::default());
         assert_eq!(Lag::of(2, 8, 10, Some(3)), Lag { records: 2, ms: 3, lost: 6 });
         assert_eq!(Lag::of(2, 10, 10, None), Lag { lost: 8, ..Lag::default() }, "nothing is left to read");
-        assert_eq!(Lag::of(12, 0, 10, Some(3)), Lag::default(), "the leader that answers is behind");
+        assert_eq!(Lag::of(12, 0, 10, Some(3)), Lag::default(), "a stale high watermark gives no lag");
         let sum = Lag { records: 1, ms: 9, lost: 2 }.with(Lag { records: 4, ms: 2, lost: 1 });
         assert_eq!(sum, Lag { records: 5, ms: 9, lost: 3 });
     }

@@ -59,7 +59,7 @@ fn show_transactions(metrics: &GroupMetrics, image: &MetadataImage, now_ms: i64)
     metrics.open_transactions.set(i64::try_from(open.count()).unwrap_or(i64::MAX));
 }
 
-#[expect(clippy::cast_precision_loss, reason = "a number for people needs no more than 52 bits")]
+#[expect(clippy::cast_precision_loss, reason = "a gauge needs no more than 52 bits of precision")]
 fn seconds(ms: u64) -> f64 {
     ms as f64 / 1_000.0
 }

@@ -194,7 +194,7 @@ impl ConsumerGroups {
             if let Err(error) =
                 self.find_topics(&context, (&group, member, told), request.wanted, deadline).await
             {
-                tracing::debug!(%group, %error, "a member does not get the topics that its patterns find");
+                tracing::debug!(%group, %error, "failed to add the topics that match a member's patterns");
             }
             if !request.released.is_empty() {
                 let image = self.parts().metadata.image();

@@ -109,7 +109,7 @@ impl ConsumerGroups {
         let metadata = &self.parts().metadata;
         let touched = metadata.touch(group.clone(), member, deadline).await?;
         if !metadata.shows(touched.index, deadline).await {
-            let message = format!("broker {} does not follow the metadata leader", self.me);
+            let message = format!("broker {} is not keeping up with the metadata leader", self.me);
             return Err(ApiError::new(ErrorCode::NotCoordinator, message).retry_after_ms(100));
         }
         match touched.lease {

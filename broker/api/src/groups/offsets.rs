@@ -236,9 +236,12 @@ impl ConsumerGroups {
         beyond.retain(|(commit, end)| commit.offset > *end);
         let refused = |(commit, end): (&PartitionCommit, Offset)| {
             let PartitionCommit { of, offset, .. } = commit;
-            let message =
-                format!("{}/{} ends at offset {end}, {offset} lies beyond it", of.topic, of.partition);
-            let error = ApiError::new(ErrorCode::OffsetOutOfRange, message).hint("commit the end at most");
+            let message = format!(
+                "{}/{} ends at offset {end}, so offset {offset} is out of range",
+                of.topic, of.partition
+            );
+            let error = ApiError::new(ErrorCode::OffsetOutOfRange, message)
+                .hint("commit an offset that is not greater than the end offset");
             RefusedCommit { of: of.clone(), error }
         };
         beyond.into_iter().map(refused).collect()
@@ -382,7 +385,8 @@ pub(crate) fn committer_of(member: Option<MemberIdentity>) -> Result<Committer, 
 }
 
 fn undecided(of: &TopicPartition) -> ApiError {
-    let message = format!("a transaction is open that commits an offset of {}/{}", of.topic, of.partition);
+    let message =
+        format!("an open transaction has a pending offset commit for {}/{}", of.topic, of.partition);
     ApiError::new(ErrorCode::OffsetUndecided, message).retry_after_ms(100)
 }
 
@@ -427,7 +431,7 @@ pub(crate) fn offset(image: &MetadataImage, commit: &PartitionCommit) -> Result<
     let bytes = commit.metadata.len();
     if bytes > COMMIT_METADATA_BYTES_MAX {
         let message = format!(
-            "the text beside an offset has {bytes} bytes, at most {COMMIT_METADATA_BYTES_MAX} are allowed"
+            "the offset metadata is {bytes} bytes long, but the limit is {COMMIT_METADATA_BYTES_MAX}"
         );
         return Err(ApiError::new(ErrorCode::CommitMetadataTooLarge, message));
     }
@@ -480,8 +484,12 @@ mod tests {
         let begun = |bounds| begun_of(bounds, true);
         let answer = |code| Err(ApiError::new(code, ""));
         assert_eq!(begun(Ok(Bounds { log_start: Offset(7), ..Bounds::default() })), Ok(Some(Offset(7))));
-        assert_eq!(begun(answer(ErrorCode::Unavailable)), Err(true), "its leader is silent");
-        assert_eq!(begun_of(answer(ErrorCode::Unavailable), false), Ok(Some(Offset(0))), "it has no leader");
+        assert_eq!(begun(answer(ErrorCode::Unavailable)), Err(true), "the leader does not respond");
+        assert_eq!(
+            begun_of(answer(ErrorCode::Unavailable), false),
+            Ok(Some(Offset(0))),
+            "the partition has no leader"
+        );
         assert_eq!(begun(answer(ErrorCode::UnknownTopic)), Ok(None));
     }
 }

@@ -91,7 +91,7 @@ pub(crate) fn stuck(
         let partitions = if partitions.is_empty() { "its partitions".to_owned() } else { first(&partitions) };
         let since = Duration::from_secs(u64::try_from((now_ms - since_ms) / 1_000).unwrap_or_default());
         let whose = match id.strip_prefix(ONCE) {
-            Some(_) => "a request with \"atomic\"".to_owned(),
+            Some(_) => "an atomic produce request".to_owned(),
             None if !is_visible(ResourceKind::TransactionalId, id) => "a transaction".to_owned(),
             None => {
                 format!("transaction {id:?} (producer {}, epoch {})", one.producer.id.0, one.producer.epoch)
@@ -99,10 +99,10 @@ pub(crate) fn stuck(
         };
         let waiting = match waiting {
             none if none.is_empty() => String::new(),
-            some => format!(", among them {}", first(&some)),
+            some => format!(", including {}", first(&some)),
         };
         let since = humantime::format_duration(since);
-        format!("{whose} has {what} for {since}: readers of {partitions} wait{waiting}")
+        format!("{whose} has {what} for {since} and blocks consumers of {partitions}{waiting}")
     });
     told.collect()
 }
@@ -178,13 +178,15 @@ mod tests {
             (reply, cluster.state.image().clone())
         };
         let begin = TransactionCommand::Begin { known: None, timeout_ms: 60_000, time_ms: 0, request: None };
-        let (TransactionReply::Begun(by), _) = apply(begin) else { panic!("nobody was there") };
+        let (TransactionReply::Begun(by), _) = apply(begin) else {
+            panic!("expected the producer to be initialized")
+        };
         let join = TransactionCommand::Join { by, after: 0, partitions: vec![at], time_ms: 1_000 };
         let (_, open) = apply(join);
-        let anonymized = "a transaction has been open for 31s: readers of its partitions wait";
+        let anonymized = "a transaction has been open for 31s and blocks consumers of its partitions";
         assert_eq!(stuck(&open, 32_000, &|_, _| false), [anonymized]);
         let stuck = |image: &MetadataImage, now_ms| stuck(image, now_ms, &|_, _| true);
-        assert!(stuck(&open, 31_000).is_empty(), "half of its time is not over");
+        assert!(stuck(&open, 31_000).is_empty(), "half of the timeout has not elapsed yet");
         let told = stuck(&open, 32_000);
         assert!(told.len() == 1, "{told:?}");
         for part in ["\"pay-7\" (producer ", "been open for 31s", "orders/0"] {

@@ -90,7 +90,7 @@ impl ConsumerGroups {
             let mut places = scope(&image, &group, &request.scope)?;
             places.retain(|_, of| self.sees(&context, ResourceKind::Topic, &of.topic));
             if places.is_empty() && request.scope.is_empty() {
-                let message = format!("group {group} has no offsets that could be moved: name a topic");
+                let message = format!("group {group} has no offsets to reset: specify a topic");
                 return Err(ApiError::new(ErrorCode::InvalidRequest, message));
             }
             check::count(places.len())?;
@@ -192,7 +192,7 @@ mod tests {
         assert_eq!(
             moved(of, None, ResetTarget::TimestampMs(9), late).after,
             Offset(100),
-            "nothing is as new"
+            "a timestamp after the last record resets to the end"
         );
     }
 }

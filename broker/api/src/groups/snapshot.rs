@@ -94,7 +94,7 @@ impl ConsumerGroups {
         self.serve(admitted, async move {
             self.knows_level(
                 level::COMMIT_STAMPS,
-                "markers do not identify their transactions yet",
+                "the cluster does not support transactionally consistent snapshots yet",
                 deadline,
             )
             .await?;
@@ -221,7 +221,7 @@ mod tests {
             let begin =
                 TransactionCommand::Begin { known: None, timeout_ms: 60_000, time_ms: 0, request: None };
             let CommandReply::Transaction(TransactionReply::Begun(by)) = apply(begin) else {
-                panic!("not begun")
+                panic!("expected the producer to be initialized")
             };
             let partitions = vec![TopicIdPartition { topic, partition: PartitionIndex(0) }];
             apply(TransactionCommand::Join { by, after: 0, partitions, time_ms: 1 });

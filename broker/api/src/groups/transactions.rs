@@ -54,8 +54,8 @@ impl ConsumerGroups {
         let BeginProducerRequest { id, known, timeout_ms } = request;
         self.serve(self.admit(context, Operation::BeginProducer, &[&id]), async move {
             if id.is_empty() || id.len() > ID_BYTES_MAX || id.starts_with(ONCE) {
-                let message = format!("a transactional id has 1 to {ID_BYTES_MAX} bytes");
-                return Err(invalid(&message, "choose another one"));
+                let message = format!("invalid transactional id: must be 1 to {ID_BYTES_MAX} bytes long");
+                return Err(invalid(&message, "choose a different transactional id"));
             }
             let begin = self.begin_command(&principal, known, timeout_ms, None);
             match self.transact(&id, begin, deadline).await? {
@@ -307,7 +307,8 @@ impl ConsumerGroups {
         deadline: Instant,
     ) -> Result<TransactionReply, ApiError> {
         // Older brokers would stop at the command.
-        self.knows_level(level::TRANSACTIONS, "the cluster knows no transactions yet", deadline).await?;
+        self.knows_level(level::TRANSACTIONS, "the cluster does not support transactions yet", deadline)
+            .await?;
         loop {
             let change = Command::Transaction { id: id.to_owned(), command: command.clone() };
             match self.change(change, deadline).await? {
@@ -332,7 +333,7 @@ impl ConsumerGroups {
             }
         };
         timeout_at(deadline, ended).await.map_err(|_| {
-            ApiError::new(ErrorCode::NotReady, "the transaction before is still ending")
+            ApiError::new(ErrorCode::NotReady, "the previous transaction is still ending")
                 .reason("some of its partitions have no leader")
                 .retry_after_ms(100)
         })
@@ -340,5 +341,5 @@ impl ConsumerGroups {
 }
 
 pub(crate) fn other_answer() -> ApiError {
-    ApiError::new(ErrorCode::Internal, "the metadata group gave an answer to another question")
+    ApiError::new(ErrorCode::Internal, "the metadata group returned an unexpected reply type")
 }

@@ -32,35 +32,38 @@ pub(crate) struct GroupMetrics {
 impl GroupMetrics {
     /// Registers them.
     pub(crate) fn register(&self, registry: &mut Registry) {
-        registry.register("altair_groups", "Consumer groups of the cluster", self.groups.clone());
+        registry.register("altair_groups", "Consumer groups (cluster-wide)", self.groups.clone());
         registry.register(
             "altair_group_members",
-            "Members of all consumer groups of the cluster",
+            "Members of all consumer groups (cluster-wide)",
             self.members.clone(),
         );
         registry.register(
             "altair_group_lag_messages",
-            "Records that a group has not committed, of partitions that this broker leads",
+            "Consumer lag: records that the group has not committed, in partitions that this broker \
+                 leads",
             self.lag_messages.clone(),
         );
         registry.register(
             "altair_group_lag_seconds",
-            "Age of the oldest record that a group has not committed, of partitions that this broker leads",
+            "Age of the oldest record that the group has not committed, in partitions that this broker \
+                 leads",
             self.lag_seconds.clone(),
         );
         registry.register(
             "altair_group_lost_messages",
-            "Records that were removed before a group committed them, in total, of partitions that this broker leads",
+            "Total records that retention removed before the group committed them, in partitions that \
+                 this broker leads",
             self.lost_messages.clone(),
         );
         registry.register(
             "altair_transactions_open",
-            "Open transactions of the cluster",
+            "Open transactions (cluster-wide)",
             self.open_transactions.clone(),
         );
         registry.register(
             "altair_transaction_open_seconds",
-            "Age of the oldest open transaction: readers wait for its end",
+            "Age of the oldest open transaction, which blocks read-committed consumers",
             self.transaction_seconds.clone(),
         );
     }

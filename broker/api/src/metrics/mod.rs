@@ -124,7 +124,7 @@ impl ApiMetrics {
             queues: QueueMetrics::default(),
             topics: TopicMetrics::default(),
         };
-        registry.register("altair_produce_seconds", "Time from a produce's arrival to its answer", by_acks);
+        registry.register("altair_produce_seconds", "Produce latency, from request to response", by_acks);
         // A family without members is not shown at all; dashboards want the usual ones from the start.
         for code in
             [ErrorCode::CorruptBatch, ErrorCode::NotLeader, ErrorCode::OutcomeUnknown, ErrorCode::Overloaded]
@@ -146,8 +146,11 @@ impl ApiMetrics {
     pub fn register_wal(wal: &raft_store::WalMetrics, registry: &mut Registry) {
         wal.register(registry);
         let names = [
-            ("altair_fsync_seconds", "Time of each wait for the disk"),
-            ("altair_flush_duration_seconds", "Time to make a group of writes durable"),
+            ("altair_fsync_seconds", "Latency of each WAL fsync; alias of altair_wal_sync_seconds"),
+            (
+                "altair_flush_duration_seconds",
+                "Time to flush a group of writes to disk; alias of altair_wal_sync_seconds",
+            ),
         ];
         for (name, help) in names {
             registry.register(name, help, wal.sync_seconds.clone());
@@ -156,36 +159,36 @@ impl ApiMetrics {
 
     fn register_traffic(&self, registry: &mut Registry) {
         let counters = [
-            ("altair_messages_received", "Records that producers sent", &self.messages_received),
-            ("altair_messages_stored", "Records that were acknowledged", &self.messages_stored),
-            ("altair_produced_bytes", "Bytes of record batches that producers sent", &self.produced_bytes),
-            ("altair_fetched_bytes", "Bytes of record batches that consumers got", &self.fetched_bytes),
-            ("altair_messages_fetched", "Records in the batches that consumers got", &self.messages_fetched),
-            ("altair_connections", "Connections that clients opened", &self.connections),
-            ("altair_connection_errors", "Connections refused or broken", &self.connection_errors),
+            ("altair_messages_received", "Records received from producers", &self.messages_received),
+            ("altair_messages_stored", "Records acknowledged to producers", &self.messages_stored),
+            ("altair_produced_bytes", "Size of the batches received from producers", &self.produced_bytes),
+            ("altair_fetched_bytes", "Size of the batches sent to consumers", &self.fetched_bytes),
+            ("altair_messages_fetched", "Records sent to consumers", &self.messages_fetched),
+            ("altair_connections", "Client connections opened", &self.connections),
+            ("altair_connection_errors", "Connections that were rejected or failed", &self.connection_errors),
         ];
         for (name, help, counter) in counters {
             registry.register(name, help, counter.clone());
         }
         registry.register(
             "altair_messages_failed",
-            "Records not stored, by reason",
+            "Records that were not stored, by error name",
             self.messages_failed.clone(),
         );
-        registry.register("altair_batch_size", "Records in a produced batch", self.batch_size.clone());
+        registry.register("altair_batch_size", "Records per produced batch", self.batch_size.clone());
         registry.register(
             "altair_fetch_seconds",
-            "Time to answer a fetch, waiting included",
+            "Fetch latency, including the wait for new records",
             self.fetch_seconds.clone(),
         );
         registry.register(
             "altair_connections_refused",
-            "Connections refused because a bound was reached, by its name in the section limits",
+            "Connections rejected by a limit, by its key in the limits configuration section",
             self.connections_refused.clone(),
         );
         registry.register(
             "altair_active_connections",
-            "Connections that are open",
+            "Open client connections",
             self.active_connections.clone(),
         );
     }
@@ -193,33 +196,37 @@ impl ApiMetrics {
     fn register_state(&self, registry: &mut Registry) {
         registry.register(
             "altair_health_status",
-            "1 healthy, 0.5 degraded, 0 unhealthy",
+            "Broker health: 1 healthy, 0.5 degraded, 0 unhealthy",
             self.health_status.clone(),
         );
         registry.register(
             "altair_component_health",
-            "1 healthy, 0.5 degraded, 0 unhealthy, by component",
+            "Health of each broker component: 1 healthy, 0.5 degraded, 0 unhealthy",
             self.component_health.clone(),
         );
         let gauges = [
-            ("altair_disk_free_bytes", "Free bytes on the data directory's disk", &self.disk_free_bytes),
+            ("altair_disk_free_bytes", "Free space on the data directory's disk", &self.disk_free_bytes),
             ("altair_disk_total_bytes", "Size of the data directory's disk", &self.disk_total_bytes),
-            ("altair_memory_bytes", "Memory that the broker occupies", &self.memory_bytes),
+            ("altair_memory_bytes", "Memory used by the broker", &self.memory_bytes),
             (
                 "altair_memory_limit_bytes",
-                "Memory that the broker may occupy: the machine's, or the least limit of its control groups",
+                "Memory limit: the machine's memory or the lowest cgroup limit",
                 &self.memory_limit_bytes,
             ),
             (
                 "altair_segment_wal_bytes",
-                "Bytes of log segments that stand in files of the write-ahead log",
+                "Segment data that is stored in write-ahead log (WAL) files",
                 &self.segment_wal_bytes,
             ),
-            ("altair_raft_groups", "Raft groups that run on this broker", &self.raft_groups),
+            (
+                "altair_raft_groups",
+                "Raft groups on this broker: one per replica, plus the metadata group",
+                &self.raft_groups,
+            ),
             ("altair_raft_leader", "Raft groups that this broker leads", &self.raft_leaders),
             (
                 "altair_raft_apply_lag",
-                "Committed entries not yet applied, over all groups",
+                "Entries that are committed but not yet applied on this broker",
                 &self.raft_apply_lag,
             ),
             ("altair_uptime_seconds", "Time since the broker started", &self.uptime_seconds),

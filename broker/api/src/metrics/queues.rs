@@ -28,23 +28,27 @@ impl QueueMetrics {
     pub(crate) fn register(&self, registry: &mut Registry) {
         registry.register(
             "altair_queue_open",
-            "Records that a queue has not done, of partitions that this broker leads",
+            "Queue backlog: unfinished records in partitions that this broker leads",
             self.open.clone(),
         );
-        registry.register("altair_queue_leased", "Those of them that workers have", self.leased.clone());
+        registry.register(
+            "altair_queue_leased",
+            "In-flight records: the part of the backlog that is leased to workers",
+            self.leased.clone(),
+        );
         registry.register(
             "altair_queue_oldest_seconds",
-            "Age of the oldest record that a queue has not done, of partitions that this broker leads",
+            "Age of the oldest unfinished record, in partitions that this broker leads",
             self.oldest.clone(),
         );
         registry.register(
             "altair_queue_dead",
-            "Records that a queue gave up since this broker began to lead their partitions",
+            "Records dead-lettered since this broker became the leader of their partitions",
             self.dead.clone(),
         );
         registry.register(
             "altair_schedule_waiting",
-            "Records that wait for their time, of partitions that this broker leads",
+            "Delayed records that are not due yet, in partitions that this broker leads",
             self.scheduled.clone(),
         );
     }

@@ -62,12 +62,12 @@ impl TopicMetrics {
     pub(crate) fn register(&self, registry: &mut Registry) {
         registry.register(
             "altair_partitions_leaderless",
-            "Partitions of the cluster without a leader",
+            "Offline partitions, which have no leader and reject writes (cluster-wide)",
             self.leaderless.clone(),
         );
         registry.register(
             "altair_partitions_under_replicated",
-            "Partitions of the cluster with replicas that are not in sync",
+            "Partitions with fewer in-sync replicas than their replication factor (cluster-wide)",
             self.under_replicated.clone(),
         );
         registry.register_collector(Box::new(self.traffic.clone()));
@@ -137,49 +137,49 @@ impl Collector for TrafficByTopic {
         let shown: [(&str, &str, MetricType, Value); 8] = [
             (
                 "altair_topic_stored_records",
-                "Records that were acknowledged, by topic.",
+                "Records acknowledged to producers, per topic.",
                 MetricType::Counter,
                 |traffic| number(&traffic.stored_records),
             ),
             (
                 "altair_topic_stored_bytes",
-                "Bytes of record batches that were acknowledged, by topic.",
+                "Size of the acknowledged batches, per topic.",
                 MetricType::Counter,
                 |traffic| number(&traffic.stored_bytes),
             ),
             (
                 "altair_topic_fetched_bytes",
-                "Bytes of record batches that consumers got, by topic.",
+                "Size of the batches sent to consumers, per topic.",
                 MetricType::Counter,
                 |traffic| number(&traffic.fetched_bytes),
             ),
             (
                 "altair_topic_size_bytes",
-                "Bytes of log segments on this broker, by topic.",
+                "Disk usage of the topic on this broker.",
                 MetricType::Gauge,
                 |traffic| number(&traffic.size_bytes),
             ),
             (
                 "altair_topic_dirty_bytes",
-                "Bytes that came since the last round of compaction was ordered, by compacted topic.",
+                "Data written to a compacted topic since its last compaction.",
                 MetricType::Gauge,
                 |traffic| traffic.compaction().map(|of| of.dirty_bytes),
             ),
             (
                 "altair_topic_compaction_age_seconds",
-                "Time since this broker compacted a topic, by compacted topic.",
+                "Longest time since this broker compacted a partition of the topic.",
                 MetricType::Gauge,
                 |traffic| traffic.compaction().map(|of| of.age_seconds),
             ),
             (
                 "altair_topic_compacted_records",
-                "Records that the last round of compaction left, by compacted topic.",
+                "Records kept by the latest compaction of each partition, per topic.",
                 MetricType::Gauge,
                 |traffic| traffic.compaction().map(|of| of.records),
             ),
             (
                 "altair_topic_compaction_freed_bytes",
-                "Bytes that compaction freed since the broker started, by compacted topic.",
+                "Space freed by compaction since startup, per topic.",
                 MetricType::Counter,
                 |traffic| traffic.compaction().map(|of| of.freed_bytes),
             ),
@@ -232,7 +232,7 @@ mod tests {
         assert_eq!(
             text.matches("altair_topic_compacted_records{").count(),
             1,
-            "the others are not compacted"
+            "the other topics are not compacted"
         );
     }
 }

@@ -74,8 +74,8 @@ impl Queues {
         self.serve(admitted, async move {
             let name = check::name(&request.name)?;
             if name.0.starts_with(INTERNAL_PREFIX) {
-                let message = format!("group id {:?} is not allowed", request.name);
-                let reason = "names beginning with \"__\" are kept for the brokers";
+                let message = format!("invalid group id {:?}", request.name);
+                let reason = "names that start with \"__\" are reserved for internal use";
                 return Err(ApiError::new(ErrorCode::InvalidGroupId, message).reason(reason));
             }
             self.knows_queues(deadline).await?;
@@ -99,7 +99,7 @@ impl Queues {
                 if is_taken {
                     return Err(ApiError::new(
                         ErrorCode::GroupModeDiffers,
-                        format!("there is a group {:?}", request.name),
+                        format!("group {:?} already exists", request.name),
                     ));
                 }
                 return Ok(QueueDescription::of(Arc::new(queue), false));
@@ -271,7 +271,7 @@ impl Queues {
             _ if queue.settings.to_topic().is_some() => Ok(()),
             (Some(_), Some(pusher)) => pusher.check(queue).await,
             (Some(_), None) => {
-                Err(ApiError::new(ErrorCode::NotSupported, "this broker sends to no endpoints"))
+                Err(ApiError::new(ErrorCode::NotSupported, "this broker does not support webhook delivery"))
             }
         }
     }
@@ -286,7 +286,7 @@ impl Queues {
             // Its dead-letter topic can close a cycle too.
             return route::check(&self.parts().metadata.image(), name, settings);
         }
-        let lacks = "some brokers cannot write records to other topics yet";
+        let lacks = "some brokers do not support topic-to-topic routes yet";
         self.knows_level(level::ROUTES, lacks, deadline).await?;
         // Somebody may have made the topic, or another way, at another broker. Without a majority nothing is changed anyway.
         let metadata = &self.parts().metadata;
@@ -304,13 +304,17 @@ impl Queues {
     fn new_secret(&self) -> SigningSecret {
         let uuid = || self.parts().seams.random.uuid().into_bytes();
         let key = [uuid(), uuid()].concat();
-        debug_assert_eq!(key.len(), KEY_BYTES, "a key is as long as the hash that it signs with");
+        debug_assert_eq!(
+            key.len(),
+            KEY_BYTES,
+            "the signing key must be as long as the output of the hash function"
+        );
         SigningSecret { secret: Secret(format!("whsec_{}", STANDARD.encode(key))), until_ms: None }
     }
 
     /// Fails while there are brokers that know no queues.
     pub(super) async fn knows_queues(&self, deadline: Instant) -> Result<(), ApiError> {
-        self.knows_level(level::QUEUES, "the cluster knows no queues yet", deadline).await
+        self.knows_level(level::QUEUES, "the cluster does not support queues yet", deadline).await
     }
 
     /// Fails while there are brokers that would forget how the endpoint is to be reached.
@@ -318,8 +322,8 @@ impl Queues {
         if settings.push.as_ref().is_none_or(|push| push.terms.is_usual()) {
             return Ok(());
         }
-        let lacks =
-            "the cluster does not know max_in_flight, connect_timeout and probe_every of endpoints yet";
+        let lacks = "the cluster does not support the endpoint options max_in_flight, connect_timeout and \
+                 probe_every yet";
         self.knows_level(level::PUSH_TERMS, lacks, deadline).await
     }
 
@@ -367,8 +371,8 @@ impl Queues {
 }
 
 fn no_endpoint(name: &str) -> ApiError {
-    ApiError::new(ErrorCode::InvalidRequest, format!("queue {name:?} has no HTTP endpoint"))
-        .hint("a subscription is a queue with a URL")
+    ApiError::new(ErrorCode::InvalidRequest, format!("queue {name:?} has no webhook endpoint"))
+        .hint("use a webhook subscription: a queue that has a URL")
 }
 
 impl QueueDescription {

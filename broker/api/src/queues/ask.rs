@@ -76,7 +76,7 @@ pub(super) struct QueueHandle(pub(super) mpsc::Sender<Ask>);
 
 impl QueueHandle {
     /// False if the task is closed.
-    pub(super) async fn ask(&self, ask: Ask) -> bool {
-        self.0.send(ask).await.is_ok()
+    pub(super) async fn ask(&self, command: QueueCommand) -> bool {
+        self.0.send(command).await.is_ok()
     }
 }

@@ -67,12 +67,15 @@ impl Queues {
         self.serve(admitted, async move {
             if schedule::is_wanted(&request.items) {
                 return Err(invalid(
-                    "a record that appears later, or ends, is in no transaction",
-                    "send it by itself",
+                    "records with a delay, delivery time or TTL cannot be part of a transaction",
+                    "send such records in a separate, non-atomic request",
                 ));
             }
             if request.items.iter().any(|item| matches!(item.payload, ProducePayload::Batches(_))) {
-                return Err(invalid("only plain records are written all or none", "send no record batches"));
+                return Err(invalid(
+                    "atomic requests do not support record batches",
+                    "send plain records instead",
+                ));
             }
             self.write_atomically(&context, begun, request, commit).await
         })
@@ -208,15 +211,17 @@ impl Queues {
         let aborted = self.end_now((id, by), (End::Abort, false), Instant::now() + ABORT_WITHIN).await;
         let is_fenced = |error: &ApiError| error.code == ErrorCode::ProducerFenced;
         if request.is_some() && (is_fenced(&error) || aborted.is_err_and(|error| is_fenced(&error))) {
-            let message = "another attempt of this request may be under way";
+            let message = "another attempt of this request may be in progress";
             let error = ApiError::new(ErrorCode::OutcomeUnknown, message);
-            return Err(error.hint("send it again: it is written once").retry_after_ms(TIMEOUT_MS / 10));
+            return Err(error
+                .hint("retry the request: it is idempotent and will be written only once")
+                .retry_after_ms(TIMEOUT_MS / 10));
         }
         if error.definite() {
             return Err(error);
         }
         // Some records may be there, and nobody ever sees them.
-        let message = "the records could not be written, and none of them counts";
+        let message = "failed to write the records; none of them were committed";
         Err(ApiError::new(ErrorCode::Unavailable, message).reason(error.to_string()))
     }
 

@@ -42,12 +42,12 @@ pub(super) fn name(text: &str) -> Result<GroupId, ApiError> {
 
 pub(super) fn unknown(name: &str) -> ApiError {
     let shown: String = name.chars().take(60).collect();
-    ApiError::new(ErrorCode::UnknownGroup, format!("there is no queue {shown:?}"))
+    ApiError::new(ErrorCode::UnknownGroup, format!("queue {shown:?} does not exist"))
 }
 
 pub(super) fn is_stream(name: &str) -> ApiError {
-    ApiError::new(ErrorCode::GroupModeDiffers, format!("group {name:?} is a stream, not a queue"))
-        .reason("its members share partitions")
+    ApiError::new(ErrorCode::GroupModeDiffers, format!("group {name:?} is a consumer group, not a queue"))
+        .reason("its members are assigned whole partitions")
 }
 
 /// How long a worker wants a record for.
@@ -55,11 +55,11 @@ pub(super) fn lease(time: Duration) -> Result<Duration, ApiError> {
     if LEASE.contains(&time) {
         return Ok(time);
     }
-    Err(invalid(format!("a lease lasts 1 s to 12 h, not {time:?}")))
+    Err(invalid(format!("invalid lease duration {time:?}: must be between 1s and 12h")))
 }
 
 pub(super) fn too_long(pause: Duration) -> ApiError {
-    invalid(format!("a pause between attempts is at most 7 days, not {pause:?}"))
+    invalid(format!("invalid retry backoff {pause:?}: must be at most 7 days"))
 }
 
 fn millis(time: Duration) -> u64 {
@@ -81,8 +81,8 @@ pub(super) fn settings(
         settings.topics = subscription(wishes.topics)?;
     }
     if settings.topics.is_empty() {
-        return Err(invalid("the queue reads no topic")
-            .hint("name at least one topic, or a pattern such as orders.>"));
+        return Err(invalid("the queue has no topics")
+            .hint("specify at least one topic, or a pattern such as orders.>"));
     }
     let has_mode = wishes.mode.is_some();
     if let Some(text) = wishes.mode {
@@ -93,11 +93,12 @@ pub(super) fn settings(
         (Some("latest"), true) => Start::Latest,
         (Some(other), true) => {
             let shown: String = other.chars().take(60).collect();
-            return Err(invalid(format!("a queue begins at earliest or latest, not at {shown:?}"))
-                .hint("create it, then seek to another place"));
+            return Err(invalid(format!("invalid start position {shown:?}: must be earliest or latest"))
+                .hint("create the queue, then seek to the desired position"));
         }
         (Some(_), false) => {
-            return Err(invalid("where a queue began cannot be changed").hint("seek to another place"));
+            return Err(invalid("the start position of an existing queue cannot be changed")
+                .hint("seek to the desired position instead"));
         }
         (None, true) if wishes.push.is_some() => Start::Latest,
         (None, _) => settings.start,
@@ -118,7 +119,7 @@ pub(super) fn settings(
     backoff.most_ms = wishes.backoff_most.map_or(backoff.most_ms, millis);
     if backoff.first_ms > backoff.most_ms {
         let (first, most) = (backoff.first_ms, backoff.most_ms);
-        return Err(invalid(format!("the first pause, {first} ms, is longer than the longest, {most} ms")));
+        return Err(invalid(format!("initial backoff {first} ms exceeds the maximum backoff {most} ms")));
     }
     if let Some(ttl) = wishes.ttl {
         settings.ttl_ms = (!ttl.is_zero()).then(|| millis(ttl));
@@ -151,14 +152,14 @@ fn mode(text: &str, known: Option<Mode>) -> Result<Mode, ApiError> {
         "keyed-queue" | "keyed_queue" => Mode::KeyedQueue,
         other => {
             let shown: String = other.chars().take(60).collect();
-            return Err(invalid(format!("{shown:?} is no mode of a queue: there are queue and keyed-queue")));
+            return Err(invalid(format!("invalid queue mode {shown:?}: must be queue or keyed-queue")));
         }
     };
     match known.filter(|known| *known != mode) {
         None => Ok(mode),
         Some(known) => Err(ApiError::new(
             ErrorCode::GroupModeDiffers,
-            format!("the group is a {}, and stays one", known.name()),
+            format!("the group has mode {}, which cannot be changed", known.name()),
         )
         .hint("create another group for the same topics")),
     }
@@ -167,7 +168,7 @@ fn mode(text: &str, known: Option<Mode>) -> Result<Mode, ApiError> {
 fn subscription(names: Vec<String>) -> Result<Subscription, ApiError> {
     if names.len() > SUBSCRIPTIONS_MAX {
         let message =
-            format!("a queue reads at most {SUBSCRIPTIONS_MAX} topics and patterns, not {}", names.len());
+            format!("a queue can read at most {SUBSCRIPTIONS_MAX} topics and patterns, got {}", names.len());
         return Err(ApiError::new(ErrorCode::GroupLimit, message));
     }
     let (patterns, topics): (Vec<_>, Vec<_>) =
@@ -186,21 +187,21 @@ fn dead_letters(image: &MetadataImage, settings: &QueueSettings) -> Result<(), A
         }
         return Err(ApiError::new(
             ErrorCode::NoDeadLetterTopic,
-            "records that fail too often would be lost: the queue has max_attempts and no dead letter topic",
+            "max_attempts requires a dead-letter topic, or records that exceed it would be lost",
         )
-        .hint("name a topic for them, or let them be tried for ever"));
+        .hint("set a dead-letter topic, or allow unlimited attempts"));
     };
     topic_name::validate(topic)?;
     if settings.topics.covers(topic) {
-        let message = format!("the queue reads {topic:?} itself, so its dead letters cannot go there");
-        return Err(ApiError::new(ErrorCode::NoDeadLetterTopic, message).hint("name another topic"));
+        let message = format!("topic {topic:?} cannot be the dead-letter topic because the queue reads it");
+        return Err(ApiError::new(ErrorCode::NoDeadLetterTopic, message).hint("choose another topic"));
     }
     if image.topic(topic).is_some_and(|known| known.is_compacted()) {
-        let message = format!("topic {topic:?} is compacted, and would keep one dead letter of each key");
-        return Err(ApiError::new(ErrorCode::NoDeadLetterTopic, message).hint("name another topic"));
+        let message = format!("topic {topic:?} is compacted and would keep only one dead letter per key");
+        return Err(ApiError::new(ErrorCode::NoDeadLetterTopic, message).hint("choose another topic"));
     }
     if image.topic(topic).is_none() {
-        let message = format!("there is no topic {topic:?} for dead letters");
+        let message = format!("dead-letter topic {topic:?} does not exist");
         return Err(ApiError::new(ErrorCode::NoDeadLetterTopic, message)
             .hint(format!("create the topic {topic} first")));
     }
@@ -223,19 +224,26 @@ fn endpoint(mut push: PushSettings, wishes: PushWishes) -> Result<PushSettings, 
     if let Some(headers) = wishes.headers {
         let bytes: usize = headers.iter().map(|(name, value)| name.len() + value.len()).sum();
         if headers.len() > HEADERS_MAX || bytes > HEADER_BYTES_MAX {
-            return Err(invalid(format!("requests carry at most {HEADERS_MAX} headers of 16 KiB in all")));
+            return Err(invalid(format!(
+                "too many or too large headers: the limit is {HEADERS_MAX} headers and 16 KiB in total"
+            )));
         }
         push.headers =
             headers.into_iter().map(|(name, value)| (name.to_ascii_lowercase(), Secret(value))).collect();
     }
     push.batch = wishes.batch.unwrap_or(push.batch);
     if !(1..=BATCH_MAX).contains(&push.batch) {
-        return Err(invalid(format!("a request has 1 to {BATCH_MAX} records, not {}", push.batch)));
+        return Err(invalid(format!(
+            "invalid batch size {}: must be between 1 and {BATCH_MAX} records",
+            push.batch
+        )));
     }
     push.rate = wishes.rate.unwrap_or(push.rate);
     if let Some(timeout) = wishes.timeout {
         if !ANSWER.contains(&timeout) {
-            return Err(invalid(format!("an endpoint has 100 ms to 5 min for its answer, not {timeout:?}")));
+            return Err(invalid(format!(
+                "invalid response timeout {timeout:?}: must be between 100ms and 5m"
+            )));
         }
         push.timeout_ms = millis_32(timeout);
     }
@@ -243,14 +251,16 @@ fn endpoint(mut push: PushSettings, wishes: PushWishes) -> Result<PushSettings, 
     terms.max_in_flight = wishes.max_in_flight.unwrap_or(terms.max_in_flight);
     if let Some(timeout) = wishes.connect_timeout {
         if !ANSWER.contains(&timeout) {
-            return Err(invalid(format!("a connection has 100 ms to 5 min, not {timeout:?}")));
+            return Err(invalid(format!(
+                "invalid connect timeout {timeout:?}: must be between 100ms and 5m"
+            )));
         }
         terms.connect_timeout_ms = millis_32(timeout);
     }
     if let Some(every) = wishes.probe_every {
         if !every.is_zero() && !PROBES.contains(&every) {
             return Err(invalid(format!(
-                "an endpoint is probed every 1 s to 24 h or never, not every {every:?}"
+                "invalid probe interval {every:?}: must be between 1s and 24h, or 0 to disable probing"
             )));
         }
         terms.probe_every_ms = millis_32(every);
@@ -310,13 +320,17 @@ mod tests {
         }
         let push = PushWishes { url: text("https://example.com"), ..PushWishes::default() };
         let settings = check(QueueWishes { push: Some(push), ..QueueWishes::default() }).unwrap();
-        assert_eq!(settings.start, Start::Latest, "whoever subscribes wants what is to come");
+        assert_eq!(settings.start, Start::Latest, "a subscription should default to new records only");
         let moved =
             ["topic:copy", "https://example.com"].into_iter().fold(PushSettings::default(), |push, url| {
                 let wishes = PushWishes { url: text(url), ..PushWishes::default() };
                 endpoint(push, wishes).unwrap()
             });
-        assert_eq!(moved.batch, PushSettings::default().batch, "only a topic takes a thousand at once");
+        assert_eq!(
+            moved.batch,
+            PushSettings::default().batch,
+            "only routes should default to the maximum batch size"
+        );
         let reached = |connect_timeout, probe_every| {
             let push = PushWishes {
                 url: text("https://example.com"),

@@ -131,7 +131,7 @@ impl Queues {
 
 /// A record with the same key before it has to be written first.
 fn behind() -> ApiError {
-    ApiError::new(ErrorCode::Unavailable, "a record with the same key before this one could not be written")
+    ApiError::new(ErrorCode::Unavailable, "an earlier record with the same key could not be written")
 }
 
 /// Joins batches of one partition, as many as fit into an entry of its log.

@@ -122,14 +122,12 @@ impl FromStr for Lease {
         };
         let shown: String = text.chars().take(80).collect();
         let lease = parse().ok_or_else(|| {
-            ApiError::new(ErrorCode::UnknownLease, format!("{shown:?} is no lease"))
-                .reason("one looks like orders/3@4711:1f000000025e6c1a2b")
+            ApiError::new(ErrorCode::UnknownLease, format!("invalid lease {shown:?}"))
+                .reason("a lease has the form orders/3@4711:1f000000025e6c1a2b")
         })?;
         if lease.first > lease.last || lease.last - lease.first >= RANGE_MAX {
-            return Err(ApiError::new(ErrorCode::UnknownLease, format!("{shown:?} is no range of leases"))
-                .reason(format!(
-                    "it goes from a lower to a higher offset, over at most {RANGE_MAX} records"
-                )));
+            return Err(ApiError::new(ErrorCode::UnknownLease, format!("invalid lease range {shown:?}"))
+                .reason(format!("a range must be ascending and cover at most {RANGE_MAX} records")));
         }
         Ok(lease)
     }
@@ -158,14 +156,14 @@ mod tests {
         let [topic, later] = [8, 9].map(|id| TopicId(uuid::Uuid::from_u128(id)));
         assert!(
             Lease::new((queue, None), of.clone(), (4711, 7), None).is_of(queue, topic),
-            "it was given out before"
+            "a lease in the older format should still be accepted"
         );
         let lease = Lease::new((queue, Some(topic)), of, (4711, 0x1f_0000_0002), None);
         let text = lease.to_string();
         assert!(text.starts_with("shop.orders-eu/3@4711:1f00000002") && text.len() == 40, "{text}");
         assert_eq!(text.parse::<Lease>().unwrap(), lease);
         assert!(lease.is_of(queue, topic) && !lease.is_of(QueueId(uuid::Uuid::nil()), topic));
-        assert!(!lease.is_of(queue, later), "it took the name of one that was deleted");
+        assert!(!lease.is_of(queue, later), "a recreated topic should not accept leases of the deleted one");
         let range: Lease = text.replace("@4711", "@4711-4790").parse().unwrap();
         assert_eq!((range.first, range.last, range.is_of(queue, topic)), (4711, 4790, true));
         let wrong = [

@@ -318,7 +318,7 @@ type Place = (PartitionIndex, u64);
 fn origin(letter: &DeadLetter) -> Result<(&str, &str), ApiError> {
     let origin = letter.origin.rsplit_once('@').and_then(|(of, _)| of.rsplit_once('/'));
     origin.ok_or_else(|| {
-        ApiError::new(ErrorCode::Conflict, format!("{} does not say which topic it is from", letter.id))
+        ApiError::new(ErrorCode::Conflict, format!("dead letter {} has no valid origin header", letter.id))
     })
 }
 
@@ -553,10 +553,10 @@ impl Queues {
     async fn left_out(&self, letter: &DeadLetter, deadline: Instant) -> Result<Option<Bytes>, ApiError> {
         let gone = || {
             let message = format!(
-                "dead letter {} does not contain the value, and {} is gone",
+                "dead letter {} does not contain the value, and the original record {} no longer exists",
                 letter.id, letter.origin
             );
-            ApiError::new(ErrorCode::OffsetOutOfRange, message).hint("drop the letter")
+            ApiError::new(ErrorCode::OffsetOutOfRange, message).hint("drop the dead letter")
         };
         let (topic, partition) = origin(letter)?;
         let of = TopicPartition {
@@ -592,7 +592,7 @@ impl Queues {
         let gives = |queue: &Arc<Queue>| queue.settings.dead_letters.as_ref() == Some(&topic.name);
         let is_given = image.queues.values().any(gives);
         if known.is_empty() && !is_given {
-            let message = format!("no queue gives up to {:?}", topic.name);
+            let message = format!("topic {:?} is not the dead-letter topic of any queue", topic.name);
             return Err(ApiError::new(ErrorCode::NoDeadLetterTopic, message));
         }
         let (mut letters, mut bytes) = (Vec::new(), 0);
@@ -605,7 +605,7 @@ impl Queues {
                     // The partition is younger than the last letter.
                     continue;
                 }
-                let message = format!("the leader of {of} does not answer");
+                let message = format!("the leader of {of} is not responding");
                 return Err(ApiError::new(ErrorCode::Unavailable, message).retry_after_ms(200));
             };
             let mut next = if partition == from.0 { from.1.max(standing.floor) } else { standing.floor };
@@ -682,6 +682,6 @@ fn place(after: &str) -> Result<Place, ApiError> {
     });
     place.ok_or_else(|| {
         let shown: String = after.chars().take(60).collect();
-        ApiError::new(ErrorCode::InvalidRequest, format!("{shown:?} is not where a page ended"))
+        ApiError::new(ErrorCode::InvalidRequest, format!("invalid pagination cursor {shown:?}"))
     })
 }

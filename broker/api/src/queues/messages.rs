@@ -109,7 +109,8 @@ async fn list_waiting(
 fn queue(api: &Queues, name: &str) -> Result<Arc<Queue>, ApiError> {
     let known = api.queue_in(&api.parts().metadata.image(), name);
     known.ok_or_else(|| {
-        ApiError::new(ErrorCode::NotReady, "this broker does not know the queue yet").retry_after_ms(50)
+        ApiError::new(ErrorCode::NotReady, "the queue is not in this broker's metadata yet")
+            .retry_after_ms(50)
     })
 }
 
@@ -307,11 +308,8 @@ impl TryFrom<pb::Settlement> for Settlement {
             Some(Out::ExtendMs(ms)) => Outcome::Extend(Duration::from_millis(u64::from(ms))),
             Some(Out::Rejected(reason)) => Outcome::Rejected(reason),
             Some(Out::Done(false)) | None => {
-                return Err(ApiError::new(
-                    ErrorCode::InvalidRequest,
-                    "a settlement does not say what became of the record",
-                )
-                .hint("set one of done, release_after_ms, failed, extend_ms, rejected"));
+                return Err(ApiError::new(ErrorCode::InvalidRequest, "the settlement has no outcome")
+                    .hint("set one of done, release_after_ms, failed, extend_ms, rejected"));
             }
         };
         Ok(Self { lease: settlement.lease, outcome })

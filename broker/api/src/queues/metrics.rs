@@ -39,7 +39,7 @@ impl Queues {
         metrics.dead.clear();
         for (oldest_ms, group, open, leased, dead) in seen.into_iter().take(SERIES_MAX) {
             let label = QueueLabel { group };
-            #[expect(clippy::cast_precision_loss, reason = "a number for people needs no more than 52 bits")]
+            #[expect(clippy::cast_precision_loss, reason = "52 bits of precision are enough for a metric")]
             let seconds = oldest_ms as f64 / 1_000.0;
             metrics.oldest.get_or_create(&label).set(seconds);
             metrics.open.get_or_create(&label).set(count(open));

@@ -76,7 +76,9 @@ impl ServedPartition {
         let word = self.desk.as_ref().and_then(|desk| desk.word(offset));
         let tried = |ledger: &Ledger| ledger.tried.get(&offset).copied();
         let noted = || self.replica.look_at_ledger(queue, tried).flatten();
-        word.or_else(|| noted().map(|tried| (tried.attempts, "waits", Some(tried.due_ms))))
+        word.or_else(|| {
+            noted().map(|tried| (tried.attempts, "waiting for its next delivery", Some(tried.due_ms)))
+        })
     }
 }
 
@@ -151,8 +153,9 @@ pub(super) struct Answers {
 impl Answers {
     /// One answer for each of `count`: unknown until somebody says better.
     pub(super) fn new(count: usize, reply: Reply) -> Arc<Self> {
-        let unknown = ApiError::new(ErrorCode::OutcomeUnknown, "it is not known whether the queue noted it")
-            .reason("the partition's leader went before it could tell");
+        let unknown =
+            ApiError::new(ErrorCode::OutcomeUnknown, "it is unknown whether the queue recorded the change")
+                .reason("the partition leader stopped before it could confirm the write");
         Arc::new(Self { results: Mutex::new(vec![Err(unknown); count]), reply: Mutex::new(Some(reply)) })
     }
 }
@@ -282,7 +285,8 @@ impl ServedPartition {
 
 /// The partition's leader is another broker.
 pub(super) fn not_here() -> ApiError {
-    ApiError::new(ErrorCode::NotLeader, "another broker leads the partition by now").retry_after_ms(50)
+    ApiError::new(ErrorCode::NotLeader, "this broker is no longer the leader of the partition")
+        .retry_after_ms(50)
 }
 
 /// Records from an offset on, and where to read next.
@@ -301,7 +305,7 @@ pub(super) async fn read(replica: &Replica, from: u64) -> Result<Chunk, ApiError
             break;
         }
         let decoded = decode_records(batch, INFLATED_MAX).map_err(|error| {
-            ApiError::new(ErrorCode::StorageFault, "records of a queue cannot be read")
+            ApiError::new(ErrorCode::StorageFault, "failed to decode the records of a queue")
                 .reason(error.to_string())
         })?;
         inflated += decoded.iter().map(Arrival::size).sum::<usize>();

@@ -206,10 +206,10 @@ impl Queues {
                 ErrorCode::TopicExists => {}
                 // A client can cause these with every request, and must not be able to flood the log.
                 ErrorCode::Denied | ErrorCode::InvalidTopicName => {
-                    tracing::debug!(topic = name, %error, "auto-creation of a topic was refused");
+                    tracing::debug!(topic = name, %error, "topic auto-creation rejected");
                 }
                 _ => {
-                    tracing::warn!(topic = name, %error, "a topic could not be created for its first record")
+                    tracing::warn!(topic = name, %error, "failed to auto-create topic")
                 }
             }
         }

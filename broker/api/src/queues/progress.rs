@@ -87,7 +87,7 @@ impl Queues {
             let SetProgressRequest { name, progress: PartitionProgress { of, floor, done }, add } = request;
             let queue = self.users_queue(&name, deadline).await?;
             if !queue.settings.topics.covers(&of.topic) {
-                let message = format!("queue {name:?} does not read {:?}", of.topic);
+                let message = format!("queue {name:?} does not read topic {:?}", of.topic);
                 return Err(ApiError::new(ErrorCode::InvalidRequest, message));
             }
             let offsets = offsets(&done)?;
@@ -106,13 +106,15 @@ impl Queues {
 fn offsets(ranges: &[(u64, u64)]) -> Result<Vec<u64>, ApiError> {
     let count = ranges.iter().fold(0_u64, |sum, (first, end)| sum.saturating_add(end.saturating_sub(*first)));
     if count > DONE_MAX {
-        let message = format!("one request names at most {DONE_MAX} records as done, not {count}");
-        return Err(
-            ApiError::new(ErrorCode::InvalidRequest, message).hint("name the others in further requests")
-        );
+        let message = format!("a request can acknowledge at most {DONE_MAX} records, got {count}");
+        return Err(ApiError::new(ErrorCode::InvalidRequest, message)
+            .hint("split the ranges across several requests"));
     }
     if ranges.iter().any(|(first, end)| first >= end) {
-        return Err(ApiError::new(ErrorCode::InvalidRequest, "a range of records ends before it begins"));
+        return Err(ApiError::new(
+            ErrorCode::InvalidRequest,
+            "invalid offset range: the end must be greater than the start",
+        ));
     }
     Ok(ranges.iter().flat_map(|(first, end)| *first..*end).collect())
 }

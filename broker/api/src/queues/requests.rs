@@ -66,7 +66,7 @@ impl fmt::Debug for PushWishes {
         let Self { url, headers, batch, rate, timeout, max_in_flight, connect_timeout, probe_every } = self;
         // Values of headers may be secrets.
         let headers: Option<Vec<_>> = headers.as_ref().map(|headers| headers.keys().collect());
-        let mut shown = f.debug_struct("PushWishes");
+        let mut shown = f.debug_struct("PushUpdate");
         shown.field("url", url).field("headers", &headers).field("batch", batch);
         shown.field("rate", rate).field("timeout", timeout).field("max_in_flight", max_in_flight);
         shown.field("connect_timeout", connect_timeout).field("probe_every", probe_every).finish()

@@ -15,7 +15,7 @@ pub(super) fn check(image: &MetadataImage, name: &str, settings: &QueueSettings)
     if let Some(target) = settings.to_topic() {
         check_is_users(target)?;
         if image.topic(target).is_none() {
-            let message = format!("there is no topic {target:?} to write to");
+            let message = format!("target topic {target:?} does not exist");
             let hint = format!("create the topic {target} first");
             return Err(ApiError::new(ErrorCode::UnknownTopic, message).hint(hint));
         }
@@ -25,8 +25,8 @@ pub(super) fn check(image: &MetadataImage, name: &str, settings: &QueueSettings)
         return Ok(());
     }
     let Some(cycle) = find_cycle(queues(), name, settings) else { return Ok(()) };
-    let message = format!("records would come back and go round for ever: {cycle}");
-    Err(invalid(&message, "write to a topic from which no way leads to those that are read"))
+    let message = format!("records would be copied in an endless cycle: {cycle}");
+    Err(invalid(&message, "choose a topic that does not lead back to the queue's source topics"))
 }
 
 #[cfg(test)]
@@ -63,9 +63,9 @@ mod tests {
         assert_eq!([check("x", "a", "c"), check("x", "d", "a")], [Ok(()), Ok(())]);
         assert!(check("x", "a", "a").unwrap_err().ends_with("a → a"));
         assert!(check("x", "c", "a").unwrap_err().ends_with("c → a → b → c"));
-        assert_eq!(check("b-c", "c", "a"), Ok(()), "what it replaces does not count");
-        assert!(check("x", "a", "nowhere").unwrap_err().contains("no topic"));
-        assert!(check("x", "a", "__groups").is_err(), "the brokers' own topics are no users'");
+        assert_eq!(check("b-c", "c", "a"), Ok(()), "the settings being replaced should be ignored");
+        assert!(check("x", "a", "nowhere").unwrap_err().contains("does not exist"));
+        assert!(check("x", "a", "__groups").is_err(), "internal topics should be rejected as targets");
     }
 
     fn put(name: &str, version: u64, settings: QueueSettings) -> Command {

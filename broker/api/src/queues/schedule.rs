@@ -90,7 +90,7 @@ pub(super) fn unknown(of: &TopicPartition, offsets: &[u64]) -> ApiError {
 /// Nothing can be done about a record that is not there, or that may be in its topic already.
 pub(crate) fn nothing_waits(id: &str) -> ApiError {
     let shown: String = id.chars().take(60).collect();
-    ApiError::new(ErrorCode::UnknownSchedule, format!("no record waits under {shown:?}"))
+    ApiError::new(ErrorCode::UnknownSchedule, format!("no pending delayed record has the id {shown:?}"))
 }
 
 fn records(item: &ProduceItem) -> &[PlainRecord] {
@@ -115,10 +115,15 @@ fn time_of(record: &PlainRecord, comes_again: bool, now_ms: i64) -> Result<Optio
         (0, 0) => return Ok(None),
         (0, delay_ms) => now_ms.saturating_add(delay_ms),
         (at_ms, 0) => at_ms,
-        _ => return Err(invalid("a record has both a time and a delay", "send one of the two")),
+        _ => {
+            return Err(invalid(
+                "a record cannot have both a delivery time and a delay",
+                "set only one of them",
+            ));
+        }
     };
     if at_ms.saturating_sub(now_ms) > WAIT_MAX_MS {
-        return Err(invalid("a record waits for at most ten years", "choose an earlier time"));
+        return Err(invalid("a record can be delayed by at most ten years", "choose an earlier time"));
     }
     Ok((comes_again || at_ms > now_ms).then_some(at_ms))
 }
@@ -292,7 +297,7 @@ impl Queues {
         };
         let settlement = Settlement { lease: leased.lease, outcome };
         for refused in self.settle_here(ID, vec![settlement]).await.into_iter().filter_map(Result::err) {
-            tracing::debug!(error = %refused, "a record that appeared is not noted as done");
+            tracing::debug!(error = %refused, "failed to settle a delayed record");
         }
         None
     }
@@ -329,7 +334,7 @@ impl Queues {
         };
         let pause = Duration::from_millis(Backoff::default().pause_ms(leased.attempt, 0));
         if !matches!(error.code, ErrorCode::UnknownTopic | ErrorCode::UnknownPartition) {
-            tracing::warn!(%topic, %error, "a record whose time has come cannot be written yet");
+            tracing::warn!(%topic, %error, "failed to write due record to its topic, will retry");
             let is_unknown = !error.definite();
             let again = if is_unknown { Outcome::Failed(error.to_string()) } else { Outcome::Release(pause) };
             return Brought::Ended(again);
@@ -345,7 +350,7 @@ impl Queues {
         if is_there || !is_current {
             return Brought::Ended(Outcome::Release(pause));
         }
-        tracing::warn!(%topic, %error, "a record whose time has come is dropped: its place is gone");
+        tracing::warn!(%topic, %error, "dropping due record because its topic or partition no longer exists");
         Brought::Ended(Outcome::Done)
     }
 

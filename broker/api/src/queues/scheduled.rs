@@ -303,7 +303,9 @@ fn after(text: &str) -> Result<Last, ApiError> {
     let mut next = || numbers.next().unwrap_or_default();
     match (next().parse(), next().parse(), next().parse()) {
         (Ok(due_ms), Ok(offset), Ok(partition)) => Ok((due_ms, offset, PartitionIndex(partition))),
-        _ => Err(invalid("this is not where a page ended", "send `next` of the page before as it came")),
+        _ => {
+            Err(invalid("invalid pagination cursor", "pass the `next` value of the previous page unchanged"))
+        }
     }
 }
 

@@ -67,7 +67,7 @@ impl Queues {
             if !request.topic.is_empty() {
                 let topic = self.topic(&image, &request.topic)?;
                 if !queue.settings.topics.covers(&topic.name) {
-                    let message = format!("queue {:?} does not read {:?}", request.name, request.topic);
+                    let message = format!("queue {:?} does not read topic {:?}", request.name, request.topic);
                     return Err(ApiError::new(ErrorCode::InvalidRequest, message));
                 }
             }

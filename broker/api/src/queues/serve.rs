@@ -244,7 +244,7 @@ fn close_old_ledgers(
         let replica = replica.clone();
         tasks.spawn("ledgers", 0, async move {
             if let Err(error) = replica.change_ledgers(&old, Instant::now() + CLOSED_WITHIN).await {
-                tracing::debug!(partition = %replica.name(), %error, "ledgers of queues that are gone stay for now");
+                tracing::debug!(partition = %replica.name(), %error, "failed to remove the ack state of deleted queues, will retry");
             }
         });
     }

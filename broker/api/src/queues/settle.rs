@@ -62,9 +62,9 @@ pub(super) fn take(
         Outcome::Rejected(_) if settings.dead_letters.is_none() => {
             return Taken::Ended(Err(ApiError::new(
                 ErrorCode::NoDeadLetterTopic,
-                "the queue has no topic for records that are given up",
+                "cannot reject the record: the queue has no dead-letter topic",
             )
-            .hint("say that the record is done, or give the queue a dead letter topic")));
+            .hint("acknowledge the record instead, or set a dead-letter topic for the queue")));
         }
         // It is not here yet: the worker got it from an earlier leader, and will get it again.
         Outcome::Rejected(_) if lease.last >= seen => {
@@ -115,19 +115,24 @@ fn fault(desk: &Desk, (offset, lease): (u64, &Lease), outcome: &Outcome) -> Opti
 
 fn refused(lease: &Lease, fault: LeaseFault) -> ApiError {
     match fault {
-        LeaseFault::Done => ApiError::new(ErrorCode::LeaseLost, format!("{lease} is done already")),
+        LeaseFault::Done => ApiError::new(
+            ErrorCode::LeaseLost,
+            format!("the record of lease {lease} is already acknowledged"),
+        ),
         LeaseFault::RanOut => {
-            ApiError::new(ErrorCode::LeaseLost, format!("the lease {lease} holds no longer")).reason(
-                "it ran out, ended with a seek or a leader change, or names offsets that were not delivered with it: unfinished records are delivered again",
+            ApiError::new(ErrorCode::LeaseLost, format!("lease {lease} is no longer valid")).reason(
+                "it expired, was invalidated by a seek or a leader change, or includes offsets that \
+                     were not delivered with it; unacknowledged records are redelivered",
             )
         }
         LeaseFault::Behind => {
-            ApiError::new(ErrorCode::LeaseLost, format!("the lease {lease} holds no longer")).reason(
-                "a record with the same key before it is not done, and this one comes again behind it",
+            ApiError::new(ErrorCode::LeaseLost, format!("lease {lease} is no longer valid")).reason(
+                "an earlier record with the same key is not acknowledged, so this record will be \
+                     redelivered after it",
             )
         }
         LeaseFault::Unknown => {
-            ApiError::new(ErrorCode::UnknownLease, format!("nobody was given the lease {lease}"))
+            ApiError::new(ErrorCode::UnknownLease, format!("lease {lease} was never issued"))
         }
     }
 }

@@ -158,7 +158,7 @@ pub(super) fn write(
     let written = Written { done: outbox.done.iter().collect(), told: outbox.told };
     if is_sought {
         // The desk begins again from what the ledger says then.
-        let error = ApiError::new(ErrorCode::LeaseLost, "the queue was moved to another place meanwhile");
+        let error = ApiError::new(ErrorCode::LeaseLost, "the queue's offsets were reset concurrently");
         place.close_desk(&error);
     }
     let (at, round, replica) = (place.at, place.round, place.replica.clone());

@@ -191,7 +191,9 @@ impl QueueTask {
             match untouched {
                 _ if !is_open => told.end(Err(schedule::unknown(&of, &offsets))),
                 Some(all) if all.iter().all(|is_untouched| *is_untouched) => mark_done(place, offsets, told),
-                Some(_) => told.end(Err(schedule::unknown(&of, &offsets).reason("its time has come"))),
+                Some(_) => {
+                    told.end(Err(schedule::unknown(&of, &offsets).reason("the record is already due")))
+                }
                 None if place.is_stuck || place.rests_until.is_some() => told.end(Err(not_here())),
                 // Nobody can say when it reads on.
                 None if place.desk.as_ref().is_some_and(Desk::is_full) => told.end(Err(not_looked_at())),
@@ -371,7 +373,7 @@ impl QueueTask {
             place.dead.push_back(dead);
             if place.letters_rest.is_none() {
                 let partition = place.replica.name();
-                tracing::warn!(queue = %queue.name, %partition, %error, "dead letters cannot be written");
+                tracing::warn!(queue = %queue.name, %partition, %error, "failed to write dead letters");
             }
             place.letters_rest = Some(Instant::now() + LETTERS_REST);
         }
@@ -383,15 +385,15 @@ impl QueueTask {
         self.places.get_mut(&at).filter(|place| place.round == round)
     }
 
-    fn written(&mut self, at: TopicIdPartition, round: u64, written: Written, result: &Result<(), ApiError>) {
+    fn written(&mut self, at: TopicIdPartition, round: u64, write: AckWrite, result: &Result<(), ApiError>) {
         self.writing.remove(&at);
-        written.told.into_iter().for_each(|told| told.end(result.clone()));
+        write.told.into_iter().for_each(|told| told.end(result.clone()));
         let now_ms = self.now_ms();
         let Some(place) = self.place(at, round) else { return };
         match result {
             Ok(()) => {
                 let Some(desk) = &mut place.desk else { return };
-                written
+                write
                     .done
                     .into_iter()
                     .flat_map(|(first, end)| first..end)
@@ -584,8 +586,8 @@ fn has_seen_all(place: &ServedPartition) -> bool {
 }
 
 fn not_looked_at() -> ApiError {
-    ApiError::new(ErrorCode::Overloaded, "the schedule has not come to this record yet")
-        .reason("too many records whose time has come cannot be written to their topics")
+    ApiError::new(ErrorCode::Overloaded, "the scheduler has not reached this record yet")
+        .reason("too many due records cannot be written to their topics")
         .retry_after_ms(1_000)
 }
 
@@ -625,6 +627,6 @@ fn terms(queue: &Queue) -> Terms {
 }
 
 fn rest(place: &mut ServedPartition, error: &ApiError) {
-    tracing::debug!(partition = %place.replica.name(), %error, "a queue waits for a partition");
+    tracing::debug!(partition = %place.replica.name(), %error, "queue operation on partition failed, backing off");
     place.rests_until = Some(Instant::now() + REST);
 }

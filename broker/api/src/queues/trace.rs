@@ -19,7 +19,7 @@ use crate::routes::route;
 use crate::{Operation, RequestContext};
 
 /// What is said of a record that a queue will not hand out again.
-const DONE: &str = "done";
+const DONE: &str = "acknowledged";
 /// Time to look for the dead letter of such a record.
 const LETTER_WITHIN: Duration = Duration::from_secs(5);
 
@@ -68,7 +68,7 @@ impl Queues {
             let mut steps =
                 vec![step(record.timestamp_ms, "", format!("written to {of} at offset {offset}"))];
             if let Some(due_ms) = schedule::number(&record, schedule::DELIVER_AT) {
-                steps.insert(0, step(due_ms, "", "waited for its time until then".to_owned()));
+                steps.insert(0, step(due_ms, "", "delayed until this time".to_owned()));
             }
             let at = TopicIdPartition { topic: topic.id, partition: of.partition };
             let sees = |name: &str| self.sees(&context, ResourceKind::Group, name);
@@ -76,7 +76,7 @@ impl Queues {
                 if let Some(committed) = entry.committed(at) {
                     // When that was nobody knows: the group remembers its newest commit only.
                     let has_read = committed.offset > offset;
-                    let what = if has_read { "read, and committed" } else { "not read yet" };
+                    let what = if has_read { "consumed and committed" } else { "not consumed yet" };
                     steps.push(step(0, &name.0, what.to_owned()));
                 }
             }
@@ -94,18 +94,18 @@ impl Queues {
                     continue;
                 };
                 let (reason, id) = (&letter.reason, &letter.id);
-                let given_up = format!("given up ({reason}); its dead letter is {id}");
+                let given_up = format!("dead-lettered ({reason}) as {id}");
                 steps.push(step(letter.time_ms, &queue.name.0, given_up));
                 match fate {
                     Fate::Open => {}
                     Fate::SentAgain(place, time_ms) => {
-                        steps.push(step(time_ms, &queue.name.0, format!("sent again as {place}")));
+                        steps.push(step(time_ms, &queue.name.0, format!("redriven to {place}")));
                     }
                     Fate::Settled => {
                         steps.push(step(
                             0,
                             &queue.name.0,
-                            "its dead letter was dropped or sent again".to_owned(),
+                            "its dead letter was dropped or redriven".to_owned(),
                         ));
                     }
                 }
@@ -118,16 +118,16 @@ impl Queues {
 /// What a queue did with a record, by the words of its leaders.
 fn became(words: &[QueueWord], of: &TopicPartition, offset: Offset) -> (i64, String) {
     let Some((standing, done)) = words.iter().find_map(|word| word.partitions.get(of)) else {
-        return (0, "not known: the partition's leader does not answer".to_owned());
+        return (0, "unknown: the partition leader is not responding".to_owned());
     };
     if offset.0 < standing.floor || done.contains(offset.0) {
         return (0, DONE.to_owned());
     }
     match words.iter().find_map(|word| word.record.as_ref()) {
-        None => (0, "not handed out yet".to_owned()),
+        None => (0, "not delivered yet".to_owned()),
         Some((attempts, word, until_ms)) => {
             let times = if *attempts == 1 { "once".to_owned() } else { format!("{attempts} times") };
-            (until_ms.unwrap_or_default(), format!("{word}; handed out {times}"))
+            (until_ms.unwrap_or_default(), format!("{word}; delivered {times}"))
         }
     }
 }

@@ -383,16 +383,16 @@ impl Queues {
 fn check_size(settlements: &[Settlement]) -> Result<(), ApiError> {
     let count = settlements.len();
     if count > SETTLEMENTS_MAX {
-        let message = format!("a request has at most {SETTLEMENTS_MAX} settlements, not {count}");
+        let message = format!("a request can contain at most {SETTLEMENTS_MAX} settlements, got {count}");
         return Err(ApiError::new(ErrorCode::InvalidRequest, message));
     }
     let leases = settlements.iter().filter_map(|one| one.lease.parse::<Lease>().ok());
     let records: u64 = leases.map(|lease| lease.last - lease.first + 1).sum();
     if records > SETTLED_MAX {
-        let message = format!("a request settles at most {SETTLED_MAX} records, not {records}");
+        let message = format!("a request can settle at most {SETTLED_MAX} records, got {records}");
         return Err(ApiError::new(ErrorCode::InvalidRequest, message)
-            .reason("each range of leases counts with all its records, also if another one has them, too")
-            .hint("name each record once, or send several requests"));
+            .reason("every record in each lease range counts, even if ranges overlap")
+            .hint("include each record only once, or split the request"));
     }
     Ok(())
 }
@@ -437,11 +437,11 @@ fn leader_of(image: &MetadataImage, queue: &Queue, lease: &str) -> Result<Broker
     let partition = partition.ok_or_else(|| {
         ApiError::new(
             ErrorCode::UnknownLease,
-            format!("queue {:?} reads no partition {}", queue.name.0, lease.of),
+            format!("queue {:?} does not read partition {}", queue.name.0, lease.of),
         )
     })?;
     partition.leader_broker().ok_or_else(|| {
-        ApiError::new(ErrorCode::NoLeader, format!("{} has no leader now", lease.of)).retry_after_ms(50)
+        ApiError::new(ErrorCode::NoLeader, format!("partition {} has no leader", lease.of)).retry_after_ms(50)
     })
 }
 
@@ -474,7 +474,7 @@ mod tests {
 
     #[test]
     fn a_refusal_after_an_attempt_in_doubt_leaves_the_doubt() {
-        let unknown = || Err(ApiError::new(ErrorCode::OutcomeUnknown, "nobody knows"));
+        let unknown = || Err(ApiError::new(ErrorCode::OutcomeUnknown, "outcome unknown"));
         let mut known = Err(not_here());
         hear(&mut known, unknown());
         hear(&mut known, Err(not_here()));

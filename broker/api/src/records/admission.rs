@@ -31,9 +31,11 @@ pub(crate) fn admitted(
         let (header, batch) = batch?;
         if header.has_gaps() && !topic.is_restoring() {
             let declared = header.record_count;
-            return Err(
-                RecordError::Count { declared, reason: "its last offset delta says otherwise" }.into()
-            );
+            return Err(RecordError::Count {
+                declared,
+                reason: "but its last offset delta does not allow that count",
+            }
+            .into());
         }
         check_size(topic, batch.len())?;
         if header.compression()? != Compression::None {
@@ -42,7 +44,7 @@ pub(crate) fn admitted(
         cut.push((header, batch));
     }
     if cut.is_empty() {
-        return Err(invalid("there are no records", "send at least one batch"));
+        return Err(invalid("the request contains no records", "send at least one batch"));
     }
     let mut admit =
         |batch| with_keys(topic, admit_split(batch, left).map_err(|error| refusal(error, *left))?);
@@ -68,7 +70,7 @@ fn with_keys(topic: &Topic, admitted: (BatchHeader, Bytes)) -> Result<(BatchHead
     }
     let message = format!("topic {:?} is compacted, and a record has no key", topic.name);
     Err(ApiError::new(ErrorCode::InvalidRecord, message)
-        .reason("of each key the newest record stays")
+        .reason("compaction keeps the newest record of each key")
         .hint("give every record a key, or set cleanup_policy to delete"))
 }
 
@@ -99,13 +101,14 @@ fn refusal(error: RecordError, left: usize) -> ApiError {
         let most = INFLATED_REQUEST_BYTES_MAX >> 20;
         return ApiError::new(
             ErrorCode::InvalidRecord,
-            format!("the batches of this request inflate to more than {most} MiB"),
+            format!("the batches in this request decompress to more than {most} MiB"),
         )
-        .hint("send fewer batches in a request");
+        .hint("send fewer batches per request");
     }
     ApiError::new(ErrorCode::InvalidRecord, error.to_string())
         .reason(format!(
-            "readers inflate a batch to {} MiB, or to {INFLATE_RATIO_MAX} times its size if that is less and above {} MiB",
+            "a batch may decompress to at most {} MiB, and to at most {INFLATE_RATIO_MAX} times its \
+                 compressed size once it exceeds {} MiB",
             INFLATED_BYTES_MAX >> 20,
             INFLATE_FLOOR_BYTES >> 20
         ))

@@ -73,7 +73,7 @@ impl Records {
             loop {
                 let (entries, lost) = self.trail.take();
                 if lost > 0 {
-                    tracing::error!(lost, "the audit trail could not take all entries");
+                    tracing::error!(lost, "audit log buffer overflowed, dropped entries");
                 }
                 if entries.is_empty() {
                     break;
@@ -104,8 +104,13 @@ impl Records {
         let entries: usize = batches.iter().map(|batch| batch.entries.len()).sum();
         match self.on_disk(move |disk, root| unwritten::leave(disk, root, &batches)).await {
             Ok(()) if entries == 0 => {}
-            Ok(()) => tracing::warn!(entries, "the next start writes what the audit trail could not take"),
-            Err(error) => tracing::error!(%error, lost = entries, "the audit trail loses entries"),
+            Ok(()) => tracing::warn!(
+                entries,
+                "spooled unwritten audit log entries to disk, they will be written after the next start"
+            ),
+            Err(error) => {
+                tracing::error!(%error, lost = entries, "failed to spool audit log entries, they are lost")
+            }
         }
     }
 
@@ -134,10 +139,10 @@ impl Records {
                 Ok(()) => return None,
                 Err(error) if !error.retriable() => {
                     let lost = batch.entries.len();
-                    tracing::error!(%error, lost, "entries of the audit trail could not be written");
+                    tracing::error!(%error, lost, "failed to write audit log entries, they are lost");
                     return None;
                 }
-                Err(error) => tracing::warn!(%error, "the audit trail cannot be written, and is tried again"),
+                Err(error) => tracing::warn!(%error, "failed to write audit log entries, retrying"),
             }
             tokio::select! {
                 () = over.clone() => return Some(batch),

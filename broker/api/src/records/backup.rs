@@ -45,7 +45,8 @@ fn check_restoring(topic: &Topic) -> Result<(), ApiError> {
         return Ok(());
     }
     let message = format!("topic {:?} is not being restored", topic.name);
-    Err(ApiError::new(ErrorCode::Conflict, message).hint("write to it as to any other topic"))
+    Err(ApiError::new(ErrorCode::Conflict, message)
+        .hint("use a regular produce request to write to this topic"))
 }
 
 impl Records {
@@ -71,7 +72,7 @@ impl Records {
             check_restoring(topic)?;
             check_level(&image)?;
             if at.0 >= OFFSET_END {
-                let message = format!("a partition cannot begin at offset {at}: no record fits behind it");
+                let message = format!("invalid start offset {at}: it leaves no offsets for records");
                 return Err(ApiError::new(ErrorCode::InvalidRequest, message));
             }
             let replica = self.replica(&image, topic, of.partition)?;

@@ -171,7 +171,7 @@ impl Records {
                 Reach::Cluster => {
                     if request.filter.is_some() {
                         // Their leaders would answer with everything.
-                        let lacks = "some brokers know no filters of readers yet";
+                        let lacks = "some brokers do not support fetch filters yet";
                         self.knows_level(level::FILTERED_READS, lacks, deadline).await?;
                     }
                     let topics = request.items.iter().map(|item| item.topic.as_str()).collect();
@@ -370,13 +370,17 @@ pub(crate) fn fence(
     if known < here {
         return Err(ApiError::new(
             ErrorCode::FencedLeaderEpoch,
-            format!("{} has leader epoch {here}, newer than {known}", name()),
+            format!("{} is at leader epoch {here}, which is newer than the requested epoch {known}", name()),
         ));
     }
     if known > here {
         return Err(ApiError::new(
             ErrorCode::UnknownLeaderEpoch,
-            format!("{} has leader epoch {here} here, {known} is not known yet", name()),
+            format!(
+                "{} is at leader epoch {here} on this broker, which is older than the requested epoch \
+                 {known}",
+                name()
+            ),
         )
         .retry_after_ms(50));
     }

@@ -93,14 +93,21 @@ mod tests {
         let (whole, mixed, none) = (batch(0, &["a", "a"]), batch(2, &["b", "a", "b"]), batch(5, &["b", "c"]));
         let (left, further) = thin(&[whole.clone(), mixed.clone(), none.clone()], 0);
         assert_eq!((left.len(), further), (3, None));
-        assert!(left[0] == whole && left[0].as_ptr() == whole.as_ptr(), "it is not even copied");
+        assert!(
+            left[0] == whole && left[0].as_ptr() == whole.as_ptr(),
+            "a fully matching batch is not copied"
+        );
         let records = decode_records(&left[1], INFLATED_BYTES_MAX).unwrap();
         assert_eq!(records.iter().map(|record| record.offset.0).collect::<Vec<_>>(), [3]);
         let end = BatchHeader::parse(&left[2]).unwrap();
         assert_eq!((end.base_offset, end.next_offset(), end.record_count), (4, Offset(7), 0));
 
         assert_eq!(thin(&[none], 5), (Vec::new(), Some(Offset(7))));
-        assert_eq!(thin(&[mixed], 4), (Vec::new(), Some(Offset(5))), "what passes was read before");
+        assert_eq!(
+            thin(&[mixed], 4),
+            (Vec::new(), Some(Offset(5))),
+            "the only match is before the fetch offset"
+        );
         assert_eq!(thin(&[], 9), (Vec::new(), Some(Offset(9))));
     }
 

@@ -119,11 +119,11 @@ mod tests {
         drop(answers.remove(1));
         assert!(together.withdraw(line, 2).is_some() && together.withdraw(line, 2).is_none());
         assert_eq!(locked(&together.lines)[&line].bytes, bytes / 4 * 3);
-        assert!(!together.leave(line), "others wait");
+        assert!(!together.leave(line), "records are still queued");
         let numbers = || together.next(line).iter().map(|one| one.number).collect::<Vec<_>>();
         assert_eq!(numbers(), [0, 3]);
-        assert!(locked(&together.lines).contains_key(&line), "who comes now waits for these");
+        assert!(locked(&together.lines).contains_key(&line), "new records queue behind the batch in flight");
         assert_eq!(numbers(), [0_u64; 0]);
-        assert!(locked(&together.lines).is_empty(), "a line without anybody is forgotten");
+        assert!(locked(&together.lines).is_empty(), "an empty queue is removed");
     }
 }

@@ -109,7 +109,8 @@ impl Records {
         let (deadline, context) = (context.deadline, context.clone());
         self.serve(self.admit(&context, Operation::AdoptProducer, &[&of.topic]), async move {
             check_is_users(&of.topic)?;
-            self.knows_level(level::ADOPTED, "partitions adopt no producers yet", deadline).await?;
+            self.knows_level(level::ADOPTED, "the cluster does not support adopting producers yet", deadline)
+                .await?;
             let image = self.parts().metadata.image();
             self.known_producer(&image, first.id, deadline).await?;
             self.authorize_producer(&context, first.id, false)?;

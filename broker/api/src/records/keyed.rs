@@ -71,8 +71,8 @@ impl IdempotencyKey {
             return Ok(Self { text: text.to_owned(), user: None, asks: false });
         }
         Err(invalid(
-            "an idempotency key has 1 to 255 visible characters of ASCII",
-            "a random UUID for each request is a good one",
+            "invalid idempotency key: must be 1 to 255 visible ASCII characters",
+            "use a random UUID for each request",
         ))
     }
 
@@ -256,10 +256,8 @@ impl Records {
                 // A leader that is new may not know yet how far it can be read.
                 _ if Instant::now() + PAUSE < patience => tokio::time::sleep(PAUSE).await,
                 _ => {
-                    let message = "the records that stand under the idempotency key cannot be read now";
-                    return Err(
-                        ApiError::new(ErrorCode::OutcomeUnknown, message).hint("send the request again")
-                    );
+                    let message = "failed to read the records stored under the idempotency key";
+                    return Err(ApiError::new(ErrorCode::OutcomeUnknown, message).hint("retry the request"));
                 }
             }
         }
@@ -267,8 +265,8 @@ impl Records {
 }
 
 pub(crate) fn key_reused() -> ApiError {
-    ApiError::new(ErrorCode::KeyReused, "the idempotency key was used for other records")
-        .hint("take another key for each request")
+    ApiError::new(ErrorCode::KeyReused, "the idempotency key was already used for different records")
+        .hint("use a unique key for each request")
 }
 
 /// Whether a header must be equal in all attempts of a request. Times that count from a request's arrival are not.
@@ -323,7 +321,7 @@ mod tests {
             let key = IdempotencyKey::check("order-4711").unwrap();
             IdempotencyKey { user: Some(user.to_owned()), ..key }.producer(0)
         };
-        assert_eq!(of("").0, id("order-4711", 0), "as long as nobody logs in, keys are everybody's");
+        assert_eq!(of("").0, id("order-4711", 0), "unauthenticated clients share one key namespace");
         assert!(of("anna") != of("") && of("anna") != of("ben"), "a key belongs to its user");
     }
 

@@ -164,7 +164,7 @@ impl Records {
             topic: item.topic.clone(),
             partition: item.partition,
             shape: image.by_name(&item.topic),
-            result: Err(ApiError::new(ErrorCode::Unavailable, "the partition's leader did not answer")),
+            result: Err(ApiError::new(ErrorCode::Unavailable, "the partition leader did not respond")),
         };
         let mut answers: Vec<FetchedItem> = request.items.iter().map(blank).collect();
         let is_alone = parts.len() == 1 && lost.is_empty();
@@ -241,7 +241,7 @@ impl Records {
             topic: query.topic.clone(),
             partition: query.partition,
             topic_id: image.topic(&query.topic).map(|topic| topic.id),
-            result: Err(ApiError::new(ErrorCode::Unavailable, "the partition's leader did not answer")),
+            result: Err(ApiError::new(ErrorCode::Unavailable, "the partition leader did not respond")),
         };
         let mut answers: Vec<OffsetItem> = request.queries.iter().map(blank).collect();
         lost.into_iter().for_each(|(at, error)| answers[at].result = Err(error));

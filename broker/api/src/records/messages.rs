@@ -77,7 +77,7 @@ impl Records {
         let pieces = u32::try_from(pieces).unwrap_or(u32::MAX);
         let room = tokio::time::timeout(ROOM_WITHIN, self.room.acquire_many(pieces)).await;
         let Ok(Ok(_room)) = room else {
-            let message = "the broker has too many records on their way to other brokers";
+            let message = "the broker is forwarding too many records to other brokers";
             return Err(ApiError::new(ErrorCode::Overloaded, message).retry_after_ms(200));
         };
         let within = produce.deadline.saturating_duration_since(Instant::now());
@@ -159,13 +159,14 @@ pub(crate) fn produce_out(
 }
 
 pub(crate) fn produce_in(question: pb::ProduceRequest) -> Result<(TopicPartition, ProduceBatches), String> {
-    let [one] = <[_; 1]>::try_from(question.partitions).map_err(|_| "one partition is written at a time")?;
-    let acks = acks_in(question.acks).ok_or("these acks are not known")?;
+    let [one] = <[_; 1]>::try_from(question.partitions)
+        .map_err(|_| "a forwarded produce must contain exactly one partition")?;
+    let acks = acks_in(question.acks).ok_or("unknown acks value")?;
     let batches: Vec<_> =
         split_batches(one.batches).collect::<Result<_, _>>().map_err(|error| error.to_string())?;
-    let partition = PartitionIndex(one.partition.ok_or("no partition is named")?);
+    let partition = PartitionIndex(one.partition.ok_or("the partition is missing")?);
     if batches.is_empty() {
-        return Err("there are no records".to_owned());
+        return Err("the request contains no records".to_owned());
     }
     let deadline = Instant::now() + Duration::from_millis(u64::from(question.timeout_ms));
     Ok((TopicPartition { topic: one.topic, partition }, ProduceBatches { batches, acks, deadline }))
@@ -307,7 +308,7 @@ pub(crate) fn offsets_out(request: &ListOffsetsRequest) -> pb::ListOffsetsReques
 pub(crate) fn offsets_in(question: pb::ListOffsetsRequest) -> Result<ListOffsetsRequest, String> {
     use pb::partition_offset_query::At;
     let query = |item: pb::PartitionOffsetQuery| {
-        let at = match item.at.ok_or("no offset is asked for")? {
+        let at = match item.at.ok_or("the offset query has no position")? {
             At::Earliest(_) => OffsetSpec::Earliest,
             At::Latest(_) => OffsetSpec::Latest,
             At::TimestampMs(ms) => OffsetSpec::Timestamp(ms),
@@ -372,7 +373,7 @@ mod tests {
         );
         let mut empty = question.clone();
         empty.partitions[0].batches = Bytes::new();
-        assert!(produce_in(empty).is_err(), "no batch, no entry");
+        assert!(produce_in(empty).is_err(), "a request without batches is rejected");
         let mut cut = question;
         cut.partitions[0].batches.truncate(70);
         assert!(produce_in(cut).is_err());

@@ -112,7 +112,7 @@ impl Records {
         let options = WriteOptions { acks: Acks::All, reach: Reach::Cluster, deadline };
         let outcome = self.append([(0, item)], Some(&key), options).await.pop();
         outcome.map_or_else(
-            || Err(invalid("there are no records", "send at least one")),
+            || Err(invalid("the request contains no records", "send at least one record")),
             |outcome| outcome.result,
         )
     }
@@ -289,8 +289,8 @@ impl Records {
         if untag_producer_id(id) < metadata.image().next_producer {
             return Ok(());
         }
-        Err(ApiError::new(ErrorCode::UnknownProducer, format!("producer id {id} was never given to anybody"))
-            .hint("take a producer id from InitProducer; the SDK does so by itself"))
+        Err(ApiError::new(ErrorCode::UnknownProducer, format!("producer id {id} was never issued"))
+            .hint("request a producer id with InitProducer; the SDK does this automatically"))
     }
 
     /// Checks an item and cuts it into partitions, or says why not.
@@ -339,12 +339,12 @@ impl Records {
         not_while_restoring(topic)?;
         match (item.payload, item.partition) {
             (ProducePayload::Batches(_), _) if key.is_some() => Err(invalid(
-                "record batches take no idempotency key",
-                "number the batches with a producer id, or send plain records",
+                "an idempotency key cannot be used with record batches",
+                "use a producer id and sequence numbers, or send plain records",
             )),
             (ProducePayload::Batches(_), None) => Err(invalid(
-                "record batches need a partition",
-                "name the partition, or send plain records and let the broker pick one",
+                "record batches require a partition",
+                "specify the partition, or send plain records and let the broker choose one",
             )),
             (ProducePayload::Batches(bytes), Some(partition)) => {
                 route::partition(topic, partition)?;
@@ -393,7 +393,7 @@ impl Records {
         key: Option<(&IdempotencyKey, usize)>,
     ) -> Result<Vec<CheckedBatches>, ApiError> {
         if records.is_empty() {
-            return Err(invalid("there are no records", "send at least one record"));
+            return Err(invalid("the request contains no records", "send at least one record"));
         }
         if let Some(partition) = partition {
             route::partition(topic, partition)?;
@@ -446,7 +446,7 @@ fn check_transaction(image: &MetadataImage, batches: &[(BatchHeader, Bytes)]) ->
         return Ok(());
     }
     if image.feature_level < level::TRANSACTIONS {
-        return Err(ApiError::new(ErrorCode::NotSupported, "the cluster knows no transactions yet"));
+        return Err(ApiError::new(ErrorCode::NotSupported, "the cluster does not support transactions yet"));
     }
     let who = |header: &BatchHeader| {
         (header.is_transactional(), header.producer().map(|stamp| (stamp.id, stamp.epoch)))
@@ -455,7 +455,10 @@ fn check_transaction(image: &MetadataImage, batches: &[(BatchHeader, Bytes)]) ->
     if batches.iter().all(|(header, _)| Some(who(header)) == first) {
         return Ok(());
     }
-    Err(invalid("records of a transaction stand beside others", "send them in a request of their own"))
+    Err(invalid(
+        "transactional batches are mixed with other batches",
+        "send the batches of a transaction in a separate request",
+    ))
 }
 
 /// Who writes in a transaction, if somebody does.
@@ -484,7 +487,7 @@ fn timed(
 
 /// Nothing was written, and another attempt may find the metadata leader.
 fn not_yet(error: ApiError) -> ApiError {
-    ApiError::new(ErrorCode::NotReady, "this broker does not know the producer's id yet")
+    ApiError::new(ErrorCode::NotReady, "this broker cannot verify the producer id yet")
         .reason(error.message)
         .retry_after_ms(100)
 }

@@ -39,7 +39,7 @@ impl Records {
             error = self.parts().metadata.lost_quorum() => return Err(error),
         };
         let CommandReply::ProducerIds { first, count } = reply else {
-            return Err(ApiError::new(ErrorCode::Internal, "the metadata group gave no producer ids"));
+            return Err(ApiError::new(ErrorCode::Internal, "the metadata group did not return producer ids"));
         };
         let end = first.0.saturating_add(u64::from(count));
         self.producer_ids.refill(first.0.saturating_add(1)..end);

@@ -15,8 +15,8 @@ pub(crate) fn not_while_restoring(topic: &Topic) -> Result<(), ApiError> {
         return Ok(());
     }
     Err(ApiError::new(ErrorCode::NotReady, format!("topic {:?} is being restored from a backup", topic.name))
-        .reason("it can be written and read once it is whole")
-        .hint("wait until it is restored; if that was broken off, restore it once more")
+        .reason("the topic cannot be written or read until the restore is complete")
+        .hint("wait for the restore to finish; if it was interrupted, run it again")
         .retry_after_ms(RESTORED_AFTER_MS))
 }
 
@@ -25,7 +25,7 @@ pub(crate) fn check_level(image: &MetadataImage) -> Result<(), ApiError> {
     if image.feature_level >= level::MOVES {
         return Ok(());
     }
-    Err(ApiError::new(ErrorCode::NotSupported, "the cluster cannot restore topics yet")
-        .reason("its brokers were upgraded, but the upgrade is not finished")
-        .hint("finish the upgrade of the cluster"))
+    Err(ApiError::new(ErrorCode::NotSupported, "the cluster does not support restoring topics yet")
+        .reason("the brokers were upgraded, but the upgrade is not finalized")
+        .hint("finalize the cluster upgrade"))
 }

@@ -111,8 +111,8 @@ impl Records {
         let unknown = |message| (Err(ApiError::new(ErrorCode::OutcomeUnknown, message)), None);
         let (result, append_ms) = match heard {
             Ok(Ok(written)) => written,
-            Ok(Err(_)) => unknown("the broker stopped before it could tell"),
-            Err(_) => unknown("the time ran out before the broker heard what became of the record"),
+            Ok(Err(_)) => unknown("the broker stopped before the outcome of the write was known"),
+            Err(_) => unknown("timed out waiting for the outcome of the write"),
         };
         let (topic, partition) = (item, line.partition);
         let (places, scheduled) = (vec![0], Vec::new());
@@ -201,10 +201,11 @@ impl Records {
         deadline: Instant,
     ) -> Result<Written, ApiError> {
         let image = self.parts().metadata.image();
-        let gone = || ApiError::new(ErrorCode::UnknownTopic, "the topic was deleted meanwhile");
+        let gone =
+            || ApiError::new(ErrorCode::UnknownTopic, "the topic was deleted before the record was written");
         let topic = image.topic_by_id(line.topic).filter(|topic| topic.deleted_ms.is_none()).ok_or_else(gone);
         let packed = topic.and_then(|topic| self.pack(topic, Some(line.partition), records, None));
-        let nothing = || invalid("there are no records", "send at least one record");
+        let nothing = || invalid("the request contains no records", "send at least one record");
         let batch = packed?.pop().ok_or_else(nothing)?;
         let options = WriteOptions { acks: line.acks, reach: Reach::Cluster, deadline };
         let outcome = self.hand_over(&image, batch, options).await;

@@ -41,12 +41,12 @@ pub use describe::{NamedTopic, PartitionDescription, TopicChanges, TopicDescript
 const MANY_PARTITIONS: usize = 4_000;
 
 /// Why records keep their producers' times.
-const NO_APPEND_TIME: &str = "the brokers do not put their own time into records yet";
+const NO_APPEND_TIME: &str = "the cluster does not support log append time yet";
 /// Why records are not compacted.
-pub(crate) const NO_COMPACTION: &str = "the brokers do not compact topics yet";
+pub(crate) const NO_COMPACTION: &str = "the cluster does not support topic compaction yet";
 /// Warning where only settings are left out that matter to compaction.
 const NO_CLEANUP: &str =
-    "the settings for compaction were left out: finish the upgrade of the cluster, and set them again";
+    "the compaction settings were ignored: finalize the cluster upgrade, then set them again";
 /// New partitions of a topic have leaders within this time, unless brokers are down.
 const LED_WITHIN: Duration = Duration::from_secs(5);
 const NOT_LED: &str = "not every partition has a leader yet";
@@ -241,7 +241,7 @@ impl Records {
         if !name.starts_with(topic_name::INTERNAL_PREFIX) {
             return Ok(());
         }
-        let lacks = "names of topics cannot begin with \"__\" yet";
+        let lacks = "the cluster does not support topic names that begin with \"__\" yet";
         self.knows_level(level::UNDERSCORES, lacks, deadline).await
     }
 
@@ -291,15 +291,17 @@ impl Records {
         let defaults = &self.parts().config.topics;
         let partitions = if args.partitions == 0 { defaults.default_partitions } else { args.partitions };
         if partitions > limits::PARTITIONS_MAX {
-            let message =
-                format!("a topic has at most {} partitions, not {partitions}", limits::PARTITIONS_MAX);
+            let message = format!(
+                "a topic can have at most {} partitions, but {partitions} were requested",
+                limits::PARTITIONS_MAX
+            );
             return Err(ApiError::new(ErrorCode::InvalidPartitionCount, message));
         }
         // Only a dry run takes this broker's word for it: its image may be behind a deletion.
         if args.dry_run && image.topic(&args.name).is_some() {
             return Err(ApiError::new(
                 ErrorCode::TopicExists,
-                format!("topic {:?} exists already", args.name),
+                format!("topic {:?} already exists", args.name),
             ));
         }
         let rf = match args.replication_factor {
@@ -319,8 +321,9 @@ impl Records {
         }
         if overridden.contains(TIMESTAMP_TYPE) && image.feature_level < level::APPEND_TIME {
             // Brokers that do not know the setting would leave the times as they are.
-            return Err(ApiError::new(ErrorCode::NotSupported, NO_APPEND_TIME)
-                .hint("finish the upgrade of the cluster"));
+            return Err(
+                ApiError::new(ErrorCode::NotSupported, NO_APPEND_TIME).hint("finalize the cluster upgrade")
+            );
         }
         check_config(&config, rf)?;
         label_settings::check_lags(&overridden, &args.labels)?;
@@ -370,9 +373,9 @@ impl Records {
             if let Some(queue) = image.queues.values().find(gives) {
                 let is_seen = self.sees(&context, ResourceKind::Group, &queue.name.0);
                 let which = if is_seen { format!("queue {:?}", queue.name.0) } else { "a queue".to_owned() };
-                let message = format!("{which} writes its dead letters to {name:?}");
+                let message = format!("{which} uses {name:?} as its dead-letter topic");
                 return Err(ApiError::new(ErrorCode::Conflict, message)
-                    .hint("give the queue another topic for them, or delete it first"));
+                    .hint("give the queue a different dead-letter topic, or delete the queue first"));
             }
             let deleted = DeletedTopic { id, removed_after_ms: self.undelete_window_ms(&image, id) };
             if dry_run {
@@ -469,13 +472,15 @@ impl Records {
         if total < count || total > limits::PARTITIONS_MAX {
             let message = format!("topic {:?} has {count} partitions and cannot have {total}", topic.name);
             return Err(ApiError::new(ErrorCode::InvalidPartitionCount, message)
-                .reason("partitions are only added: removing one would lose its records"));
+                .reason("partitions can only be added, because removing one would lose its records"));
         }
         if dry_run {
             check_replica_limit(&self.parts().metadata.image(), total - count, topic.replication_factor)?;
         }
         Ok(Some(
-            "keys go to other partitions from now on: order by key holds within each era only".to_owned(),
+            "adding partitions changes which partition a key maps to: per-key order is not guaranteed \
+                 across this change"
+                .to_owned(),
         ))
     }
 
@@ -508,7 +513,7 @@ fn check_replica_limit(image: &MetadataImage, added: u32, rf: u32) -> Result<(),
 fn lagging(name: &str) -> ApiError {
     ApiError::new(
         ErrorCode::OutcomeUnknown,
-        format!("topic {name:?} is accepted, but this broker does not see it yet"),
+        format!("the change to topic {name:?} was accepted, but is not visible on this broker yet"),
     )
 }
 
@@ -543,18 +548,22 @@ fn dry_run_of(
 fn away(image: &MetadataImage, rf: u32) -> Option<String> {
     let away = carriers::carriers(image, rf).into_iter().filter(|broker| !broker.is_eligible());
     let away: Vec<String> = away.map(|broker| broker.id.to_string()).collect();
-    let what = "these brokers are away and get their replicas when they are back";
+    let what = "these brokers are unavailable and will create their replicas when they return";
     (!away.is_empty()).then(|| format!("{what}: {}", away.join(", ")))
 }
 
 fn warnings_of(rf: u32, min_isr: u32) -> impl Iterator<Item = String> {
-    let one = (rf == 1).then(|| "one replica: losing its disk loses the records".to_owned());
+    let one =
+        (rf == 1).then(|| "the topic has only one replica: losing its disk loses the records".to_owned());
     let even = (rf > 1 && rf.is_multiple_of(2)).then(|| {
         let (survives, better) = (rf / 2 - 1, rf - 1);
-        format!("{rf} replicas survive {survives} failures, no more than {better} do; take 1, 3 or 5")
+        format!(
+            "{rf} replicas tolerate {survives} failures, the same as {better}; use a replication factor of \
+             1, 3 or 5"
+        )
     });
     let strict = (rf > 1 && min_isr == rf).then(|| {
-        "min_insync_replicas equals the replication factor: one broker down stops writes".to_owned()
+        "min_insync_replicas equals the replication factor: writes stop if any one broker is down".to_owned()
     });
     [one, even, strict].into_iter().flatten()
 }
@@ -566,8 +575,11 @@ fn changed(args: &UpdateTopicRequest) -> Result<Vec<TopicSetting>, ApiError> {
     for (key, value) in &args.set {
         let setting = parse_setting(key, value).map_err(bad_setting)?;
         if setting == TopicSetting::Restoring {
-            let message = format!("topic {:?} is there already: only a new one can be restored", args.name);
-            return Err(invalid(message).hint("restore it under another name"));
+            let message = format!(
+                "topic {:?} already exists: a backup can only be restored into a new topic",
+                args.name
+            );
+            return Err(invalid(message).hint("restore the topic under a different name"));
         }
         setting.note(&mut later);
         set.push(setting);
@@ -596,10 +608,10 @@ fn keeps_letters(image: &MetadataImage, before: &Topic, change: &ChangeTopic) ->
     {
         None => Ok(()),
         Some(queue) => {
-            let message = format!("topic {:?} takes the dead letters of queue {}", before.name, queue.name);
+            let message = format!("topic {:?} is the dead-letter topic of queue {}", before.name, queue.name);
             Err(ApiError::new(ErrorCode::InvalidConfig, message)
-                .reason("compacted, it would keep one of each key")
-                .hint("give the queue another topic for them first"))
+                .reason("compaction would keep only one dead letter per key")
+                .hint("give the queue a different dead-letter topic first"))
         }
     }
 }

@@ -29,7 +29,7 @@ pub(crate) fn read(disk: &dyn Disk, root: &Path) -> Vec<Batch> {
         Ok((_, payload)) => serde_json::from_slice(&payload).map_err(|error| error.to_string()),
     };
     read.unwrap_or_else(|error| {
-        tracing::error!(error, "entries of the audit trail that the last start left cannot be read");
+        tracing::error!(error, "failed to read the audit log entries spooled by the previous run");
         Vec::new()
     })
 }

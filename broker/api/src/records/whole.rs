@@ -37,7 +37,7 @@ impl Records {
             {
                 for part in self.prepare(&image, (at, piece), None, &mut left) {
                     let part = part.map_err(|refused| {
-                        let empty = || invalid("there are no records", "send at least one");
+                        let empty = || invalid("the request contains no records", "send at least one record");
                         refused.result.err().unwrap_or_else(empty)
                     });
                     checked.push(part?.from(first));

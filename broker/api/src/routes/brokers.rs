@@ -133,7 +133,7 @@ impl Routes {
 
 /// No broker has this id.
 pub(crate) fn unknown_broker(id: BrokerId) -> ApiError {
-    ApiError::new(ErrorCode::UnknownBroker, format!("there is no broker {id}"))
+    ApiError::new(ErrorCode::UnknownBroker, format!("broker {id} does not exist"))
 }
 
 /// A partition by name.

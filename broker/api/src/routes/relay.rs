@@ -146,16 +146,18 @@ pub(crate) fn unread(error: ApiError) -> ApiError {
 }
 
 pub(crate) fn damaged() -> ApiError {
-    ApiError::new(ErrorCode::Internal, "another broker's answer cannot be read")
+    ApiError::new(ErrorCode::Internal, "failed to decode the response from another broker")
 }
 
 fn unreached(broker: BrokerId, error: &PeerError) -> ApiError {
     if *error == PeerError::Refused(UNKNOWN_QUESTION.to_owned()) {
-        let message = format!("broker {broker} runs an older version, which does not answer for others");
-        return ApiError::new(ErrorCode::Unavailable, message)
-            .hint("ask again when every broker runs the new version, or ask the partition's leader itself");
+        let message =
+            format!("broker {broker} runs an older version that does not support this forwarded request");
+        return ApiError::new(ErrorCode::Unavailable, message).hint(
+            "retry once all brokers are upgraded, or send the request directly to the partition leader",
+        );
     }
-    let message = format!("broker {broker} did not answer");
+    let message = format!("broker {broker} did not respond");
     let code = match error {
         PeerError::Timeout(_) => ErrorCode::OutcomeUnknown,
         _ => ErrorCode::Unavailable,

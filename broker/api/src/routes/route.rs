@@ -15,7 +15,7 @@ use crate::routes::Routes;
 pub(crate) fn unknown_topic(name: &str) -> ApiError {
     // The name comes from outside and may be long.
     let shown: String = name.chars().take(wire::limits::TOPIC_NAME_LEN_MAX).collect();
-    ApiError::new(ErrorCode::UnknownTopic, format!("there is no topic {shown:?}"))
+    ApiError::new(ErrorCode::UnknownTopic, format!("topic {shown:?} does not exist"))
 }
 
 /// The topic of a name.
@@ -28,7 +28,7 @@ pub(crate) fn partition(topic: &Topic, index: PartitionIndex) -> Result<&Arc<Par
     topic.partition(index).ok_or_else(|| {
         let (name, count) = (&topic.name, topic.partitions.len());
         ApiError::new(ErrorCode::UnknownPartition, format!("topic {name:?} has no partition {index}"))
-            .reason(format!("it has {count}, numbered from 0"))
+            .reason(format!("the partition count is {count}, and partitions are numbered from 0"))
     })
 }
 
@@ -43,10 +43,11 @@ pub(crate) fn elsewhere(image: &MetadataImage, topic: &Topic, partition: &Partit
     let name = format!("{}/{}", topic.name, partition.index);
     match leader_hint(image, partition) {
         Some(hint) => {
-            ApiError::new(ErrorCode::NotLeader, format!("broker {} leads {name}", hint.broker)).leader(hint)
+            ApiError::new(ErrorCode::NotLeader, format!("the leader of {name} is broker {}", hint.broker))
+                .leader(hint)
         }
-        None => ApiError::new(ErrorCode::NoLeader, format!("{name} has no leader now"))
-            .reason("an election is under way, or too few of its replicas are up")
+        None => ApiError::new(ErrorCode::NoLeader, format!("{name} currently has no leader"))
+            .reason("a leader election is in progress, or too few replicas are available")
             .retry_after_ms(50),
     }
 }
@@ -93,13 +94,13 @@ impl Routes {
                 if image.leader_broker(partition).is_some_and(|leader| leader.id != self.me) {
                     return Err(elsewhere(image, topic, partition));
                 }
-                let message = format!("the replica of {}/{index} here cannot serve", topic.name);
+                let message = format!("the replica of {}/{index} on this broker is unavailable", topic.name);
                 return Err(ApiError::new(ErrorCode::NotReady, message).reason(why).retry_after_ms(1000));
             }
             // The registry follows the image with a small delay.
             return Err(ApiError::new(
                 ErrorCode::NotReady,
-                format!("the replica of {}/{index} here is starting", topic.name),
+                format!("the replica of {}/{index} on this broker is starting", topic.name),
             )
             .retry_after_ms(20));
         }

@@ -89,7 +89,7 @@ impl Assignment {
             concerned.extend(slot.move_on(epoch));
             slot.owner.is_some() || slot.target.is_some()
         });
-        assert!(targets.len() <= self.slots.len(), "partitions are given out that exist");
+        assert!(targets.len() <= self.slots.len(), "every target must refer to an existing partition");
         concerned
     }
 
@@ -102,7 +102,7 @@ impl Assignment {
         partitions: &[TopicIdPartition],
         epoch: MemberEpoch,
     ) -> BTreeSet<MemberId> {
-        assert!(told < epoch, "a member was told of an epoch before the one that begins");
+        assert!(told < epoch, "the member's epoch must precede the new epoch");
         let mut concerned = BTreeSet::new();
         for at in partitions {
             let Some(slot) = self.slots.get_mut(at) else { continue };
@@ -131,7 +131,7 @@ impl Assignment {
     /// A static member returned with a new id: it inherits everything from the old id, whose commits are now
     /// stale.
     pub(super) fn hand_over(&mut self, old: MemberId, new: MemberId, epoch: MemberEpoch) {
-        assert_ne!(old, new, "a member inherits from another one");
+        assert_ne!(old, new, "the old and new member IDs must differ");
         for slot in self.slots.values_mut() {
             if let Some(owner) = slot.owner.as_mut().filter(|owner| owner.member == old) {
                 // The old id no longer reads, but the new one must confirm the release itself.
@@ -146,7 +146,7 @@ impl Assignment {
     /// Restarts a partition with the same owner: commits sent before are stale. Returns the owner.
     pub(super) fn renew(&mut self, at: TopicIdPartition, epoch: MemberEpoch) -> Option<MemberId> {
         let owner = self.slots.get_mut(&at)?.owner.as_mut()?;
-        assert!(owner.since <= epoch, "what begins anew was given before");
+        assert!(owner.since <= epoch, "a partition's assignment epoch must not decrease");
         owner.since = epoch;
         Some(owner.member)
     }

@@ -65,7 +65,7 @@ impl FromStr for Assignor {
             "round_robin" | "round-robin" | "roundrobin" => Ok(Self::RoundRobin),
             other => {
                 let shown: String = other.chars().take(60).collect();
-                Err(ApiError::new(ErrorCode::UnknownAssignor, format!("there is no assignor {shown:?}")))
+                Err(ApiError::new(ErrorCode::UnknownAssignor, format!("unknown assignor {shown:?}")))
             }
         }
     }

@@ -40,8 +40,8 @@ impl fmt::Display for Cause {
             Self::Joined { client_id } => write!(f, "member {client_id:?} joined"),
             Self::Changed { client_id } => write!(f, "member {client_id:?} changed its subscription"),
             Self::Left { client_id } => write!(f, "member {client_id:?} left"),
-            Self::Expired { client_id } => write!(f, "member {client_id:?} was silent for too long"),
-            Self::Topic { name } => write!(f, "topic {name:?} appeared, grew or was deleted"),
+            Self::Expired { client_id } => write!(f, "the session of member {client_id:?} timed out"),
+            Self::Topic { name } => write!(f, "topic {name:?} was created, gained partitions or was deleted"),
         }
     }
 }

@@ -9,19 +9,19 @@ use wire::ids::{GroupId, MemberEpoch, MemberId, Offset, TopicIdPartition};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum GroupError {
     /// The group does not exist.
-    #[error("there is no consumer group {group:?}", group = .group.0)]
+    #[error("consumer group {group:?} does not exist", group = .group.0)]
     UnknownGroup {
         /// The requested id.
         group: GroupId,
     },
     /// The member does not exist, or no longer does.
-    #[error("the group has no member {member}")]
+    #[error("member {member} is not in the group")]
     UnknownMember {
         /// The requested id.
         member: MemberId,
     },
     /// The member sent an epoch that it was never told.
-    #[error("member epoch {given} was never given to the member, which is at {known}")]
+    #[error("member epoch {given} was never issued to this member; its current epoch is {known}")]
     FencedEpoch {
         /// Epoch in the request.
         given: MemberEpoch,
@@ -29,7 +29,7 @@ pub enum GroupError {
         known: MemberEpoch,
     },
     /// The partition was reassigned since.
-    #[error("partition {} was assigned at epoch {since}, the member was last told {given}", .at.partition)]
+    #[error("stale member epoch {given}: partition {} was assigned at epoch {since}", .topic_partition.partition)]
     Stale {
         /// The partition.
         at: TopicIdPartition,
@@ -39,19 +39,19 @@ pub enum GroupError {
         since: MemberEpoch,
     },
     /// The member does not own the partition.
-    #[error("the member does not own partition {}", .at.partition)]
+    #[error("the member does not own partition {}", .topic_partition.partition)]
     NotOwner {
         /// The partition.
         at: TopicIdPartition,
     },
     /// A commit without a member id while the group has members.
-    #[error("the group has {}, only they may commit", count(*.members))]
+    #[error("the group has {}; only members can commit offsets", format_member_count(*.members))]
     MembersOnly {
         /// Number of members.
         members: u32,
     },
     /// The offset is before the committed one.
-    #[error("offset {given} lies before the committed offset {committed} of partition {}", .at.partition)]
+    #[error("offset {given} is lower than the committed offset {committed} of partition {}", .topic_partition.partition)]
     GoesBack {
         /// The partition.
         at: TopicIdPartition,
@@ -61,19 +61,19 @@ pub enum GroupError {
         committed: Offset,
     },
     /// Another live member uses the instance id.
-    #[error("another live member has the instance id {instance:?}")]
+    #[error("instance ID {instance:?} is in use by another live member")]
     InstanceInUse {
         /// The id.
         instance: String,
     },
     /// The group has members.
-    #[error("the group has {}", count(*.members))]
+    #[error("the group has {}", format_member_count(*.members))]
     NotEmpty {
         /// Number of members.
         members: u32,
     },
     /// A member owns the partition.
-    #[error("a member owns partition {}", .at.partition)]
+    #[error("partition {} is assigned to a member", .topic_partition.partition)]
     Owned {
         /// The partition.
         at: TopicIdPartition,
@@ -87,7 +87,7 @@ pub enum GroupError {
         most: u32,
     },
     /// The text that comes with an offset is too long.
-    #[error("the text beside an offset has {bytes} bytes, at most {most} are allowed")]
+    #[error("offset metadata is too large: {bytes} bytes (maximum {most})")]
     MetadataTooLarge {
         /// Its length.
         bytes: u32,
@@ -95,22 +95,22 @@ pub enum GroupError {
         most: u32,
     },
     /// The partition does not exist, or its topic is deleted.
-    #[error("topic {} has no partition {}", .at.topic, .at.partition)]
+    #[error("topic {} has no partition {}", .topic_partition.topic, .topic_partition.partition)]
     UnknownPartition {
         /// The partition.
         at: TopicIdPartition,
     },
     /// The group was used in the meantime.
-    #[error("the group was used meanwhile")]
+    #[error("the group is no longer idle")]
     NotIdle,
     /// The members of the group speak another protocol.
-    #[error("the members of the group {}", others(.spoken))]
+    #[error("inconsistent group protocol: the group's members {}", describe_protocol_mismatch(.protocol_type))]
     OtherProtocol {
         /// Type of Kafka's classic protocol that they speak; empty if it is not that one.
         spoken: String,
     },
     /// The member of a classic group is of another generation.
-    #[error("generation {given} is not the present one, {known}")]
+    #[error("generation {given} does not match the current generation {known}")]
     IllegalGeneration {
         /// Generation in the request.
         given: i32,
@@ -118,27 +118,27 @@ pub enum GroupError {
         known: i32,
     },
     /// Another process has taken over the instance id.
-    #[error("another process has taken over the instance id {instance:?}")]
+    #[error("fenced: another process has taken over instance ID {instance:?}")]
     FencedInstance {
         /// The id.
         instance: String,
     },
     /// No member has the instance id.
-    #[error("the group has no member with the instance id {instance:?}")]
+    #[error("the group has no member with instance ID {instance:?}")]
     UnknownInstance {
         /// The id.
         instance: String,
     },
     /// The members of a classic group have to join again.
-    #[error("the group shares out its work anew")]
+    #[error("the group is rebalancing")]
     Rebalancing,
 }
 
 fn others(spoken: &str) -> String {
     if spoken.is_empty() {
-        return "do not speak Kafka's classic protocol, or nothing in common was offered".to_owned();
+        return "do not use Kafka's classic protocol, or no common protocol was offered".to_owned();
     }
-    format!("speak Kafka's classic protocol of type {spoken:?}, and know nothing in common with this one")
+    format!("use Kafka's classic protocol of type {spoken:?} and have no protocol in common with this client")
 }
 
 fn count(members: u32) -> String {

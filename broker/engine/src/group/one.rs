@@ -108,10 +108,10 @@ impl Group {
     /// Adds a member or changes its subscription. Returns the reason for a rebalance if one is needed.
     pub(super) fn join(&mut self, join: &Join) -> Result<Option<Cause>, GroupError> {
         if join.subscription.len() > SUBSCRIPTIONS_MAX {
-            return Err(limit("topics and patterns of a subscription", SUBSCRIPTIONS_MAX));
+            return Err(limit("topics and patterns per subscription", SUBSCRIPTIONS_MAX));
         }
         if join.subscription.bytes() > SUBSCRIPTION_BYTES_MAX {
-            return Err(limit("bytes of the names in a subscription", SUBSCRIPTION_BYTES_MAX));
+            return Err(limit("bytes of topic names per subscription", SUBSCRIPTION_BYTES_MAX));
         }
         let holder = join.instance.as_deref().and_then(|instance| self.instance(instance));
         let holder = holder.map(|(id, member)| (id, member.clone())).filter(|(id, _)| *id != join.member);
@@ -123,7 +123,7 @@ impl Group {
         }
         let known = self.members.get(&join.member).cloned();
         if known.is_none() && holder.is_none() && self.members.len() >= MEMBERS_MAX {
-            return Err(limit("members of a group", MEMBERS_MAX));
+            return Err(limit("members per group", MEMBERS_MAX));
         }
         let before = known.clone().or_else(|| holder.as_ref().map(|(_, old)| old.clone()));
         if known.is_none() {
@@ -274,8 +274,8 @@ impl Group {
     /// What holds for the members of each group after each command.
     pub(super) fn assert_members(&self) {
         for member in self.members.values() {
-            assert!(member.joined <= member.epoch, "what concerns a member comes after it joined");
-            assert!(member.epoch <= self.epoch, "a member is told no epoch that the group has not reached");
+            assert!(member.joined <= member.epoch, "a member's epoch must not precede its join epoch");
+            assert!(member.epoch <= self.epoch, "a member's epoch must not exceed the group epoch");
         }
     }
 
@@ -283,13 +283,13 @@ impl Group {
     fn assert_owners(&self) {
         let is_member = |id: MemberId| self.members.contains_key(&id);
         for Slot { owner, target } in self.assignment.slots().values() {
-            assert!(target.is_none_or(is_member), "partitions are meant for members alone");
+            assert!(target.is_none_or(is_member), "a partition's target must be a member");
             let Some(Owner { member, since, revoking }) = *owner else { continue };
-            assert!(is_member(member), "a partition belongs to a member, or to nobody (I12)");
-            assert!(since <= self.epoch, "no partition was given in an epoch to come");
+            assert!(is_member(member), "a partition's owner must be a member (I12)");
+            assert!(since <= self.epoch, "an assignment epoch must not exceed the group epoch");
             assert!(
                 revoking.is_none_or(|asked| asked <= self.epoch),
-                "no release was asked for in an epoch to come"
+                "a revocation epoch must not exceed the group epoch"
             );
         }
     }

@@ -70,7 +70,7 @@ impl GroupEntry {
         let of_topic = Arc::make_mut(self.offsets.entry(at.topic).or_default());
         self.weight.1 += committed.bytes();
         let before = of_topic.insert(at.partition, committed).map_or(0, |before| before.bytes());
-        assert!(before <= self.weight.1, "the size of a group's offsets is that of each together");
+        assert!(before <= self.weight.1, "the tracked size must include the replaced offset");
         self.weight.1 -= before;
     }
 }
@@ -231,14 +231,14 @@ impl Groups {
     fn check_room(&self, id: &GroupId, group: &Group) -> Result<(), GroupError> {
         let (before, after) = (self.get(id).map_or(0, |entry| entry.group.bytes()), group.bytes());
         if after > before && after > GROUP_BYTES_MAX {
-            return Err(limit("bytes of a group's members and assignment", GROUP_BYTES_MAX));
+            return Err(limit("bytes of members and assignment per group", GROUP_BYTES_MAX));
         }
         self.check_total(after.saturating_sub(before))
     }
 
     fn check_total(&self, more: usize) -> Result<(), GroupError> {
         if more > 0 && self.bytes.saturating_add(more) > GROUPS_BYTES_MAX {
-            return Err(limit("bytes of all groups of a cluster", GROUPS_BYTES_MAX));
+            return Err(limit("bytes of group state per cluster", GROUPS_BYTES_MAX));
         }
         Ok(())
     }
@@ -417,7 +417,7 @@ impl Groups {
 
     fn room_for_one(&self, time_ms: i64) -> Result<Group, GroupError> {
         if self.groups.len() >= GROUPS_MAX {
-            return Err(limit("groups of a cluster", GROUPS_MAX));
+            return Err(limit("groups per cluster", GROUPS_MAX));
         }
         let group = Group::new(time_ms);
         self.check_total(group.bytes())?;
@@ -428,9 +428,13 @@ impl Groups {
     fn change<T>(&mut self, id: &GroupId, change: impl FnOnce(&mut GroupEntry) -> T) -> T {
         let entry = Arc::make_mut(Arc::make_mut(&mut self.groups).entry(id.clone()).or_default());
         let before = entry.bytes();
-        assert!(before <= self.bytes, "the size of all groups is that of each together");
+        assert!(before <= self.bytes, "the total size must include this group's size");
         let changed = change(entry);
-        debug_assert_eq!(entry.weight.1, offset_bytes(&entry.offsets), "a group counts all of its offsets");
+        debug_assert_eq!(
+            entry.weight.1,
+            offset_bytes(&entry.offsets),
+            "the tracked size must match the group's offsets"
+        );
         self.bytes = self.bytes - before + entry.bytes();
         changed
     }
@@ -438,10 +442,10 @@ impl Groups {
     fn put(&mut self, id: &GroupId, group: Group) {
         group.assert_members();
         self.change(id, |entry| {
-            assert!(entry.group.epoch <= group.epoch, "the epoch of a group never goes back");
-            assert!(entry.group.generation <= group.generation, "the generation of a group never goes back");
+            assert!(entry.group.epoch <= group.epoch, "a group's epoch must not decrease");
+            assert!(entry.group.generation <= group.generation, "a group's generation must not decrease");
             let is_mixed = !group.members.is_empty() && entry.classic_members() > 0;
-            assert!(!is_mixed, "a group has members of one kind at a time");
+            assert!(!is_mixed, "a group must not mix classic and non-classic members");
             entry.weight.0 = group.bytes() + entry.classic.as_ref().map_or(0, |classic| classic.bytes());
             entry.group = Arc::new(group);
         });
@@ -450,7 +454,7 @@ impl Groups {
     fn remove(&mut self, id: &GroupId) -> GroupReply {
         let removed = Arc::make_mut(&mut self.groups).remove(id);
         let bytes = removed.map_or(0, |removed| removed.bytes());
-        assert!(bytes <= self.bytes, "the size of all groups is that of each together");
+        assert!(bytes <= self.bytes, "the total size must include this group's size");
         self.bytes -= bytes;
         GroupReply::Done
     }
@@ -504,7 +508,7 @@ fn may_commit(
     }
     let (before, after) = (known.map_or(0, Committed::bytes), Committed::bytes_with(&offset.metadata));
     if after > before && entry.bytes() - before + after > room {
-        return Err(limit("bytes of all groups of a cluster", GROUPS_BYTES_MAX));
+        return Err(limit("bytes of group state per cluster", GROUPS_BYTES_MAX));
     }
     Ok(())
 }

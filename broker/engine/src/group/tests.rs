@@ -104,19 +104,19 @@ impl World {
     fn refused(&mut self, command: &GroupCommand) -> ErrorCode {
         let before = self.groups.clone();
         let error = self.apply(command).unwrap_err();
-        assert_eq!(self.groups, before, "{error}: a refusal changes nothing");
+        assert_eq!(self.groups, before, "{error}: a rejected command must not change the state");
         error.code()
     }
 
     /// The error code of each refused partition in a commit.
     fn refusals(&mut self, command: &GroupCommand) -> Vec<(u32, ErrorCode)> {
-        let GroupReply::Committed { refused } = self.fine(command) else { panic!("no commit") };
+        let GroupReply::Committed { refused } = self.fine(command) else { panic!("expected a commit reply") };
         refused.iter().map(|refused| (refused.at, refused.error.code())).collect()
     }
 
     fn join(&mut self, join: Join) -> u64 {
         let GroupReply::Joined { epoch, .. } = self.fine(&GroupCommand::Join(join)) else {
-            panic!("no join")
+            panic!("expected a join reply")
         };
         epoch.0
     }
@@ -158,7 +158,11 @@ fn a_second_member_gets_a_partition_only_when_the_first_has_released_it() {
     assert_eq!(world.group().phase(), Phase::Stable);
     world.join(join(2, &["t"]));
     assert_eq!((world.reads(2), world.to_release(1)), (vec![], vec![at(1, 2), at(1, 3)]));
-    assert_eq!(world.reads(1), [at(1, 0), at(1, 1)], "it keeps reading what it keeps");
+    assert_eq!(
+        world.reads(1),
+        [at(1, 0), at(1, 1)],
+        "the first member continues to read its remaining partitions"
+    );
     assert_eq!(world.group().phase(), Phase::Rebalancing);
     world.release_all(1);
     assert_eq!(world.reads(2), [at(1, 2), at(1, 3)]);
@@ -180,7 +184,7 @@ fn an_expired_or_leaving_member_frees_its_partitions_at_once() {
         };
         world.fine(&gone);
         assert_eq!(world.reads(2), [at(1, 0), at(1, 1)]);
-        assert_eq!(world.fine(&gone), GroupReply::Done, "a second attempt finds it done");
+        assert_eq!(world.fine(&gone), GroupReply::Done, "a retry succeeds without effect");
         world.fine(&GroupCommand::Expire { member: member(2), time_ms: 8 });
         assert_eq!(world.groups.get(&world.id).unwrap().idle_since_ms(), Some(8));
     }
@@ -204,7 +208,7 @@ fn commits_are_fenced_by_member_epoch_and_owner_and_never_go_back() {
     assert_eq!(
         world.refusals(&commit(Some((1, first)), &[(p1, 21)])),
         [],
-        "what it must release it may commit"
+        "a member can commit a partition that is being revoked"
     );
     assert_eq!(world.refusals(&commit(Some((2, second)), &[(p1, 22)])), [(0, ErrorCode::NotOwner)]);
     world.release_all(1);
@@ -248,7 +252,11 @@ fn a_late_release_of_an_earlier_assignment_is_passed_over() {
     let asked = world.to_release(1);
     assert_eq!(asked.len(), 1);
     world.fine(&late);
-    assert_eq!((world.to_release(1), world.reads(3)), (asked, vec![]), "it may still be reading it");
+    assert_eq!(
+        (world.to_release(1), world.reads(3)),
+        (asked, vec![]),
+        "the first member may still be reading the partition"
+    );
     world.release_all(1);
     assert_eq!(world.reads(3).len(), 1);
 }
@@ -268,7 +276,7 @@ fn patterns_take_up_topics_that_appear_grow_and_go() {
     let told = world.epoch(1);
     world.set_topic("orders.us", 3, None);
     assert_eq!(world.reads(1), [at(1, 0), at(4, 0)]);
-    assert!(world.epoch(1) > told, "the member hears of it");
+    assert!(world.epoch(1) > told, "the member is notified");
     assert_eq!(world.committed(at(3, 0)), Some(4), "kept until the data is purged");
     world.groups.topic_purged(at(3, 0).topic);
     assert_eq!(world.committed(at(3, 0)), None);
@@ -296,7 +304,11 @@ fn a_static_member_comes_back_to_its_partitions_without_a_rebalance() {
     let (generation, kept) = (world.group().generation, world.reads(1));
     assert_eq!(world.refused(&GroupCommand::Join(named(3, false))), ErrorCode::InstanceIdInUse);
     world.fine(&GroupCommand::Leave { member: member(1), keep_place: true, time_ms: 4 });
-    assert_eq!((world.group().generation, world.reads(2).len()), (generation, 2), "nobody takes its place");
+    assert_eq!(
+        (world.group().generation, world.reads(2).len()),
+        (generation, 2),
+        "the static member's partitions are not reassigned"
+    );
     let back = world.join(named(3, false));
     assert_eq!((world.group().generation, world.reads(3)), (generation, kept.clone()));
     assert_eq!(world.refused(&commit(Some((1, old)), &[(kept[0], 1)])), ErrorCode::UnknownMember);
@@ -328,7 +340,11 @@ fn groups_and_offsets_are_deleted_only_when_nobody_uses_them() {
     let offsets = GroupCommand::DeleteOffsets { partitions: vec![p0] };
     assert_eq!(world.refused(&delete), ErrorCode::UnknownGroup);
     assert_eq!(world.refused(&offsets), ErrorCode::UnknownGroup);
-    assert_eq!(world.refusals(&commit(None, &[(p0, 3), (at(1, 1), 4)])), [], "a tool may begin a group");
+    assert_eq!(
+        world.refusals(&commit(None, &[(p0, 3), (at(1, 1), 4)])),
+        [],
+        "a non-member commit creates the group"
+    );
     world.join(join(1, &["t"]));
     assert_eq!(world.refused(&delete), ErrorCode::GroupNotEmpty);
     assert_eq!(world.refused(&offsets), ErrorCode::GroupNotEmpty);
@@ -353,7 +369,7 @@ fn pausing_tells_every_member_and_moves_nothing() {
     assert_eq!((world.reads(1), world.group().generation), (before.2, before.3));
     let told = world.epoch(1);
     world.fine(&GroupCommand::SetPaused { paused: true });
-    assert_eq!(world.epoch(1), told, "nothing new the second time");
+    assert_eq!(world.epoch(1), told, "pausing again does not bump the epoch");
 }
 
 #[test]
@@ -386,12 +402,12 @@ fn all_groups_together_have_a_bound_in_bytes() {
     assert_eq!(
         world.refused(&GroupCommand::Join(join(1, &names))),
         ErrorCode::GroupLimit,
-        "one subscription"
+        "subscription size limit"
     );
     for n in 0.. {
         let joined = world.apply(&GroupCommand::Join(join(n, &names[..200])));
         let Err(error) = joined else { continue };
-        assert_eq!(error.code(), ErrorCode::GroupLimit, "one group");
+        assert_eq!(error.code(), ErrorCode::GroupLimit, "group size limit");
         break;
     }
     assert!(world.group().bytes() <= GROUP_BYTES_MAX);
@@ -415,7 +431,11 @@ fn all_groups_together_have_a_bound_in_bytes() {
     });
     assert_eq!(refused.map(|(_, code)| code), Some(ErrorCode::GroupLimit));
     assert!(taken > 10_000 && world.groups.bytes() <= GROUPS_BYTES_MAX);
-    assert_eq!(world.refusals(&commit(None, &[(at(1, 0), 2)])), [], "less than before is always fine");
+    assert_eq!(
+        world.refusals(&commit(None, &[(at(1, 0), 2)])),
+        [],
+        "a commit that shrinks the state is always accepted"
+    );
     world.id = GroupId("third".into());
     assert_eq!(world.refused(&GroupCommand::Join(join(1, &names[..200]))), ErrorCode::GroupLimit);
 }
@@ -527,7 +547,10 @@ impl Model {
         for (place, offset) in (0..).zip(&commit.offsets) {
             if refused.iter().all(|refused| refused.at != place) {
                 let before = self.committed.insert(offset.at, offset.offset.0);
-                assert!(before.is_none_or(|before| before <= offset.offset.0), "a commit went back");
+                assert!(
+                    before.is_none_or(|before| before <= offset.offset.0),
+                    "a committed offset moved backwards"
+                );
             }
         }
     }
@@ -594,7 +617,11 @@ impl Model {
         let stored = self.world.groups.all().iter().map(|(id, entry)| {
             (id.clone(), GroupEntry::new(Group::clone(&entry.group), entry.offsets.clone()))
         });
-        assert_eq!(Groups::restored(stored.collect()), self.world.groups, "sizes are counted as they are");
+        assert_eq!(
+            Groups::restored(stored.collect()),
+            self.world.groups,
+            "tracked sizes must match recomputed sizes"
+        );
     }
 
     /// All members fetch their news and release partitions until nothing moves: then every partition has a
@@ -621,7 +648,7 @@ impl Model {
         for topic in self.world.topics.0.values().filter(|topic| wanted.contains(&topic.id)) {
             for partition in 0..topic.partitions {
                 let at = TopicIdPartition { topic: topic.id, partition: PartitionIndex(partition) };
-                assert!(read.contains(&at), "{at:?} is lost");
+                assert!(read.contains(&at), "{at:?} has no reader");
             }
         }
     }
@@ -646,7 +673,7 @@ proptest! {
             model.take(step);
             model.check();
             let now = model.world.groups.get(&model.world.id).map_or(0, |entry| entry.group.generation.0);
-            prop_assert!(now >= generation, "generations grow");
+            prop_assert!(now >= generation, "the generation must not decrease");
             generation = now;
         }
         model.settle();

@@ -147,7 +147,15 @@ mod tests {
         let mut sent = plan(&mut balancer, &cluster, &loads);
         assert_eq!(sent.len(), 1);
         cluster.fine(sent.remove(0));
-        assert_eq!(plan(&mut balancer, &cluster, &loads), [], "the broker has not said yet what is left");
-        assert_eq!(plan(&mut balancer, &cluster, &told(10, to)).len(), 1, "that is left beside the first");
+        assert_eq!(
+            plan(&mut balancer, &cluster, &loads),
+            [],
+            "the broker has not reported its remaining space yet"
+        );
+        assert_eq!(
+            plan(&mut balancer, &cluster, &told(10, to)).len(),
+            1,
+            "the new report already accounts for the first move"
+        );
     }
 }

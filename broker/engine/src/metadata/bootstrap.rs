@@ -152,7 +152,7 @@ impl Journey {
         if core.queue.send(pending).await.is_ok()
             && let Ok(Err(error)) = reply.await
         {
-            tracing::debug!(error = %error, "the rest of the registration did not work yet");
+            tracing::debug!(error = %error, "failed to update broker registration, will retry");
         }
     }
 
@@ -221,7 +221,7 @@ impl Journey {
         match reply.await {
             Ok(Err(error)) if error.code == wire::error_code::ErrorCode::Conflict => Err(error.to_string()),
             Ok(Err(error)) => {
-                tracing::debug!(error = %error, "registering did not work yet");
+                tracing::debug!(error = %error, "failed to register broker, will retry");
                 Ok(())
             }
             Ok(Ok(done)) => {
@@ -248,7 +248,7 @@ impl Journey {
             self.stood = Some(Instant::now());
             // A pre-vote first, unless there is nobody to ask: terms must not rise while no quorum is there.
             if let Err(error) = self.core.group.trigger().elect(!alone).await {
-                tracing::warn!(error = %error, "the metadata group did not stand for election");
+                tracing::warn!(error = %error, "failed to start a metadata leader election");
             }
         }
     }
@@ -281,7 +281,7 @@ impl Journey {
                 tracing::info!(cluster_id = %cluster_id, "cluster formed");
                 self.registered_at = Some(replies.index);
             }
-            other => tracing::debug!(attempt = ?other, "the cluster is not formed yet"),
+            other => tracing::debug!(attempt = ?other, "failed to form the cluster, will retry"),
         }
         Ok(())
     }
@@ -305,8 +305,8 @@ impl Journey {
         }
         if let Some(own) = own {
             self.wait_for(format!(
-                "a broker of cluster {own}, to which this data directory belongs; if that cluster never began, empty the \
-                 data directories of its brokers"
+                "a broker of cluster {own}, which this data directory belongs to; if that cluster was \
+                     never formed, clear the data directories of its brokers"
             ));
             return Ok(());
         }
@@ -331,7 +331,8 @@ impl Journey {
             return Ok(());
         }
         self.wait_for(format!(
-            "others to begin a cluster with: {} of {} brokers are here, at {} of {} seeds, {} are needed",
+            "more brokers to bootstrap the cluster: {} of {} brokers are available, on {} of {} seeds \
+                 ({} seeds required)",
             here.len(),
             core.founders_wanted(),
             company.answering(&here),
@@ -353,7 +354,7 @@ impl Journey {
             founder::Attempt::Founded => {}
             founder::Attempt::OfOthers => self.is_guest = true,
             founder::Attempt::Failed(reason) => {
-                tracing::info!(reason, "no cluster could be founded yet");
+                tracing::info!(reason, "failed to bootstrap a cluster, will retry");
             }
         }
         self.could_found = Some(Instant::now());
@@ -363,7 +364,7 @@ impl Journey {
     /// Tells what this broker waits for, once.
     fn wait_for(&mut self, what: String) {
         if self.waits != what {
-            tracing::info!(waits_for = what, "the broker is not part of its cluster yet");
+            tracing::info!(waits_for = what, "waiting to join the cluster");
             locked(&self.core.waits_for).clone_from(&what);
             self.waits = what;
         }
@@ -387,10 +388,10 @@ impl Journey {
                 Ok(())
             }
             Ok(Answer::Refused { retriable: false, reason }) => {
-                Err(format!("the cluster refuses this broker: {reason}"))
+                Err(format!("the cluster rejected this broker: {reason}"))
             }
             other => {
-                tracing::debug!(answer = ?other, "joining did not work yet");
+                tracing::debug!(answer = ?other, "failed to join the cluster, will retry");
                 Ok(())
             }
         }
@@ -436,8 +437,10 @@ impl Journey {
     /// The address that this broker tells the others must lead to it, not to somebody else.
     fn note_own_address(&mut self, own: &str) -> Result<(), String> {
         let reason = match self.round.at(own) {
-            Some(Reply::Other(known)) => format!("broker {} answers there", known.broker.id),
-            Some(Reply::Refused(reason)) => format!("whoever answers there says: {reason}"),
+            Some(Reply::Other(known)) => format!("broker {} responds at that address", known.broker.id),
+            Some(Reply::Refused(reason)) => {
+                format!("the process at that address rejected the connection: {reason}")
+            }
             Some(Reply::Myself | Reply::Silent) | None => {
                 self.address_tried = true;
                 self.misled_since = None;
@@ -448,7 +451,10 @@ impl Journey {
         if since.elapsed() < REFUSED_FOR {
             return Ok(());
         }
-        Err(format!("the other brokers would not find this one at {own} (peer.advertise): {reason}"))
+        Err(format!(
+            "other brokers cannot reach this broker at its advertised address {own} (peer.advertise): \
+             {reason}"
+        ))
     }
 
     /// Nobody who answers wants this broker, and that for a while: starting is no use, and its reason is told.
@@ -461,13 +467,14 @@ impl Journey {
         if since.elapsed() < REFUSED_FOR {
             return Ok(());
         }
-        Err(format!("every seed that answers refuses this broker: {reason}"))
+        Err(format!("all responding seeds rejected this broker: {reason}"))
     }
 }
 
 fn other_cluster(own: Uuid, other: Uuid) -> String {
     format!(
-        "wrong cluster: this data directory belongs to cluster {own}, the brokers that it finds to cluster {other}; \
-         give it the seeds of its own cluster, or an empty data directory to join the other"
+        "wrong cluster: this data directory belongs to cluster {own}, but the discovered brokers \
+             belong to cluster {other}; configure the seeds of its own cluster, or use an empty data \
+             directory to join the other cluster"
     )
 }

@@ -75,7 +75,7 @@ pub(super) fn enter(core: &Core) -> Result<MutexGuard<'_, Table>, ApiError> {
         if table.term != term {
             table.end();
         }
-        let message = "the coordinator of the groups has just begun";
+        let message = "the group coordinator is still loading";
         return Err(ApiError::new(ErrorCode::CoordinatorLoading, message).retry_after_ms(100));
     }
     if table.term != term {

@@ -78,7 +78,7 @@ pub(super) fn read(
             let policy = text.replace(' ', "");
             let is_known =
                 ["delete", "compact", "compact,delete", "delete,compact"].contains(&policy.as_str());
-            is_known.then_some(policy).ok_or("delete, compact, or compact,delete for both")
+            is_known.then_some(policy).ok_or("delete, compact, or compact,delete")
         }
         DIRTY_RATIO => {
             let is_share = text.parse().is_ok_and(|ratio: f64| (0.0..=1.0).contains(&ratio));
@@ -87,9 +87,13 @@ pub(super) fn read(
         MAX_COMPACTION_LAG_MS if text == NO_MAX_LAG || text == "-1" => Ok(NO_MAX_LAG.to_owned()),
         MAX_COMPACTION_LAG_MS => {
             let lag_ms = duration_ms(&text).filter(|ms| *ms > 0);
-            lag_ms.map(|ms| ms.to_string()).ok_or("milliseconds from 1 on, a duration as 7d or 12h, or none")
+            lag_ms
+                .map(|ms| ms.to_string())
+                .ok_or("a positive number of milliseconds, a duration such as 7d or 12h, or none")
         }
-        _ => duration_ms(&text).map(|ms| ms.to_string()).ok_or("milliseconds, or a duration as 7d or 12h"),
+        _ => duration_ms(&text)
+            .map(|ms| ms.to_string())
+            .ok_or("a number of milliseconds, or a duration such as 7d or 12h"),
     }
 }
 

@@ -78,15 +78,15 @@ pub enum DecodeError {
     #[error(transparent)]
     Codec(#[from] CodecError),
     /// Written by a newer version of the software.
-    #[error("version {found} is newer than this build knows ({VERSION})")]
+    #[error("unsupported format version {found}: this build supports version {VERSION}")]
     Version {
         /// Its version.
         found: u8,
     },
     /// Well-formed, but its parts contradict each other.
-    #[error("the parts contradict each other: {0}")]
+    #[error("inconsistent metadata: {0}")]
     Contradiction(&'static str),
     /// The membership in it is damaged.
-    #[error("the membership in it is damaged")]
+    #[error("the Raft membership is corrupt")]
     Membership(#[source] raft_store::entry::EntryError),
 }

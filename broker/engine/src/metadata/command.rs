@@ -459,7 +459,7 @@ pub struct Replies {
 impl fmt::Display for Replies {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let failed = self.results.iter().filter(|result| result.is_err()).count();
-        write!(f, "entry {}: {} commands, {failed} refused", self.index, self.results.len())
+        write!(f, "entry {}: {} commands, {failed} rejected", self.index, self.results.len())
     }
 }
 

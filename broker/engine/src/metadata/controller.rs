@@ -162,10 +162,10 @@ async fn round(core: &Core, term: &mut Term) {
         match propose_here(core, todo.commands, LIMIT).await {
             Attempt::Applied(replies) => {
                 for refusal in replies.results.into_iter().filter_map(Result::err) {
-                    tracing::debug!(refusal = %refusal, "a planned change was refused; the image has moved on");
+                    tracing::debug!(refusal = %refusal, "planned command was rejected because the metadata has changed");
                 }
             }
-            other => tracing::debug!(count, attempt = ?other, "planned changes were not made yet"),
+            other => tracing::debug!(count, attempt = ?other, "failed to apply planned commands, will retry"),
         }
     }
     if let Some(change) = todo.members {
@@ -197,7 +197,7 @@ pub(crate) async fn hand_over(core: &Core, deadline: Duration) {
     if let Some((_, best)) = others.pop()
         && let Err(error) = core.groups.transfer(RaftGroupId::METADATA, best, deadline).await
     {
-        tracing::info!(error = %error, "the metadata leadership was not handed over");
+        tracing::info!(error = %error, "failed to transfer metadata leadership");
     }
 }
 
@@ -212,7 +212,7 @@ fn joint(core: &Core) -> Option<BTreeSet<u64>> {
 }
 
 async fn change_members(core: &Core, change: MemberChange) {
-    tracing::info!(change = ?change, "changing the members of the metadata group");
+    tracing::info!(change = ?change, "changing metadata group membership");
     let group = &core.group;
     let made = async {
         match change {
@@ -231,8 +231,8 @@ async fn change_members(core: &Core, change: MemberChange) {
     };
     match tokio::time::timeout(LIMIT, made).await {
         Ok(Ok(_)) => {}
-        Ok(Err(error)) => tracing::warn!(error = %error, "the metadata group keeps its members for now"),
-        Err(_) => tracing::warn!("the metadata group did not commit the change of members in time"),
+        Ok(Err(error)) => tracing::warn!(error = %error, "failed to change metadata group membership"),
+        Err(_) => tracing::warn!("metadata group membership change timed out"),
     }
 }
 

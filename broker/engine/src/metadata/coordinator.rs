@@ -66,7 +66,7 @@ async fn expel(core: &Core, expired: Vec<(GroupId, MemberId)>) {
     }
     let time_ms = core.now_ms();
     let commands = expired.into_iter().map(|(id, member)| {
-        tracing::info!(group = %id, member = %member, "a member was silent for too long and is expelled");
+        tracing::info!(group = %id, member = %member, "evicting group member after session timeout");
         Command::Group { id, command: GroupCommand::Expire { member, time_ms } }
     });
     propose(core, commands.collect()).await;
@@ -79,7 +79,7 @@ async fn forget_idle(core: &Core) {
     let before_ms = now_ms.saturating_sub(retention);
     let commands = idle_groups(&core.image().consumer_groups, before_ms);
     if !commands.is_empty() {
-        tracing::info!(count = commands.len(), "groups that nobody used for long are forgotten");
+        tracing::info!(count = commands.len(), "deleting idle consumer groups whose offsets have expired");
         propose(core, commands).await;
     }
 }
@@ -96,6 +96,6 @@ async fn propose(core: &Core, commands: Vec<Command>) {
     let count = commands.len();
     match propose_here(core, commands, LIMIT).await {
         Attempt::Applied(_) => {}
-        other => tracing::debug!(count, attempt = ?other, "changes of groups were not made yet"),
+        other => tracing::debug!(count, attempt = ?other, "failed to apply group commands, will retry"),
     }
 }

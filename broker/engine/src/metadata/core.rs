@@ -317,7 +317,7 @@ impl Core {
         if next != *held {
             let (disk, root, saved) = (self.seams.disk.clone(), self.root.clone(), next.clone());
             let written = self.seams.io.run(move || saved.save(disk.as_ref(), &root)).await;
-            written.map_err(|error| format!("cannot write a promise to a founder: {error}"))?;
+            written.map_err(|error| format!("failed to persist the bootstrap state: {error}"))?;
             *held = next;
         }
         Ok(Ok(done))
@@ -344,7 +344,7 @@ impl Core {
         }
         let (disk, root) = (self.seams.disk.clone(), self.root.clone());
         if let Err(error) = self.seams.io.run(move || Promises::remove(disk.as_ref(), &root)).await {
-            tracing::debug!(error = %error, "promises to founders stay on disk until the next start");
+            tracing::debug!(error = %error, "failed to delete the bootstrap state, will retry at the next start");
         }
         self.identity.send_modify(|identity| {
             let mut changed = LocalIdentity::clone(identity);
@@ -401,7 +401,7 @@ fn words(health: BTreeMap<BrokerId, PeerHealth>) -> impl Iterator<Item = (Broker
 /// Why a broker ends that cannot change `meta.properties`.
 pub(crate) fn unwritten(error: &IdentityError) -> String {
     let cause = error.source().map_or_else(|| error.to_string(), ToString::to_string);
-    format!("cannot write meta.properties: {cause}")
+    format!("failed to write meta.properties: {cause}")
 }
 
 #[cfg(test)]

@@ -29,10 +29,10 @@ const IDS_LEFT_OUT: u64 = 1 << 20;
 #[derive(Debug, thiserror::Error)]
 pub enum EraError {
     /// The log cannot be changed.
-    #[error("changing the log of the metadata group")]
+    #[error("failed to modify the metadata log")]
     Group(#[from] GroupError),
     /// Metadata of an earlier era cannot be set aside.
-    #[error("setting the metadata aside that the cluster had before its recovery")]
+    #[error("failed to quarantine the metadata from before the cluster recovery")]
     Aside(#[from] DiskError),
     /// The first entry of the era cannot be written down.
     #[error(transparent)]
@@ -55,7 +55,8 @@ pub(super) async fn begin_era(core: &Core) -> Result<(), ApiError> {
     core.seams.tasks.spawn("metadata-era", 0, async move {
         tokio::time::sleep(ANSWER_LEAVES).await;
         fatal.answer_and_start_again(
-            "most brokers that vote on metadata were given up: the cluster goes on with this one",
+            "unclean recovery: a majority of the metadata voters was declared lost, so the cluster \
+                 continues with this broker as the only voter",
         );
     });
     Ok(())
@@ -76,7 +77,8 @@ pub(super) async fn fall_in(core: Arc<Core>, token: CancellationToken) {
     });
     match changed.await {
         Ok(_) => core.seams.fatal.answer_and_start_again(
-            "the cluster went on without the majority that this broker knew: it keeps its records, and gets the metadata anew",
+            "the cluster was recovered after losing its metadata quorum: this broker keeps its records \
+                 and will fetch the metadata again",
         ),
         Err(error) => core.seams.fatal.stop(unwritten(&error)),
     }
@@ -96,7 +98,7 @@ pub(super) async fn forget_earlier(
     let (disk, from) = (seams.disk.clone(), root.to_path_buf());
     // First the state, then the log: whoever finds the log does both again.
     let aside = seams.io.run(move || set_metadata_aside(disk.as_ref(), &from, found)).await?;
-    tracing::warn!(aside = %aside.display(), "metadata of before the cluster's recovery is set aside");
+    tracing::warn!(aside = %aside.display(), "quarantined the metadata from before the cluster recovery");
     let deleted = wal.delete_group(group.0, found).await;
     Ok(deleted.map_err(|source| GroupError::Wal { group, source })?)
 }
@@ -117,7 +119,7 @@ pub(super) async fn settle(
     let leave_out = Some(EntryData::new(leave_out));
     let alone = wal.go_on_alone(of, BrokerRef { broker: node.broker_id }, known, leave_out).await;
     let at = alone.map_err(|source| GroupError::Wal { group, source })?;
-    tracing::warn!(%at, era = %node.era, "the metadata group goes on with this broker alone");
+    tracing::warn!(%at, era = %node.era, "recovered the metadata group with this broker as the only voter");
     node.alone = false;
     let (disk, root, saved) = (seams.disk.clone(), root.to_path_buf(), node.clone());
     Ok(seams.io.run(move || saved.save(disk.as_ref(), &root)).await?)

@@ -49,19 +49,19 @@ impl MetaError {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum MetaError {
     /// A topic of that name stands already.
-    #[error("topic {name:?} exists already")]
+    #[error("topic {name:?} already exists")]
     TopicExists {
         /// The name.
         name: String,
     },
     /// No such topic.
-    #[error("there is no topic {id}")]
+    #[error("topic {id} does not exist")]
     UnknownTopic {
         /// The id asked for.
         id: TopicId,
     },
     /// The name breaks the rules.
-    #[error("{name:?} cannot be a topic's name")]
+    #[error("invalid topic name {name:?}")]
     InvalidTopicName {
         /// The name, shortened.
         name: String,
@@ -69,7 +69,7 @@ pub enum MetaError {
         rule: String,
     },
     /// Zero, too many, or fewer than there are.
-    #[error("a topic cannot have {count} partitions: {rule}")]
+    #[error("invalid partition count {count}: {rule}")]
     InvalidPartitionCount {
         /// Asked for.
         count: u32,
@@ -77,13 +77,13 @@ pub enum MetaError {
         rule: String,
     },
     /// Outside 1..=7.
-    #[error("the replication factor is a number from 1 to 7, not {factor}")]
+    #[error("invalid replication factor {factor}: must be between 1 and 7")]
     InvalidReplicationFactor {
         /// Asked for.
         factor: u32,
     },
     /// Fewer brokers can take replicas than the factor asks for.
-    #[error("topic {topic:?} wants {wanted} replicas, but only {} can take one", brokers(*.eligible))]
+    #[error("topic {topic:?} needs {wanted} replicas, but only {} can host one", format_broker_count(*.eligible))]
     NotEnoughBrokers {
         /// The topic.
         topic: String,
@@ -95,7 +95,7 @@ pub enum MetaError {
         ineligible: Vec<Ineligible>,
     },
     /// A setting does not fit the topic.
-    #[error("{key} = {value} does not fit: {rule}")]
+    #[error("invalid setting {key} = {value}: {rule}")]
     InvalidConfig {
         /// Canonical name of the setting.
         key: String,
@@ -105,13 +105,13 @@ pub enum MetaError {
         rule: String,
     },
     /// No such broker.
-    #[error("there is no broker {broker}")]
+    #[error("broker {broker} does not exist")]
     UnknownBroker {
         /// The id asked for.
         broker: BrokerId,
     },
     /// The broker id is in use by a living broker with another data directory.
-    #[error("broker id {broker} is in use by a living broker at {peer} with another data directory")]
+    #[error("broker id {broker} is in use by a live broker at {peer} with a different data directory")]
     DuplicateBroker {
         /// The id.
         broker: BrokerId,
@@ -119,13 +119,13 @@ pub enum MetaError {
         peer: String,
     },
     /// A fence or unfence of another disk than the registered one.
-    #[error("broker {broker} has another incarnation by now")]
+    #[error("stale incarnation: broker {broker} is registered with a different data directory")]
     StaleIncarnation {
         /// The broker.
         broker: BrokerId,
     },
     /// The cluster has another identity.
-    #[error("this cluster is {actual}, not {given}")]
+    #[error("cluster id mismatch: this cluster is {actual}, not {given}")]
     WrongCluster {
         /// The cluster's own.
         actual: Uuid,
@@ -133,10 +133,10 @@ pub enum MetaError {
         given: Uuid,
     },
     /// Nothing but [`super::command::Command::FormCluster`] can be first.
-    #[error("the cluster is not formed yet")]
+    #[error("the cluster has not been formed yet")]
     NotFormed,
     /// No partition has that Raft group.
-    #[error("there is no partition with Raft group {group}")]
+    #[error("no partition has Raft group {group}")]
     UnknownGroup {
         /// The group.
         group: RaftGroupId,
@@ -166,7 +166,7 @@ pub enum MetaError {
         rule: String,
     },
     /// A count outside its bounds.
-    #[error("{what} is a number from 1 to {most}, not {given}")]
+    #[error("{what} must be between 1 and {most}, but is {given}")]
     OutOfBounds {
         /// What was counted.
         what: String,
@@ -179,7 +179,7 @@ pub enum MetaError {
     #[error(transparent)]
     Group(GroupError),
     /// The feature level would rise above what a broker knows.
-    #[error("broker {broker} knows feature level {known} and those before it, not {level}")]
+    #[error("broker {broker} does not support feature level {level}: its highest supported level is {known}")]
     LevelUnknown {
         /// The broker.
         broker: BrokerId,
@@ -189,7 +189,7 @@ pub enum MetaError {
         level: u32,
     },
     /// A group of that name reads in another way.
-    #[error("group {:?} is there already, as a {kind}", name.0)]
+    #[error("group {:?} already exists as a {kind}", name.0)]
     GroupExists {
         /// The group.
         name: GroupId,
@@ -197,19 +197,19 @@ pub enum MetaError {
         kind: String,
     },
     /// No such queue.
-    #[error("there is no queue {:?}", name.0)]
+    #[error("queue {:?} does not exist", name.0)]
     UnknownQueue {
         /// The name asked for.
         name: GroupId,
     },
     /// Somebody else changed the queue.
-    #[error("queue {:?} was changed by somebody else at the same time", name.0)]
+    #[error("queue {:?} was modified concurrently", name.0)]
     QueueChanged {
         /// The queue.
         name: GroupId,
     },
     /// A user, rule or key is there and should not be, or the other way round.
-    #[error("{} {}", at.replacen('/', " ", 1), if *exists { "exists already" } else { "does not exist" })]
+    #[error("{} {}", key.replacen('/', " ", 1), if *exists { "already exists" } else { "does not exist" })]
     Secured {
         /// Its name.
         at: String,
@@ -217,27 +217,28 @@ pub enum MetaError {
         exists: bool,
     },
     /// Nobody needs so many orders at the same time.
-    #[error("{most} jobs run already")]
+    #[error("too many running jobs: the limit is {most}")]
     TooManyJobs {
         /// How many may run.
         most: usize,
     },
     /// No such job.
-    #[error("there is no job {number}")]
+    #[error("job {number} does not exist")]
     UnknownJob {
         /// The number asked for.
         number: u64,
     },
     /// The broker was removed from the cluster with this data directory.
     #[error(
-        "broker {broker} was removed from the cluster for good; with an empty data directory it can join as a new one"
+        "broker {broker} was removed from the cluster permanently; it can join as a new broker with an \
+             empty data directory"
     )]
     Removed {
         /// The broker.
         broker: BrokerId,
     },
     /// The topic is protected.
-    #[error("topic {name:?} is protected{}", if *keeps_less { ", and would keep fewer records than now" } else { "" })]
+    #[error("topic {name:?} is protected{}", if *reduces_retention { ", and this change would reduce its retention" } else { "" })]
     TopicProtected {
         /// The topic.
         name: String,
@@ -272,13 +273,14 @@ impl From<MetaError> for ApiError {
             MetaError::UnknownTopic { .. } => plain(ErrorCode::UnknownTopic),
             MetaError::InvalidTopicName { rule, .. } => plain(ErrorCode::InvalidTopicName)
                 .reason(rule)
-                .hint("a name of 1 to 249 of the characters a-z A-Z 0-9 . _ -"),
+                .hint("use 1 to 249 characters from a-z A-Z 0-9 . _ -"),
             MetaError::InvalidPartitionCount { .. } => plain(ErrorCode::InvalidPartitionCount),
             MetaError::ReplicaLimit { .. } => plain(ErrorCode::InvalidPartitionCount)
-                .reason("the default limit follows the broker's memory and open file limit; replicas of deleted topics count until they are purged")
+                .reason("the default limit depends on the broker's memory and open file limit; replicas of \
+                     deleted topics count until they are purged")
                 .hint("use fewer partitions or replicas, delete unused topics, add brokers, or raise limits.replicas together with the brokers' memory"),
             MetaError::InvalidReplicationFactor { .. } => {
-                plain(ErrorCode::InvalidReplicationFactor).hint("a replication factor of 1, 3 or 5")
+                plain(ErrorCode::InvalidReplicationFactor).hint("use a replication factor of 1, 3 or 5")
             }
             MetaError::NotEnoughBrokers { eligible, wanted, ineligible, .. } => {
                 plain(ErrorCode::NotEnoughBrokers)
@@ -286,12 +288,12 @@ impl From<MetaError> for ApiError {
                     .hint(next_for_brokers(&ineligible, eligible, wanted))
             }
             MetaError::InvalidConfig { key, .. } if key == "min_insync_replicas" => {
-                plain(ErrorCode::InvalidConfig).hint("a lower min_insync_replicas, or more replicas")
+                plain(ErrorCode::InvalidConfig).hint("lower min_insync_replicas, or increase the replication factor")
             }
             MetaError::InvalidConfig { .. } => plain(ErrorCode::InvalidConfig),
             MetaError::UnknownBroker { .. } => plain(ErrorCode::UnknownBroker),
             MetaError::DuplicateBroker { broker, .. } => plain(ErrorCode::Conflict)
-                .hint(format!("give this broker another node.id, or stop the other broker {broker}")),
+                .hint(format!("give this broker a different node.id, or stop the other broker {broker}")),
             MetaError::WrongCluster { .. } => plain(ErrorCode::WrongCluster),
             MetaError::NotFormed => plain(ErrorCode::NotReady),
             MetaError::UnknownGroup { .. } => plain(ErrorCode::UnknownPartition),
@@ -328,7 +330,7 @@ fn why_ineligible(ineligible: &[Ineligible], eligible: u32) -> String {
         return format!("the cluster has {}", brokers(eligible));
     }
     let one = |broker: &Ineligible| {
-        let state = if broker.draining { "has been taking no replicas" } else { "has been down" };
+        let state = if broker.draining { "has been draining" } else { "has been down" };
         format!("broker {} {state} since {}", broker.broker, utc(broker.since_ms))
     };
     ineligible.iter().take(SHOWN_BROKERS).map(one).collect::<Vec<_>>().join(", ")
@@ -338,11 +340,9 @@ fn next_for_brokers(ineligible: &[Ineligible], eligible: u32, wanted: u32) -> St
     // An even factor survives no more than the odd one below it.
     let fits = (1..=eligible.min(wanted)).rev().find(|factor| factor % 2 == 1);
     let down = ineligible.iter().find(|broker| !broker.draining);
-    let start = down.map_or_else(
-        || "start more brokers".to_owned(),
-        |down| format!("start broker {} again", down.broker),
-    );
-    fits.map_or_else(|| start.clone(), |factor| format!("a replication factor of {factor}, or {start}"))
+    let start = down
+        .map_or_else(|| "start more brokers".to_owned(), |down| format!("restart broker {}", down.broker));
+    fits.map_or_else(|| start.clone(), |factor| format!("use a replication factor of {factor}, or {start}"))
 }
 
 fn brokers(count: u32) -> String {
@@ -359,7 +359,7 @@ fn utc(ms: i64) -> String {
     let text = text.map(|text| text.to_string()).unwrap_or_default();
     match (text.get(..10), text.get(11..16)) {
         (Some(day), Some(minute)) => format!("{day} {minute} UTC"),
-        _ => "long ago".to_owned(),
+        _ => "an unknown time".to_owned(),
     }
 }
 
@@ -378,15 +378,14 @@ mod tests {
         };
         assert_eq!(
             shown(2, vec![(3, false)]),
-            "error[ALT-2107]: topic \"orders\" wants 3 replicas, but only 2 brokers can take one\n  \
-             broker 3 has been down since 2026-11-21 10:02 UTC\n  \
-             try: a replication factor of 1, or start broker 3 again"
+            "error[ALT-2107]: topic \"orders\" needs 3 replicas, but only 2 brokers can host \
+                 one\n  broker 3 has been down since 2026-11-21 10:02 UTC\n  try: use a replication factor \
+                 of 1, or restart broker 3"
         );
         assert_eq!(
             shown(1, vec![]),
-            "error[ALT-2107]: topic \"orders\" wants 3 replicas, but only 1 broker can take one\n  \
-             the cluster has 1 broker\n  \
-             try: a replication factor of 1, or start more brokers"
+            "error[ALT-2107]: topic \"orders\" needs 3 replicas, but only 1 broker can host one\n  the \
+                 cluster has 1 broker\n  try: use a replication factor of 1, or start more brokers"
         );
         // Broker 3 runs already, so the advice is not to start it.
         assert!(shown(0, vec![(3, true)]).ends_with("try: start more brokers"));

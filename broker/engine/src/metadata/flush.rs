@@ -41,7 +41,7 @@ pub(crate) async fn run(core: Arc<Core>, token: CancellationToken) {
         if version - covered >= ENTRIES || since.elapsed() >= AGE {
             changed = None;
             if let Err(reason) = snapshot(&core).await {
-                tracing::warn!(reason, "no snapshot of the metadata was taken; it is tried again");
+                tracing::warn!(reason, "failed to take a metadata snapshot, will retry");
             }
         }
     }
@@ -52,7 +52,7 @@ async fn snapshot(core: &Core) -> Result<(), String> {
     let before = core.shared.snapshot_position();
     core.group.trigger().snapshot().await.map_err(|error| error.to_string())?;
     let Some(at) = wait_newer(core, before).await else {
-        return Err("it was not written in time".to_owned());
+        return Err("timed out waiting for the snapshot to be written".to_owned());
     };
     let mark = GroupMark {
         group: RaftGroupId::METADATA.0,

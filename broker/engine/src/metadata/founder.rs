@@ -46,10 +46,10 @@ pub(crate) async fn found(core: &Core, company: &Company) -> Result<Attempt, Str
     }
     let members: BTreeMap<u64, BrokerRef> =
         birth.founders.iter().map(|f| (f.metadata_replica.0, BrokerRef { broker: f.id.0 })).collect();
-    tracing::info!(cluster_id = %birth.cluster_id, founders = members.len(), "founding a cluster");
+    tracing::info!(cluster_id = %birth.cluster_id, founders = members.len(), "bootstrapping a new cluster");
     // Whoever finishes another one's attempt names the same members: the group is the same one (openraft allows that).
     if let Err(error) = core.group.initialize(members).await {
-        tracing::info!(error = %error, "the metadata group has been initialised by somebody else");
+        tracing::info!(error = %error, "metadata group was already initialized by another broker");
     }
     Ok(Attempt::Founded)
 }
@@ -68,7 +68,7 @@ async fn alone(core: &Core) -> Result<Result<Birth, String>, String> {
     });
     Ok(match agreed.await? {
         Ok(Some(birth)) => Ok(birth),
-        _ => Err("another broker was about to found a cluster with this one".to_owned()),
+        _ => Err("another broker has already started to bootstrap a cluster with this one".to_owned()),
     })
 }
 
@@ -103,7 +103,7 @@ async fn agree(core: &Core, company: &Company) -> Result<Result<Birth, String>, 
         birth.has_majority(|founder| these.contains(&founder.id) && company.has(founder))
     };
     if !company.has_majority(&with) || !are_among(&with) {
-        let lost = company.lost_founders(&birth).map(|lost| format!("it takes {lost}"));
+        let lost = company.lost_founders(&birth).map(|lost| format!("bootstrap requires {lost}"));
         return Ok(Err(lost.unwrap_or_else(|| too_few(&with, "promised"))));
     }
     if core.promise(|held| held.accept(ballot, birth.clone())).await?.is_err() {
@@ -139,12 +139,12 @@ fn choose(
 }
 
 fn outbid() -> String {
-    "another broker founds a cluster".to_owned()
+    "another broker is bootstrapping a cluster".to_owned()
 }
 
 fn too_few(with: &BTreeSet<BrokerId>, what: &str) -> String {
     let brokers: Vec<String> = with.iter().map(ToString::to_string).collect();
-    format!("only {} {what}", brokers.join(", "))
+    format!("no majority: only brokers [{}] {what}", brokers.join(", "))
 }
 
 /// The next ballot of this broker is above that one.
@@ -211,7 +211,7 @@ pub(crate) async fn claim(
             == (me.id, me.incarnation, me.metadata_replica)
     };
     if !founders.iter().any(is_me) {
-        return refused(format!("broker {} is not among the founders", me.id));
+        return refused(format!("broker {} is not one of the initial voters", me.id));
     }
     let places: Vec<_> = founders.iter().map(whereabouts).collect();
     let claimed = answer(core, |held| {
@@ -226,7 +226,7 @@ pub(crate) async fn claim(
             core.located(Word::Hearsay, places);
             Answer::Claimed
         }
-        Answer::Outbid(_) => refused(format!("broker {} is about to found another cluster", me.id)),
+        Answer::Outbid(_) => refused(format!("broker {} is already bootstrapping another cluster", me.id)),
         other => other,
     }
 }

@@ -96,7 +96,8 @@ impl Promises {
 pub enum FoundingError {
     /// The file is not what was written.
     #[error(
-        "{} is damaged ({reason}); no cluster was formed with this data directory yet: empty it and start again",
+        "{} is corrupt ({reason}); this data directory has not joined a cluster yet, so clear it and \
+             restart the broker",
         path.display()
     )]
     Damaged {
@@ -106,10 +107,10 @@ pub enum FoundingError {
         reason: String,
     },
     /// The promises cannot be encoded.
-    #[error("the promises to founders cannot be encoded")]
+    #[error("failed to encode the bootstrap state")]
     Encode(#[from] CodecError),
     /// The disk failed.
-    #[error("using the promises to founders")]
+    #[error("failed to access the bootstrap state on disk")]
     Disk(#[from] DiskError),
 }
 
@@ -125,7 +126,7 @@ impl Promises {
             Err(error @ FrameError::Damaged { .. }) => return Err(damaged(error.to_string())),
         };
         if version != VERSION {
-            return Err(damaged(format!("version {version} is not known")));
+            return Err(damaged(format!("unsupported version {version}")));
         }
         codec::decode(codec::PROMISES, &bytes).map_err(|error| damaged(error.to_string()))
     }

@@ -174,8 +174,9 @@ impl Company {
         let are_too_many = birth.founders.len() - lost.len() <= birth.founders.len() / 2;
         are_too_many.then(|| {
             format!(
-                "the data directories with which brokers {} were about to found cluster {}, and which are gone; if that cluster \
-                 never began, empty those of its other founders too",
+                "the lost data directories with which brokers {} were bootstrapping cluster {}; if \
+                     that cluster was never formed, clear the data directories of its other initial voters \
+                     too",
                 lost.join(", "),
                 birth.cluster_id
             )
@@ -260,7 +261,7 @@ mod tests {
             ..Company::default()
         };
         let these = BTreeSet::from([BrokerId(1), BrokerId(4)]);
-        assert!(seats(vec![]).has_majority(&these), "who has no seeds asks nobody");
+        assert!(seats(vec![]).has_majority(&these), "a broker without seeds needs no majority");
         assert!(seats(vec![Some(1)]).has_majority(&these));
         assert!(!seats(vec![Some(2)]).has_majority(&these));
         assert!(!seats(vec![Some(1), Some(2)]).has_majority(&these), "half is not enough");

@@ -74,7 +74,7 @@ impl Drop for GroupChanges {
 
 impl std::fmt::Debug for GroupChanges {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "GroupChanges({})", self.group)
+        write!(f, "GroupWatcher({})", self.group)
     }
 }
 

@@ -73,7 +73,8 @@ pub enum MetadataError {
     Snapshot(#[from] SnapshotError),
     /// The state in the data directory is of another cluster than the directory.
     #[error(
-        "the data directory belongs to cluster {directory}, the metadata in it to cluster {state}; it was mixed up"
+        "the data directory belongs to cluster {directory}, but the metadata in it belongs to cluster \
+             {state}; it contains files from different clusters"
     )]
     WrongCluster {
         /// Of `meta.properties`.
@@ -82,7 +83,7 @@ pub enum MetadataError {
         state: Uuid,
     },
     /// The metadata group could not be opened.
-    #[error("opening the metadata group")]
+    #[error("failed to open the metadata group")]
     Group(#[from] GroupError),
     /// What the broker promised to founders of a cluster cannot be read.
     #[error(transparent)]
@@ -372,7 +373,7 @@ impl std::fmt::Debug for Metadata {
 }
 
 fn stopping(code: ErrorCode) -> ApiError {
-    ApiError::new(code, "the broker is shutting down").reason("it takes no more changes of the cluster")
+    ApiError::new(code, "the broker is shutting down").reason("it no longer accepts metadata changes")
 }
 
 /// Promises to founders; a broker that has its cluster needs none, and a crash may have left the file.
@@ -392,7 +393,7 @@ async fn open_promises(seams: &Seams, root: &Path, has_cluster: bool) -> Result<
 async fn remove_keyed(seams: &Seams, root: &Path) {
     let (disk, dir) = (seams.disk.clone(), layout::keyed_dir(root));
     if let Err(error) = seams.io.run(move || disk.remove_dir_all(&dir)).await {
-        tracing::debug!(%error, "what an earlier version kept of the metadata takes room until the next start");
+        tracing::debug!(%error, "failed to delete legacy metadata files, will retry at the next start");
     }
 }
 

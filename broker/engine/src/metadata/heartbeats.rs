@@ -93,7 +93,7 @@ async fn attempt(core: &Core, members: Vec<(GroupId, MemberId)>, limit: Duration
 
 /// Nothing happened: no coordinator was found in time.
 pub(crate) fn no_coordinator() -> ApiError {
-    ApiError::new(ErrorCode::NotCoordinator, "the coordinator of the groups did not answer in time")
-        .reason("the metadata group has no leader that this broker can reach, or it has just changed")
+    ApiError::new(ErrorCode::NotCoordinator, "the group coordinator did not respond in time")
+        .reason("the metadata leader is unreachable from this broker or has just changed")
         .retry_after_ms(100)
 }

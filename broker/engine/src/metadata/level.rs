@@ -114,32 +114,32 @@ pub(crate) const INSTALL_JOURNAL: u32 = 12;
 
 /// What each level brings, as users know it.
 const BRINGS: &[(u32, &str)] = &[
-    (SECOND, "old copies of a data directory and clocks that are wrong are found out"),
-    (SECOND, "producers may be silent for long and still write nothing twice"),
-    (SECOND, "clients learn every address at which a broker listens"),
-    (SECOND, "partitions of new topics are spread evenly over the brokers"),
-    (SECOND, "queues, subscriptions, dead letters and records that appear later"),
-    (SECOND, "users, rules, tokens and quotas"),
-    (SECOND, "deleted topics can be brought back"),
-    (SECOND, "replicas move between brokers"),
-    (SECOND, "brokers can be taken out of the cluster"),
-    (SECOND, "consumer groups of Kafka's clients"),
-    (SECOND, "topics whose records have the broker's time"),
-    (SECOND, "Kafka's producers go on in a topic that was deleted and made again"),
-    (11, "topics whose names begin with two underscores, as programs around Kafka make them"),
-    (11, "each user has idempotency keys of their own"),
-    (11, "delayed records find a topic that came back under another name"),
-    (11, "consumer groups that begin at the latest record miss nothing of partitions that come later"),
-    (11, "topics that keep the newest record of each key, as Kafka's tools need them"),
-    (11, "transactions: records in several partitions, and the offsets they come from, all or none"),
-    (12, "transactional producers can continue after a transaction timeout"),
-    (12, "users cannot write under each other's producer ids or evict each other's transactional ids"),
+    (SECOND, "detection of old copies of a data directory and of wrong clocks"),
+    (SECOND, "idempotent producers write no duplicates even after being idle for a long time"),
+    (SECOND, "clients discover all listeners of a broker"),
+    (SECOND, "partitions of new topics are distributed evenly across the brokers"),
+    (SECOND, "queues, subscriptions, dead letters and delayed records"),
+    (SECOND, "users, ACLs, API tokens and quotas"),
+    (SECOND, "deleted topics can be restored"),
+    (SECOND, "replicas can be reassigned between brokers"),
+    (SECOND, "brokers can be decommissioned"),
+    (SECOND, "consumer groups for Kafka clients"),
+    (SECOND, "topics that use the broker's append time as the record timestamp"),
+    (SECOND, "Kafka producers continue after a topic is deleted and recreated"),
+    (11, "topic names that start with two underscores, as used by Kafka ecosystem tools"),
+    (11, "idempotency keys are scoped to each user"),
+    (11, "delayed records are delivered to a topic that was restored under a different name"),
     (
         11,
-        "bounds on the requests that wait at an endpoint, and connections that find out whether it is there",
+        "consumer groups that start at the latest offset miss no records in partitions that are added later",
     ),
-    (11, "readers and consumer groups that get only the records that pass a filter"),
-    (11, "routes, which write records of one topic to another"),
+    (11, "compacted topics, which keep the latest record of each key, as required by Kafka tools"),
+    (11, "transactions: atomic writes to several partitions, together with the consumed offsets"),
+    (12, "transactional producers can continue after a transaction timeout"),
+    (12, "users cannot write under each other's producer ids or evict each other's transactional ids"),
+    (11, "limits on the pending requests to a webhook endpoint, and connection keepalive checks"),
+    (11, "server-side record filters for consumers and consumer groups"),
+    (11, "routes, which copy records from one topic to another"),
     (12, "backups that contain each transaction completely or not at all"),
     (12, "partitions that exceed a broker's replica limit are rejected"),
     (12, "reassignments keep the requested order of the replicas"),
@@ -240,7 +240,11 @@ mod tests {
     fn cluster_without_anything_rises_by_itself_and_a_used_one_does_not() {
         let mut cluster = Cluster::of(3);
         let all_know = |_| Some(NEWEST);
-        assert_eq!(raise_unused(&MetadataImage::default(), all_know), None, "its founders are not known yet");
+        assert_eq!(
+            raise_unused(&MetadataImage::default(), all_know),
+            None,
+            "the initial voters are not known yet"
+        );
         let raise = raise_unused(cluster.state.image(), all_know);
         assert_eq!(raise, Some(Command::RaiseLevel { level: NEWEST }));
         let one_is_old = |broker: BrokerId| Some(if broker.0 == 2 { FIRST } else { NEWEST });
@@ -248,7 +252,11 @@ mod tests {
         let one_is_away = |broker: BrokerId| (broker.0 != 3).then_some(NEWEST);
         assert_eq!(raise_unused(cluster.state.image(), one_is_away), None);
         cluster.fine(Command::CreateTopic(create(1, "t", 1, 3)));
-        assert_eq!(raise_unused(cluster.state.image(), all_know), None, "its owner may want to go back");
+        assert_eq!(
+            raise_unused(cluster.state.image(), all_know),
+            None,
+            "the operator may want to downgrade a used cluster"
+        );
     }
 
     #[test]
@@ -274,7 +282,11 @@ mod tests {
     #[test]
     fn level_never_goes_back() {
         let mut cluster = Cluster::of(1);
-        assert_eq!(cluster.state.image().feature_level, FIRST, "what older builds make of the same entry");
+        assert_eq!(
+            cluster.state.image().feature_level,
+            FIRST,
+            "older builds derive this level from the same entry"
+        );
         cluster.fine(Command::RaiseLevel { level: SECOND });
         cluster.fine(Command::RaiseLevel { level: FIRST });
         assert_eq!(cluster.state.image().feature_level, SECOND);

@@ -148,7 +148,7 @@ impl MetadataMachine {
         let position = LogPosition::of(&entry.log_id);
         let index = position.index;
         let next = self.applied.last.map_or(0, |last| last.index + 1);
-        assert_eq!(index, next, "entries are applied one after the other");
+        assert_eq!(index, next, "entries must be applied in order without gaps");
         self.applied.state.advance(index);
         self.applied.last = Some(position);
         self.probe.note(|of| ProbeEvent::Applied { of, position, end: 0 });
@@ -158,7 +158,7 @@ impl MetadataMachine {
             Payload::Normal(data) => {
                 let commands = decode_commands(&data.body).map_err(|error| {
                     // Going on without it would make this replica differ from the others.
-                    let reason = format!("entry {index} of the metadata log cannot be understood: {error}");
+                    let reason = format!("failed to decode entry {index} of the metadata log: {error}");
                     self.shared.fatal.stop(reason.clone());
                     io::Error::new(io::ErrorKind::InvalidData, reason)
                 })?;
@@ -169,7 +169,7 @@ impl MetadataMachine {
                     }
                 }
                 replies.results = self.applied.state.apply_all(index, &commands);
-                assert_eq!(replies.results.len(), commands.len(), "each command has its reply");
+                assert_eq!(replies.results.len(), commands.len(), "each command must have exactly one reply");
             }
             Payload::Membership(membership) => {
                 self.news.topology = true;
@@ -250,7 +250,10 @@ impl RaftStateMachine<Types> for MetadataMachine {
     ) -> Result<(), io::Error> {
         let applied = Applied::decode_snapshot(&snapshot.bytes).map_err(io::Error::other)?;
         if applied.last.map(|last| last.index) != Some(snapshot.index) {
-            return Err(io::Error::new(io::ErrorKind::InvalidData, "the snapshot is of another index"));
+            return Err(io::Error::new(
+                io::ErrorKind::InvalidData,
+                "the snapshot's contents do not match its index",
+            ));
         }
         let upto = applied.last;
         self.probe.note(|of| ProbeEvent::Installing { of, upto });
@@ -280,7 +283,7 @@ impl RaftSnapshotBuilder<Types> for MetadataSnapshotBuilder {
 
     async fn build_snapshot(&mut self) -> Result<Snapshot, io::Error> {
         let Some(last) = self.applied.last else {
-            return Err(io::Error::other("nothing was applied yet"));
+            return Err(io::Error::other("no entry has been applied yet"));
         };
         let meta = meta_of(&self.applied);
         let known = locked(&self.shared.current).clone().filter(|current| current.meta == meta);
@@ -330,14 +333,11 @@ impl SnapshotExchange for MetadataSnapshots {
     ) -> BoxFuture<'static, io::Result<Untyped>> {
         async move {
             if offer.len() != 20 {
-                return Err(io::Error::new(
-                    io::ErrorKind::InvalidData,
-                    "not an offer of a metadata snapshot",
-                ));
+                return Err(io::Error::new(io::ErrorKind::InvalidData, "invalid metadata snapshot offer"));
             }
             let (index, length, crc) = (offer.get_u64_le(), offer.get_u64_le(), offer.get_u32_le());
             if length > SNAPSHOT_MAX {
-                return Err(io::Error::new(io::ErrorKind::InvalidData, "the metadata snapshot is too long"));
+                return Err(io::Error::new(io::ErrorKind::InvalidData, "the metadata snapshot is too large"));
             }
             let mut bytes = BytesMut::new();
             while (bytes.len() as u64) < length {
@@ -349,12 +349,18 @@ impl SnapshotExchange for MetadataSnapshots {
                 request.put_u32_le(wanted);
                 let range = pull.pull(request.freeze()).await?;
                 if range.len() as u64 != u64::from(wanted) {
-                    return Err(io::Error::new(io::ErrorKind::InvalidData, "a range has the wrong length"));
+                    return Err(io::Error::new(
+                        io::ErrorKind::InvalidData,
+                        "the snapshot range has the wrong length",
+                    ));
                 }
                 bytes.extend_from_slice(&range);
             }
             if crc32c::crc32c(&bytes) != crc {
-                return Err(io::Error::new(io::ErrorKind::InvalidData, "the metadata snapshot is damaged"));
+                return Err(io::Error::new(
+                    io::ErrorKind::InvalidData,
+                    "the metadata snapshot has an invalid checksum",
+                ));
             }
             Ok(Untyped::new(MetadataSnapshot { index, bytes: bytes.freeze() }))
         }
@@ -366,19 +372,20 @@ impl SnapshotExchange for MetadataSnapshots {
         async move {
             let invalid = |what| io::Error::new(io::ErrorKind::InvalidInput, what);
             if request.len() != 20 {
-                return Err(invalid("not a request for a range"));
+                return Err(invalid("invalid snapshot range request"));
             }
             let (index, position, length) =
                 (request.get_u64_le(), request.get_u64_le(), request.get_u32_le());
-            let current = current.ok_or_else(|| invalid("there is no snapshot"))?;
+            let current = current.ok_or_else(|| invalid("no snapshot is available"))?;
             if current.meta.last_log_id.map(|id| id.index) != Some(index) {
-                return Err(invalid("another snapshot has taken its place"));
+                return Err(invalid("the snapshot was replaced by a newer one"));
             }
-            let start = usize::try_from(position).map_err(|_| invalid("outside the snapshot"))?;
+            let start =
+                usize::try_from(position).map_err(|_| invalid("the range is outside the snapshot"))?;
             let length = usize::try_from(length).ok().filter(|length| *length <= RANGE);
             let end = length.and_then(|length| start.checked_add(length));
             let end = end.filter(|end| *end <= current.snapshot.bytes.len());
-            let end = end.ok_or_else(|| invalid("outside the snapshot"))?;
+            let end = end.ok_or_else(|| invalid("the range is outside the snapshot"))?;
             Ok(current.snapshot.bytes.slice(start..end))
         }
         .boxed()

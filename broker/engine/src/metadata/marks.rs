@@ -100,7 +100,10 @@ mod tests {
 
         let lifted = MarksChange { labels: [("team".to_owned(), None)].into(), protected: Some(false) };
         let bare = read.changed(&lifted);
-        assert!(bare.labels.is_empty() && !bare.protected && !bare.is_empty(), "the other field stays");
+        assert!(
+            bare.labels.is_empty() && !bare.protected && !bare.is_empty(),
+            "the unknown field is preserved"
+        );
         assert!(marks.changed(&lifted).is_empty() && Marks::default().fields().unwrap().is_empty());
     }
 }

@@ -48,7 +48,7 @@ impl Pending {
 
     /// Answers that the deadline has passed, with what is known about the outcome.
     pub(crate) fn expire(self) {
-        let error = if self.unknown { unknown("no answer came in time") } else { no_quorum() };
+        let error = if self.unknown { unknown("timed out waiting for a response") } else { no_quorum() };
         self.answer(Err(error));
     }
 }
@@ -72,13 +72,13 @@ pub struct MemberLease {
 
 /// Nothing happened: no metadata leader was found in time.
 pub(crate) fn no_quorum() -> ApiError {
-    ApiError::new(ErrorCode::NoQuorum, "the metadata group has no leader that this broker can reach")
+    ApiError::new(ErrorCode::NoQuorum, "no metadata leader is reachable from this broker")
         .reason("nothing was changed")
-        .hint("start the brokers that are missing: most of those that vote on metadata must run")
+        .hint("start the missing brokers: a majority of the metadata voters must be running")
         .retry_after_ms(500)
 }
 
 /// Something may have happened.
 pub(crate) fn unknown(reason: &str) -> ApiError {
-    ApiError::new(ErrorCode::OutcomeUnknown, "the change may or may not have been made").reason(reason)
+    ApiError::new(ErrorCode::OutcomeUnknown, "the change may or may not have been applied").reason(reason)
 }

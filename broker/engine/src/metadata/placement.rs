@@ -229,7 +229,7 @@ mod tests {
                 }
                 let (replicas, leaders) = spread(&places);
                 let bound = (60 * factor * 110).div_ceil(n * 100);
-                assert_eq!(replicas.len(), n, "{n} brokers, rf {factor}: every broker takes part");
+                assert_eq!(replicas.len(), n, "{n} brokers, rf {factor}: every broker should have replicas");
                 assert!(
                     replicas.iter().all(|count| *count <= bound),
                     "{n} brokers, rf {factor}: {replicas:?}"
@@ -262,7 +262,7 @@ mod tests {
         candidates[0].replicas = 1_000;
         let places = place(topic(3), 0..30, 2, &candidates, &BTreeMap::new());
         let on_first = places.iter().flatten().filter(|broker| broker.0 == 1).count();
-        assert_eq!(on_first, 0, "broker 1 is far above the bound and three others have room");
+        assert_eq!(on_first, 0, "broker 1 is far above the load bound and the other three are below it");
     }
 
     #[test]

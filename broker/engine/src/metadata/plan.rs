@@ -406,7 +406,11 @@ mod tests {
         seen.peers.insert(broker, (Verdict::Dead, Some(incarnation)));
         assert_eq!(plan(&seen).commands, std::slice::from_ref(&fence));
         seen.peers.insert(broker, (Verdict::Alive, Some(Uuid::from_u128(99))));
-        assert_eq!(plan(&seen).commands, std::slice::from_ref(&fence), "another disk is no sign of life");
+        assert_eq!(
+            plan(&seen).commands,
+            std::slice::from_ref(&fence),
+            "a different incarnation does not count as alive"
+        );
         seen.peers.insert(broker, (Verdict::Suspect, Some(incarnation)));
         assert!(plan(&seen).commands.is_empty());
         seen.peers.insert(broker, (Verdict::Dead, Some(incarnation)));
@@ -439,7 +443,7 @@ mod tests {
         let mut seen = view(cluster.state.image());
         seen.me = second.broker;
         seen.peers.insert(first.broker, (Verdict::Dead, None));
-        assert!(plan(&seen).commands.is_empty(), "it was led");
+        assert!(plan(&seen).commands.is_empty(), "the group has had a leader");
     }
 
     #[test]
@@ -454,7 +458,7 @@ mod tests {
         cluster.fine(Command::RegisterBroker { broker: fresh, time_ms: 2 });
         let full = View { refusing: BTreeSet::from([broker]), ..view(cluster.state.image()) };
         let is_replacing = |command: &Command| matches!(command, Command::ReplaceReplica { .. });
-        assert!(!plan(&full).commands.iter().any(is_replacing), "it takes no records");
+        assert!(!plan(&full).commands.iter().any(is_replacing), "the broker rejects writes");
         let first = plan(&view(cluster.state.image()));
         let learner = MetadataMember { replica: ReplicaId(2222), broker };
         assert_eq!(first.members, Some(MemberChange::AddLearner(learner)));
@@ -466,7 +470,10 @@ mod tests {
             replaced += usize::from(replaces);
         }
         assert_eq!(replaced, REPLACING_MAX);
-        assert!(plan(&view(cluster.state.image())).commands.is_empty(), "no more at the same time");
+        assert!(
+            plan(&view(cluster.state.image())).commands.is_empty(),
+            "the concurrency limit has been reached"
+        );
     }
 
     /// A look while it is long before what a wrong clock said.
@@ -484,7 +491,7 @@ mod tests {
         assert!(plan(&view(cluster.state.image())).commands.is_empty());
         let mut later = view(cluster.state.image());
         (later.now_ms, later.removal_ms) = (1_050, None);
-        assert!(plan(&later).commands.is_empty(), "a clock that the others do not confirm removes nothing");
+        assert!(plan(&later).commands.is_empty(), "nothing is purged while the cluster time is uncertain");
         later.removal_ms = Some(1_050);
         assert_eq!(plan(&later).commands, [Command::PurgeTopic { id }]);
         // By a wrong clock the topic was deleted far in the future. Brokers of before keep to that.
@@ -508,10 +515,10 @@ mod tests {
         fn short(image: &MetadataImage, broker: BrokerId) -> Vec<Command> {
             plan(&View { short_of_room: BTreeSet::from([broker]), ..view(image) }).commands
         }
-        assert!(short(cluster.state.image(), holder).is_empty(), "nobody deleted it");
+        assert!(short(cluster.state.image(), holder).is_empty(), "the topic is not deleted");
         cluster.fine(Command::DeleteTopic { id, time_ms: 950 });
         let other = BrokerId(holder.0 % 3 + 1);
-        assert!(short(cluster.state.image(), other).is_empty(), "it has none of it");
+        assert!(short(cluster.state.image(), other).is_empty(), "the broker has no replica of the topic");
         assert_eq!(short(cluster.state.image(), holder), [Command::PurgeTopic { id }]);
     }
 
@@ -529,15 +536,19 @@ mod tests {
         let mut seen = view(image);
         assert_eq!(plan(&seen).members, Some(MemberChange::SetVoters(BTreeSet::from([1000, 2000, 3000]))));
         seen.matched.insert(ReplicaId(3000), 7);
-        assert_eq!(plan(&seen).members, None, "two voters survive no more than one");
+        assert_eq!(plan(&seen).members, None, "two voters tolerate no more failures than one");
         seen.matched.insert(ReplicaId(3000), 500);
         seen.changing = true;
         assert_eq!(plan(&seen).members, None, "one change at a time");
         let new = BTreeSet::from([1000, 2000, 4000]);
         seen.joint = Some(new.clone());
-        assert_eq!(plan(&seen).members, Some(MemberChange::SetVoters(new)), "one left half-way is ended");
+        assert_eq!(
+            plan(&seen).members,
+            Some(MemberChange::SetVoters(new)),
+            "an unfinished change is completed"
+        );
         seen.settled = false;
-        assert_eq!(plan(&seen).members, None, "it may still be under way");
+        assert_eq!(plan(&seen).members, None, "the change may still be in progress");
         (seen.changing, seen.joint, seen.settled) = (false, None, true);
         seen.voters_wanted = 1;
         assert_eq!(plan(&seen).members, None);
@@ -574,7 +585,7 @@ mod tests {
         for id in [2, 3] {
             seen.peers.insert(BrokerId(id), (Verdict::Dead, None));
         }
-        assert_eq!(members(&seen), None, "the group would stand still");
+        assert_eq!(members(&seen), None, "the group would lose its quorum");
     }
 
     #[test]
@@ -610,7 +621,7 @@ mod tests {
         let mut seen = view(&image);
         assert_eq!(members(&seen), Some(MemberChange::SetVoters(BTreeSet::from([1000, 2000]))));
         seen.peers.insert(BrokerId(2), (Verdict::Dead, None));
-        assert_eq!(members(&seen), None, "one of two could decide nothing");
+        assert_eq!(members(&seen), None, "one live voter of two is not a quorum");
     }
 
     #[test]
@@ -623,18 +634,18 @@ mod tests {
         }
         let image = cluster.state.image().clone();
         let mut seen = view(&image);
-        assert_eq!(members(&seen), None, "a restart takes a moment");
+        assert_eq!(members(&seen), None, "the brokers may only be restarting");
         seen.long_away.insert(BrokerId(2));
         assert_eq!(members(&seen), Some(MemberChange::SetVoters(BTreeSet::from([1000, 3000, 5000]))));
         seen.matched.insert(ReplicaId(5000), 7);
         assert_eq!(members(&seen), Some(MemberChange::SetVoters(BTreeSet::from([1000, 3000, 4000]))));
         seen.matched.insert(ReplicaId(4000), 7);
-        assert_eq!(members(&seen), None, "fewer voters would survive fewer failures");
+        assert_eq!(members(&seen), None, "fewer voters would tolerate fewer failures");
         cluster.state.set_membership(vec![member(1), member(3), member(5)], vec![member(4)]);
         let (broker, incarnation) = (BrokerId(2), Uuid::from_u128(2));
         cluster.fine(Command::UnfenceBroker { broker, incarnation, time_ms: 2 });
         let back = members(&view(cluster.state.image()));
-        assert_eq!(back, Some(MemberChange::AddLearner(member(2))), "it comes back as a learner");
+        assert_eq!(back, Some(MemberChange::AddLearner(member(2))), "the broker returns as a learner");
     }
 
     #[test]

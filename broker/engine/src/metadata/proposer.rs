@@ -137,7 +137,10 @@ fn distribute(batch: Vec<Pending>, replies: Replies) {
     for pending in batch {
         let result = match results.next() {
             Some(result) => result.map(|reply| Done { reply, index }).map_err(ApiError::from),
-            None => Err(ApiError::new(ErrorCode::Internal, "the metadata leader answered too little")),
+            None => Err(ApiError::new(
+                ErrorCode::Internal,
+                "the metadata leader returned fewer results than commands",
+            )),
         };
         pending.answer(result);
     }
@@ -161,7 +164,7 @@ pub(crate) async fn propose_here(core: &Core, mut commands: Vec<Command>, limit:
         let body = match encode_commands(&part) {
             Ok(body) if body.len() <= ENTRY_BYTES || part.len() == 1 => body,
             Err(error) if part.len() == 1 => {
-                let text = format!("the command cannot be encoded: {error}");
+                let text = format!("failed to encode the command: {error}");
                 return Attempt::Refused(ApiError::new(ErrorCode::RequestTooLarge, text));
             }
             // What is too long together may fit in parts.
@@ -184,7 +187,9 @@ pub(crate) async fn propose_here(core: &Core, mut commands: Vec<Command>, limit:
                 return Attempt::NotLeader;
             }
             Ok(Err(error)) => return Attempt::Unknown(error.to_string()),
-            Err(_) => return Attempt::Unknown("the metadata group did not commit in time".to_owned()),
+            Err(_) => {
+                return Attempt::Unknown("timed out waiting for the metadata group to commit".to_owned());
+            }
         }
     }
     Attempt::Applied(done)
@@ -194,7 +199,7 @@ async fn propose_at(core: &Core, leader: BrokerId, commands: Vec<Command>, limit
     let body = match Request::Propose(commands).encode() {
         Ok(body) => body,
         Err(error) => {
-            let text = format!("the command cannot be encoded: {error}");
+            let text = format!("failed to encode the command: {error}");
             return Attempt::Refused(ApiError::new(ErrorCode::RequestTooLarge, text));
         }
     };
@@ -207,9 +212,9 @@ async fn propose_at(core: &Core, leader: BrokerId, commands: Vec<Command>, limit
                 Attempt::Refused(ApiError::new(ErrorCode::InvalidRequest, reason))
             }
             Ok(Answer::Unknown(reason)) => Attempt::Unknown(reason),
-            Ok(_) => Attempt::Unknown("the metadata leader answered something else".to_owned()),
+            Ok(_) => Attempt::Unknown("unexpected response from the metadata leader".to_owned()),
             Err(error) => {
-                Attempt::Unknown(format!("the metadata leader's answer is not understood: {error}"))
+                Attempt::Unknown(format!("failed to decode the metadata leader's response: {error}"))
             }
         },
         Err(PeerError::Unreachable(_) | PeerError::Refused(_)) => Attempt::NotLeader,

@@ -56,10 +56,10 @@ impl Quorum {
         self.lost_for?;
         let silent: Vec<String> = self.silent.iter().map(BrokerId::to_string).collect();
         Some(match silent.as_slice() {
-            [] => "no broker that votes on metadata is known".to_owned(),
-            [one] => format!("the metadata group has no majority without broker {one}, which is silent"),
+            [] => "no metadata voters are known".to_owned(),
+            [one] => format!("the metadata group has no majority without broker {one}, which is unreachable"),
             all => format!(
-                "the metadata group has no majority without brokers {}, which are silent",
+                "the metadata group has no majority without brokers {}, which are unreachable",
                 all.join(" and ")
             ),
         })

@@ -91,17 +91,18 @@ pub(super) async fn recover(core: &Core, gone: &BTreeSet<BrokerId>) -> Result<Cl
     let body = body.map_err(|error| ApiError::new(ErrorCode::Internal, error.to_string()))?;
     let told = core.groups.peers().call(recovery.survivor, SERVICE, body, TOLD_WITHIN).await;
     let refused = |reason: String| {
-        conflict(format!("broker {} does not go on alone", recovery.survivor)).reason(reason)
+        conflict(format!("broker {} did not start the recovery", recovery.survivor)).reason(reason)
     };
     match told.map(|answer| Answer::decode(&answer)) {
         Ok(Ok(Answer::Accepted)) => Ok(recovery),
         Ok(Ok(Answer::Refused { reason, .. })) => Err(refused(reason)),
-        Ok(answer) => Err(refused(format!("it answered something else: {answer:?}"))),
-        Err(PeerError::Timeout(why)) => {
-            Err(ApiError::new(ErrorCode::OutcomeUnknown, "the broker that goes on did not answer in time")
-                .reason(why)
-                .hint("look whether it leads in a moment"))
-        }
+        Ok(answer) => Err(refused(format!("unexpected response: {answer:?}"))),
+        Err(PeerError::Timeout(why)) => Err(ApiError::new(
+            ErrorCode::OutcomeUnknown,
+            "timed out waiting for the surviving broker to respond",
+        )
+        .reason(why)
+        .hint("wait a moment, then check whether it has become the metadata leader")),
         Err(error) => Err(refused(error.to_string())),
     }
 }
@@ -112,7 +113,11 @@ pub(super) async fn obey(core: &Core, gone: &BTreeSet<BrokerId>) -> Answer {
         let recovery = plan_recovery(core).await?;
         check_gone(&recovery, gone)?;
         if recovery.survivor != core.me() {
-            let other = format!("by the word of broker {}, broker {} has more", core.me(), recovery.survivor);
+            let other = format!(
+                "according to broker {}, broker {} has more recent metadata",
+                core.me(),
+                recovery.survivor
+            );
             return Err(conflict(other));
         }
         begin_era(core).await
@@ -173,12 +178,14 @@ pub(super) async fn plan_recovery(core: &Core) -> Result<ClusterRecovery, ApiErr
             {
                 continue;
             }
-            Ok(_) => "it runs another version".to_owned(),
+            Ok(_) => "the broker runs a different version".to_owned(),
             Err(error) => error.to_string(),
         };
-        return Err(conflict(format!("broker {broker} is not gone, but does not tell what it has"))
-            .reason(why)
-            .hint("try again in a moment; if it does not help, restart that broker or stop it"));
+        return Err(conflict(format!(
+            "broker {broker} is still running but did not report its metadata status"
+        ))
+        .reason(why)
+        .hint("retry in a moment; if the error persists, restart or stop that broker"));
     }
     plan(&standings)
 }
@@ -186,16 +193,16 @@ pub(super) async fn plan_recovery(core: &Core) -> Result<ClusterRecovery, ApiErr
 /// Who goes on, by what the living brokers say.
 fn plan(standings: &BTreeMap<BrokerId, Standing>) -> Result<ClusterRecovery, ApiError> {
     if let Some((broker, _)) = standings.iter().find(|(_, standing)| standing.has_majority) {
-        return Err(conflict("the metadata group has a majority, and needs no recovery".to_owned())
-            .reason(format!("broker {broker} hears most of the brokers that vote"))
-            .hint("look at the state of the cluster"));
+        return Err(conflict("the metadata group has a majority and does not need recovery".to_owned())
+            .reason(format!("broker {broker} can reach a majority of the voters"))
+            .hint("check the cluster status"));
     }
     let newest = standings.values().map(|standing| standing.era).max();
     let fit = standings.iter().filter(|(_, standing)| standing.formed && Some(standing.era) == newest);
     let rank = |(id, standing): &(&BrokerId, &Standing)| (standing.last, standing.votes, Reverse(**id));
     let Some((survivor, best)) = fit.max_by_key(rank) else {
-        return Err(conflict("no living broker has the cluster's metadata".to_owned())
-            .hint("start a broker with the data directory that it had in this cluster"));
+        return Err(conflict("no reachable broker has the cluster's metadata".to_owned())
+            .hint("start a broker with the data directory that it used in this cluster"));
     };
     let lost = u32::try_from(best.silent.len()).unwrap_or(u32::MAX);
     // What was acknowledged is on a majority: fewer than that cannot have been the only ones to know.
@@ -219,9 +226,9 @@ fn check_gone(recovery: &ClusterRecovery, gone: &BTreeSet<BrokerId>) -> Result<(
     if recovery.gone == *gone {
         return Ok(());
     }
-    Err(conflict("other brokers are missing than those that you say are gone for good".to_owned())
-        .reason(format!("missing: {}; said to be gone: {}", numbers(&recovery.gone), numbers(gone)))
-        .hint("look again who is missing"))
+    Err(conflict("the brokers declared permanently lost do not match the missing brokers".to_owned())
+        .reason(format!("missing: {}; declared lost: {}", numbers(&recovery.gone), numbers(gone)))
+        .hint("check which brokers are missing and list exactly those"))
 }
 
 fn numbers(brokers: &BTreeSet<BrokerId>) -> String {
@@ -268,7 +275,7 @@ mod tests {
         let hears = (5, standing((7, 900), &[1, 2]));
         assert!(planned(&[alone.clone(), hears]).unwrap_err().message.contains("has a majority"));
         let fresh = (4, Standing { formed: false, ..alone.1 });
-        assert!(planned(&[fresh]).unwrap_err().message.contains("no living broker"));
+        assert!(planned(&[fresh]).unwrap_err().message.contains("no reachable broker"));
     }
 
     #[test]

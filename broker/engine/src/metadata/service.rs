@@ -60,7 +60,8 @@ async fn answer(core: &Core, from: &Hello, request: Request) -> Answer {
         Request::Accept(ballot, birth) => founder::accept(core, ballot, birth).await,
         Request::Join { broker, forwarded } => {
             if !forwarded && (broker.id, broker.incarnation) != (from.broker_id, from.incarnation) {
-                let reason = format!("broker {} asks in the name of broker {}", from.broker_id, broker.id);
+                let reason =
+                    format!("broker {} cannot register on behalf of broker {}", from.broker_id, broker.id);
                 return Answer::Refused { retriable: false, reason };
             }
             join(core, broker, forwarded).await

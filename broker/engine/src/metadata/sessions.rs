@@ -244,16 +244,16 @@ mod tests {
         assert_eq!(expired(&mut table.sessions), [1]);
         // It comes while it is being expelled: nobody may tell it that it is a member.
         assert_eq!(table.sessions.touch(&group(), member(1)), None);
-        assert_eq!(expired(&mut table.sessions), [1], "until it is gone");
+        assert_eq!(expired(&mut table.sessions), [1], "the member is returned until it is removed");
         apply(&mut groups, &GroupCommand::Expire { member: member(1), time_ms: 2 });
         table.sessions.follow(2, &groups);
         assert_eq!(expired(&mut table.sessions), [0; 0]);
-        assert!(!table.sessions.is_silent(&group(), "i1"), "nobody holds it");
+        assert!(!table.sessions.is_silent(&group(), "i1"), "no member has this instance id");
         table.pass(7, true);
         assert_eq!(expired(&mut table.sessions), [2]);
         apply(&mut groups, &GroupCommand::Leave { member: member(2), keep_place: false, time_ms: 3 });
         table.sessions.follow(2, &groups);
-        assert!(!table.sessions.is_empty(), "this version is known");
+        assert!(!table.sessions.is_empty(), "this version was already synchronized");
         table.sessions.follow(3, &groups);
         assert!(table.sessions.is_empty());
     }

@@ -28,8 +28,9 @@ const TRY_EVERY: Duration = Duration::from_secs(1);
 pub enum SnapshotError {
     /// There are files, and none is whole.
     #[error(
-        "none of the {count} metadata snapshots in {dir} is whole ({reason}); nothing was deleted: restore the \
-         directory, or move the whole data directory away and let the broker join as a new one"
+        "none of the {count} metadata snapshots in {dir} is valid ({reason}); nothing was deleted: \
+             restore the directory, or move the entire data directory away and let the broker join as a new \
+             broker"
     )]
     NoneWhole {
         /// Files found.
@@ -40,7 +41,7 @@ pub enum SnapshotError {
         reason: String,
     },
     /// The disk failed.
-    #[error("using the metadata snapshots")]
+    #[error("failed to access the metadata snapshots")]
     Disk(#[from] DiskError),
 }
 
@@ -88,11 +89,7 @@ impl SnapshotFiles {
             match self.read(*index) {
                 Ok(loaded) => return Ok(Some(loaded)),
                 Err(reason) => {
-                    tracing::error!(
-                        index,
-                        reason,
-                        "a metadata snapshot is damaged, trying the one before it"
-                    );
+                    tracing::error!(index, reason, "metadata snapshot is corrupt, trying the previous one");
                     newest_reason.get_or_insert(reason);
                 }
             }
@@ -115,7 +112,7 @@ impl SnapshotFiles {
             match self.io.run(move || files.save_now(snapshot.index, &snapshot.bytes)).await {
                 // openraft takes any error here for the end of the group.
                 Err(SnapshotError::Disk(error)) if error.is_shortage() => {
-                    tracing::warn!(%error, "a snapshot of the metadata waits for room");
+                    tracing::warn!(%error, "failed to save metadata snapshot: out of disk space or file descriptors, retrying");
                     tokio::time::sleep(TRY_EVERY).await;
                 }
                 other => return other,
@@ -148,15 +145,18 @@ impl SnapshotFiles {
         let path = self.file(index);
         let (version, payload) =
             frame::read_framed(self.disk.as_ref(), &path, MAGIC).map_err(|error| match error {
-                FrameError::Disk(source) => format!("reading {}: {source}", path.display()),
+                FrameError::Disk(source) => format!("failed to read {}: {source}", path.display()),
                 other => other.to_string(),
             })?;
         if version != VERSION {
-            return Err(format!("{} has version {version}, this build knows {VERSION}", path.display()));
+            return Err(format!(
+                "{} has format version {version}, but this build supports version {VERSION}",
+                path.display()
+            ));
         }
         let applied = Applied::decode_snapshot(&payload).map_err(|error: DecodeError| error.to_string())?;
         if applied.last.map(|last| last.index) != Some(index) {
-            return Err(format!("{} holds another index than its name says", path.display()));
+            return Err(format!("the index stored in {} does not match its file name", path.display()));
         }
         Ok(Loaded { applied, snapshot: MetadataSnapshot { index, bytes: payload.into() } })
     }

@@ -45,7 +45,7 @@ pub(crate) fn registered(image: &MetadataImage) -> RegisteredStarts {
 pub(crate) async fn in_log(wal: &Wal, replica: ReplicaId) -> RegisteredStarts {
     let mut starts = RegisteredStarts::new();
     if let Err(error) = read_log(wal, replica, &mut starts).await {
-        tracing::warn!(%error, "the metadata log cannot be read: an old copy of a data directory may be taken for a good one");
+        tracing::warn!(%error, "failed to read the metadata log; an old copy of a data directory may go undetected");
     }
     starts
 }
@@ -151,7 +151,7 @@ pub(crate) async fn keep(core: &Core, image: &MetadataImage, due: &mut Due) -> R
         Ok(node) => node.starts,
         // As at a start: a broker must live to make room. The next one is due in an hour.
         Err(IdentityError::Disk(error)) if error.is_shortage() => {
-            tracing::warn!(%error, "no new start is counted");
+            tracing::warn!(%error, "failed to record a new broker start");
             return Ok(());
         }
         Err(error) => return Err(unwritten(&error)),
@@ -173,7 +173,7 @@ async fn register(core: &Core, identity: &LocalIdentity) {
     if core.queue.send(pending).await.is_ok()
         && let Ok(Err(error)) = reply.await
     {
-        tracing::debug!(error = %error, "this start is not registered yet");
+        tracing::debug!(error = %error, "failed to register the broker start");
     }
 }
 
@@ -186,16 +186,16 @@ async fn give_up(core: &Core, image: &MetadataImage, lacking: Start) {
     if was_registered {
         // It was the true one until now: somebody began a later start on a copy, or a machine was set back while it ran.
         return core.seams.fatal.stop(format!(
-            "broker {} was started again on a copy of this data directory (start {}): one of the two must go, and with it \
-             its directory",
+            "broker {} was also started on a copy of this data directory (start {}): stop one of the \
+                 two instances and delete its data directory",
             core.me(),
             lacking.number
         ));
     }
     match core.change_node(|node| node.outdated = true).await {
         Ok(_) => core.seams.fatal.start_again(
-            "the data directory is an old copy: its broker has voted and acknowledged records since it was made; it is set \
-             aside, and the broker begins with an empty one",
+            "the data directory is an old copy: the broker has voted and acknowledged records since \
+                 the copy was made; quarantining it and restarting with an empty directory",
         ),
         Err(error) => core.seams.fatal.stop(unwritten(&error)),
     }

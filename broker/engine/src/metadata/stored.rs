@@ -242,9 +242,8 @@ impl Parts {
             }
             codec::QUEUE => {
                 let stored: StoredQueue = codec::decode(codec::QUEUE, part)?;
-                let queue = stored
-                    .read()
-                    .map_err(|_| DecodeError::Contradiction("settings of a queue that are none"))?;
+                let queue =
+                    stored.read().map_err(|_| DecodeError::Contradiction("invalid queue settings"))?;
                 Arc::make_mut(&mut image.queues).insert(stored.name, Arc::new(queue));
             }
             codec::SECURED => {
@@ -280,30 +279,32 @@ impl Parts {
             let is_new = groups.insert(partition.group, (topic, partition.index)).is_none();
             let of_topic = by_topic.entry(topic).or_default();
             if !is_new || of_topic.insert(partition.index.0, Arc::new(partition)).is_some() {
-                return Err(DecodeError::Contradiction("one partition stands twice"));
+                return Err(DecodeError::Contradiction("duplicate partition"));
             }
         }
         let names = Arc::make_mut(&mut image.names);
         for (mut topic, count) in topics {
             let partitions = by_topic.remove(&topic.id).unwrap_or_default();
             if !partitions.keys().copied().eq(0..count) {
-                return Err(DecodeError::Contradiction("a topic lacks partitions"));
+                return Err(DecodeError::Contradiction("a topic is missing partitions"));
             }
             if topic.deleted_ms.is_none() && names.insert(topic.name.clone(), topic.id).is_some() {
-                return Err(DecodeError::Contradiction("two topics have one name"));
+                return Err(DecodeError::Contradiction("duplicate topic name"));
             }
             topic.partitions = partitions.into_values().collect();
             topic.marks = Arc::new(Marks::read(self.gained.remove(&topic_key(topic.id)).unwrap_or_default()));
             Arc::make_mut(&mut image.topics).insert(topic.id, Arc::new(topic));
         }
         if !by_topic.is_empty() {
-            return Err(DecodeError::Contradiction("a partition has no topic"));
+            return Err(DecodeError::Contradiction("a partition belongs to an unknown topic"));
         }
         image.consumer_groups = self.consumer_groups.assemble()?;
         let fields = |id: &GroupId| Some((id.clone(), self.gained.remove(&group_key(id))?));
         image.group_fields = Arc::new(image.consumer_groups.all().keys().filter_map(fields).collect());
         if !self.gained.is_empty() {
-            return Err(DecodeError::Contradiction("fields of nothing"));
+            return Err(DecodeError::Contradiction(
+                "tagged fields belong to an unknown broker, topic or group",
+            ));
         }
         let membership = read_membership(&cluster)?;
         (image.version, image.feature_level) = (last.index, cluster.feature_level);

@@ -33,7 +33,7 @@ const PATIENCE: Duration = Duration::from_secs(90);
 async fn until(what: &str, mut holds: impl FnMut() -> bool) {
     let deadline = Instant::now() + PATIENCE;
     while !holds() {
-        assert!(Instant::now() < deadline, "waited in vain until {what}");
+        assert!(Instant::now() < deadline, "timed out waiting until {what}");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
@@ -219,7 +219,7 @@ async fn single_broker_is_a_cluster_at_once_and_comes_back_to_it() {
     assert_eq!(image.cluster_id, cluster);
     assert!(image.topic("orders").is_some());
     let more = broker.metadata.propose(Command::AllocateProducerIds { count: 10 }, PATIENCE).await.unwrap();
-    assert_ne!(ids, more, "ids are given once");
+    assert_ne!(ids, more, "producer ids must not be reused");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -242,7 +242,7 @@ async fn three_brokers_found_one_cluster_and_serve_proposals_everywhere() {
         assert_eq!(taken.code, ErrorCode::TopicExists);
     }
     for broker in &brokers {
-        until("every broker shows all topics", || broker.metadata.image().names.len() == 3).await;
+        until("every broker has all topics", || broker.metadata.image().names.len() == 3).await;
     }
     // Many at once share entries.
     let version = brokers[1].metadata.image().version;
@@ -256,8 +256,11 @@ async fn three_brokers_found_one_cluster_and_serve_proposals_everywhere() {
             other => panic!("{other:?}"),
         })
         .collect();
-    assert_eq!(firsts.len(), 200, "every id once");
-    assert!(brokers[1].metadata.image().version - version < 100, "one entry carries many commands");
+    assert_eq!(firsts.len(), 200, "producer ids must be unique");
+    assert!(
+        brokers[1].metadata.image().version - version < 100,
+        "commands must be batched into fewer entries"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -285,7 +288,7 @@ async fn fourth_broker_joins_through_any_seed_and_carries_replicas() {
     assert_eq!(image.brokers.len(), 4);
     fourth.create(1, "wide", 4).await.unwrap();
     assert_eq!(fourth.metadata.image().local_replicas(BrokerId(4)).len(), 4);
-    until("the fourth is a learner", || fourth.metadata.image().metadata_learners.len() == 1).await;
+    until("the fourth broker is a learner", || fourth.metadata.image().metadata_learners.len() == 1).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -299,14 +302,14 @@ async fn all_three_come_back_after_a_kill_even_at_new_addresses() {
     }
     let began = Instant::now();
     let (brokers, seeds) = three(&roots).await;
-    println!("three back: {:?}", began.elapsed());
+    println!("three restarted: {:?}", began.elapsed());
     for (broker, addr) in brokers.iter().zip(&seeds) {
         assert_eq!(broker.metadata.image().cluster_id, cluster);
         let me = broker.metadata.me();
         assert_eq!(&broker.metadata.image().broker(me).unwrap().peer, addr);
     }
     for broker in &brokers {
-        until("everybody shows the topic", || broker.metadata.image().topic("orders").is_some()).await;
+        until("every broker has the topic", || broker.metadata.image().topic("orders").is_some()).await;
     }
     brokers[0].create(2, "more", 3).await.unwrap();
 }
@@ -343,7 +346,7 @@ async fn brokers_that_joined_later_vote_in_the_place_of_dead_ones() {
         brokers.push(broker);
         let at = brokers.iter().position(|broker| broker.metadata.me() == died).unwrap();
         brokers.remove(at).kill().await;
-        until("somebody else votes in its place", || {
+        until("another broker replaces the dead voter", || {
             let voters = &brokers[0].metadata.image().metadata_voters;
             voters.len() == 3 && voters.iter().all(|voter| voter.broker != died)
         })
@@ -389,13 +392,13 @@ async fn second_broker_with_a_used_id_is_refused_and_a_lost_disk_is_taken_back()
     disk::Disk::create_dir_all(&disk, &roots[2]).unwrap();
     let back = start(&roots[2], Plan { addr, ..Plan::new(3, &seeds, 3) }).await;
     back.joined().await;
-    until("its replicas are replaced by fresh ones", || {
+    until("the broker's replicas are being replaced", || {
         let image = back.metadata.image();
         let topic = image.topic("orders").unwrap();
         topic.partitions.iter().all(|p| p.adding.is_some_and(|new| new.broker == BrokerId(3)))
     })
     .await;
-    until("the fresh replica of the metadata group votes and the lost one is gone", || {
+    until("the new metadata replica is a voter and the lost one is removed", || {
         let image = back.metadata.image();
         let replica = image.broker(BrokerId(3)).unwrap().metadata_replica;
         image.metadata_voters.len() == 3

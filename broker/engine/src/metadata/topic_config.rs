@@ -140,7 +140,7 @@ pub enum SettingError {
         nearest: &'static str,
     },
     /// The value does not fit the setting.
-    #[error("{key} cannot be {value:?}: {expected}")]
+    #[error("invalid value {value:?} for {key}: expected {expected}")]
     BadValue {
         /// Canonical name of the setting.
         key: &'static str,
@@ -155,8 +155,10 @@ impl SettingError {
     /// What the user could write instead.
     pub fn hint(&self) -> String {
         match self {
-            Self::UnknownKey { nearest, .. } => format!("did you mean {nearest}? known: {}", KEYS.join(", ")),
-            Self::BadValue { key, expected, .. } => format!("{key} takes {expected}"),
+            Self::UnknownKey { nearest, .. } => {
+                format!("did you mean {nearest}? valid settings: {}", KEYS.join(", "))
+            }
+            Self::BadValue { key, expected, .. } => format!("{key} accepts {expected}"),
         }
     }
 }
@@ -193,16 +195,18 @@ pub fn parse_setting(key: &str, value: &str) -> Result<TopicSetting, SettingErro
     let text = value.trim();
     Ok(match key {
         "retention_ms" => {
-            let expected = "milliseconds, a duration as 7d or 12h, or none";
+            let expected = "milliseconds, a duration such as 7d or 12h, or none";
             TopicSetting::RetentionMs(limit(text, duration_ms).ok_or_else(|| bad(expected))?)
         }
         "retention_bytes" => {
-            let expected = "bytes, a size as 10GiB, or none";
+            let expected = "bytes, a size such as 10GiB, or none";
             TopicSetting::RetentionBytes(limit(text, size_bytes).ok_or_else(|| bad(expected))?)
         }
         "segment_bytes" => {
             let size = size_bytes(text).filter(|n| (SEGMENT_BYTES_MIN..=SEGMENT_BYTES_MAX).contains(n));
-            TopicSetting::SegmentBytes(size.ok_or_else(|| bad("a size from 64KiB to below 2GiB"))?)
+            TopicSetting::SegmentBytes(
+                size.ok_or_else(|| bad("a size of at least 64KiB and less than 2GiB"))?,
+            )
         }
         "max_batch_bytes" => {
             let size = size_bytes(text).and_then(|n| u32::try_from(n).ok());
@@ -217,9 +221,7 @@ pub fn parse_setting(key: &str, value: &str) -> Result<TopicSetting, SettingErro
             CREATE_TIME | "createtime" => TopicSetting::TimestampType(false),
             APPEND_TIME | "logappendtime" => TopicSetting::TimestampType(true),
             _ => {
-                return Err(bad(
-                    "create, for the time of the producer, or append, for the time of the broker",
-                ));
+                return Err(bad("create (producer timestamp) or append (broker timestamp)"));
             }
         },
         CLEANUP_POLICY | DIRTY_RATIO | DELETE_RETENTION_MS | COMPACTION_LAG_MS | MAX_COMPACTION_LAG_MS => {
@@ -228,12 +230,12 @@ pub fn parse_setting(key: &str, value: &str) -> Result<TopicSetting, SettingErro
         }
         RESTORING => match text {
             "true" => TopicSetting::Restoring,
-            _ => return Err(bad("true, and is taken back once the topic is whole")),
+            _ => return Err(bad("true (the setting is removed when the restore completes)")),
         },
         _ => {
             let fits = value.len() <= DESCRIPTION_BYTES_MAX && !value.chars().any(char::is_control);
             let fits = fits.then(|| value.to_owned());
-            TopicSetting::Description(fits.ok_or_else(|| bad("up to 1000 bytes of text on one line"))?)
+            TopicSetting::Description(fits.ok_or_else(|| bad("a single line of at most 1000 bytes"))?)
         }
     })
 }
@@ -493,6 +495,6 @@ mod tests {
             assert!(error.hint().contains(right));
         }
         let long = parse_setting(&"x".repeat(1 << 20), "1").unwrap_err();
-        assert!(long.to_string().len() < 250, "it names the beginning only");
+        assert!(long.to_string().len() < 250, "the key must be truncated");
     }
 }

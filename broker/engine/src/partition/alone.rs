@@ -25,14 +25,14 @@ pub(super) async fn go_on_alone(shared: &Arc<Shared>, replica: &Arc<Replica>, lo
         return false;
     }
     let (group, id) = (replica.group(), replica.id());
-    tracing::warn!(partition = %replica.name(), "this replica goes on alone: the others were given up");
+    tracing::warn!(partition = %replica.name(), "unclean recovery: the other replicas are fenced, making this replica the only voter");
     let Some(applied) = close(shared, replica).await else { return false };
     let known = LogPosition { term: u64::from(local.partition.leader_epoch.0), index: applied };
     let of = GroupReplica { group: group.0, replica: id.0 };
     let broker = BrokerRef { broker: shared.broker.0 };
     if let Err(error) = shared.wal.go_on_alone(of, broker, known, None).await {
         // The replica opens as it was, and this is tried again.
-        shared.note_failure(group, &format!("it cannot go on alone yet: {}", causes(&error)));
+        shared.note_failure(group, &format!("unclean recovery failed, will retry: {}", causes(&error)));
     }
     true
 }
@@ -50,10 +50,13 @@ pub(super) async fn begin_after_another(
     if !has_voted || close(shared, replica).await.is_none() {
         return false;
     }
-    tracing::info!(partition = %replica.name(), "this replica begins the group: the one that was to do so is lost");
+    tracing::info!(partition = %replica.name(), "initializing Raft group because the original initializer was lost");
     let of = GroupReplica { group: replica.group().0, replica: replica.id().0 };
     if let Err(error) = shared.wal.begin_group(of, open::first_members(&local.partition)).await {
-        shared.note_failure(replica.group(), &format!("it cannot begin yet: {}", causes(&error)));
+        shared.note_failure(
+            replica.group(),
+            &format!("failed to initialize Raft group, will retry: {}", causes(&error)),
+        );
     }
     true
 }

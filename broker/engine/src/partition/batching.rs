@@ -24,7 +24,7 @@ pub(crate) fn pieces(batches: Vec<Bytes>) -> Vec<Vec<Bytes>> {
     if !piece.is_empty() {
         pieces.push(piece);
     }
-    assert!(pieces.iter().all(|piece| !piece.is_empty()), "each piece becomes a part of an entry");
+    assert!(pieces.iter().all(|piece| !piece.is_empty()), "chunks must not be empty");
     pieces
 }
 

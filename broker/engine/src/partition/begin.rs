@@ -62,7 +62,7 @@ impl Replica {
                     Err(core.not_leader(forward.leader_id))
                 }
                 Ok(Err(error)) => Err(unknown(&error.to_string())),
-                Err(_) => Err(unknown("the time ran out after the entry was proposed")),
+                Err(_) => Err(unknown("timed out after the entry was proposed")),
             };
         }
         Err(core.not_leader(None))
@@ -74,8 +74,11 @@ impl Replica {
         if start == at && end == at {
             return Ok(());
         }
-        Err(ApiError::new(ErrorCode::Conflict, format!("{} has had records already", self.name()))
-            .reason(format!("its log goes from offset {start} to {end}"))
-            .hint("only a partition that never had a record can begin at another offset"))
+        Err(ApiError::new(
+            ErrorCode::Conflict,
+            format!("partition {} has already been written to", self.name()),
+        )
+        .reason(format!("its log spans offsets {start} to {end}"))
+        .hint("the initial offset can only be set on a partition that never had a record"))
     }
 }

@@ -150,16 +150,16 @@ pub(crate) fn stored_bytes(body: &Bytes) -> usize {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum CommandError {
     /// The format is newer than this build.
-    #[error("entry body has version {0}, this build reads {VERSION}")]
+    #[error("unsupported entry body version {0}: this build supports version {VERSION}")]
     Version(u8),
     /// Unknown kind of command.
-    #[error("entry body has the unknown kind {0}")]
+    #[error("unknown entry body kind {0}")]
     Kind(u8),
     /// Unknown flags.
     #[error("entry body has unknown flags {0:#06x}")]
     Flags(u16),
     /// The body is shorter than its fields declare.
-    #[error("entry body ends after {have} bytes, {wanted} are declared")]
+    #[error("entry body is truncated: got {have} bytes, expected {wanted}")]
     Short {
         /// Actual length.
         have: usize,
@@ -167,7 +167,7 @@ pub enum CommandError {
         wanted: usize,
     },
     /// There are bytes after the last item, or an item has a wrong length.
-    #[error("entry body has items that do not fit its kind")]
+    #[error("entry body is malformed: its items do not match the command kind")]
     Shape,
 }
 
@@ -281,7 +281,7 @@ fn encode_number(kind: u8, time_ms: i64, number: [u8; 8]) -> Bytes {
     let mut body = header((kind, 0), time_ms, 1, NUMBER_LEN - HEADER_LEN);
     body.put_u32_le(8);
     body.put_slice(&number);
-    assert_eq!(body.len(), NUMBER_LEN, "older brokers know no other length");
+    assert_eq!(body.len(), NUMBER_LEN, "older brokers require this exact length");
     body.freeze()
 }
 
@@ -312,7 +312,7 @@ pub(crate) fn encode_append(time_ms: i64, silent: SilentProducers, batches: &[By
             None => crc32c::crc32c_append(crc, batch),
         };
     }
-    assert_eq!(body.len(), HEADER_LEN + items, "an entry takes the room that was made for it");
+    assert_eq!(body.len(), HEADER_LEN + items, "encoded length must match the preallocated size");
     EntryData { body: body.freeze(), crc: Some(crc), durable: None }
 }
 
@@ -387,7 +387,7 @@ mod tests {
         let batch = |size: usize| {
             let mut builder = RecordBatchBuilder::new(Compression::None);
             builder.push(5, Some(b"key"), Some(&vec![7; size]), &[]);
-            builder.build().expect("a batch")
+            builder.build().expect("batch should build")
         };
         let data = encode_append(
             1_700_000_000_000,

@@ -148,7 +148,7 @@ impl Replica {
 }
 
 /// A part of something, from 0 to 1.
-#[expect(clippy::cast_precision_loss, reason = "a share needs few digits")]
+#[expect(clippy::cast_precision_loss, reason = "a ratio does not need full precision")]
 fn share(part: u64, whole: u64) -> f64 {
     part as f64 / whole.max(1) as f64
 }
@@ -183,7 +183,7 @@ pub(crate) async fn run(shared: Arc<Shared>, stop: CancellationToken) {
             }
             if let Err(error) = round(&shared, &replica, &pace, &stop).await {
                 let error = causes(&error);
-                tracing::warn!(partition = %replica.name(), error, "compaction is tried again later");
+                tracing::warn!(partition = %replica.name(), error, "compaction failed, will retry");
                 has_failed = true;
             }
         }
@@ -249,7 +249,7 @@ async fn round(
                 drop(inner);
                 tracing::info!(
                     partition = %replica.name(), upto = %wanted.upto, removed, freed,
-                    took_ms = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX), "compacted"
+                    took_ms = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX), "completed compaction round"
                 );
                 return Ok(());
             }
@@ -258,7 +258,7 @@ async fn round(
                 if let LogError::Disk(cause) = &error
                     && !cause.is_shortage()
                 {
-                    log.stop(&format!("{} cannot be compacted: {}", replica.name(), causes(&error)));
+                    log.stop(&format!("failed to compact {}: {}", replica.name(), causes(&error)));
                 }
                 return Err(error);
             }

@@ -59,9 +59,12 @@ impl CompactionState {
         self.wanted = Bounds { upto: wanted.upto.min(end).max(self.wanted.upto), tombstones };
         assert!(
             self.wanted.tombstones <= self.everywhere,
-            "deletions stay until every replica has carried them out"
+            "tombstones must be kept until every replica has compacted them"
         );
-        assert!(self.everywhere <= self.wanted.upto, "what is done was wanted");
+        assert!(
+            self.everywhere <= self.wanted.upto,
+            "completed offset must not exceed the compaction target"
+        );
     }
 
     /// True if another replica may have removed deletions that are not carried out here.
@@ -96,7 +99,7 @@ mod tests {
         assert_eq!(
             (state.wanted, state.everywhere),
             (bounds(50, 0), Offset(0)),
-            "nobody has done anything yet"
+            "no replica has compacted anything yet"
         );
         state.order((bounds(40, 0), Offset(50)), Offset(60), 8);
         assert_eq!((state.wanted, state.everywhere, state.everywhere_ms), (bounds(50, 0), Offset(50), 8));

@@ -125,7 +125,7 @@ impl Comparison {
         let mut turn: BTreeSet<RaftGroupId> = std::iter::from_fn(|| changed.pop_last()).take(TURN).collect();
         self.waiting.append(&mut changed);
         turn.extend(std::iter::from_fn(|| self.waiting.pop_first()).take(TURN));
-        assert!(turn.len() <= 2 * TURN, "a turn is short, or newer images wait for it");
+        assert!(turn.len() <= 2 * TURN, "batches must be small so that newer images are not delayed");
         turn
     }
 
@@ -232,7 +232,7 @@ fn configure(replica: &Replica, local: &LocalReplica) {
         core.log.lock().log.configure(open::log_config(&local.topic, core.log_base.clone()));
         core.config.store(Arc::new(local.topic.config.clone()));
         core.cleanup.store(Arc::new(cleanup));
-        tracing::info!(partition = %replica.name(), "settings changed");
+        tracing::info!(partition = %replica.name(), "applied new topic configuration");
     }
 }
 
@@ -301,7 +301,7 @@ async fn remove_unwanted(
 
 async fn delete(shared: &Shared, old: Retired) {
     if let Err(error) = retired::retire(shared, old).await {
-        tracing::warn!(raft_group = %old.group, error = %error, "replica was not deleted from the WAL");
+        tracing::warn!(raft_group = %old.group, error = %error, "failed to delete replica from the WAL");
     }
 }
 
@@ -324,7 +324,7 @@ mod tests {
         let mut turns = 2;
         while !comparison.waiting.is_empty() {
             let turn = comparison.turn(BTreeSet::new());
-            assert!(turn.is_disjoint(&done), "nobody has two turns");
+            assert!(turn.is_disjoint(&done), "no group is reconciled twice");
             done.extend(turn);
             turns += 1;
         }

@@ -57,6 +57,6 @@ mod tests {
         let idle = Instant::now();
         pace.take(1 << 20).await;
         pace.take(1 << 20).await;
-        assert_eq!(idle.elapsed().as_millis(), 1_000, "nothing is saved up");
+        assert_eq!(idle.elapsed().as_millis(), 1_000, "idle time must not accumulate as burst credit");
     }
 }

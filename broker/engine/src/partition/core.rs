@@ -113,9 +113,9 @@ impl Core {
 
     /// The definite error for what would wait for a majority that is gone.
     pub(crate) fn no_majority(&self) -> ApiError {
-        let message = format!("{} has no majority of its replicas", self.name());
+        let message = format!("partition {} has no majority of its replicas available", self.name());
         ApiError::new(ErrorCode::NotEnoughReplicas, message)
-            .reason("the brokers that have the others are down")
+            .reason("the brokers that host the other replicas are down")
             .retry_after_ms(RETRY_AFTER_MS)
     }
 
@@ -126,12 +126,16 @@ impl Core {
             Some(error.retry_after_ms(SHORT_RETRY_AFTER_MS))
         };
         if self.gate.refuses() {
-            let reason = "produces are refused before the disk is full; reads go on".to_owned();
-            return refused(format!("broker {} has too little disk space", self.broker), reason);
+            let reason =
+                "produce requests are rejected before the disk fills up; reads are still served".to_owned();
+            return refused(format!("broker {} is low on disk space", self.broker), reason);
         }
         if self.storage_wait.waits() || (self.gate.lacks_descriptors() && !self.log.reader().is_growing()) {
             let (topic, partition) = (self.topic_name.load(), self.partition);
-            let message = format!("broker {} cannot store records of {topic}/{partition} now", self.broker);
+            let message = format!(
+                "broker {} is temporarily unable to store records for {topic}/{partition}",
+                self.broker
+            );
             return refused(message, self.gate.trouble().unwrap_or_default());
         }
         None
@@ -167,7 +171,7 @@ impl Core {
         }
         let warm = timeout(within, self.groups.ensure_warm(self.group_id(), Profile::Partition)).await;
         if let Ok(Err(error)) = warm {
-            tracing::debug!(raft_group = %self.group_id(), error = %error, "lease was not renewed");
+            tracing::debug!(raft_group = %self.group_id(), error = %error, "failed to renew leader lease");
         }
     }
 
@@ -190,21 +194,27 @@ impl Core {
             Some(entry) => {
                 let epoch =
                     leader_epoch(term).max(partition.map_or(LeaderEpoch(0), |known| known.leader_epoch));
-                ApiError::new(ErrorCode::NotLeader, format!("broker {} does not lead {name}", self.broker))
-                    .reason(format!("broker {} leads it", entry.id))
-                    .leader(entry.hint(GRPC, epoch))
+                ApiError::new(
+                    ErrorCode::NotLeader,
+                    format!("broker {} is not the leader of {name}", self.broker),
+                )
+                .reason(format!("the current leader is broker {}", entry.id))
+                .leader(entry.hint(GRPC, epoch))
             }
-            None => ApiError::new(ErrorCode::NoLeader, format!("{name} has no leader at the moment"))
-                .reason("an election is under way, or too few of its replicas are up")
+            None => ApiError::new(ErrorCode::NoLeader, format!("partition {name} currently has no leader"))
+                .reason("a leader election is in progress, or too few replicas are available")
                 .retry_after_ms(RETRY_AFTER_MS),
         }
     }
 
     /// The error of a replica that is stopping or has stopped.
     pub(crate) fn stopped(&self) -> ApiError {
-        ApiError::new(ErrorCode::Unavailable, format!("{} is not served here now", self.name()))
-            .reason("the replica is stopping")
-            .retry_after_ms(RETRY_AFTER_MS)
+        ApiError::new(
+            ErrorCode::Unavailable,
+            format!("partition {} is not available on this broker", self.name()),
+        )
+        .reason("the replica is stopping")
+        .retry_after_ms(RETRY_AFTER_MS)
     }
 
     /// The brokers that have the entry at `index` on disk, according to Raft's replication progress. The

@@ -38,7 +38,9 @@ pub(crate) async fn replace_damaged(shared: &Shared, image: &MetadataImage, repl
         shared.note_failure(replica.group(), &reason);
         ask_for_replacement(shared, partition, replica.id()).await;
     } else {
-        let why = "too few other replicas are in sync to give this one up; it goes on and refuses what it cannot read, and replicas that need the corrupt segment cannot catch up: start a broker with an intact copy";
+        let why = "too few other replicas are in sync to replace this one; it keeps running but fails reads of \
+             the corrupt data, and replicas that need the corrupt segment cannot catch up: start a broker \
+             with an intact copy";
         shared.note_failure(replica.group(), &format!("{reason}; {why}"));
     }
 }
@@ -47,7 +49,8 @@ pub(crate) async fn replace_damaged(shared: &Shared, image: &MetadataImage, repl
 pub(crate) async fn replace_unopened(shared: &Shared, local: &LocalReplica, reason: &str) {
     let (partition, id) = (&local.partition, local.replica.id);
     if partition.replicas.len() == 1 {
-        let why = "it is the only replica, so its files are left as they are; restore them from a backup, or delete the topic";
+        let why = "this is the only replica, so its files are left unchanged; restore them from a backup or \
+             delete the topic";
         shared.note_failure(partition.group, &format!("{reason}; {why}"));
         return;
     }
@@ -69,9 +72,9 @@ async fn ask_for_replacement(shared: &Shared, partition: &Partition, old: Replic
     }
     let command = Command::ReplaceReplica { group: partition.group, old, to: shared.broker };
     match shared.metadata.propose(command, PROPOSE_WITHIN).await {
-        Ok(_) => tracing::warn!(raft_group = %partition.group, "a damaged replica is being replaced"),
+        Ok(_) => tracing::warn!(raft_group = %partition.group, "replacing corrupt replica"),
         Err(error) => {
-            tracing::warn!(raft_group = %partition.group, error = %error, "replacement not asked for yet")
+            tracing::warn!(raft_group = %partition.group, error = %error, "failed to request replica replacement, will retry")
         }
     }
 }
@@ -105,8 +108,8 @@ pub(crate) async fn give_up(shared: &Shared, replica: &Replica) {
     tell_unfit(shared, group, id, &replica.core().log.damage.found().unwrap_or_default());
     shared.close(replica).await;
     if let Err(error) = retire(shared, Retired { topic: replica.core().topic, group, replica: id }).await {
-        tracing::warn!(raft_group = %group, error = %error, "a damaged replica is still in the WAL");
+        tracing::warn!(raft_group = %group, error = %error, "failed to delete corrupt replica from the WAL");
         return;
     }
-    tracing::warn!(raft_group = %group, replica = %id, "a damaged replica was given up");
+    tracing::warn!(raft_group = %group, replica = %id, "retired corrupt replica");
 }

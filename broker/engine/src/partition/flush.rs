@@ -133,7 +133,7 @@ pub(crate) async fn run(shared: Arc<Shared>, stop: CancellationToken) {
             let pressure = shared.wal.pressure();
             tracing::warn!(
                 ?pressure,
-                "the write-ahead log is nearly full: producers wait until files of it can go"
+                "write-ahead log is nearly full: producers are blocked until WAL files can be released"
             );
         }
         let much = shared.dirty.load(Ordering::Relaxed) >= DIRTY_BYTES_MAX;
@@ -167,7 +167,7 @@ async fn save_room(shared: &Shared) {
     shared.metadata.say_short_of_room(is_short);
     shared.metadata.say_refuses_records(shared.refusal().is_some());
     if let Err(error) = shared.wal.set_disk_short(is_short).await {
-        tracing::warn!(%error, "files that wait for the write-ahead log keep their room");
+        tracing::warn!(%error, "failed to release spare write-ahead log files");
     }
     shared.wal.ask_for_files();
 }
@@ -191,7 +191,7 @@ async fn start_write_back(shared: &Arc<Shared>, recent: &mut RecentPages) {
         match shared.seams.io.run(move || reader.start_writeback()).await {
             Ok(part) => part.into_iter().for_each(|part| recent.push(part)),
             Err(error) => {
-                tracing::debug!(raft_group = %replica.group(), error = %error, "write-back was not started");
+                tracing::debug!(raft_group = %replica.group(), error = %error, "failed to start write-back");
             }
         }
     }
@@ -225,7 +225,7 @@ pub(crate) async fn flush(shared: &Arc<Shared>, extent: Extent) -> Result<(), St
     let mut flushes =
         stream::iter(chosen(shared, extent)).map(|replica| bring(shared, replica)).buffered(AT_ONCE);
     while let Some(one) = flushes.next().await {
-        flushed.extend(one.map_err(|error| format!("flush: {}", causes(&error)))?);
+        flushed.extend(one.map_err(|error| format!("flush failed: {}", causes(&error)))?);
     }
     if flushed.is_empty() && !pressed {
         return Ok(());
@@ -236,12 +236,12 @@ pub(crate) async fn flush(shared: &Arc<Shared>, extent: Extent) -> Result<(), St
         Err(error) if error.is_shortage() => {
             tracing::warn!(
                 error = causes(&error),
-                "no checkpoint could be written, the next flush tries again"
+                "failed to write checkpoint, will retry on the next flush"
             );
             flushed.iter().for_each(|flushed| flushed.replica.core().log.lock().note_unflushed(0));
             return Ok(());
         }
-        other => other.map_err(|error| format!("checkpoint: {}", causes(&error)))?,
+        other => other.map_err(|error| format!("checkpoint failed: {}", causes(&error)))?,
     };
     *locked(&shared.flushed) = Some(Instant::now());
     let finished = stream::iter(flushed).map(|flushed| finish_flush(shared, flushed)).buffered(AT_ONCE);
@@ -264,7 +264,7 @@ async fn bring(
     }
     match shared.seams.io.run(move || flush_one(&log)).await {
         Err(error) if error.is_shortage() => {
-            tracing::warn!(raft_group = %replica.group(), error = causes(&error), "a flush is put off");
+            tracing::warn!(raft_group = %replica.group(), error = causes(&error), "postponing flush: out of disk space or file descriptors");
             replica.core().log.lock().note_unflushed(0);
             Ok(None)
         }
@@ -323,7 +323,10 @@ async fn free_wal_file(shared: &Arc<Shared>, file: u64) -> Result<bool, String> 
             .await;
         match finished {
             Err(error) if !error.is_shortage() => {
-                return Err(format!("write-ahead file {file}: {}", causes(&error)));
+                return Err(format!(
+                    "failed to copy segment data out of WAL file {file}: {}",
+                    causes(&error)
+                ));
             }
             let_go => any |= let_go.unwrap_or(false),
         }
@@ -397,7 +400,7 @@ mod tests {
         assert!(is_over(1, 0, 1 << 20));
         assert!(!is_over(1, 30, 1000));
         assert!(is_over(1, 31, 1000));
-        assert!(!is_over(29, 58, 1000), "the others have their turn first");
+        assert!(!is_over(29, 58, 1000), "flushes are staggered by group id");
         assert!(is_over(29, 59, 0));
     }
 

@@ -72,7 +72,7 @@ pub(crate) async fn install(
     }
     tell_installed(log, upto);
     log.publish_installed(manifest);
-    tracing::info!(raft_group = %log.group(), end = %log.high_watermark.get(), "snapshot installed");
+    tracing::info!(raft_group = %log.group(), end = %log.high_watermark.get(), "installed snapshot");
     Ok(())
 }
 
@@ -84,7 +84,8 @@ fn check_history(log: &ReplicaLog, manifest: &Manifest) -> io::Result<()> {
         return Ok(());
     }
     Err(io::Error::other(format!(
-        "records up to offset {shown} are committed here, and the leader's end at {end}"
+        "snapshot diverges from the local log: records are committed locally up to offset {shown}, but \
+             the leader's log ends at {end}"
     )))
 }
 
@@ -126,7 +127,7 @@ pub(super) fn resume(
     let Some(snapshot) = Installation::pending(disk.as_ref(), &identity.dir)? else { return Ok(None) };
     let manifest = Manifest::decode(&snapshot).map_err(|_| LogError::Unrestorable {
         segment: Offset(0),
-        what: "the snapshot of an interrupted installation cannot be decoded",
+        what: "failed to decode the snapshot of an interrupted installation",
     })?;
     if manifest.position() <= applied {
         return Ok(None);
@@ -173,10 +174,13 @@ fn install_segments(
     // The old log must not be flushed while its files are being replaced.
     inner.unflushed = None;
     let (installed, report) = segments.run()?;
-    assert_eq!(installed.next_offset(), manifest.state.next_offset, "the log ends where its state says");
-    tracing::debug!(raft_group = %log.group(), ?report, "segments took their places");
+    assert_eq!(installed.next_offset(), manifest.state.next_offset, "log end must match the manifest");
+    tracing::debug!(raft_group = %log.group(), ?report, "moved snapshot segments into place");
     let index = |last: Option<LogId>| last.map(|last| last.index);
-    assert!(index(inner.applied) <= index(manifest.last), "a snapshot takes back nothing that was applied");
+    assert!(
+        index(inner.applied) <= index(manifest.last),
+        "snapshot must not be older than the applied state"
+    );
     inner.log = installed;
     inner.applied = manifest.last;
     inner.membership = manifest.membership.clone();

@@ -73,7 +73,7 @@ impl LagHistory {
     pub(crate) fn sample(&mut self, now_ms: u64, last_index: u64, bytes: u64) {
         let sample = Sample { at_ms: now_ms, last_index, bytes };
         let before = self.samples.back().map_or(0, |last| last.last_index);
-        assert!(before <= last_index, "a leader takes nothing from its own log");
+        assert!(before <= last_index, "a leader never truncates its own log");
         match self.samples.back_mut() {
             // While the log is idle, only the first sample of that state is kept. A voter's lag is counted
             // from the moment at which it fell behind.
@@ -199,7 +199,11 @@ mod tests {
         history.sample(0, 5, 100);
         assert_eq!(history.in_sync(200, LEADER, &voters(None, true), LIMITS), [LEADER, OTHER]);
         assert_eq!(history.in_sync(400, LEADER, &voters(None, false), LIMITS), [LEADER]);
-        assert_eq!(history.in_sync(600, LEADER, &voters(None, true), LIMITS), [LEADER], "it proved nothing");
+        assert_eq!(
+            history.in_sync(600, LEADER, &voters(None, true), LIMITS),
+            [LEADER],
+            "the voter has not reported any progress"
+        );
         assert_eq!(history.in_sync(800, LEADER, &voters(Some(5), true), LIMITS), [LEADER, OTHER]);
     }
 

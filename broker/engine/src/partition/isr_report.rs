@@ -131,7 +131,7 @@ fn measure_again(watched: &mut BTreeMap<RaftGroupId, Watched>, changed: Option<B
 
 async fn report(shared: &Shared, reports: Vec<IsrReport>) {
     if let Err(error) = shared.metadata.propose(Command::ReportIsr(reports), PROPOSE_WITHIN).await {
-        tracing::debug!(error = %error, "in-sync replicas not reported yet");
+        tracing::debug!(error = %error, "failed to report ISR changes, will retry");
     }
 }
 
@@ -229,10 +229,6 @@ mod tests {
         cluster.fine(Command::CreateTopic(create(2, "small", 2, 3)));
         let now = view(&cluster, 7);
         assert_eq!(now.changed_since(&before).map(|changed| changed.len()), Some(2));
-        assert_eq!(
-            view(&cluster, 8).changed_since(&now),
-            None,
-            "a broker is suspected: it may be a voter anywhere"
-        );
+        assert_eq!(view(&cluster, 8).changed_since(&now), None, "a liveness change can affect any group");
     }
 }

@@ -46,8 +46,10 @@ pub(crate) async fn run(shared: Arc<Shared>, stop: CancellationToken) {
         }
         let count = reports.len();
         match shared.metadata.propose(Command::ReportLeaders(reports), PROPOSE_WITHIN).await {
-            Ok(_) => tracing::debug!(count, "leaders reported"),
-            Err(error) => tracing::debug!(count, error = %error, "leaders not reported yet"),
+            Ok(_) => tracing::debug!(count, "reported partition leaders"),
+            Err(error) => {
+                tracing::debug!(count, error = %error, "failed to report partition leaders, will retry")
+            }
         }
     }
 }

@@ -33,7 +33,7 @@ impl Replica {
             .into_iter()
             .map(|id| metadata.propose(Command::record_loss(id, at, log_start, time_ms), REPORT_TIMEOUT));
         if let Some(error) = join_all(reports).await.into_iter().find_map(Result::err) {
-            tracing::warn!(partition = %self.name(), %error, "lost records may be missing from a group's total");
+            tracing::warn!(partition = %self.name(), %error, "failed to report lost records, a consumer group's total may be too low");
         }
     }
 }

@@ -64,19 +64,19 @@ pub struct Manifest {
 #[derive(Debug, thiserror::Error)]
 pub enum ManifestError {
     /// The format is newer than this build.
-    #[error("manifest has version {0}, this build reads {VERSION} to {VERSION_TRANSACTIONS}")]
+    #[error("unsupported manifest version {0}: this build supports {VERSION} to {VERSION_TRANSACTIONS}")]
     Version(u8),
     /// It ends too early.
-    #[error("manifest is too short")]
+    #[error("manifest is truncated")]
     Short,
     /// A Raft part is invalid.
-    #[error("raft part of the manifest")]
+    #[error("invalid Raft state in manifest")]
     Raft(#[from] EntryError),
     /// The partition log's part is invalid.
-    #[error("partition log part of the manifest: {0}")]
+    #[error("invalid partition log state in manifest: {0}")]
     Log(String),
     /// A ledger is invalid, or the transactions are.
-    #[error("ledgers or transactions in the manifest")]
+    #[error("invalid queue ack state or transaction state in manifest")]
     Ledgers(#[from] CodecError),
 }
 

@@ -64,7 +64,7 @@ pub(crate) async fn run(shared: Arc<Shared>, stop: CancellationToken) {
                 match written {
                     // More may have come for it meanwhile.
                     Ok(()) => looked = None,
-                    Err(error) => tracing::debug!(raft_group = %group, %error, "ends of transactions are not written down yet"),
+                    Err(error) => tracing::debug!(raft_group = %group, %error, "failed to write transaction markers, will retry"),
                 }
             }
             changed = images.changed() => if changed.is_err() { return },
@@ -118,7 +118,7 @@ async fn add_lost(shared: &Shared, image: &MetadataImage, ends: &mut Ends) {
     let image = shared.metadata.image();
     for (replica, by, number) in lost {
         if !image.transactions.is_under_way(number) {
-            tracing::warn!(partition = %replica.name(), producer = by.id.0, "a transaction that nobody knows is aborted");
+            tracing::warn!(partition = %replica.name(), producer = by.id.0, "aborting orphaned transaction that is unknown to the metadata group");
             let (_, ends) = ends.entry(replica.group()).or_insert_with(|| (replica, Vec::new()));
             ends.push((by, number, Outcome::Abort, None));
         }

@@ -310,13 +310,13 @@ async fn replace(
     match timeout(CHANGE_WITHIN, change).await {
         Ok(Ok(())) if step == Step::Wait => {}
         Ok(Ok(())) => {
-            tracing::info!(partition = %replica.name(), new = %new.id, ?step, "replacement goes on")
+            tracing::info!(partition = %replica.name(), new = %new.id, ?step, "completed reassignment step")
         }
         Ok(Err(error)) => {
-            tracing::warn!(partition = %replica.name(), new = %new.id, error, "replacement waits")
+            tracing::warn!(partition = %replica.name(), new = %new.id, error, "reassignment step failed, will retry")
         }
         Err(_) => {
-            tracing::warn!(partition = %replica.name(), new = %new.id, "replacement waits for a majority")
+            tracing::warn!(partition = %replica.name(), new = %new.id, "reassignment step timed out waiting for a majority")
         }
     }
 }
@@ -449,12 +449,12 @@ async fn let_go(
         }
     };
     match timeout(CHANGE_WITHIN, change).await {
-        Ok(Ok(())) => tracing::info!(partition = %replica.name(), %leaver, "a replica leaves"),
+        Ok(Ok(())) => tracing::info!(partition = %replica.name(), %leaver, "completed replica removal step"),
         Ok(Err(error)) => {
-            tracing::warn!(partition = %replica.name(), %leaver, error, "a replica stays for now")
+            tracing::warn!(partition = %replica.name(), %leaver, error, "failed to remove replica, will retry")
         }
         Err(_) => {
-            tracing::warn!(partition = %replica.name(), %leaver, "a replica stays until there is a majority")
+            tracing::warn!(partition = %replica.name(), %leaver, "replica removal timed out waiting for a majority")
         }
     }
 }
@@ -490,7 +490,7 @@ async fn drop_strays(
     };
     let change = async { warmed(replica.core()).await.change_membership(change, false).await };
     if let Ok(Err(error)) = timeout(CHANGE_WITHIN, change).await {
-        tracing::warn!(partition = %replica.name(), error = %error, "members without a place were not removed");
+        tracing::warn!(partition = %replica.name(), error = %error, "failed to remove stray members");
     }
     true
 }
@@ -595,9 +595,9 @@ async fn transfer_in_turn(
 async fn transfer(shared: &Shared, replica: &Replica, partition: &Partition, to: ReplicaId) {
     let broker = partition.replica(to).map(|replica| replica.broker.0);
     match shared.groups.transfer(replica.group(), to, TRANSFER_WITHIN).await {
-        Ok(()) => tracing::info!(partition = %replica.name(), broker, "leadership handed over"),
+        Ok(()) => tracing::info!(partition = %replica.name(), broker, "transferred leadership"),
         Err(error) => {
-            tracing::warn!(partition = %replica.name(), broker, error = %error, "leadership stays")
+            tracing::warn!(partition = %replica.name(), broker, error = %error, "failed to transfer leadership")
         }
     }
 }

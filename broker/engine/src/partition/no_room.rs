@@ -54,7 +54,7 @@ mod tests {
             no_room.note(replica);
             assert!(no_room.lasts(replica) && !no_room.lasts(ReplicaId(5)));
             tokio::time::advance(PATIENCE).await;
-            assert!(!no_room.lasts(replica), "it has said nothing since");
+            assert!(!no_room.lasts(replica), "the reports have stopped");
         }
     }
 }

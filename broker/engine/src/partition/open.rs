@@ -175,24 +175,24 @@ async fn mark_of(shared: &Arc<Shared>, local: &LocalReplica) -> Result<Option<Gr
             Err(OpenError::Damaged("the WAL lost durable entries of this replica".to_owned()))
         }
         Some(found) if found.replica == id.0 && lacks_entries(&found) => {
-            let reason =
-                "the newest checkpoint was damaged, and by the older one the files end before the log begins";
+            let reason = "the latest checkpoint is corrupt, and the previous one leaves a gap between the \
+                     segments and the Raft log";
             Err(OpenError::Damaged(reason.to_owned()))
         }
         Some(found) if found.replica == id.0 => {
             resume_install(shared, local, Identity { group, replica: id, dir }, found.mark).await
         }
         Some(found) if found.replica > id.0 => Err(OpenError::Failed(format!(
-            "a newer replica, {}, is here: the metadata is still behind",
+            "newer replica {} exists on this broker: the local metadata is stale",
             found.replica
         ))),
         Some(found) if !found.damaged && local.partition.removing != Some(ReplicaId(found.replica)) => {
-            Err(OpenError::Failed(format!("an older replica, {}, is still here", found.replica)))
+            Err(OpenError::Failed(format!("older replica {} still exists on this broker", found.replica)))
         }
         Some(found) => {
             // The damaged replica never runs again; its files stay until the image permits their removal.
             let replica = ReplicaId(found.replica);
-            damage::tell_unfit(shared, group, replica, "a fresh replica takes its place");
+            damage::tell_unfit(shared, group, replica, "replaced by a new replica");
             let removed = retire(shared, Retired { topic: TopicId(found.topic), group, replica }).await;
             removed.map_err(|error| OpenError::Failed(error.to_string()))?;
             Ok(None)
@@ -201,9 +201,9 @@ async fn mark_of(shared: &Arc<Shared>, local: &LocalReplica) -> Result<Option<Gr
             let disk = shared.seams.disk.clone();
             let stale = shared.seams.io.run(move || has_segments(disk.as_ref(), &dir)).await;
             match stale.map_err(|error| OpenError::Failed(error.to_string()))? {
-                true => {
-                    Err(OpenError::Damaged("its files are here, but the WAL does not know it".to_owned()))
-                }
+                true => Err(OpenError::Damaged(
+                    "the replica's files exist, but the WAL has no record of it".to_owned(),
+                )),
                 false => is_new(shared, local).await.map(|()| None),
             }
         }
@@ -234,7 +234,7 @@ async fn resume_install(
 /// Fails if the replica may have been here before: after a power cut the image may be older than the removal of what it lists. Its id
 /// would vote a second time (I4).
 async fn is_new(shared: &Arc<Shared>, local: &LocalReplica) -> Result<(), OpenError> {
-    let behind = || OpenError::Failed("the metadata may be behind".to_owned());
+    let behind = || OpenError::Failed("the local metadata may be stale".to_owned());
     let refreshed = || shared.metadata.refresh(Instant::now() + CURRENT_WITHIN);
     shared.is_current.get_or_try_init(refreshed).await.map_err(|_| behind())?;
     let known = shared.metadata.image().local_replicas_of(local.partition.group, shared.broker);
@@ -273,8 +273,12 @@ fn open_log(seams: LogSeams, config: LogConfig, mark: Option<GroupMark>) -> Resu
     let (log, report) =
         PartitionLog::open(disk.clone(), &identity.dir, config, state, cut).map_err(failed)?;
     let end = manifest.as_ref().map_or(Offset(0), |manifest| manifest.state.next_offset);
-    assert_eq!(log.next_offset(), end, "a log opens at its state, the write-ahead log has the rest");
-    tracing::debug!(raft_group = %identity.group, ?report, "partition log opened");
+    assert_eq!(
+        log.next_offset(),
+        end,
+        "log must open at the manifest's end offset; later entries are replayed from the WAL"
+    );
+    tracing::debug!(raft_group = %identity.group, ?report, "opened partition log");
     let inner = Inner {
         log,
         applied: manifest.as_ref().and_then(|manifest| manifest.last),
@@ -323,7 +327,7 @@ pub(crate) async fn initialise(shared: &Arc<Shared>, replica: &Replica, local: &
         return;
     }
     if let Err(error) = core.group.initialize(first_members(partition)).await {
-        tracing::debug!(partition = %replica.name(), error = %error, "group was not initialised");
+        tracing::debug!(partition = %replica.name(), error = %error, "failed to initialize Raft group");
         return;
     }
     let (core, stop) = (core.clone(), core.stop.clone());
@@ -383,6 +387,9 @@ mod tests {
         assert!(!lacks_entries(&found(Some(7), Some(7))), "a snapshot was installed");
         assert!(!lacks_entries(&found(Some(7), Some(9))));
         assert!(lacks_entries(&found(Some(7), Some(6))));
-        assert!(lacks_entries(&found(Some(7), None)), "the older checkpoint knows it as it was created");
+        assert!(
+            lacks_entries(&found(Some(7), None)),
+            "the older checkpoint has no applied position for the replica"
+        );
     }
 }

@@ -90,7 +90,7 @@ impl Replica {
         let (time_ms, next) = (self.core().now_ms(), stamp.first_sequence);
         let adopt = Command::Adopt { time_ms, producer: stamp.id, epoch: stamp.epoch, next };
         self.write_entry(&adopt.encode(), deadline).await?;
-        tracing::debug!(partition = %self.name(), producer = %stamp.id, next, "a producer goes on in the middle of its numbers");
+        tracing::debug!(partition = %self.name(), producer = %stamp.id, next, "adopted unknown producer at a non-zero sequence number");
         Ok(())
     }
 
@@ -105,14 +105,14 @@ impl Replica {
         let log_start = before.unwrap_or(end);
         if log_start > end {
             let message =
-                format!("offset {log_start} lies behind the end of {}, which is {end}", self.name());
+                format!("offset {log_start} is beyond the end of {} (log end offset {end})", self.name());
             return Err(ApiError::new(ErrorCode::OffsetOutOfRange, message));
         }
         if log_start > core.log.log_start() {
             self.report_lost_records(log_start).await;
             let body = Command::SetLogStart { time_ms: core.now_ms(), log_start }.encode();
             self.write_entry(&body, deadline).await?;
-            tracing::info!(partition = %self.name(), log_start = %log_start, "old records removed, as ordered");
+            tracing::info!(partition = %self.name(), log_start = %log_start, "deleted records on request");
         }
         Ok(core.log.log_start())
     }

@@ -58,7 +58,8 @@ pub(super) async fn run(shared: Arc<Shared>, stop: CancellationToken) {
         if silence_ms == SILENCE_OF_TOO_MANY_MS {
             tracing::warn!(
                 known,
-                "producers are forgotten after 15 minutes: one that repeats a batch later may write it twice"
+                "too many producers, expiring them after 15 idle minutes: a batch retried later than \
+                     that may be duplicated"
             );
         }
         let look = |replica: Arc<Replica>| async move {
@@ -96,9 +97,9 @@ fn due(oldest_ms: Option<i64>, now_ms: i64, silence_ms: i64) -> Option<i64> {
 async fn forget(replica: &Replica, command: &Command, before_ms: i64) {
     let body = command.encode();
     match replica.write_entry(&body, Instant::now() + PROPOSE_WITHIN).await {
-        Ok(_) => tracing::debug!(partition = %replica.name(), before_ms, "silent producers forgotten"),
+        Ok(_) => tracing::debug!(partition = %replica.name(), before_ms, "expired idle producers"),
         Err(error) => {
-            tracing::debug!(partition = %replica.name(), error = %error, "silent producers not forgotten yet")
+            tracing::debug!(partition = %replica.name(), error = %error, "failed to expire idle producers, will retry")
         }
     }
 }
@@ -121,7 +122,11 @@ mod tests {
     fn whoever_is_silent_for_long_goes_with_all_that_are_silent_for_long_enough() {
         let now = 100 * DAY_MS;
         assert_eq!(due(None, now, 7 * DAY_MS), None);
-        assert_eq!(due(Some(now - 8 * DAY_MS), now, 7 * DAY_MS), None, "it waits for others");
+        assert_eq!(
+            due(Some(now - 8 * DAY_MS), now, 7 * DAY_MS),
+            None,
+            "expiry is delayed to batch it with other producers"
+        );
         assert_eq!(due(Some(now - 8 * DAY_MS - 1), now, 7 * DAY_MS), Some(now - 7 * DAY_MS));
         assert_eq!(due(Some(i64::MIN), i64::MIN, 7 * DAY_MS), None);
     }

@@ -197,17 +197,20 @@ impl Proposer {
             }
             next = self.carried.pop_front().or_else(|| self.queue.try_recv().ok());
         }
-        assert!(entry.len() <= 1 || bytes <= ENTRY_BYTES_MAX, "requests share an entry only if it has room");
+        assert!(entry.len() <= 1 || bytes <= ENTRY_BYTES_MAX, "combined requests must fit into one entry");
         entry
     }
 
     async fn propose(&mut self, mut entry: Entry) {
-        assert!(self.in_flight.len() < IN_FLIGHT_MAX, "what is proposed again was in flight before");
+        assert!(
+            self.in_flight.len() < IN_FLIGHT_MAX,
+            "in-flight limit must not be exceeded, even by retries"
+        );
         entry.attempts += 1;
         let (token, on_disk) = DurableToken::new();
         let (responder, written) = OneshotResponder::new_pair();
         let data = EntryData { durable: Some(token), ..entry.data.clone() };
-        assert!(!data.body.is_empty(), "what is in the log is never proposed again");
+        assert!(!data.body.is_empty(), "an entry that is already in the log must not be proposed again");
         self.core.note_proposed(data.body.len());
         if self.core.group.client_write_ff(data, Some(responder)).await.is_err() {
             for waiting in &mut entry.waiting {
@@ -329,7 +332,7 @@ fn durable(position: LogPosition) -> Written {
 /// Answers each request with the outcomes of its own batches.
 fn answer_applied(entry: &mut Entry, at: Written, mut outcomes: &[BatchOutcome]) {
     let count: usize = entry.waiting.iter().map(|waiting| waiting.count).sum();
-    assert_eq!(outcomes.len(), count, "each batch of an entry has its outcome");
+    assert_eq!(outcomes.len(), count, "expected one outcome per batch");
     for waiting in &mut entry.waiting {
         let (own, others) = outcomes.split_at(waiting.count);
         outcomes = others;

@@ -96,7 +96,7 @@ pub(crate) struct Waiting {
 
 /// Space reserved for a request while it waits, and until it is on disk and nobody waits for it any more.
 #[derive(Debug)]
-#[expect(dead_code, reason = "held for their drops")]
+#[expect(dead_code, reason = "the permits are held only to be released on drop")]
 pub(crate) struct HeldBytes {
     replica: OwnedSemaphorePermit,
     broker: OwnedSemaphorePermit,
@@ -106,9 +106,9 @@ pub(crate) struct HeldBytes {
 
 impl Waiting {
     /// Sends the answer; the caller may be gone.
-    pub(crate) fn answer(&mut self, answer: Result<Written, ApiError>) {
+    pub(crate) fn answer(&mut self, response: Result<Written, ApiError>) {
         if let Some(reply) = self.reply.take() {
-            drop(reply.send(answer));
+            drop(reply.send(response));
         }
     }
 
@@ -232,14 +232,14 @@ async fn take_room(semaphore: &Arc<Semaphore>, bytes: usize) -> Result<OwnedSema
 }
 
 fn overloaded() -> ApiError {
-    ApiError::new(ErrorCode::Overloaded, "the partition takes no more batches at the moment")
-        .reason("more bytes wait to be written than the broker allows")
+    ApiError::new(ErrorCode::Overloaded, "the partition's produce queue is full")
+        .reason("the amount of pending data exceeds the broker's limit")
         .retry_after_ms(RETRY_AFTER_MS)
 }
 
 fn no_wal_room() -> ApiError {
-    ApiError::new(ErrorCode::StorageFull, "the broker has too little disk space")
-        .reason("its write-ahead log gets no more files, and those that it has are in use")
+    ApiError::new(ErrorCode::StorageFull, "the broker is low on disk space")
+        .reason("the write-ahead log cannot allocate more files, and all existing files are in use")
         .retry_after_ms(RETRY_AFTER_MS)
 }
 
@@ -249,8 +249,8 @@ fn closed() -> ApiError {
 
 /// The definite failure of a request whose deadline passed before it was proposed.
 pub(crate) fn too_late() -> ApiError {
-    ApiError::new(ErrorCode::Timeout, "the time ran out before the batches were proposed")
-        .reason("they waited in the leader's queue and were taken out again, nothing was written")
+    ApiError::new(ErrorCode::Timeout, "timed out before the batches were proposed")
+        .reason("the batches were removed from the leader's queue; nothing was written")
 }
 
 /// The batches may or may not have been written, so only an idempotent producer can safely send them again.
@@ -259,7 +259,7 @@ pub(crate) fn unknown(reason: &str) -> ApiError {
         true => ErrorCode::Unavailable,
         false => ErrorCode::OutcomeUnknown,
     };
-    ApiError::new(code, "it is not known whether the batches were written").reason(reason)
+    ApiError::new(code, "outcome unknown: the batches may or may not have been written").reason(reason)
 }
 
 #[cfg(test)]
@@ -277,7 +277,7 @@ mod tests {
         let config = raft_store::WalConfig { file_bytes: 64 << 10, pool_files: 0, ..Default::default() };
         let (wal, ..) =
             raft_store::Wal::open(disk, disk::Io::inline(), std::path::Path::new("/w"), config, || 1)
-                .expect("a WAL");
+                .expect("WAL should open");
         Queue::new(Arc::new(Semaphore::new(256 << 20)), wal.budget().clone())
     }
 
@@ -289,10 +289,16 @@ mod tests {
     async fn requests_leave_in_the_order_in_which_they_came() {
         let (queue, mut taken) = queue();
         for byte in 0..3u8 {
-            queue.offer(vec![Bytes::from(vec![byte])], Acks::All, soon()).await.expect("room");
+            queue
+                .offer(vec![Bytes::from(vec![byte])], Acks::All, soon())
+                .await
+                .expect("queue should have capacity");
         }
         for byte in 0..3u8 {
-            assert_eq!(taken.recv().await.expect("queued").batches, [Bytes::from(vec![byte])]);
+            assert_eq!(
+                taken.recv().await.expect("request should be queued").batches,
+                [Bytes::from(vec![byte])]
+            );
         }
     }
 
@@ -300,12 +306,18 @@ mod tests {
     async fn a_full_queue_refuses_definitely_and_room_comes_back() {
         let (queue, mut taken) = queue();
         let full = Bytes::from(vec![0; REPLICA_BYTES_MAX]);
-        queue.offer(vec![full], Acks::All, soon()).await.expect("room");
-        let refused = queue.offer(vec![Bytes::from_static(b"x")], Acks::All, soon()).await.expect_err("full");
+        queue.offer(vec![full], Acks::All, soon()).await.expect("queue should have capacity");
+        let refused = queue
+            .offer(vec![Bytes::from_static(b"x")], Acks::All, soon())
+            .await
+            .expect_err("queue should be full");
         assert_eq!(refused.code, ErrorCode::Overloaded);
         assert!(refused.definite() && refused.retry_after_ms > 0);
         drop(taken.recv().await);
-        queue.offer(vec![Bytes::from_static(b"x")], Acks::All, soon()).await.expect("room again");
+        queue
+            .offer(vec![Bytes::from_static(b"x")], Acks::All, soon())
+            .await
+            .expect("drained queue should have capacity");
     }
 
     #[tokio::test]
@@ -320,7 +332,10 @@ mod tests {
             }
         });
         let (queue, _taken) = queue_on(disk);
-        let refused = queue.offer(vec![Bytes::from_static(b"x")], Acks::All, soon()).await.expect_err("full");
+        let refused = queue
+            .offer(vec![Bytes::from_static(b"x")], Acks::All, soon())
+            .await
+            .expect_err("disk should be full");
         assert!(refused.code == ErrorCode::StorageFull && refused.definite(), "{refused}");
     }
 
@@ -333,11 +348,14 @@ mod tests {
             queue.offer(large, Acks::All, soon()),
             queue.offer(small.clone(), Acks::All, soon())
         );
-        assert_eq!((first.expect("room").len(), next.expect("room").len()), (9, 1));
+        assert_eq!(
+            (first.expect("queue has capacity").len(), next.expect("queue has capacity").len()),
+            (9, 1)
+        );
         for _ in 0..9 {
-            assert_ne!(taken.recv().await.expect("queued").batches, small);
+            assert_ne!(taken.recv().await.expect("chunk should be queued").batches, small);
         }
-        assert_eq!(taken.recv().await.expect("queued").batches, small);
+        assert_eq!(taken.recv().await.expect("request should be queued").batches, small);
     }
 
     #[test]

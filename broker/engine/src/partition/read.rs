@@ -71,16 +71,18 @@ impl Replica {
                 });
             }
         }
-        assert!(offset <= high_watermark, "whoever asks for more was refused");
+        assert!(offset <= high_watermark, "offsets beyond the high watermark were handled above");
         // Complete up to there, and whole whatever retention removes meanwhile.
         let aborted = log.aborted();
         self.check_start(offset, high_watermark)?;
         if log.is_outdated() {
             return Err(ApiError::new(
                 ErrorCode::NotReady,
-                format!("{} is being compacted here", self.name()),
+                format!("{} is being compacted on this broker", self.name()),
             )
-            .reason("records are still here whose keys were deleted long ago")
+            .reason(
+                "this replica still has records for keys whose tombstones other replicas may have removed",
+            )
             .retry_after_ms(RETRY_AFTER_MS));
         }
         let batches = match max_bytes {
@@ -238,8 +240,10 @@ impl Replica {
                 // Fails at once while entries wait for disk space: that may take long, and other parts of the
                 // request must not wait as well.
                 let why = core.gate.trouble().unwrap_or_default();
-                let error =
-                    ApiError::new(ErrorCode::NotReady, format!("{} cannot tell its end now", self.name()));
+                let error = ApiError::new(
+                    ErrorCode::NotReady,
+                    format!("the end offset of {} is temporarily unavailable", self.name()),
+                );
                 return Err(error.reason(why).retry_after_ms(RETRY_AFTER_MS));
             }
             match core.groups.prove_leading(core.group_id(), left()).await {
@@ -315,9 +319,12 @@ impl Replica {
             let proven = self.core().log.end.get();
             return if offset <= proven { Ok(()) } else { Err(self.out_of_range(offset, proven)) };
         }
-        Err(ApiError::new(ErrorCode::NotReady, format!("{} has not caught up yet", self.name()))
-            .reason(format!("this replica is at offset {high_watermark}, offset {offset} was asked for"))
-            .retry_after_ms(RETRY_AFTER_MS))
+        Err(ApiError::new(
+            ErrorCode::NotReady,
+            format!("this replica of {} has not caught up yet", self.name()),
+        )
+        .reason(format!("requested offset {offset}, but the replica is at offset {high_watermark}"))
+        .retry_after_ms(RETRY_AFTER_MS))
     }
 
     fn check_start(&self, offset: Offset, high_watermark: Offset) -> Result<(), ApiError> {
@@ -329,7 +336,7 @@ impl Replica {
 
     fn out_of_range(&self, offset: Offset, high_watermark: Offset) -> ApiError {
         let log_start = self.core().log.log_start();
-        ApiError::new(ErrorCode::OffsetOutOfRange, format!("offset {offset} is not stored"))
+        ApiError::new(ErrorCode::OffsetOutOfRange, format!("offset {offset} is out of range"))
             .reason(format!("{} holds offsets {log_start} to {high_watermark}", self.name()))
     }
 
@@ -369,18 +376,24 @@ impl Replica {
 
     pub(super) async fn storage_fault(&self, reader: &Arc<LogReader>, error: &LogError) -> ApiError {
         if self.core().log.is_replaced(reader).await {
-            return ApiError::new(ErrorCode::NotReady, format!("{} is read from new files now", self.name()))
-                .reason("a snapshot took the place of those that were being read")
-                .retry_after_ms(RETRY_AFTER_MS);
+            return ApiError::new(
+                ErrorCode::NotReady,
+                format!("the segments of {} were replaced during the read", self.name()),
+            )
+            .reason("a snapshot was installed on this replica")
+            .retry_after_ms(RETRY_AFTER_MS);
         }
         if error.is_shortage() {
-            return ApiError::new(ErrorCode::Overloaded, format!("{} cannot be read right now", self.name()))
-                .reason(causes(error))
-                .retry_after_ms(RETRY_AFTER_MS);
+            return ApiError::new(
+                ErrorCode::Overloaded,
+                format!("{} is temporarily unreadable", self.name()),
+            )
+            .reason(causes(error))
+            .retry_after_ms(RETRY_AFTER_MS);
         }
-        tracing::error!(partition = %self.name(), error = causes(error), "stored records cannot be read");
+        tracing::error!(partition = %self.name(), error = causes(error), "failed to read stored records");
         self.core().log.damage.note(error);
-        ApiError::new(ErrorCode::StorageFault, format!("{} cannot be read on this broker", self.name()))
+        ApiError::new(ErrorCode::StorageFault, format!("failed to read {} on this broker", self.name()))
             .reason(causes(error))
     }
 }
@@ -399,7 +412,7 @@ fn read_blocking(
 }
 
 fn no_quorum() -> ApiError {
-    ApiError::new(ErrorCode::NotReady, "the leader could not prove in time that it still leads")
-        .reason("a majority of the partition's replicas did not answer")
+    ApiError::new(ErrorCode::NotReady, "timed out confirming leadership with a quorum")
+        .reason("a majority of the partition's replicas did not respond")
         .retry_after_ms(u32::try_from(Duration::from_millis(200).as_millis()).unwrap_or(200))
 }

@@ -40,7 +40,7 @@ impl RecentPages {
         }
         let released = io.run(move || surplus.into_iter().try_for_each(WrittenBack::release)).await;
         if let Err(error) = released {
-            tracing::debug!(error = %error, "the page cache keeps segments");
+            tracing::debug!(error = %error, "failed to evict segment pages from the page cache");
         }
     }
 
@@ -52,7 +52,7 @@ impl RecentPages {
             self.bytes -= oldest.bytes();
             surplus.push(oldest);
         }
-        assert_eq!(self.parts.is_empty(), self.bytes == 0, "what is counted is still held");
+        assert_eq!(self.parts.is_empty(), self.bytes == 0, "byte count must match the tracked ranges");
         surplus
     }
 }
@@ -80,7 +80,8 @@ mod tests {
         let mut recent = RecentPages::new(12 << 20);
         for _ in 0..4 {
             log.append(batch.clone(), LeaderEpoch(1), 1).unwrap();
-            recent.push(log.start_writeback().unwrap().expect("more than the least"));
+            recent
+                .push(log.start_writeback().unwrap().expect("batch should exceed the write-back threshold"));
         }
         assert_eq!(recent.take_surplus().len(), 2);
         assert_eq!((recent.parts.len(), recent.bytes), (2, 2 * batch.len() as u64));

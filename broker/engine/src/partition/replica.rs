@@ -183,7 +183,7 @@ impl Replica {
         }
         receipt.on_disk = match (acks, receipt.raft_index) {
             (Acks::All, Some(index)) => {
-                assert!(receipt.base_offset.is_some(), "what is applied has its offset");
+                assert!(receipt.base_offset.is_some(), "an applied entry must have a base offset");
                 self.core.on_disk(index).await
             }
             // This broker has answered because its own disk has it.
@@ -201,7 +201,7 @@ impl Replica {
         if core.deleted.load(Ordering::Relaxed) && !is_back() {
             return Err(ApiError::new(
                 ErrorCode::UnknownTopic,
-                format!("topic {} is deleted", core.topic_name.load()),
+                format!("topic {} has been deleted", core.topic_name.load()),
             ));
         }
         if !core.is_leader() {
@@ -220,9 +220,9 @@ impl Replica {
         if acks == Acks::All && in_sync < wanted {
             return Err(ApiError::new(
                 ErrorCode::NotEnoughReplicas,
-                format!("{} has too few replicas in sync", self.name()),
+                format!("partition {} has too few in-sync replicas", self.name()),
             )
-            .reason(format!("{in_sync} are in sync, min_insync_replicas is {wanted}"))
+            .reason(format!("{in_sync} in sync, but min_insync_replicas is {wanted}"))
             .retry_after_ms(RETRY_AFTER_MS));
         }
         Ok(())
@@ -234,9 +234,9 @@ impl Replica {
 async fn awaited(queued: Queued, deadline: Instant) -> Result<Written, ApiError> {
     match timeout_at(deadline, queued.answer).await {
         Ok(Ok(answer)) => answer,
-        Ok(Err(_)) => Err(unknown("the replica stopped before it could tell")),
+        Ok(Err(_)) => Err(unknown("the replica stopped before the outcome was known")),
         Err(_) if queued.ticket.withdraw() => Err(too_late()),
-        Err(_) => Err(unknown("the time ran out after the batches were proposed")),
+        Err(_) => Err(unknown("timed out after the batches were proposed")),
     }
 }
 

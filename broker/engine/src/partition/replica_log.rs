@@ -301,9 +301,9 @@ impl ReplicaLog {
         let (term, index) = inner.applied.map_or((0, 0), |applied| (applied.leader_id.term, applied.index));
         self.note_outdated(&inner);
         drop(inner);
-        assert!(self.end.get() <= end, "nothing is shown that the log does not hold");
-        assert!(self.high_watermark.get() <= stable, "what was decided stays decided");
-        assert!(self.applied_index() <= index, "what was applied stays applied");
+        assert!(self.end.get() <= end, "published end offset must not exceed the log end");
+        assert!(self.high_watermark.get() <= stable, "high watermark must not decrease");
+        assert!(self.applied_index() <= index, "applied index must not decrease");
         self.end.advance(end);
         self.high_watermark.advance(stable);
         self.seams.probe.note(|of| ProbeEvent::Watermark { of, to: self.high_watermark.get().0 });
@@ -337,7 +337,7 @@ impl ReplicaLog {
         let before = durable.as_ref().and_then(|before| before.last);
         assert!(
             before.map(|last| last.index) <= manifest.last.map(|last| last.index),
-            "newer states follow older ones"
+            "durable state must not move backward"
         );
         *durable = Some(manifest);
     }
@@ -347,7 +347,7 @@ impl ReplicaLog {
         let mut files = locked(&self.state_files);
         files.retain(|(index, _)| *index != newest.0);
         files.push(newest);
-        assert!(files.is_sorted(), "the newest state file is that of the last entry");
+        assert!(files.is_sorted(), "state files must be recorded in index order");
         let surplus = files.len().saturating_sub(2);
         files.drain(..surplus);
         files.clone()
@@ -378,7 +378,7 @@ impl ReplicaLog {
         if inner.partial.is_none() && log_start > inner.log.log_start() {
             inner.log.set_log_start(log_start).map_err(io::Error::other)?;
             inner.note_unflushed(0);
-            tracing::info!(raft_group = %self.group(), %log_start, "expired records go to make room for newer ones");
+            tracing::info!(raft_group = %self.group(), %log_start, "dropping expired records early to free disk space");
         }
         Ok(())
     }
@@ -393,7 +393,9 @@ impl ReplicaLog {
     pub(crate) fn may_go_on(&self) -> io::Result<()> {
         match self.seams.fatal.reason() {
             None => Ok(()),
-            Some(reason) => Err(io::Error::other(format!("the broker must stop: {reason}"))),
+            Some(reason) => {
+                Err(io::Error::other(format!("the broker is stopping after a fatal error: {reason}")))
+            }
         }
     }
 }

@@ -74,27 +74,31 @@ impl BatchOutcome {
             Self::OutOfOrder { expected, found } => Some(
                 ApiError::new(
                     ErrorCode::OutOfOrderSequence,
-                    "a batch of this producer is missing before this one",
+                    "out-of-order sequence number: an earlier batch from this producer is missing",
                 )
-                .reason(format!("sequence {expected} was expected, {found} came"))
-                .hint("send the batches before it again, in their order"),
+                .reason(format!("expected sequence {expected}, got {found}"))
+                .hint("resend the earlier batches in order"),
             ),
             Self::Fenced { current } => Some(
-                ApiError::new(ErrorCode::ProducerFenced, "a newer instance of this producer has taken over")
-                    .reason(format!("the newest epoch is {current}"))
-                    .hint("stop this instance, or ask for a fresh producer id"),
+                ApiError::new(ErrorCode::ProducerFenced, "producer has been fenced by a newer instance")
+                    .reason(format!("the current producer epoch is {current}"))
+                    .hint("stop this instance, or request a new producer id"),
             ),
             Self::UnknownProducer => Some(
-                ApiError::new(ErrorCode::UnknownProducer, "the partition does not know this producer")
+                ApiError::new(ErrorCode::UnknownProducer, "producer is unknown to this partition")
                     .reason(
-                        "its first batch here must carry sequence 0; producers idle for long are forgotten",
+                        "a producer's first batch for a partition must have sequence 0, and idle \
+                             producers expire",
                     )
-                    .hint("ask for a fresh producer id and begin at sequence 0"),
+                    .hint("request a new producer id and start at sequence 0"),
             ),
-            Self::Corrupt => Some(ApiError::new(ErrorCode::CorruptBatch, "the batch is damaged")),
+            Self::Corrupt => Some(ApiError::new(ErrorCode::CorruptBatch, "record batch is corrupt")),
             Self::NotInTransaction => Some(
-                ApiError::new(ErrorCode::TransactionNotOpen, "the producer has no transaction open here")
-                    .reason("it has ended, or was aborted because it took too long"),
+                ApiError::new(
+                    ErrorCode::TransactionNotOpen,
+                    "producer has no open transaction on this partition",
+                )
+                .reason("the transaction has already ended, or timed out and was aborted"),
             ),
         }
     }

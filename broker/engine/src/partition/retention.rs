@@ -71,9 +71,11 @@ async fn look(replica: &Replica) {
     replica.report_lost_records(log_start).await;
     let body = Command::SetLogStart { time_ms: core.now_ms(), log_start }.encode();
     match replica.write_entry(&body, Instant::now() + PROPOSE_WITHIN).await {
-        Ok(_) => tracing::info!(partition = %replica.name(), log_start = %log_start, "old records removed"),
+        Ok(_) => {
+            tracing::info!(partition = %replica.name(), log_start = %log_start, "advanced log start offset due to retention")
+        }
         Err(error) => {
-            tracing::debug!(partition = %replica.name(), error = %error, "old records not removed yet")
+            tracing::debug!(partition = %replica.name(), error = %error, "failed to advance log start offset, will retry")
         }
     }
 }

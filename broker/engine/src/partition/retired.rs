@@ -22,7 +22,7 @@ pub(crate) async fn retire(shared: &Shared, old: Retired) -> Result<(), GroupErr
     if let Err(error) = shared.seams.io.run(move || write_note(disk.as_ref(), &root, old)).await {
         shared.seams.fatal.stop_on_failed_sync(&error);
         // Continues even if the disk is too full for the note, because the deletion frees space.
-        tracing::warn!(raft_group = %old.group, %error, "a restart would leave the files of a removed replica");
+        tracing::warn!(raft_group = %old.group, %error, "failed to write marker for retired replica, a restart would leave its files behind");
     }
     shared.groups.delete(old.group, old.replica).await?;
     locked(&shared.recovered).remove(&old.group.0);
@@ -37,10 +37,12 @@ pub(crate) async fn remove_files(shared: &Shared, image: &MetadataImage) {
     for old in gone {
         let (disk, root) = (shared.seams.disk.clone(), shared.root.clone());
         match shared.seams.io.run(move || remove(disk.as_ref(), &root, old)).await {
-            Ok(()) => tracing::info!(raft_group = %old.group, replica = %old.replica, "replica removed"),
+            Ok(()) => {
+                tracing::info!(raft_group = %old.group, replica = %old.replica, "deleted replica files")
+            }
             Err(error) => {
                 shared.seams.fatal.stop_on_failed_sync(&error);
-                tracing::warn!(raft_group = %old.group, %error, "files of a removed replica stay until the next start");
+                tracing::warn!(raft_group = %old.group, %error, "failed to delete replica files, will retry after the next restart");
             }
         }
     }
@@ -57,7 +59,9 @@ pub(crate) async fn find_retired(shared: &Shared) {
                 .retain(|old| recovered.get(&old.group.0).is_none_or(|known| known.replica != old.replica.0));
             locked(&shared.retired).extend(noted);
         }
-        Err(error) => tracing::warn!(%error, "files of removed replicas stay until the next start"),
+        Err(error) => {
+            tracing::warn!(%error, "failed to scan for retired replicas, their files are kept until the next restart")
+        }
     }
 }
 

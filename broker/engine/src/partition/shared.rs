@@ -152,7 +152,7 @@ impl Shared {
 
     /// Why this broker takes no records, or not those of every partition; `None` if it takes them.
     pub(crate) fn refusal(&self) -> Option<String> {
-        let why = "the write-ahead log gets no more files from the disk, and those that it has are in use";
+        let why = "the write-ahead log cannot allocate more files, and all existing files are in use";
         self.gate.trouble().or_else(|| self.log_is_full().then(|| why.to_owned()))
     }
 
@@ -208,7 +208,7 @@ impl Shared {
     pub(crate) fn note_failure(&self, group: RaftGroupId, reason: &str) {
         let new = locked(&self.failures).insert(group, reason.to_owned()).as_deref() != Some(reason);
         if new {
-            tracing::error!(raft_group = %group, reason, "a replica cannot serve");
+            tracing::error!(raft_group = %group, reason, "replica is unavailable");
         }
     }
 
@@ -238,7 +238,7 @@ impl Shared {
         let has_links = found.unwrap_or(true);
         if !has_links {
             let data_dir = self.root.display();
-            tracing::warn!(%data_dir, "the filesystem has no hard links: large batches are written twice");
+            tracing::warn!(%data_dir, "filesystem does not support hard links: large batches are written twice");
         }
         self.has_links.store(has_links, Ordering::Relaxed);
     }

@@ -69,7 +69,8 @@ impl Range {
     }
 
     fn decode(bytes: &[u8]) -> io::Result<Self> {
-        let wrong = || io::Error::new(io::ErrorKind::InvalidData, "a range request has 20 bytes, or 24");
+        let wrong =
+            || io::Error::new(io::ErrorKind::InvalidData, "invalid range request: expected 20 or 24 bytes");
         let (base, rest) = bytes.split_first_chunk::<8>().ok_or_else(wrong)?;
         let (position, rest) = rest.split_first_chunk::<8>().ok_or_else(wrong)?;
         let (length, rest) = rest.split_first_chunk().ok_or_else(wrong)?;
@@ -144,7 +145,7 @@ impl SnapshotExchange for ReplicaSnapshots {
             drop(log.files.lock().await);
             let manifest = Manifest::decode(&offer).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
             if manifest.last != meta.last_log_id {
-                return Err(io::Error::new(io::ErrorKind::InvalidData, "the manifest is of another entry than the snapshot"));
+                return Err(io::Error::new(io::ErrorKind::InvalidData, "manifest and snapshot metadata have different last log ids"));
             }
             let room = make_room(&log, &io, (&storage_wait, is_newcomer), &manifest).await;
             if is_newcomer && room.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::StorageFull) {
@@ -153,7 +154,7 @@ impl SnapshotExchange for ReplicaSnapshots {
                 drop(pull.pull(says.encode()).await);
             }
             let mut room = room?;
-            tracing::info!(raft_group = %log.group(), %from, segments = manifest.state.segments.len(), "pulling segments");
+            tracing::info!(raft_group = %log.group(), %from, segments = manifest.state.segments.len(), "pulling snapshot segments");
             for segment in &manifest.state.segments {
                 pull_segment(&log, &io, (&pull, &pace, &storage_wait, &mut room), *segment).await?;
             }
@@ -242,17 +243,14 @@ async fn pull_segment(
             .pull(Range { base: segment.base, position, length, generation: segment.generation }.encode())
             .await?;
         if bytes.is_empty() || bytes.len() > usize::try_from(length).unwrap_or(usize::MAX) {
-            return Err(io::Error::new(
-                io::ErrorKind::InvalidData,
-                "the peer sent a range of a wrong length",
-            ));
+            return Err(io::Error::new(io::ErrorKind::InvalidData, "peer sent a range of the wrong length"));
         }
         let count = u64::try_from(bytes.len()).unwrap_or(u64::MAX);
         let target = writer.clone();
         let written = io.run(move || target.write_at(position, &bytes)).await;
         written.map_err(|error| stored(log, error))?;
         position += count;
-        assert!(position <= segment.len, "no range reaches beyond its segment");
+        assert!(position <= segment.len, "range must not extend beyond its segment");
     }
     let writer = Arc::into_inner(writer).ok_or_else(|| io::Error::other("a range is still being written"))?;
     let finished = io.run(move || writer.finish(&segment)).await;
@@ -271,7 +269,7 @@ fn stored(log: &ReplicaLog, error: LogError) -> io::Error {
     if let LogError::Disk(cause) = &error
         && is_failure(cause)
     {
-        log.stop(&format!("pulled segments of group {} cannot be stored: {error}: {cause}", log.group()));
+        log.stop(&format!("failed to store pulled segments of group {}: {error}: {cause}", log.group()));
     }
     io::Error::other(error)
 }
@@ -312,10 +310,10 @@ mod tests {
         let range = Range { base: Offset(1), position: 258, length: 3, generation: 0 };
         let golden = [1, 0, 0, 0, 0, 0, 0, 0, 2, 1, 0, 0, 0, 0, 0, 0, 3, 0, 0, 0];
         assert_eq!(range.encode().as_ref(), golden);
-        assert_eq!(Range::decode(&golden).expect("whole"), range);
+        assert_eq!(Range::decode(&golden).expect("request should decode"), range);
         let rewritten = Range { generation: 5, ..range };
         assert_eq!(rewritten.encode().as_ref(), [&golden[..], &[5, 0, 0, 0]].concat());
-        assert_eq!(Range::decode(&rewritten.encode()).expect("whole"), rewritten);
+        assert_eq!(Range::decode(&rewritten.encode()).expect("request should decode"), rewritten);
     }
 
     #[test]

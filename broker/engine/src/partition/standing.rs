@@ -103,7 +103,7 @@ mod tests {
         assert_eq!(
             of([here, new], 3, 2),
             Standing::Unknown,
-            "it counts as in sync for a while without proof"
+            "a replica in its grace period is in sync but unconfirmed"
         );
         assert_eq!(of([here, gone], 2, 2), Standing::Behind);
         assert_eq!(of([here, gone], 2, 3), Standing::TooFew);

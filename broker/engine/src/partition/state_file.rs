@@ -18,13 +18,13 @@ const VERSION: u16 = 1;
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum StateFileError {
     /// The segments could not be fsynced.
-    #[error("segments cannot be flushed")]
+    #[error("failed to flush segments")]
     Segments(#[source] LogError),
     /// The file could not be written.
-    #[error("state file cannot be written")]
+    #[error("failed to write state file")]
     Write(#[source] DiskError),
     /// The file is not there or is damaged.
-    #[error("state file {path} cannot be read")]
+    #[error("failed to read state file {path}")]
     Read {
         /// The file.
         path: PathBuf,
@@ -33,7 +33,7 @@ pub(crate) enum StateFileError {
         source: FrameError,
     },
     /// The content is intact but could not be decoded.
-    #[error("state file {path} does not decode")]
+    #[error("failed to decode state file {path}")]
     Decode {
         /// The file.
         path: PathBuf,
@@ -83,13 +83,13 @@ pub(crate) fn keep_two(log: &ReplicaLog, newest: &Manifest) {
     let kept = log.note_state_file((newest.last.map_or(0, |last| last.index), newest.replacements));
     let indexes: Vec<u64> = kept.iter().map(|(index, _)| *index).collect();
     if let Err(error) = remove_others(log.seams.disk.as_ref(), &log.seams.identity.dir, &indexes) {
-        tracing::warn!(raft_group = %log.group(), error = %error, "old state files were not removed");
+        tracing::warn!(raft_group = %log.group(), error = %error, "failed to remove old state files");
     }
     let oldest = kept.first().filter(|_| kept.len() == 2);
     if let Some((_, replacements)) = oldest
         && let Err(error) = log.reader().remove_replaced(replacements + 1)
     {
-        tracing::warn!(raft_group = %log.group(), error = %error, "compacted segments were not removed");
+        tracing::warn!(raft_group = %log.group(), error = %error, "failed to remove segments replaced by compaction");
     }
 }
 

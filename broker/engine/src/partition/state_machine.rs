@@ -109,7 +109,7 @@ impl PartitionMachine {
                     },
                 }
             } else {
-                (Shortage::Room, "the disk has no room beside its reserve".to_owned())
+                (Shortage::Room, "no disk space is left outside the reserve".to_owned())
             };
             // The entries before it need not wait.
             self.publish(replies);
@@ -128,7 +128,7 @@ impl PartitionMachine {
         let next = inner.applied.map_or(0, |applied| applied.index + 1);
         assert!(
             log_id.index == next || mutant::on(Mutant::AppliedNotAtomic),
-            "entries are applied one after the other"
+            "entries must be applied in index order"
         );
         let mut bytes = 0;
         let reply = match &entry.payload {
@@ -146,8 +146,8 @@ impl PartitionMachine {
                 apply_command(&mut inner, log_id.index, leader_epoch(term), &data.body, place)?
             }
         };
-        assert!(inner.partial.is_none(), "an entry is applied as a whole");
-        assert!(inner.end() >= before, "no entry takes records from the end of the log");
+        assert!(inner.partial.is_none(), "entry must be fully applied");
+        assert!(inner.end() >= before, "applying an entry must not decrease the log end offset");
         self.log.note_dirty(bytes);
         if !mutant::on(Mutant::AppliedNotAtomic) || log_id.index.is_multiple_of(2) {
             inner.applied = Some(log_id);
@@ -180,7 +180,7 @@ impl PartitionMachine {
     /// its errors.
     fn stop(&self, error: &dyn std::error::Error) -> io::Error {
         let why = causes(error);
-        self.log.stop(&format!("an entry of group {} cannot be applied: {why}", self.log.group()));
+        self.log.stop(&format!("failed to apply an entry of group {}: {why}", self.log.group()));
         io::Error::other(why)
     }
 }
@@ -188,11 +188,11 @@ impl PartitionMachine {
 /// Why an entry was not applied.
 #[derive(Debug, thiserror::Error)]
 enum ApplyError {
-    #[error("its body cannot be read")]
+    #[error("failed to decode entry body")]
     Body(#[from] CommandError),
-    #[error("its records cannot be stored")]
+    #[error("failed to store records")]
     Log(#[from] LogError),
-    #[error("its changes of queues or transactions cannot be read")]
+    #[error("failed to decode queue or transaction changes")]
     Queues(#[from] CodecError),
 }
 
@@ -221,7 +221,7 @@ fn apply_command(
             let from = inner.end();
             let mut outcomes = inner.partial.take().map_or_else(Vec::new, |partial| partial.outcomes);
             let done = outcomes.len();
-            assert!(done <= batches.len(), "what is done of an entry is done of this one");
+            assert!(done <= batches.len(), "partial outcomes must belong to this entry");
             let mut at = HEADER_LEN;
             let mut copy = place.map(copy_of);
             for (number, batch) in batches.into_iter().enumerate() {
@@ -241,12 +241,15 @@ fn apply_command(
                     }
                 }
             }
-            assert_eq!(at, body.len(), "the batches end where the entry ends");
+            assert_eq!(at, body.len(), "batches must span the whole entry body");
             Ok(PartitionReply { outcomes })
         }
         Command::SetLogStart { log_start, .. } => {
             inner.log.set_log_start(log_start)?;
-            assert!(inner.log.log_start() <= inner.log.next_offset(), "a log begins before its end");
+            assert!(
+                inner.log.log_start() <= inner.log.next_offset(),
+                "log start offset must not exceed the log end offset"
+            );
             inner.ledgers.cut(log_start.0);
             inner.transactions.cut(log_start);
             Ok(PartitionReply::default())
@@ -365,9 +368,9 @@ fn apply_batch(
     }
     let end = inner.log.next_offset();
     let appended = inner.log.append_from((header, batch), epoch, time_ms, copy)?;
-    assert_eq!(appended.base_offset, end, "offsets are given without gaps");
+    assert_eq!(appended.base_offset, end, "offsets must be contiguous");
     let offsets = header.next_offset().0 - header.base_offset;
-    assert_eq!(appended.next_offset, Offset(end.0 + offsets), "each record has one offset");
+    assert_eq!(appended.next_offset, Offset(end.0 + offsets), "each record must get exactly one offset");
     if let Some(stamp) = &stamp {
         inner.log.producers_mut().record(stamp, appended.base_offset, time_ms);
         if header.is_transactional() {
@@ -450,7 +453,7 @@ impl RaftSnapshotBuilder<Types> for DurableState {
         self.log
             .durable()
             .map(snapshot_of)
-            .ok_or_else(|| io::Error::other("no state of this replica is on disk yet"))
+            .ok_or_else(|| io::Error::other("replica has no durable state yet"))
     }
 }
 

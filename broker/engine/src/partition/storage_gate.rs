@@ -218,17 +218,19 @@ impl StorageGate {
         let waiting = |lack| self.count(lack).load(Ordering::Relaxed);
         match self.room() {
             _ if waiting(Shortage::Room) > 0 => {
-                Some(format!("{} replicas wait for room on the disk", waiting(Shortage::Room)))
+                Some(format!("{} replicas are waiting for disk space", waiting(Shortage::Room)))
             }
             _ if waiting(Shortage::Descriptor) > 0 => Some(format!(
-                "too many open files: {} replicas wait for one, the limit is {} (ulimit -n)",
+                "too many open files: {} replicas are waiting for a file descriptor, the limit is {} \
+                     (ulimit -n)",
                 waiting(Shortage::Descriptor),
                 open_files_max()
             )),
             DiskRoom::Ample | DiskRoom::Low => None,
-            DiskRoom::Refusing => Some("too little space is free: produces are refused".to_owned()),
+            DiskRoom::Refusing => Some("disk space is low: produce requests are rejected".to_owned()),
             DiskRoom::Critical => Some(
-                "too little space is free: produces are refused, and replicas here follow no further"
+                "disk space is critically low: produce requests are rejected and replication to this \
+                     broker is paused"
                     .to_owned(),
             ),
         }
@@ -254,7 +256,7 @@ impl StorageGate {
         if bytes <= SMALL_BYTES || !is_short {
             return Ok(());
         }
-        Err("its disk has no room for more records".to_owned())
+        Err("the follower's disk is full".to_owned())
     }
 
     /// Promises room to a copy of this size; `None` if there is not as much. A replica on its way in leaves the reserve alone, any other
@@ -297,10 +299,7 @@ impl StorageGate {
                 return false;
             }
             space.free -= bytes;
-            assert!(
-                space.free >= marks.last(space.total),
-                "records leave the last part of the reserve alone"
-            );
+            assert!(space.free >= marks.last(space.total), "records must not use the hard reserve");
             *space
         };
         self.note(marks.judge(left, self.room()), left);
@@ -356,7 +355,7 @@ impl StorageGate {
                 *locked(&self.0.space) = Some(space);
                 self.note(marks.judge(space, self.room()), space);
             }
-            Err(error) => tracing::warn!(%error, "free space cannot be read"),
+            Err(error) => tracing::warn!(%error, "failed to query free disk space"),
         }
     }
 
@@ -375,12 +374,13 @@ impl StorageGate {
         match room {
             DiskRoom::Critical => tracing::error!(
                 free_bytes = space.free,
-                "the disk is full but for its reserve: produces are refused, and replicas here follow no further"
+                "disk space is critically low: rejecting produce requests and pausing replication to \
+                     this broker"
             ),
             DiskRoom::Refusing if before < room => {
-                tracing::error!(free_bytes = space.free, "disk almost full, produces are refused");
+                tracing::error!(free_bytes = space.free, "disk is almost full: rejecting produce requests");
             }
-            _ => tracing::info!(free_bytes = space.free, state = ?room, "disk space changed"),
+            _ => tracing::info!(free_bytes = space.free, state = ?room, "disk space state changed"),
         }
     }
 }
@@ -433,14 +433,20 @@ mod tests {
         gate.guard(volume, RoomMarks { reject_bytes: 256 << 10, reject_percent: 50 });
         gate.look().await;
         let room = gate.room_for_newcomers().unwrap();
-        assert_eq!(room, (1 << 20) - (288 << 10), "the reserve, and an eighth more");
+        assert_eq!(room, (1 << 20) - (288 << 10), "new replicas leave the reserve plus one eighth free");
         let mut first = gate.promise(room / 2, true).unwrap();
         let second = gate.promise(room / 2, true).unwrap();
         assert!(gate.promise(1, true).is_none() && gate.promise(1, false).is_some());
-        assert!(first.take(room / 4) && gate.promise(1, true).is_none(), "what is taken was promised");
+        assert!(
+            first.take(room / 4) && gate.promise(1, true).is_none(),
+            "consuming a reservation frees no space"
+        );
         drop(second);
         assert!(gate.promise(room / 2, true).is_some() && !gate.refuses());
-        assert!(gate.take(room / 2) && gate.take(room / 4) && !first.take(1), "records come first");
+        assert!(
+            gate.take(room / 2) && gate.take(room / 4) && !first.take(1),
+            "records take priority over copies"
+        );
         drop(first);
         gate.look().await;
         assert_eq!(gate.room_for_newcomers(), Some(room));
@@ -451,16 +457,16 @@ mod tests {
         let simulated = disk::faulty::FaultyDisk::new(1);
         simulated.set_capacity(1 << 20);
         let gate = StorageGate::new();
-        assert!(gate.take(u64::MAX), "before it knows a disk it refuses nothing");
+        assert!(gate.take(u64::MAX), "everything is allowed until a volume is set");
         let volume = Volume { disk: Arc::new(simulated), io: Io::inline(), path: "/".into() };
         gate.guard(volume, RoomMarks { reject_bytes: GIB, reject_percent: 50 });
         gate.look().await;
         assert_eq!(gate.room(), DiskRoom::Ample);
-        assert!(gate.take(600 << 10) && gate.refuses(), "what was taken counts before the next look");
-        assert!(gate.admits(SMALL_BYTES + 1).is_ok(), "what leaders accepted is replicated");
+        assert!(gate.take(600 << 10) && gate.refuses(), "allocations count before the next refresh");
+        assert!(gate.admits(SMALL_BYTES + 1).is_ok(), "followers still replicate accepted records");
         assert!(gate.take(300 << 10));
         assert!(gate.admits(SMALL_BYTES + 1).is_err() && gate.admits(SMALL_BYTES).is_ok());
-        assert!(gate.promise(1, false).is_none(), "copies leave more free than records that were committed");
+        assert!(gate.promise(1, false).is_none(), "copies must leave more space free than committed records");
         assert!(gate.take(60 << 10) && !gate.take(1 << 10) && gate.take(0));
         let waits = gate.count_shortage(Shortage::Room);
         gate.look().await;
@@ -469,7 +475,7 @@ mod tests {
         drop(waits);
         assert!(gate.admits(SMALL_BYTES + 1).is_ok() && gate.trouble().is_none());
         let _waits = gate.count_shortage(Shortage::Descriptor);
-        assert!(gate.admits(SMALL_BYTES + 1).is_ok(), "those that have one go on");
+        assert!(gate.admits(SMALL_BYTES + 1).is_ok(), "replicas with an open segment are not affected");
         assert!(gate.trouble().is_some_and(|words| words.starts_with("too many open files")));
     }
 }

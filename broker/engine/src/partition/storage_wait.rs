@@ -58,7 +58,7 @@ impl StorageWait {
     pub(crate) fn admits(&self, bytes: usize) -> Result<(), String> {
         let is_opening = !self.state.is_open.load(Ordering::Relaxed);
         if self.waits() || (is_opening && self.state.puts_off.load(Ordering::Relaxed)) {
-            return Err("it cannot store its next entry yet".to_owned());
+            return Err("the follower is waiting for disk space or file descriptors".to_owned());
         }
         self.gate.admits(bytes)
     }
@@ -69,7 +69,7 @@ impl StorageWait {
     /// `StorageFull` if there is not as much: it is offered again.
     pub(crate) async fn room_for_copy(&self, bytes: u64, is_newcomer: bool) -> io::Result<CopyRoom> {
         self.gate.look().await;
-        let why = || format!("{bytes} bytes of segments are missing here, and the disk has no room for them");
+        let why = || format!("not enough disk space for {bytes} bytes of missing segments");
         self.gate.promise(bytes, is_newcomer).ok_or_else(|| io::Error::new(io::ErrorKind::StorageFull, why()))
     }
 
@@ -82,7 +82,7 @@ impl StorageWait {
             return Ok(());
         }
         self.gate.look().await;
-        let why = "the disk has no room for the rest of the segments";
+        let why = "not enough disk space for the remaining segments";
         room.take(bytes).then_some(()).ok_or_else(|| io::Error::new(io::ErrorKind::StorageFull, why))
     }
 
@@ -129,7 +129,7 @@ impl StorageWait {
         waiting: &mut Option<Waiting>,
     ) -> io::Result<()> {
         waiting.get_or_insert_with(|| {
-            tracing::error!(raft_group = %group, reason = why, "a replica waits until it can store its next entry");
+            tracing::error!(raft_group = %group, reason = why, "replica is stalled until it can store its next entry");
             self.state.waits.store(true, Ordering::Relaxed);
             Waiting { state: self.state.clone(), group, _counted: self.gate.count_shortage(lack) }
         });
@@ -155,6 +155,6 @@ pub(crate) struct Waiting {
 impl Drop for Waiting {
     fn drop(&mut self) {
         self.state.waits.store(false, Ordering::Relaxed);
-        tracing::info!(raft_group = %self.group, "the replica goes on");
+        tracing::info!(raft_group = %self.group, "replica is no longer stalled");
     }
 }

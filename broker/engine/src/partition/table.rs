@@ -77,7 +77,7 @@ impl Table {
         let (topic, partition, group) = (replica.core().topic, replica.core().partition, replica.group());
         self.by_partition.insert(spread(topic, partition), (topic, partition), replica.clone());
         let other = self.by_group.insert(group.0, group, replica);
-        assert!(other.is_none(), "one replica of a group is open at a time");
+        assert!(other.is_none(), "at most one replica per group may be open");
     }
 
     pub(super) fn remove(&self, replica: &Replica) {

@@ -201,7 +201,11 @@ impl Transactions {
     pub fn end(&mut self, end: &TransactionEnd, marker: Option<Offset>, time_ms: i64) {
         let (id, number, epoch) = (end.by.id.0, end.number, end.by.epoch);
         let first = self.first_of(end);
-        assert_eq!(first.is_some(), marker.is_some(), "there is a marker behind records, and no other");
+        assert_eq!(
+            first.is_some(),
+            marker.is_some(),
+            "a marker is written if and only if the transaction has records"
+        );
         if self.open.get(&id).is_some_and(|open| open.number == number) {
             self.open.remove(&id);
         }
@@ -252,7 +256,7 @@ impl Transactions {
         let mut out = Vec::new();
         for piece in open.chain(ended).chain(aborted) {
             let encoded = codec::encode(STORED, VERSION, &piece);
-            assert!(encoded.is_ok(), "a piece fits into an envelope");
+            assert!(encoded.is_ok(), "a chunk must fit into one envelope");
             out.extend(encoded.unwrap_or_default());
         }
         out

@@ -340,7 +340,10 @@ impl Desk {
         while chosen.len() < most && taken < bytes {
             let Some(offset) = follower.take().or_else(|| self.ready.pop_first()) else { break };
             let open = self.open.entry(offset).or_default();
-            assert!(matches!(open.place, Place::Ready | Place::InLine(_)), "what goes out waits for nobody");
+            assert!(
+                matches!(open.place, Place::Ready | Place::InLine(_)),
+                "a record selected for delivery must be ready or next in its key queue"
+            );
             if open.expires_ms <= now_ms {
                 self.give_up(offset, Cause::Expired, None);
                 continue;
@@ -518,7 +521,10 @@ impl Desk {
         while let Some(next) = self.lines.next(key) {
             self.lines.admit_next(key);
             let place = self.open.get(&next).map(|open| open.place);
-            assert!(matches!(place, Some(Place::InLine(_))), "who is in line was not handed out");
+            assert!(
+                matches!(place, Some(Place::InLine(_))),
+                "a record waiting in a key queue must be blocked"
+            );
             let due_ms = if let Some(Place::InLine(due_ms)) = place { due_ms } else { now_ms };
             if self.take_turn(next, due_ms, now_ms) || !self.lines.step_back(key, next, false) {
                 return;
@@ -648,10 +654,10 @@ impl Desk {
         let open = self.open.get(&offset)?;
         Some(match open.place {
             Place::Ready => (open.attempts, "ready", None),
-            Place::InLine(_) => (open.attempts, "behind another record of its key", None),
-            Place::Later(due_ms) => (open.attempts, "waits", Some(due_ms)),
-            Place::Leased { until_ms, .. } => (open.attempts, "with a worker", Some(until_ms)),
-            Place::Leaving => (open.attempts, "done, and being noted", None),
+            Place::InLine(_) => (open.attempts, "blocked by an earlier record with the same key", None),
+            Place::Later(due_ms) => (open.attempts, "waiting for its next delivery", Some(due_ms)),
+            Place::Leased { until_ms, .. } => (open.attempts, "leased to a worker", Some(until_ms)),
+            Place::Leaving => (open.attempts, "settled, commit pending", None),
         })
     }
 

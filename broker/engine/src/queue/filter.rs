@@ -91,14 +91,14 @@ impl Filter {
 
     fn read(text: &str, knows_values: bool) -> Result<Self, FilterError> {
         if text.len() > TEXT_BYTES_MAX {
-            let what = format!("a filter has at most {TEXT_BYTES_MAX} bytes, this one ends too late");
+            let what = format!("filter exceeds the limit of {TEXT_BYTES_MAX} bytes");
             return Err(FilterError { what, at: TEXT_BYTES_MAX + 1 });
         }
         let mut parser = Parser { words: words(text)?, at: 0, end: text.chars().count() + 1, knows_values };
         let node = parser.any(0)?;
         match parser.peek() {
             None => Ok(Self { text: text.to_owned(), node }),
-            Some(_) => Err(parser.expected("\"and\", \"or\" or the end")),
+            Some(_) => Err(parser.expected("\"and\", \"or\" or the end of the filter")),
         }
     }
 
@@ -176,7 +176,7 @@ impl fmt::Display for Word {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Plain(text) => write!(f, "{text:?}"),
-            Self::Quoted(text) => write!(f, "the text {text:?}"),
+            Self::Quoted(text) => write!(f, "string {text:?}"),
             Self::Sign(sign) => write!(f, "{sign:?}"),
         }
     }
@@ -198,7 +198,7 @@ fn words(text: &str) -> Result<Vec<(usize, Word)>, FilterError> {
                 Word::Sign("=")
             }
             '!' if rest.next_if(|(_, c)| *c == '=').is_some() => Word::Sign("!="),
-            '!' => return Err(FilterError { what: "\"!\" is written \"not\"".to_owned(), at }),
+            '!' => return Err(FilterError { what: "expected \"not\", found \"!\"".to_owned(), at }),
             '"' | '\'' => Word::Quoted(quoted(c, at, &mut rest)?),
             first => {
                 let mut plain = String::from(first);
@@ -248,7 +248,7 @@ fn quoted(
             c => text.push(c),
         }
     }
-    Err(FilterError { what: "a text that does not end".to_owned(), at })
+    Err(FilterError { what: "unterminated string".to_owned(), at })
 }
 
 struct Parser {
@@ -277,10 +277,10 @@ impl Parser {
 
     fn expected(&self, what: &str) -> FilterError {
         match self.words.get(self.at) {
-            Some((at, word)) => {
-                FilterError { what: format!("{what} should stand where {word} is,"), at: *at }
+            Some((at, word)) => FilterError { what: format!("expected {what}, found {word}"), at: *at },
+            None => {
+                FilterError { what: format!("expected {what}, found the end of the filter"), at: self.end }
             }
-            None => FilterError { what: format!("{what} is missing"), at: self.end },
         }
     }
 
@@ -302,7 +302,7 @@ impl Parser {
 
     fn one(&mut self, depth: usize) -> Result<Node, FilterError> {
         if depth > DEPTH_MAX {
-            return Err(self.expected("something with fewer brackets"));
+            return Err(self.expected("a less deeply nested expression"));
         }
         if self.take("not") {
             return Ok(Node::Not(Box::new(self.one(depth + 1)?)));
@@ -421,7 +421,7 @@ mod tests {
         }
         assert!(
             finds("value.order = 4711", r#"{"order":"4711"}"#),
-            "a text of digits is the same for people"
+            "a numeric string should match the same number"
         );
         assert!(!finds("value.order = 4711", "no JSON") && !finds("value.a", r#"{"a":"#));
         assert!(!Filter::of_search("value").unwrap().finds(None, &[("", "")], None));
@@ -432,17 +432,17 @@ mod tests {
     fn what_is_no_filter_is_told_with_its_place() {
         let deep = "(".repeat(200) + "key" + &")".repeat(200);
         for (text, told) in [
-            ("", "\"key\" or \"header.NAME\" is missing at character 1"),
-            ("key =", "a value is missing at character 6"),
-            ("value = 7", "\"key\" or \"header.NAME\" should stand where \"value\" is, at character 1"),
+            ("", "expected \"key\" or \"header.NAME\", found the end of the filter at character 1"),
+            ("key =", "expected a value, found the end of the filter at character 6"),
+            ("value = 7", "expected \"key\" or \"header.NAME\", found \"value\" at character 1"),
             (
                 "key = 7 header.x",
-                "\"and\", \"or\" or the end should stand where \"header.x\" is, at character 9",
+                "expected \"and\", \"or\" or the end of the filter, found \"header.x\" at character 9",
             ),
-            ("(key = 7", "\")\" is missing at character 9"),
-            ("key = \"7", "a text that does not end at character 7"),
-            ("!key", "\"!\" is written \"not\" at character 1"),
-            (&deep, "something with fewer brackets should stand where \"(\" is, at character 66"),
+            ("(key = 7", "expected \")\", found the end of the filter at character 9"),
+            ("key = \"7", "unterminated string at character 7"),
+            ("!key", "expected \"not\", found \"!\" at character 1"),
+            (&deep, "expected a less deeply nested expression, found \"(\" at character 66"),
         ] {
             assert_eq!(Filter::parse(text).unwrap_err().to_string(), told, "{text}");
         }

@@ -161,7 +161,7 @@ impl Ledgers {
         for (queue, ledger) in &self.0 {
             for piece in ledger.pieces() {
                 let piece = codec::encode(LEDGER, VERSION, &(queue, piece));
-                assert!(piece.is_ok(), "a piece of a ledger fits into an envelope");
+                assert!(piece.is_ok(), "an ack state chunk must fit into one envelope");
                 out.extend(piece.unwrap_or_default());
             }
         }

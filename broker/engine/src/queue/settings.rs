@@ -185,7 +185,7 @@ pub struct PushSettings {
     /// Time for an answer. Unit: ms.
     pub timeout_ms: u32,
     /// What brokers below the feature level `PUSH_TERMS` would forget; it is not written where it says nothing.
-    #[serde(skip_serializing_if = "PushTerms::is_usual")]
+    #[serde(skip_serializing_if = "PushConnectionOptions::is_default")]
     pub terms: PushTerms,
 }
 

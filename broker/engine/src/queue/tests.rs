@@ -157,14 +157,21 @@ impl Partition {
         let wanted = Wanted { most, bytes: 1_000, lease_ms: 40, in_order };
         let mut together = BTreeSet::new();
         for out in self.desk.hand_out(wanted, self.now_ms) {
-            assert!(!self.confirmed.contains(&out.offset), "a record came again after its end was confirmed");
-            assert!(!self.rejected.contains(&out.offset), "a rejected record came again");
+            assert!(
+                !self.confirmed.contains(&out.offset),
+                "a record was redelivered after its acknowledgement was committed"
+            );
+            assert!(!self.rejected.contains(&out.offset), "a rejected record was redelivered");
             if self.terms.keyed {
                 let key = self.key(out.offset);
                 let earlier = (0..out.offset).filter(|before| self.key(*before) == key);
                 let is_open = |before: &u64| !self.confirmed.contains(before) && !together.contains(before);
                 let open: Vec<u64> = earlier.filter(is_open).collect();
-                assert!(open.is_empty(), "{} was handed out before {open:?} of its key", out.offset);
+                assert!(
+                    open.is_empty(),
+                    "offset {} was delivered before offsets {open:?} with the same key",
+                    out.offset
+                );
             }
             assert!(self.terms.max_attempts == 0 || out.failures < self.terms.max_attempts);
             assert!(
@@ -221,7 +228,10 @@ impl Partition {
         let ledger = self.ledgers.get(QUEUE).unwrap();
         let done =
             (0..self.keys.len() as u64).filter(|offset| ledger.is_done(*offset)).collect::<BTreeSet<_>>();
-        assert_eq!(done, self.confirmed, "the ledger has what was confirmed");
+        assert_eq!(
+            done, self.confirmed,
+            "the ack state should contain exactly the committed acknowledgements"
+        );
     }
 
     /// Workers take and end what is left, until there is nothing.
@@ -311,14 +321,18 @@ fn a_lease_is_good_for_its_holder_alone() {
     let (offset, lease) = partition.held[0];
     assert_eq!(partition.desk.check(offset, lease), Ok(()));
     assert_eq!(partition.desk.check(offset, lease + 1), Err(LeaseFault::Unknown));
-    assert_eq!(partition.desk.check(1, lease), Err(LeaseFault::RanOut), "it is of another record");
+    assert_eq!(partition.desk.check(1, lease), Err(LeaseFault::RanOut), "the lease is for another record");
     assert_eq!(partition.desk.check(9, lease), Err(LeaseFault::Unknown));
     partition.happens(&Event::Time(41));
     assert_eq!(partition.desk.check(offset, lease), Err(LeaseFault::RanOut));
     partition.happens(&Event::Failover);
-    assert_eq!(partition.desk.check(offset, lease), Ok(()), "nobody else has it");
+    assert_eq!(partition.desk.check(offset, lease), Ok(()), "no other worker holds the record");
     partition.receive(2, false);
-    assert_eq!(partition.desk.check(offset, lease), Err(LeaseFault::RanOut), "somebody else has it");
+    assert_eq!(
+        partition.desk.check(offset, lease),
+        Err(LeaseFault::RanOut),
+        "another worker holds the record"
+    );
 }
 
 /// Goal: a worker gets several records of a key together, and whatever it says, the last effect of each key is that of its last record.
@@ -334,13 +348,13 @@ fn records_of_a_key_that_came_together_come_again_together() {
     let offsets =
         |partition: &Partition| partition.held.iter().map(|(offset, _)| *offset).collect::<Vec<_>>();
     let (mut partition, lease) = begin(&[7, 8, 7, 7]);
-    assert_eq!(offsets(&partition), [0, 2, 3, 1], "one key after the other");
+    assert_eq!(offsets(&partition), [0, 2, 3, 1], "records should be grouped by key");
     partition.desk.put_back(0, 1_000, None, 1_000);
     assert_eq!(partition.desk.check(2, lease), Err(LeaseFault::Behind));
-    assert_eq!(partition.desk.check(1, lease), Ok(()), "another key");
+    assert_eq!(partition.desk.check(1, lease), Ok(()), "other keys should be unaffected");
     partition.held.clear();
     partition.receive(10, true);
-    assert_eq!(offsets(&partition), [0], "what failed comes alone");
+    assert_eq!(offsets(&partition), [0], "a failed record should be redelivered alone");
 
     let (mut partition, _) = begin(&[7, 7]);
     let ran_out = partition.desk.look_at_clock(2_000);
@@ -360,9 +374,13 @@ fn records_of_a_key_that_came_together_end_with_their_leader() {
         }
         // A third leader knows nothing of what the second gave out.
         (0..failovers).for_each(|_| partition.happens(&Event::Failover));
-        assert_eq!(partition.desk.check(1, lease), Err(LeaseFault::RanOut), "{failovers} more leaders");
+        assert_eq!(
+            partition.desk.check(1, lease),
+            Err(LeaseFault::RanOut),
+            "after {failovers} more failovers"
+        );
         partition.receive(2, true);
-        assert_eq!(partition.held[0].0, 1, "it comes again behind the other");
+        assert_eq!(partition.held[0].0, 1, "the record should be redelivered after the earlier one");
     }
 }
 
@@ -373,9 +391,9 @@ fn records_that_came_alone_of_their_key_outlast_their_leader() {
     partition.receive(2, true);
     let (_, lease) = partition.held[1];
     partition.happens(&Event::Failover);
-    assert_eq!(partition.desk.check(1, lease), Ok(()), "nobody has looked at it");
+    assert_eq!(partition.desk.check(1, lease), Ok(()), "the new leader has not read the record yet");
     partition.receive(1, true);
-    assert_eq!(partition.desk.check(0, lease), Err(LeaseFault::RanOut), "somebody else has it");
+    assert_eq!(partition.desk.check(0, lease), Err(LeaseFault::RanOut), "another worker holds the record");
     assert_eq!(partition.desk.check(1, lease), Ok(()));
 }
 
@@ -407,16 +425,24 @@ fn leases_end_when_their_queue_is_moved() {
     let (offset, lease) = partition.held[0];
     partition.ledgers.apply(QUEUE, &Change::Seek(0));
     partition.happens(&Event::Failover);
-    assert_eq!(partition.desk.check(offset, lease), Err(LeaseFault::RanOut), "nobody has looked at it");
+    assert_eq!(
+        partition.desk.check(offset, lease),
+        Err(LeaseFault::RanOut),
+        "the new dispatcher has not read the record yet"
+    );
     partition.receive(0, false);
-    assert_eq!(partition.desk.check(offset, lease), Err(LeaseFault::RanOut), "it is ready");
+    assert_eq!(
+        partition.desk.check(offset, lease),
+        Err(LeaseFault::RanOut),
+        "the record is ready for delivery"
+    );
 }
 
 #[test]
 fn a_record_that_somebody_had_is_told_from_one_that_still_waits() {
     let terms = Terms { keyed: false, max_attempts: 0 };
     let mut desk = Desk::new(&Ledger::default(), terms, 0);
-    assert_eq!(desk.is_untouched(0), None, "it was not looked at");
+    assert_eq!(desk.is_untouched(0), None, "the record has not been read yet");
     for offset in 0..3 {
         let arrival =
             Arrival { offset, key: None, due_ms: 100, expires_ms: i64::MAX, bytes: 1, record: None };
@@ -426,13 +452,17 @@ fn a_record_that_somebody_had_is_told_from_one_that_still_waits() {
         |desk: &Desk| (0..3).map(|offset| desk.is_untouched(offset) == Some(true)).collect::<Vec<_>>();
     assert_eq!(untouched(&desk), [true; 3]);
     desk.look_at_clock(100);
-    assert_eq!(untouched(&desk), [false; 3], "their time has come");
+    assert_eq!(untouched(&desk), [false; 3], "the records are due");
     let wanted = Wanted { most: 2, bytes: 1_000, lease_ms: 1_000, in_order: false };
     assert_eq!(desk.hand_out(wanted, 100).len(), 2);
     assert_eq!(untouched(&desk), [false; 3]);
     desk.release(0, 200, 100);
     desk.put_back(1, 200, None, 100);
-    assert_eq!(untouched(&desk), [true, false, false], "one was given back as it was, one failed");
+    assert_eq!(
+        untouched(&desk),
+        [true, false, false],
+        "the released record should be cancellable, and the failed record should not"
+    );
 }
 
 #[test]
@@ -452,7 +482,7 @@ fn records_that_wait_for_their_topic_keep_no_others_back() {
         }
     }
     assert!(desk.look_at_clock(9_000_000_000_000).is_empty() && !desk.is_ready());
-    assert_eq!(desk.is_untouched(7), Some(true), "they can be taken back");
+    assert_eq!(desk.is_untouched(7), Some(true), "parked records should be cancellable");
     desk.cancel(7);
     desk.resume(gone, 10);
     desk.look_at_clock(10);
@@ -464,7 +494,7 @@ fn records_that_wait_for_their_topic_keep_no_others_back() {
 fn a_queue_that_begins_again_has_everything_from_there_before_it() {
     let mut ledgers = Ledgers::default();
     ledgers.apply(QUEUE, &Change::Done(vec![(0, 5)]));
-    assert!(ledgers.is_empty(), "it has not begun");
+    assert!(ledgers.is_empty(), "the ack state has not been initialized");
     ledgers.apply(QUEUE, &Change::Open { born: 3, first: 10 });
     ledgers.apply(QUEUE, &Change::Open { born: 4, first: 0 });
     ledgers.apply(
@@ -500,9 +530,9 @@ fn records_that_were_removed_before_they_were_done_are_counted() {
         desk.leave(out.offset, out.lease);
     }
     desk.cut(5, 1);
-    assert_eq!(desk.lost(), 2, "three of five were done");
+    assert_eq!(desk.lost(), 2, "three of the five removed records were acknowledged");
     desk.cut(30, 9);
-    assert_eq!((desk.lost(), desk.lost_ms()), (27, 9), "with those that were never looked at");
+    assert_eq!((desk.lost(), desk.lost_ms()), (27, 9), "unread records should count as lost too");
     desk.cut(30, 20);
     assert_eq!(desk.lost_ms(), 9);
 }

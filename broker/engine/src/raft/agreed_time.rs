@@ -469,7 +469,7 @@ mod tests {
             for peer in 2..=5 {
                 view.hear_late(peer, T, late_ms);
             }
-            assert_eq!(view.reading(T), (T, Ok(T)), "beat {beat}");
+            assert_eq!(view.reading(T), (T, Ok(T)), "heartbeat {beat}");
             view.now += Duration::from_millis(100);
         }
         // Whoever was stopped for a while reads first what came long ago.
@@ -493,7 +493,7 @@ mod tests {
                 view.now += Duration::from_millis(100);
             }
             view.hear_late(2, T - back_ms, 70);
-            assert_eq!(of_two(&view), back_ms - T, "by the least delayed beat");
+            assert_eq!(of_two(&view), back_ms - T, "the least delayed heartbeat is used");
         }
     }
 
@@ -544,7 +544,7 @@ mod tests {
     fn a_clock_that_stands_before_what_is_known_is_not_noted() {
         let mut alone = View::new(Some(T));
         assert_eq!(alone.reading(5), (T, Err(Doubt::New(BELIEVED_AFTER))));
-        assert_eq!(View::new(None).reading(5), (5, Ok(5)), "a broker that has nothing has nothing to lose");
+        assert_eq!(View::new(None).reading(5), (5, Ok(5)), "a broker without data has nothing to lose");
     }
 
     #[test]

@@ -27,7 +27,7 @@ impl Barred {
     /// Why nothing of this replica is heard.
     pub(crate) fn check(self, replica: u64) -> Result<(), String> {
         if self.has(ReplicaId(replica)) {
-            return Err(format!("replica {replica} was given up when its group went on without a majority"));
+            return Err(format!("replica {replica} was fenced by an unclean recovery of its group"));
         }
         Ok(())
     }

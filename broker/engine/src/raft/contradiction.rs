@@ -36,7 +36,8 @@ impl KnownState {
         let contradicts = id.index <= committed.index && id.leader_id.term > committed.leader_id.term;
         contradicts.then(|| {
             format!(
-                "its leader has an entry {} of term {}, but here the entries up to {} are committed, of terms up to {}",
+                "the leader has entry {} in term {}, but the local log is committed up to entry {} in \
+                     term {}",
                 id.index, id.leader_id.term, committed.index, committed.leader_id.term
             )
         })
@@ -46,9 +47,10 @@ impl KnownState {
 /// The reason that is shown when the broker stops.
 pub(crate) fn stop_reason(group: u64, why: &str) -> String {
     format!(
-        "raft group {group} contradicts what is committed on this broker: {why}. Most of its brokers have forgotten records \
-         that were acknowledged; was an old copy of a data directory put back? Nothing was removed here: stop the brokers \
-         with an old copy, and start them with empty directories once this one and the others run"
+        "raft group {group} conflicts with entries committed on this broker: {why}. A majority of its \
+             brokers has lost acknowledged records, possibly because an old copy of a data directory was \
+             restored. No data was deleted on this broker. Stop the brokers that run on an old copy, and \
+             restart them with empty data directories once this broker and the others are running"
     )
 }
 
@@ -74,11 +76,11 @@ mod tests {
         let says = |prev, entries: &[LogId]| {
             known.contradicted_by(&append(Vote::new_committed(5, 2), Some(prev), entries)).is_some()
         };
-        assert!(says(at(3, 6), &[at(5, 7)]), "a new entry where one is committed");
+        assert!(says(at(3, 6), &[at(5, 7)]), "a new entry replaces a committed one");
         assert!(says(at(5, 9), &[]));
         assert!(says(at(5, 10), &[at(5, 11)]));
-        assert!(!says(at(3, 10), &[at(5, 11)]), "it goes on behind what is committed");
-        assert!(!says(at(2, 6), &[at(3, 7), at(3, 8)]), "entries that are here are sent again");
+        assert!(!says(at(3, 10), &[at(5, 11)]), "the append starts after the committed entries");
+        assert!(!says(at(2, 6), &[at(3, 7), at(3, 8)]), "existing entries are resent");
         assert!(!says(at(4, 11), &[at(5, 12)]));
     }
 
@@ -89,7 +91,10 @@ mod tests {
         let leads = |id| Vote::new_committed(4, id);
         assert!(known(leads(1)).contradicted_by(&from(leads(2))).is_some());
         assert!(known(leads(1)).contradicted_by(&from(leads(1))).is_none());
-        assert!(known(Vote::new(4, 1)).contradicted_by(&from(leads(2))).is_none(), "1 stood and lost");
+        assert!(
+            known(Vote::new(4, 1)).contradicted_by(&from(leads(2))).is_none(),
+            "replica 1 was a candidate and lost"
+        );
         assert!(known(leads(1)).contradicted_by(&from(Vote::new_committed(5, 2))).is_none());
     }
 }

@@ -176,7 +176,7 @@ impl Elections {
             }
         }
         if count > 0 {
-            tracing::info!(broker = %broker, groups = count, restarted, "leaders lost with a broker");
+            tracing::info!(broker = %broker, groups = count, restarted, "scheduling elections for groups led by a lost broker");
         }
     }
 
@@ -268,7 +268,7 @@ impl Elections {
             }
             if summary.stuck {
                 let group = RaftGroupId(group);
-                tracing::warn!(group = %group, "a hand-over of leadership is stuck; the leader steps down");
+                tracing::warn!(group = %group, "leadership transfer is stuck; stepping down");
                 stuck.push(port);
             } else if self.needs_leader(group, &summary) {
                 self.watch(group, &summary);
@@ -386,7 +386,7 @@ impl Elections {
         let pre = !watched.skips_pre_vote || watched.attempts >= ATTEMPTS_WITHOUT_PRE_VOTE;
         watched.due = now + Duration::from_millis((RETRY_MS << watched.attempts.min(4)) + behind + jitter);
         watched.attempts += 1;
-        tracing::debug!(group = %RaftGroupId(group), attempt = watched.attempts, pre, "stands for election");
+        tracing::debug!(group = %RaftGroupId(group), attempt = watched.attempts, pre, "starting election");
         Some((port, pre))
     }
 
@@ -430,6 +430,6 @@ mod tests {
         assert_eq!((watched.due, watched.attempts), (late, 1));
         let mut careful = Watched { asked_again: 0, skips_pre_vote: false, ..watched };
         careful.ask_again(now);
-        assert_eq!(careful.due, late, "the leader may live");
+        assert_eq!(careful.due, late, "the leader may still be alive");
     }
 }

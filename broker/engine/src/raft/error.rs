@@ -6,13 +6,13 @@ use wire::ids::{RaftGroupId, ReplicaId};
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PeerError {
     /// The request never left this broker, so it was definitely not served.
-    #[error("the peer is unreachable: {0}")]
+    #[error("peer is unreachable: {0}")]
     Unreachable(String),
     /// The request was sent but not answered: it may have been served.
-    #[error("the peer did not answer: {0}")]
+    #[error("peer did not respond: {0}")]
     Timeout(String),
     /// The peer refused the request.
-    #[error("the peer refused: {0}")]
+    #[error("peer rejected the request: {0}")]
     Refused(String),
 }
 
@@ -20,13 +20,13 @@ pub enum PeerError {
 #[derive(Debug, thiserror::Error)]
 pub enum GroupError {
     /// The group does not run here.
-    #[error("raft group {0} does not run on this broker")]
+    #[error("raft group {0} is not running on this broker")]
     NotHere(RaftGroupId),
     /// The group runs here already.
-    #[error("raft group {0} runs on this broker already")]
+    #[error("raft group {0} is already running on this broker")]
     Open(RaftGroupId),
     /// The WAL refused.
-    #[error("the WAL cannot serve raft group {group}")]
+    #[error("WAL operation failed for raft group {group}")]
     Wal {
         /// The group.
         group: RaftGroupId,
@@ -43,10 +43,10 @@ pub enum GroupError {
         reason: String,
     },
     /// This replica does not lead the group.
-    #[error("this broker does not lead raft group {0}")]
+    #[error("this broker is not the leader of raft group {0}")]
     NotLeader(RaftGroupId),
     /// The replica cannot take over: it is not a voter, its broker is not alive, or it lags.
-    #[error("replica {to} cannot lead raft group {group}: {reason}")]
+    #[error("cannot transfer leadership of raft group {group} to replica {to}: {reason}")]
     Unfit {
         /// The group.
         group: RaftGroupId,
@@ -56,6 +56,6 @@ pub enum GroupError {
         reason: String,
     },
     /// It did not happen before the deadline and may still happen.
-    #[error("raft group {0} did not finish in time")]
+    #[error("operation on raft group {0} timed out")]
     Timeout(RaftGroupId),
 }

@@ -266,7 +266,7 @@ impl Groups {
                 Err(GroupError::Timeout(group))
             };
         }
-        tracing::warn!(group = %group, to = %to, "a hand-over of leadership is stuck; asking the other voters");
+        tracing::warn!(group = %group, to = %to, "leadership transfer is stuck; trying the other voters");
         self.redirect_hand_over(group, &port, to).await;
         Err(GroupError::Timeout(group))
     }
@@ -277,16 +277,16 @@ impl Groups {
         }
         let unfit = |reason: &str| GroupError::Unfit { group, to, reason: reason.to_owned() };
         let member = status.members.iter().find(|member| member.replica == to && member.votes);
-        let member = member.ok_or_else(|| unfit("it is no voter"))?;
+        let member = member.ok_or_else(|| unfit("the replica is not a voter"))?;
         if to == status.replica {
-            return Err(unfit("it leads already"));
+            return Err(unfit("the replica is already the leader"));
         }
         if !self.0.links.is_alive(member.broker) {
-            return Err(unfit("its broker is not alive"));
+            return Err(unfit("the replica's broker is not alive"));
         }
         let matched = status.matched.get(&to).copied().flatten();
         let lag = status.last_index.unwrap_or(0).saturating_sub(matched.unwrap_or(0));
-        if lag > TRANSFER_LAG_MAX { Err(unfit("it lacks too many entries")) } else { Ok(()) }
+        if lag > TRANSFER_LAG_MAX { Err(unfit("the replica is too far behind")) } else { Ok(()) }
     }
 
     /// Recovers from a stuck hand-over: asks the other live voters to take over, one after another, until one
@@ -374,7 +374,7 @@ async fn await_leader(group: u64, port: Arc<RunningGroup>, links: Arc<PeerLinks>
         }
         silent = if links.is_alive(broker) { silent + 1 } else { 0 };
     }
-    tracing::info!(group, broker = %broker, "the leader of before says nothing; the group needs another one");
+    tracing::info!(group, broker = %broker, "previous leader is silent; scheduling an election");
     links.note_lost_leader(group, remembered.term);
     links.nudge(group, Nudge::NoLeader);
 }

@@ -107,10 +107,13 @@ const FIXED_LEN: usize = 59;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum HelloError {
     /// The bytes are not a greeting.
-    #[error("the greeting is malformed: {0}")]
+    #[error("malformed handshake: {0}")]
     Malformed(&'static str),
     /// The peer speaks another version of the protocol.
-    #[error("the peer speaks version {theirs} of the peer protocol, this broker version {PROTOCOL_VERSION}")]
+    #[error(
+        "peer protocol version mismatch: the peer uses version {theirs}, this broker uses version \
+         {PROTOCOL_VERSION}"
+    )]
     Version {
         /// The peer's version.
         theirs: u16,
@@ -168,7 +171,7 @@ impl Hello {
         let mut magic = [0; 4];
         bytes.copy_to_slice(&mut magic);
         if magic != MAGIC {
-            return Err(HelloError::Malformed("wrong magic"));
+            return Err(HelloError::Malformed("invalid magic bytes"));
         }
         let theirs = bytes.get_u16_le();
         if theirs != PROTOCOL_VERSION {
@@ -208,14 +211,14 @@ impl Hello {
 
 /// Decodes the fields from the feature level on. Returns the addressee's last start.
 fn get_rest(identity: &mut LocalIdentity, mut bytes: &[u8]) -> Result<Option<KnownStart>, HelloError> {
-    let cut = |_| HelloError::Malformed("it is cut off");
+    let cut = |_| HelloError::Malformed("truncated message");
     identity.level = bytes.try_get_u32_le().map_err(cut)?;
     identity.cluster_name = get_text(&mut bytes)?;
     let first = bytes.try_get_u64_le().map_err(cut)?;
     let count = bytes.try_get_u16_le().map_err(cut)?;
     let tokens: Result<Vec<u64>, _> = (0..count).map(|_| bytes.try_get_u64_le()).collect();
     identity.starts =
-        Starts::new(first, tokens.map_err(cut)?).ok_or(HelloError::Malformed("the starts cannot be"))?;
+        Starts::new(first, tokens.map_err(cut)?).ok_or(HelloError::Malformed("invalid incarnation list"))?;
     let incarnation = Uuid::from_u128(bytes.try_get_u128().map_err(cut)?);
     let number = bytes.try_get_u64_le().map_err(cut)?;
     let start = Start { number, token: bytes.try_get_u64_le().map_err(cut)? };
@@ -245,15 +248,15 @@ fn get_uuid(bytes: &mut &[u8]) -> Uuid {
 
 fn get_text(bytes: &mut &[u8]) -> Result<String, HelloError> {
     if bytes.remaining() < 2 {
-        return Err(HelloError::Malformed("a text has no length"));
+        return Err(HelloError::Malformed("missing string length"));
     }
     let len = usize::from(bytes.get_u16_le());
     if len > TEXT_MAX {
-        return Err(HelloError::Malformed("a text is longer than 1024 bytes"));
+        return Err(HelloError::Malformed("string is longer than 1024 bytes"));
     }
-    let (text, rest) = bytes.split_at_checked(len).ok_or(HelloError::Malformed("a text is cut off"))?;
+    let (text, rest) = bytes.split_at_checked(len).ok_or(HelloError::Malformed("truncated string"))?;
     *bytes = rest;
-    String::from_utf8(text.to_vec()).map_err(|_| HelloError::Malformed("a text is not UTF-8"))
+    String::from_utf8(text.to_vec()).map_err(|_| HelloError::Malformed("string is not valid UTF-8"))
 }
 
 #[cfg(test)]

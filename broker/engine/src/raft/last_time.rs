@@ -44,7 +44,7 @@ pub(crate) async fn keep(time: AgreedTime, seams: Seams, root: PathBuf, stop: Ca
                 Ok(()) => {}
                 Err(error) if error.is_failed_sync() => return seams.fatal.stop(causes(&error)),
                 // This only delays removals after the next start, so the broker need not stop.
-                Err(error) => tracing::warn!(error = %error, "the time was not noted"),
+                Err(error) => tracing::warn!(error = %error, "failed to persist the cluster time"),
             }
         }
         tokio::select! {

@@ -54,7 +54,7 @@ pub struct PeerHealth {
 
 /// Refused because another live process uses the same broker id.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("node.id {broker} belongs to the living broker at {peer}: give the other one a number of its own")]
+#[error("node.id {broker} is already in use by the live broker at {peer}: give each broker a unique node.id")]
 pub(crate) struct Taken {
     pub(crate) broker: BrokerId,
     /// Peer address of the live process.
@@ -207,7 +207,7 @@ impl Liveness {
         }
         drop(table);
         if news {
-            tracing::warn!(broker = %broker, "a peer's process is gone");
+            tracing::warn!(broker = %broker, "peer marked dead: connection refused");
             self.changed();
         }
     }
@@ -236,7 +236,7 @@ impl Liveness {
             }
         }
         for (broker, silent) in &died {
-            tracing::warn!(broker = %broker, silent_ms = silent.as_millis(), "a peer fell silent");
+            tracing::warn!(broker = %broker, silent_ms = silent.as_millis(), "peer marked dead: heartbeat timeout");
         }
         if news || !died.is_empty() {
             self.changed();
@@ -415,7 +415,7 @@ mod tests {
         let old = liveness.greeted(&hello(1), None).unwrap();
         liveness.refused(PEER);
         assert_eq!(liveness.verdict(PEER), Verdict::Dead);
-        assert!(!liveness.heard(PEER, old), "bytes that were under way prove nothing");
+        assert!(!liveness.heard(PEER, old), "bytes from an old session do not count as contact");
         assert_eq!(liveness.verdict(PEER), Verdict::Dead);
         let new = liveness.greeted(&hello(2), None).unwrap();
         assert!(liveness.heard(PEER, new));
@@ -427,15 +427,18 @@ mod tests {
         let liveness = Liveness::new(TIMEOUT, INTERVAL);
         let session = liveness.greeted(&hello(1), None).unwrap();
         let refused = liveness.greeted(&hello(2), None).unwrap_err();
-        assert_eq!(refused.peer, "c:3", "it says who has the number");
-        assert!(liveness.greeted(&hello(2), Some("d:4")).is_err(), "it lives somewhere else");
-        assert!(liveness.heard(PEER, session), "the living one is not disturbed");
+        assert_eq!(refused.peer, "c:3", "the error names the current holder of the ID");
+        assert!(
+            liveness.greeted(&hello(2), Some("d:4")).is_err(),
+            "the live process is at a different address"
+        );
+        assert!(liveness.heard(PEER, session), "the live process is unaffected");
         assert_eq!((liveness.hello(PEER).unwrap().process, liveness.all()[&PEER].starts), (1, 1));
 
         let restarted = liveness.greeted(&hello(2), Some("c:3")).unwrap();
         assert!(!liveness.heard(PEER, session) && liveness.heard(PEER, restarted));
         liveness.refused(PEER);
-        assert!(liveness.greeted(&hello(3), None).is_ok(), "nobody has the number any more");
+        assert!(liveness.greeted(&hello(3), None).is_ok(), "the ID is free again");
     }
 
     #[test]
@@ -457,7 +460,7 @@ mod tests {
         let is_connected = || liveness.all().iter().any(|(_, health)| health.connected);
         (0..2).for_each(|_| liveness.linked(PEER));
         liveness.unlinked(PEER);
-        assert!(is_connected(), "by its number or its address");
+        assert!(is_connected(), "one of the two links is still open");
         liveness.unlinked(PEER);
         assert!(!is_connected());
     }

@@ -89,7 +89,7 @@ impl RaftStateMachine<Types> for Machine {
 
     async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
         let builder = self.try_create_snapshot_builder(true).await;
-        builder.unwrap_or_else(|| unreachable!("a forced builder is always there"))
+        builder.unwrap_or_else(|| unreachable!("a snapshot builder is always created when forced"))
     }
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: Untyped) -> io::Result<()> {

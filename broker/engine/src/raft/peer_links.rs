@@ -172,10 +172,10 @@ impl PeerLinks {
         let handler =
             u8::try_from(service).ok().and_then(|number| locked(&self.services).get(&number).cloned());
         let Some(handler) = handler else {
-            return Err(format!("this broker does not offer service {service}"));
+            return Err(format!("service {service} is not registered on this broker"));
         };
         let answer = handler.handle(from.clone(), body).await?;
-        if answer.len() > CALL_MAX { Err("the answer is too long".to_owned()) } else { Ok(answer) }
+        if answer.len() > CALL_MAX { Err("response is too large".to_owned()) } else { Ok(answer) }
     }
 
     /// True if this voter may ignore the lease of the leader that it follows: that broker is dead by this

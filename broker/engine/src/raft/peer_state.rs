@@ -55,7 +55,8 @@ pub struct PeerAddress {
 /// A broker is too old for what the cluster stores and sends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "the cluster is at feature level {needed}, broker {broker} knows {known} and those before it: it needs a newer version"
+    "the cluster is at feature level {needed}, but broker {broker} supports only up to level {known}: \
+         upgrade it to a newer version"
 )]
 pub(crate) struct TooOld {
     pub(crate) broker: BrokerId,
@@ -68,7 +69,8 @@ pub(crate) struct TooOld {
 /// A broker was removed from the cluster with its data directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "broker {0} was removed from the cluster for good; with an empty data directory it can join as a new one"
+    "broker {0} was removed from the cluster permanently; it can rejoin as a new broker with an empty \
+         data directory"
 )]
 pub(crate) struct Removed(pub(crate) BrokerId);
 
@@ -174,7 +176,8 @@ impl PeerState {
         match (ours.cluster_id, theirs.cluster_id) {
             (Some(ours), Some(theirs)) if ours != theirs => {
                 return Err(format!(
-                    "wrong cluster: this broker belongs to cluster {ours}, the peer to cluster {theirs}"
+                    "wrong cluster: this broker belongs to cluster {ours}, but the peer belongs to \
+                         cluster {theirs}"
                 ));
             }
             // Members of one cluster accept each other while their operator renames it, one broker at a time.
@@ -182,7 +185,7 @@ impl PeerState {
             _ if theirs.cluster_name.is_empty() || theirs.cluster_name == ours.cluster_name => {}
             _ => {
                 return Err(format!(
-                    "wrong cluster: cluster.name is {:?} at broker {} and {:?} at broker {}",
+                    "wrong cluster: cluster.name is {:?} on broker {} but {:?} on broker {}",
                     ours.cluster_name, ours.broker_id, theirs.cluster_name, theirs.broker_id
                 ));
             }
@@ -204,7 +207,7 @@ impl PeerState {
     /// Logs that a peer was refused, unless that is known.
     pub(crate) fn note_refusal(&self, theirs: &Hello, why: &str) {
         if self.refusals.note(theirs, why) {
-            tracing::warn!(broker = %theirs.broker_id, reason = why, "a peer was refused");
+            tracing::warn!(broker = %theirs.broker_id, reason = why, "rejected peer");
         }
     }
 

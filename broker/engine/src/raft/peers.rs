@@ -167,7 +167,7 @@ impl Peers {
 
 fn call_frame(service: u8, body: Bytes) -> Result<Frame, PeerError> {
     if body.len() > CALL_MAX {
-        return Err(PeerError::Unreachable(format!("a call of {} bytes is too long", body.len())));
+        return Err(PeerError::Unreachable(format!("request of {} bytes is too large", body.len())));
     }
     Ok(Frame::new(Kind::Call, u64::from(service), vec![body]))
 }

@@ -23,16 +23,17 @@ use super::identity::{Hello, KnownStart, LocalIdentity};
 pub(crate) enum Outdated {
     /// It runs on an old copy.
     #[error(
-        "broker {0} runs on an old copy of its data directory and has forgotten what it promised since that was made"
+        "broker {0} runs on an old copy of its data directory and has lost the votes and \
+             acknowledgements made since that copy"
     )]
     Copy(BrokerId),
     /// The cluster went on without the majority that it belonged to.
-    #[error("broker {0} knows the cluster as it was before its recovery, and has to begin its metadata anew")]
+    #[error("broker {0} has metadata from before the cluster's recovery and must reset its metadata")]
     EarlierEra(BrokerId),
     /// It says so of its peer, which has no reason to believe it.
     #[error(
-        "broker {0} takes the data of its peer for outdated, but is not at one of the peer's cluster.seeds: it may be of \
-         another copy of the cluster"
+        "broker {0} reports that its peer's data is outdated, but is not in the peer's cluster.seeds: \
+             it may belong to another copy of the cluster"
     )]
     Unproven(BrokerId),
 }
@@ -238,14 +239,14 @@ mod tests {
     fn a_directory_that_lacks_the_last_registered_start_is_refused() {
         let (proofs, copy, used) = (Proofs::default(), with_starts(&[40, 99]), with_starts(&[40, 50]));
         let ours = LocalIdentity { broker_id: BrokerId(1), ..copy.identity.clone() };
-        assert_eq!(proofs.judge(&ours, &copy, SEED), Ok(()), "nobody knows better");
+        assert_eq!(proofs.judge(&ours, &copy, SEED), Ok(()), "no incarnation is registered yet");
         let before = proofs.version();
         proofs.know(registered(&used, Start { number: 5, token: 50 }));
         assert_ne!(proofs.version(), before);
         assert!(proofs.judge(&ours, &copy, SEED).is_err());
         assert_eq!(proofs.judge(&ours, &used, SEED), Ok(()));
         proofs.know(registered(&used, Start { number: 4, token: 40 }));
-        assert!(proofs.judge(&ours, &copy, SEED).is_err(), "an older image takes nothing back");
+        assert!(proofs.judge(&ours, &copy, SEED).is_err(), "an older image does not undo a registration");
         let mut fresh_disk = copy;
         fresh_disk.identity.incarnation = Uuid::from_u128(0xF);
         assert_eq!(proofs.judge(&ours, &fresh_disk, SEED), Ok(()));
@@ -262,7 +263,7 @@ mod tests {
         assert_eq!(proofs.judge(&ours(3), &theirs, SEED), Err(Outdated::EarlierEra(theirs.broker_id)));
         assert_eq!(*proofs.later_era().borrow(), None);
         let fresh = LocalIdentity { cluster_id: None, ..ours(0) };
-        assert_eq!(proofs.judge(&fresh, &theirs, SEED), Ok(()), "it is about to join");
+        assert_eq!(proofs.judge(&fresh, &theirs, SEED), Ok(()), "the broker has not joined a cluster yet");
         assert_eq!(proofs.judge(&ours(1), &theirs, SEED), Err(Outdated::EarlierEra(BrokerId(9))));
         assert_eq!(*proofs.later_era().borrow(), Some(theirs.era));
     }
@@ -274,10 +275,14 @@ mod tests {
         peer.identity.broker_id = BrokerId(9);
         let known = |start| Some(KnownStart { incarnation: ours.incarnation, start });
         peer.your_start = known(Start { number: 3, token: 1 });
-        assert_eq!(proofs.judge(&ours, &peer, SEED), Ok(()), "the peer has not heard of later starts");
+        assert_eq!(proofs.judge(&ours, &peer, SEED), Ok(()), "the peer only knows an earlier incarnation");
         let lacking = Start { number: 5, token: 50 };
         peer.your_start = Some(KnownStart { incarnation: Uuid::from_u128(0xF), start: lacking });
-        assert_eq!(proofs.judge(&ours, &peer, SEED), Ok(()), "that was the disk before this one");
+        assert_eq!(
+            proofs.judge(&ours, &peer, SEED),
+            Ok(()),
+            "the incarnation belongs to a previous data directory"
+        );
         peer.your_start = known(lacking);
         assert!(proofs.judge(&ours, &peer, SEED).is_err());
         assert_eq!(*proofs.outdated().borrow(), Some(lacking));
@@ -306,9 +311,13 @@ mod tests {
             verdict
         };
         assert_eq!(judged(&[SEED], &[], SEED), (true, true));
-        assert_eq!(judged(&[SEED], &[MEMBER], None), (false, false), "anybody may connect");
+        assert_eq!(judged(&[SEED], &[MEMBER], None), (false, false), "inbound connections are not trusted");
         assert_eq!(judged(&[SEED], &[], MEMBER), (false, false));
-        assert_eq!(judged(&[SEED], &[MEMBER], MEMBER), (false, true), "the seeds may be lost for good");
-        assert_eq!(judged(&[], &[MEMBER], MEMBER), (true, true), "it was the only seed itself");
+        assert_eq!(judged(&[SEED], &[MEMBER], MEMBER), (false, true), "the seeds may be permanently lost");
+        assert_eq!(
+            judged(&[], &[MEMBER], MEMBER),
+            (true, true),
+            "members are trusted if there are no other seeds"
+        );
     }
 }

@@ -69,7 +69,7 @@ impl RangePuller {
         let range =
             self.link.call(TrafficClass::Bulk, frame, RANGE_DEADLINE).await.map_err(io::Error::other)?;
         if range.len() > RANGE_MAX {
-            return Err(io::Error::new(io::ErrorKind::InvalidData, "a range of a snapshot is too long"));
+            return Err(io::Error::new(io::ErrorKind::InvalidData, "snapshot range is too large"));
         }
         Ok(range)
     }

@@ -36,17 +36,17 @@ impl Untyped {
 }
 
 fn other_kind<T>() -> ! {
-    unreachable!("a group of another kind has no {}", type_name::<T>())
+    unreachable!("type-erased value is not a {}: it belongs to another kind of group", type_name::<T>())
 }
 
 impl fmt::Debug for Untyped {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Untyped")
+        f.write_str("TypeErased")
     }
 }
 
 impl fmt::Display for Untyped {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a reply")
+        f.write_str("state machine response")
     }
 }

@@ -64,7 +64,7 @@ impl AcceptLoop {
     fn report(&mut self, error: &io::Error) {
         if self.reported.is_none_or(|at| at.elapsed() >= REPORTED_EVERY) {
             self.reported = Some(Instant::now());
-            tracing::warn!(listener = self.name, %error, "connections cannot be accepted");
+            tracing::warn!(listener = self.name, %error, "failed to accept connection");
         }
     }
 }

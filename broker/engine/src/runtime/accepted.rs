@@ -81,7 +81,7 @@ impl Accepted {
                 Standing::Waiting => Some(now),
                 Standing::Unanswered if now.duration_since(since) < self.patience.gone_after => Some(since),
                 Standing::Unanswered => {
-                    return Err(io::Error::new(io::ErrorKind::TimedOut, "the client's machine is gone"));
+                    return Err(io::Error::new(io::ErrorKind::TimedOut, "the client's host is unreachable"));
                 }
             };
             self.look.as_mut().reset(now + self.patience.look_every);
@@ -242,11 +242,11 @@ sys.stdin.read()
         for kind in ["slow", "gone"] {
             let mut python = Command::new("python3");
             python.args(["-c", CLIENT, &port, kind]).stdin(Stdio::piped());
-            let process = python.spawn().expect("python3 is installed");
+            let process = python.spawn().expect("python3 must be installed");
             let mut stream = Accepted::with(listener.accept().await.unwrap().0, patience);
             let greeted = stream.read_u8().await;
             if greeted.is_err() && kind == "gone" {
-                eprintln!("skipped: this system lets root alone filter what a socket receives");
+                eprintln!("skipped: attaching a socket filter requires root on this system");
                 clients.push((process, stream));
                 for (mut process, _) in clients {
                     process.kill().unwrap();
@@ -265,7 +265,7 @@ sys.stdin.read()
         };
         let found = tokio::select! {
             biased;
-            found = endless(&mut slow) => panic!("it is there: {found}"),
+            found = endless(&mut slow) => panic!("the slow client's connection failed: {found}"),
             found = endless(&mut gone) => found,
         };
         assert_eq!(found, io::ErrorKind::TimedOut);
@@ -286,7 +286,7 @@ sys.stdin.read()
             server.write_all(b"hello").await.unwrap();
             client.read_exact(&mut [0; 5]).await.unwrap();
             let (local, peer) = (server.stream.local_addr().unwrap(), server.stream.peer_addr().unwrap());
-            diagnose(local, peer).expect("the kernel knows it");
+            diagnose(local, peer).expect("sock_diag should find the connection");
             while standing(&server.stream) != Standing::Arrived {}
         }
     }

@@ -19,7 +19,8 @@ pub fn check_open_files(replicas: usize) {
             limit,
             wanted,
             replicas,
-            "few files may be open: what does not fit is refused; raise the limit (ulimit -n, LimitNOFILE= of systemd)"
+            "open file limit is low, so replicas or connections may be rejected; raise it with ulimit \
+                 -n or systemd's LimitNOFILE="
         );
     }
 }

@@ -59,7 +59,7 @@ impl Fatal {
             if slot.is_some() {
                 return false;
             }
-            tracing::error!(reason = %end.reason, starts_again = end.again, "the broker must stop");
+            tracing::error!(reason = %end.reason, starts_again = end.again, "stopping the broker");
             *slot = Some(end);
             true
         });

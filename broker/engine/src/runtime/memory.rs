@@ -124,7 +124,7 @@ mod tests {
             25 << 20
         );
         assert_eq!(resident("Name:\tkthread\n"), 0);
-        assert!(memory_used() > 0, "this process occupies some");
+        assert!(memory_used() > 0, "the RSS of this process must be positive");
     }
 
     #[test]

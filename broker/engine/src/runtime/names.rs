@@ -58,10 +58,11 @@ impl Names {
             return Ok(Arc::new([address]));
         }
         match self.lookup(name)?.await {
-            Ok(found) => {
-                found.map_err(|(kind, what)| io::Error::new(kind, format!("looking up {name}: {what}")))
+            Ok(found) => found
+                .map_err(|(kind, what)| io::Error::new(kind, format!("failed to resolve {name}: {what}"))),
+            Err(_ended) => {
+                Err(io::Error::other(format!("failed to resolve {name}: the lookup ended without a result")))
             }
-            Err(_ended) => Err(io::Error::other(format!("looking up {name} ended without an answer"))),
         }
     }
 
@@ -117,7 +118,7 @@ mod tests {
         drop(answer);
         assert_eq!(names.addresses("slow.test:7500").await.unwrap().len(), 1);
         assert_eq!(names.addresses("127.0.0.1:1").await.unwrap().len(), 1);
-        assert!(asked.load(Ordering::SeqCst) <= 3, "an address needs no lookup");
+        assert!(asked.load(Ordering::SeqCst) <= 3, "an IP address needs no lookup");
     }
 
     #[tokio::test]
@@ -125,6 +126,6 @@ mod tests {
         let names = Names::new(|_| Err(io::Error::new(io::ErrorKind::NotFound, "no such host")));
         let error = names.addresses("nobody.test:1").await.unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::NotFound);
-        assert_eq!(error.to_string(), "looking up nobody.test:1: no such host");
+        assert_eq!(error.to_string(), "failed to resolve nobody.test:1: no such host");
     }
 }

@@ -60,7 +60,12 @@ pub trait Net: Send + Sync {
     /// As the resolver says, which may take its time.
     fn lookup<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, io::Result<Arc<[SocketAddr]>>> {
         let found = addr.parse::<SocketAddr>().map(|address| Arc::from([address]));
-        ready(found.map_err(|_| io::Error::new(io::ErrorKind::NotFound, "there are no names here"))).boxed()
+        ready(
+            found.map_err(|_| {
+                io::Error::new(io::ErrorKind::NotFound, "this network does not resolve host names")
+            }),
+        )
+        .boxed()
     }
 }
 
@@ -76,9 +81,9 @@ impl Net for TcpNet {
     fn connect<'a>(&'a self, addr: &'a str, deadline: Duration) -> BoxFuture<'a, io::Result<BoxStream>> {
         async move {
             let connecting = async { TcpStream::connect(&*NAMES.addresses(addr).await?).await };
-            let stream = tokio::time::timeout(deadline, connecting)
-                .await
-                .map_err(|_| io::Error::new(io::ErrorKind::TimedOut, format!("connecting to {addr}")))??;
+            let stream = tokio::time::timeout(deadline, connecting).await.map_err(|_| {
+                io::Error::new(io::ErrorKind::TimedOut, format!("timed out connecting to {addr}"))
+            })??;
             stream.set_nodelay(true)?;
             Ok(Box::new(stream) as BoxStream)
         }

@@ -184,7 +184,7 @@ impl Probe {
 
 impl fmt::Debug for Probe {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(if self.listens() { "Probe(listening)" } else { "Probe(nobody)" })
+        f.write_str(if self.listens() { "Probe(listening)" } else { "Probe(disabled)" })
     }
 }
 
@@ -215,7 +215,7 @@ mod tests {
 
     #[test]
     fn an_event_is_made_only_for_a_listener() {
-        Probe::default().of_replica(1, 2).note(|_| unreachable!("nobody listens"));
+        Probe::default().of_replica(1, 2).note(|_| unreachable!("the probe has no listener"));
         let heard: Arc<Mutex<Vec<ProbeEvent>>> = Arc::default();
         let ear = heard.clone();
         let probe = Probe::new(move |event| ear.lock().unwrap().push(event.clone()));

@@ -241,7 +241,7 @@ async fn wait_idle(scope: &Scope) {
     }
 }
 
-#[expect(clippy::disallowed_methods, reason = "this is the task seam itself")]
+#[expect(clippy::disallowed_methods, reason = "this is the one place that spawns tasks directly")]
 fn spawn_on_runtime<T: Send + 'static>(task: impl Future<Output = T> + Send + 'static) -> JoinHandle<T> {
     tokio::spawn(task)
 }

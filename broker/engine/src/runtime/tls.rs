@@ -89,7 +89,7 @@ pub enum TlsError {
     #[error("{0}")]
     File(&'static str),
     /// They do not fit together.
-    #[error("the certificates cannot be used: {0}")]
+    #[error("invalid TLS certificate or key: {0}")]
     Unfit(#[from] Error),
 }
 
@@ -153,17 +153,17 @@ fn is_for_clients(certificate: &CertificateDer<'_>) -> bool {
 impl TlsFiles {
     /// What brokers show each other.
     fn own(&self) -> Result<Pair, TlsError> {
-        let chain = certificates(&self.certificate, "tls.cert has no certificate in PEM")?;
+        let chain = certificates(&self.certificate, "tls.cert does not contain a PEM certificate")?;
         let key = PrivateKeyDer::from_pem_slice(&self.key);
-        Ok((chain, key.map_err(|_| TlsError::File("tls.key has no private key in PEM"))?))
+        Ok((chain, key.map_err(|_| TlsError::File("tls.key does not contain a PEM private key"))?))
     }
 
     /// What clients are shown.
     fn shown(&self) -> Result<Pair, TlsError> {
         let Some((certificate, key)) = &self.for_clients else { return self.own() };
-        let chain = certificates(certificate, "tls.clients_cert has no certificate in PEM")?;
+        let chain = certificates(certificate, "tls.clients_cert does not contain a PEM certificate")?;
         let key = PrivateKeyDer::from_pem_slice(key);
-        Ok((chain, key.map_err(|_| TlsError::File("tls.clients_key has no private key in PEM"))?))
+        Ok((chain, key.map_err(|_| TlsError::File("tls.clients_key does not contain a PEM private key"))?))
     }
 }
 
@@ -173,12 +173,12 @@ impl Made {
         let (chain, key) = files.own()?;
         let shown = files.shown()?;
         let mut roots = RootCertStore::empty();
-        for root in certificates(&files.authorities, "tls.ca has no certificate in PEM")? {
+        for root in certificates(&files.authorities, "tls.ca does not contain a PEM certificate")? {
             roots.add(root)?;
         }
         let roots = Arc::new(roots);
         let verifier = || WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone());
-        let unfit = |_| TlsError::File("tls.ca cannot be used to check certificates");
+        let unfit = |_| TlsError::File("tls.ca cannot be used to verify certificates");
         let server = |verifier, (chain, key): Pair| -> Result<ServerConfig, TlsError> {
             Ok(ServerConfig::builder_with_provider(provider.clone())
                 .with_safe_default_protocol_versions()?
@@ -262,7 +262,7 @@ impl Tls {
                 if protocol != PEERS {
                     let _ = tell_plainly(stream).await;
                 }
-                return Err(io::Error::new(io::ErrorKind::InvalidData, "this listener speaks TLS only"));
+                return Err(io::Error::new(io::ErrorKind::InvalidData, "this listener requires TLS"));
             }
             return Ok(Accepted { stream: Box::new(stream), is_private: false, user: None });
         }
@@ -329,14 +329,17 @@ struct BrokerJudge(Arc<WebPkiServerVerifier>, Option<CertificateDer<'static>>);
 impl BrokerJudge {
     fn is_broker(&self, shown: &[CertificateDer<'_>]) -> io::Result<()> {
         let Some((own, between)) = shown.split_first() else {
-            return Err(io::Error::new(io::ErrorKind::PermissionDenied, "a broker shows a certificate"));
+            return Err(io::Error::new(
+                io::ErrorKind::PermissionDenied,
+                "peer did not present a broker certificate",
+            ));
         };
         let now = UnixTime::now();
         let name = ServerName::try_from("altair").map_err(io::Error::other)?;
         self.verify_server_cert(own, between, &name, &[], now).map(drop).map_err(|error| {
             io::Error::new(
                 io::ErrorKind::PermissionDenied,
-                format!("this is no broker of the cluster: {error}"),
+                format!("peer certificate does not belong to a broker of this cluster: {error}"),
             )
         })
     }

@@ -74,7 +74,7 @@ pub struct Seal(String);
 
 impl fmt::Debug for Seal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Seal")
+        f.write_str("SigningKey")
     }
 }
 
@@ -301,7 +301,7 @@ impl Vault {
                 Ok(Entry::KeysOwn(since_ms)) => vault.keys_own_since_ms = Some(since_ms),
                 Ok(Entry::Quota(quota)) => vault.quotas.insert(quota),
                 // A newer broker wrote it.
-                Err(_) => tracing::debug!(%at, "an entry of the cluster's security is not known here"),
+                Err(_) => tracing::debug!(%at, "ignoring unrecognized security entry"),
             }
         }
         if !whose.is_empty() {

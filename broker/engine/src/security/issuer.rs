@@ -53,13 +53,13 @@ pub struct Bearer {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NoToken {
     /// The issuer may have a new key.
-    #[error("the token is signed with a key that its issuer does not show")]
+    #[error("the token is signed with a key that is not in the issuer's JWKS")]
     UnknownKey,
     /// It is over.
-    #[error("the token has ended")]
+    #[error("the token has expired")]
     Ended,
     /// It is not one that this cluster takes.
-    #[error("the token is not valid: {0}")]
+    #[error("invalid token: {0}")]
     Wrong(String),
 }
 
@@ -103,26 +103,29 @@ impl Issuer {
     pub fn read(&self, token: &str, now_ms: i64) -> Result<Bearer, NoToken> {
         let (signed, signature) = token.rsplit_once('.').unwrap_or_default();
         let (head, claims) = signed.split_once('.').unwrap_or_default();
-        let head: Head = read(head).ok_or_else(|| wrong("its head cannot be read"))?;
+        let head: Head = read(head).ok_or_else(|| wrong("the header is malformed"))?;
         if head.crit.is_some() {
-            return Err(wrong("its head asks for something that is not known here"));
+            return Err(wrong("the header contains unsupported critical extensions (`crit`)"));
         }
-        let signature = BASE64.decode(signature).map_err(|_| wrong("its signature cannot be read"))?;
+        let signature = BASE64.decode(signature).map_err(|_| wrong("the signature is malformed"))?;
         if !self.key(head.kid.as_deref())?.signed(&head.alg, signed.as_bytes(), &signature) {
-            return Err(wrong("its signature is not that of its issuer"));
+            return Err(wrong("signature verification failed"));
         }
-        let claims: Value = read(claims).ok_or_else(|| wrong("its claims cannot be read"))?;
+        let claims: Value = read(claims).ok_or_else(|| wrong("the claims are malformed"))?;
         if claims.get("iss").and_then(Value::as_str) != Some(self.config.issuer.as_str()) {
-            return Err(wrong("it is of another issuer"));
+            return Err(wrong("the issuer (`iss`) does not match the configured issuer"));
         }
         if !is_for(&claims, &self.config.audience) {
-            return Err(wrong(format!("it is not made out for {:?}", self.config.audience)));
+            return Err(wrong(format!("the audience (`aud`) does not include {:?}", self.config.audience)));
         }
         self.check_type(head.typ.as_deref().unwrap_or_default(), &claims)?;
         let until_ms = check_time(&claims, now_ms / 1_000)?;
         let user = claims.get(&self.config.user_claim).and_then(Value::as_str).unwrap_or_default();
         if !is_user(user) {
-            return Err(wrong(format!("{:?} in it names no user", self.config.user_claim)));
+            return Err(wrong(format!(
+                "the claim {:?} does not contain a valid user name",
+                self.config.user_claim
+            )));
         }
         Ok(Bearer { user: user.to_owned(), roles: self.roles(&claims), until_ms })
     }
@@ -133,7 +136,7 @@ impl Issuer {
                 keys.iter().find(|key| key.id.as_deref() == Some(id)).ok_or(NoToken::UnknownKey)
             }
             (None, [only]) => Ok(only),
-            (None, _) => Err(wrong("it does not say which key it is signed with")),
+            (None, _) => Err(wrong("the header has no key ID (`kid`)")),
         }
     }
 
@@ -144,15 +147,15 @@ impl Issuer {
         let is_named = named == "at+jwt";
         let is_of_another_kind = !is_named && named.ends_with("+jwt") || claims.get("events").is_some();
         if is_of_another_kind {
-            return Err(wrong("it is no login, but something else that its issuer signs"));
+            return Err(wrong("this type of JWT cannot be used for authentication"));
         }
         if self.config.require_at_jwt && !is_named {
             return Err(wrong(
-                "it does not say that it is an access token: its head has no \"typ\":\"at+jwt\"",
+                "the token is not marked as an access token: the header lacks \"typ\":\"at+jwt\"",
             ));
         }
         if !is_named && !self.config.id_tokens && is_id_token(claims) {
-            let why = "it is an ID token, which is for the program that its user logged in to";
+            let why = "this is an ID token, which is meant for the client application";
             return Err(wrong(format!("{why}: send the access token")));
         }
         Ok(())
@@ -206,18 +209,20 @@ fn is_id_token(claims: &Value) -> bool {
 /// When the token ends, in ms.
 fn check_time(claims: &Value, now_s: i64) -> Result<i64, NoToken> {
     let time = |name: &str| claims.get(name).and_then(seconds);
-    let until_s = time("exp").ok_or_else(|| wrong("its end cannot be read"))?.saturating_add(SKEW_S);
+    let until_s = time("exp")
+        .ok_or_else(|| wrong("the expiry time (`exp`) is missing or malformed"))?
+        .saturating_add(SKEW_S);
     if until_s <= now_s {
         return Err(NoToken::Ended);
     }
     if time("nbf").is_some_and(|from_s| from_s > now_s.saturating_add(SKEW_S)) {
-        return Err(wrong("it is good later only"));
+        return Err(wrong("the token is not valid yet (`nbf` is in the future)"));
     }
     Ok(until_s.saturating_mul(1_000))
 }
 
 /// Some issuers write times with a fraction.
-#[expect(clippy::cast_possible_truncation, reason = "a time that far away is cut to the last that there is")]
+#[expect(clippy::cast_possible_truncation, reason = "out-of-range timestamps saturate, which is acceptable")]
 fn seconds(value: &Value) -> Option<i64> {
     value.as_i64().or_else(|| value.as_f64().map(|seconds| seconds as i64))
 }
@@ -316,7 +321,7 @@ mod tests {
         assert!(with("jti", json!("7")).is_ok());
         let now_s = NOW_MS / 1_000;
         assert_eq!(with("exp", json!(now_s - 61)), Err(NoToken::Ended));
-        assert!(with("exp", json!(now_s - 59)).is_ok(), "clocks differ");
+        assert!(with("exp", json!(now_s - 59)).is_ok(), "within the allowed clock skew");
         let refused = [
             ("iss", json!("https://login.example.evil")),
             ("aud", json!("other")),

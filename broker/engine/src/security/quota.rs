@@ -150,7 +150,7 @@ pub struct Balance {
 impl Balance {
     /// A full one.
     #[must_use]
-    #[expect(clippy::cast_precision_loss, reason = "a rate above 2^53 is none")]
+    #[expect(clippy::cast_precision_loss, reason = "rates above 2^53 are effectively unlimited")]
     pub fn new(rate: u64, now: Duration) -> Self {
         Self { left: rate as f64, rate: rate as f64, at: now }
     }
@@ -165,7 +165,7 @@ impl Balance {
     ///
     /// # Errors
     /// The time until there is something again.
-    #[expect(clippy::cast_precision_loss, reason = "a rate above 2^53 is none")]
+    #[expect(clippy::cast_precision_loss, reason = "rates above 2^53 are effectively unlimited")]
     pub fn take(&mut self, rate: u64, amount: u64, now: Duration) -> Result<(), Duration> {
         if rate == 0 {
             return Err(NEVER);
@@ -193,7 +193,7 @@ impl Balance {
     }
 
     /// Takes what was used already.
-    #[expect(clippy::cast_precision_loss, reason = "nobody reads 2^53 bytes at once")]
+    #[expect(clippy::cast_precision_loss, reason = "no single read reaches 2^53 bytes")]
     pub fn charge(&mut self, amount: u64) {
         self.left -= amount as f64;
     }
@@ -252,7 +252,10 @@ mod tests {
         let mut single = Balance::new(1, Duration::ZERO);
         assert_eq!(single.take(1, 1, Duration::ZERO), Ok(()));
         assert!(single.take(1, 1, SECOND / 2).is_err() && single.take(1, 1, SECOND).is_ok());
-        assert!(Balance::new(0, Duration::ZERO).take(0, 1, SECOND).is_err(), "0 lets nothing through");
+        assert!(
+            Balance::new(0, Duration::ZERO).take(0, 1, SECOND).is_err(),
+            "a rate of 0 rejects everything"
+        );
     }
 
     proptest! {

@@ -168,7 +168,7 @@ pub enum Hosts {
 
 /// The text is neither an address, nor a network, nor `*`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("a host is an address, a network such as 10.1.0.0/16, or *")]
+#[error("invalid host: must be an IP address, a network such as 10.1.0.0/16, or *")]
 pub struct NoHost;
 
 fn bits(address: IpAddr) -> u128 {
@@ -394,7 +394,7 @@ mod tests {
         );
         assert!(!may(&rules, "bob", Right::Read, "shop.orders") && may(&rules, "bob", Right::Delete, "ops"));
         assert!(may(&rules, "", Right::Describe, "anything"));
-        assert!(!may(&rules, "", Right::Describe, "__audit"), "it has to be named");
+        assert!(!may(&rules, "", Right::Describe, "__audit"), "internal topics need an explicit ACL");
         let rules: Rules = rules.into_iter().collect();
         let anywhere = |who, right| {
             let (kind, name) = (ResourceKind::Topic, "");

@@ -153,22 +153,25 @@ pub enum TransactionReply {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum TransactionError {
     /// Nobody began under the transactional id, or it was forgotten.
-    #[error("nobody has begun under this transactional id")]
+    #[error("no producer has been initialized with this transactional ID")]
     Unknown,
     /// Another producer began under the transactional id, or the transaction took too long.
-    #[error("another producer has taken over the transactional id, or its transaction took too long")]
+    #[error(
+        "producer is fenced: another producer has taken over the transactional ID, or the transaction \
+         timed out"
+    )]
     Fenced,
     /// No transaction is open that could go on, or end in this way.
     #[error("no transaction is open")]
     NotOpen,
     /// A transaction has too many partitions.
-    #[error("a transaction has at most {most} partitions")]
+    #[error("a transaction can include at most {most} partitions")]
     TooManyPartitions {
         /// How many there may be.
         most: u32,
     },
     /// A transaction holds too many offsets.
-    #[error("the offsets of a transaction have at most {most} bytes")]
+    #[error("the offsets in a transaction are limited to {most} bytes")]
     TooManyOffsets {
         /// How many there may be.
         most: u32,

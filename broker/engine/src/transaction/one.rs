@@ -337,7 +337,7 @@ impl Transaction {
     fn end(&mut self, outcome: Outcome) -> HeldOffsets {
         let ended = std::mem::replace(&mut self.state, State::Idle);
         let State::Open { number, partitions, offsets, .. } = ended else { return HeldOffsets::new() };
-        assert!(self.ended < number, "transactions of an id end in the order of their numbers");
+        assert!(self.ended < number, "the transactions of one ID must end in order of their numbers");
         (self.ended, self.last) = (number, Some(outcome));
         if !partitions.is_empty() {
             self.state = State::Ending { number, outcome, producer: self.producer, partitions };

@@ -213,7 +213,7 @@ impl Transactions {
         }
         assert!(
             number.is_none_or(|number| self.is_under_way(number)),
-            "who looks for a transaction finds it"
+            "a transaction in progress must be indexed"
         );
         if self.producers.get(&one.producer.id.0).is_none() {
             self.producers.insert(one.producer.id.0, id.to_owned());

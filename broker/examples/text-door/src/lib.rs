@@ -106,9 +106,9 @@ async fn next_line(stream: &mut BufReader<BoxStream>) -> std::io::Result<Option<
 
 async fn answer(api: &Api, context: &RequestContext, line: &[u8]) -> Result<String, ApiError> {
     if line.len() > LINE_MAX {
-        return Err(invalid(format!("a line has at most {LINE_MAX} bytes")));
+        return Err(invalid(format!("line is too long: the limit is {LINE_MAX} bytes")));
     }
-    let line = std::str::from_utf8(line).map_err(|_| invalid("a line is text in UTF-8"))?;
+    let line = std::str::from_utf8(line).map_err(|_| invalid("line is not valid UTF-8"))?;
     let mut words = line.trim_end_matches(['\r', '\n']).splitn(4, ' ');
     match (words.next(), words.next(), words.next(), words.next()) {
         (Some("PUT"), Some(topic), Some(key), Some(value)) => put(api, context, topic, [key, value]).await,
@@ -145,8 +145,10 @@ async fn get(
     topic: &str,
     [partition, offset]: [&str; 2],
 ) -> Result<String, ApiError> {
-    let partition = partition.parse().map_err(|_| invalid("a partition is a number from 0"))?;
-    let offset = Offset(offset.parse().map_err(|_| invalid("an offset is a number from 0"))?);
+    let partition =
+        partition.parse().map_err(|_| invalid("invalid partition: must be a non-negative integer"))?;
+    let offset =
+        Offset(offset.parse().map_err(|_| invalid("invalid offset: must be a non-negative integer"))?);
     let item = FetchItem {
         topic: topic.to_owned(),
         partition: PartitionIndex(partition),
@@ -195,5 +197,5 @@ fn invalid(message: impl Into<String>) -> ApiError {
 }
 
 fn nothing_came() -> ApiError {
-    ApiError::new(ErrorCode::Internal, "the request has no answer")
+    ApiError::new(ErrorCode::Internal, "the request returned no result")
 }

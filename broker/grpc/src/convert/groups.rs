@@ -20,7 +20,8 @@ pub(crate) fn reset(request: pb::ResetOffsetsRequest) -> Result<ResetOffsetsRequ
         Some(To::ShiftBy(by)) => ResetTarget::ShiftBy(by),
         Some(To::BeforeEnd(count)) => ResetTarget::BeforeEnd(count),
         None | Some(To::Earliest(false) | To::Latest(false)) => {
-            let message = "say where to: earliest, latest, offset, timestamp_ms, before_end or shift_by";
+            let message = "missing reset target: set one of earliest, latest, offset, timestamp_ms, before_end or \
+                 shift_by";
             return Err(invalid(message));
         }
     };

@@ -21,7 +21,7 @@ pub(crate) fn start(request: pb::StartJobRequest) -> Result<StartJobRequest, Api
             JobOrder::Replicas { topic, factor: replication_factor }
         }
         Some(Order::Rebalance(_)) => JobOrder::Rebalance,
-        None => return Err(invalid("the request has no order")),
+        None => return Err(invalid("the request does not specify a job")),
     };
     Ok(StartJobRequest { order, dry_run: request.dry_run })
 }

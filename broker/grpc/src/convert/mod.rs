@@ -29,11 +29,11 @@ pub(crate) fn invalid(message: impl Into<String>) -> ApiError {
 /// At most [`ITEMS_MAX`] and at least one.
 fn bounded(count: usize) -> Result<(), ApiError> {
     if count == 0 {
-        return Err(invalid("the request names no partition"));
+        return Err(invalid("the request contains no partitions"));
     }
     if count > ITEMS_MAX {
         return Err(invalid(format!(
-            "the request names {count} partitions, at most {ITEMS_MAX} are allowed"
+            "the request contains {count} partitions, but at most {ITEMS_MAX} are allowed"
         )));
     }
     Ok(())
@@ -78,7 +78,8 @@ mod tests {
 
     #[test]
     fn requests_of_wrong_shape_are_invalid() {
-        let code = |request: pb::ProduceRequest| produce::request(request).expect_err("invalid").code;
+        let code =
+            |request: pb::ProduceRequest| produce::request(request).expect_err("request is invalid").code;
         assert_eq!(code(pb::ProduceRequest::default()), ErrorCode::InvalidRequest);
         let item = pb::PartitionProduce { topic: "t".into(), ..Default::default() };
         let absurd = pb::ProduceRequest { acks: 77, partitions: vec![item.clone()], ..Default::default() };

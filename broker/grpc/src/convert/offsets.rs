@@ -17,7 +17,7 @@ pub(crate) fn request(request: pb::ListOffsetsRequest) -> Result<ListOffsetsRequ
             Some(At::Latest(true)) => OffsetSpec::Latest,
             Some(At::TimestampMs(ms)) => OffsetSpec::Timestamp(ms),
             Some(At::Earliest(false) | At::Latest(false)) | None => {
-                return Err(invalid("each partition needs one of earliest, latest and timestamp_ms"));
+                return Err(invalid("each partition must set one of earliest, latest or timestamp_ms"));
             }
         };
         Ok(OffsetQuery { topic: item.topic, partition: PartitionIndex(item.partition), at })

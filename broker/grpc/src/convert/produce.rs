@@ -14,7 +14,7 @@ fn acks_in(acks: i32) -> Result<Acks, ApiError> {
         Ok(pb::Acks::Unspecified | pb::Acks::All) => Ok(Acks::All),
         Ok(pb::Acks::Leader) => Ok(Acks::Leader),
         Ok(pb::Acks::None) => Ok(Acks::None),
-        Err(_) => Err(invalid(format!("acks {acks} is none of none, leader and all"))),
+        Err(_) => Err(invalid(format!("invalid acks value {acks}: must be none, leader or all"))),
     }
 }
 
@@ -43,7 +43,7 @@ pub(crate) fn reach(request: &ProduceRequest) -> Reach {
 
 fn item_in(item: pb::PartitionProduce) -> Result<ProduceItem, ApiError> {
     let payload = match (item.batches.is_empty(), item.records.is_empty()) {
-        (false, false) => return Err(invalid("give either batches or records, not both")),
+        (false, false) => return Err(invalid("set either batches or records, not both")),
         (false, true) => ProducePayload::Batches(item.batches),
         (true, _) => ProducePayload::Records(item.records.into_iter().map(record_in).collect()),
     };

@@ -50,7 +50,7 @@ pub(crate) fn named(topics: Vec<NamedTopic>) -> Vec<pb::TopicInfo> {
 pub(crate) fn id(text: &str) -> Result<TopicId, ApiError> {
     text.parse().map_err(|_| {
         let shown: String = text.chars().take(60).collect();
-        ApiError::new(ErrorCode::InvalidRequest, format!("{shown:?} is no id of a topic"))
+        ApiError::new(ErrorCode::InvalidRequest, format!("{shown:?} is not a valid topic ID"))
     })
 }
 

@@ -48,7 +48,7 @@ pub(super) fn list<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
             let mut items = Vec::new();
             while let Some(item) = list.next_element()? {
                 if items.len() == most {
-                    return Err(A::Error::custom(format!("a request has at most {most} {what}")));
+                    return Err(A::Error::custom(format!("a request can contain at most {most} {what}")));
                 }
                 items.push(item);
             }
@@ -75,13 +75,15 @@ fn wrong(error: &serde_json::Error, pointer: Option<String>) -> Problem {
     let text: String = text.strip_suffix(&place).unwrap_or(&text).chars().take(QUOTED_MAX).collect();
     // serde names types of Rust.
     let text = text
-        .replace("expected a nonzero u32", "expected a whole number from 1 on")
-        .replace("expected u32", "expected a whole number from 0 on");
-    let text = if text == "EOF while parsing a value" { "it is empty, or ends too early" } else { &text };
-    let hint = meant(text).unwrap_or_else(|| "correct the body where the answer points to".to_owned());
+        .replace("expected a nonzero u32", "expected a positive integer")
+        .replace("expected u32", "expected a non-negative integer");
+    let text = if text == "EOF while parsing a value" { "the body is empty or truncated" } else { &text };
+    let hint = meant(text).unwrap_or_else(|| {
+        "fix the request body at the reported position; /api/openapi.json has the schema".to_owned()
+    });
     let pointer = pointer.filter(|pointer| pointer.len() <= QUOTED_MAX);
     let position = (error.line() > 0).then(|| (error.line(), error.column()));
-    Problem::invalid(format!("the body is wrong: {text}"), hint).at(Place { pointer, position })
+    Problem::invalid(format!("invalid JSON body: {text}"), hint).at(Place { pointer, position })
 }
 
 /// The known name nearest to an unknown one. serde says both in its message only, each between backticks.
@@ -90,7 +92,7 @@ fn meant(message: &str) -> Option<String> {
     let unknown = names.next()?;
     let known: Vec<&str> = names.collect();
     let near = nearest(unknown, &known)?;
-    Some(format!("did you mean {near}? Known are {}", known.join(", ")))
+    Some(format!("did you mean {near}? Valid fields: {}", known.join(", ")))
 }
 
 #[cfg(test)]
@@ -102,7 +104,7 @@ mod tests {
 
     #[derive(Debug, Deserialize)]
     #[serde(deny_unknown_fields)]
-    #[expect(dead_code, reason = "only what is refused is looked at")]
+    #[expect(dead_code, reason = "the test only inspects parse errors")]
     struct Topic {
         name: String,
         partitions: Option<Vec<u32>>,
@@ -122,6 +124,6 @@ mod tests {
         assert!(problem(r#"{"name":"t"} x"#)["detail"].as_str().unwrap().contains("trailing"));
         assert_eq!(problem("")["status"], 400);
         let long = problem(&format!("{{\"{}\":1}}", "x".repeat(1 << 20)));
-        assert!(long.to_string().len() < 2_000, "it repeats the beginning only");
+        assert!(long.to_string().len() < 2_000, "the error echoes only the start of the input");
     }
 }

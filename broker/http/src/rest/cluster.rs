@@ -20,8 +20,8 @@ operations! {
     "GET /api/v1/brokers" "List brokers" => new(brokers);
     "GET /api/v1/brokers/{broker}" "Describe a broker and its partitions" => new(broker);
     "GET /api/v1/cluster" "Describe the cluster" => new(cluster);
-    "GET /api/v1/cluster/health" "Say whether the cluster does its work" => new(health);
-    "GET /api/v1/stats" "Tell what went through the cluster lately" => new(stats);
+    "GET /api/v1/cluster/health" "Get the cluster health" => new(health);
+    "GET /api/v1/stats" "Get recent throughput statistics" => new(stats);
 }
 
 /// All brokers.
@@ -161,7 +161,7 @@ document! {
     }
 }
 
-#[expect(clippy::cast_precision_loss, reason = "a rate for people needs no more than 52 bits")]
+#[expect(clippy::cast_precision_loss, reason = "52 bits of precision are enough for a displayed rate")]
 fn per_second(count: u64) -> f64 {
     count as f64 / SAMPLE_SECONDS
 }
@@ -178,8 +178,9 @@ async fn brokers(asked: Asked) -> Result<Answered<Brokers>, Problem> {
 /// The broker that the path names.
 pub(super) fn broker_id(asked: &Asked) -> Result<BrokerId, Problem> {
     let id = asked.parameter("broker").parse();
-    id.map(BrokerId)
-        .map_err(|_| Problem::invalid("the id of a broker is a number", "GET /api/v1/brokers lists them"))
+    id.map(BrokerId).map_err(|_| {
+        Problem::invalid("invalid broker ID: must be a number", "list the brokers with GET /api/v1/brokers")
+    })
 }
 
 async fn broker(asked: Asked) -> Result<Answered<Broker>, Problem> {

@@ -116,8 +116,8 @@ impl FromStr for Cursor {
             Some(cursor)
         };
         read().ok_or_else(|| {
-            let message = "this is no place where a reader left off";
-            Problem::invalid(message, "send it as the answer or the event had it")
+            let message = "invalid cursor";
+            Problem::invalid(message, "pass the cursor exactly as it appeared in the response or event")
         })
     }
 }
@@ -206,7 +206,11 @@ mod tests {
         let (then, now) = (Some(TopicMark(1)), Some(TopicMark(2)));
         let mut cursor: Cursor = "t~00000001:0-7.1-9".parse().unwrap();
         assert_eq!((cursor.next_of(&at(0), then), cursor.next_of(&at(0), now)), (Some(7), None));
-        assert_eq!("t:0-7".parse::<Cursor>().unwrap().next_of(&at(0), now), Some(7), "it does not say which");
+        assert_eq!(
+            "t:0-7".parse::<Cursor>().unwrap().next_of(&at(0), now),
+            Some(7),
+            "a cursor without a topic ID matches any topic of that name"
+        );
         cursor.set(at(0), now, 1);
         assert_eq!(cursor.to_string(), "t~00000002:0-1");
         cursor.set_time(at(1), now, 1_800_000_000_000);

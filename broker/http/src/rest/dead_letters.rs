@@ -18,18 +18,21 @@ const IDS_MAX: usize = 10_000;
 const REASONS: [&str; 3] = ["attempts", "expired", "rejected"];
 
 const CHOICE: &[Parameter] = &[
-    Parameter::text("reason", "Only those of this reason: `attempts`, `expired` or `rejected`"),
-    Parameter::text("key", "Only messages with this key"),
-    Parameter::text("from", "Only those that were given up since then: `@-1h`, `@2026-11-20T10:00Z`"),
-    Parameter::text("until", "Only those that were given up before then"),
-    Parameter::number("limit", (1, 10_000), "At most so many; a page has 100 unless told"),
-    Parameter::text("after", "Only those behind this one: `next` of the answer before"),
+    Parameter::text("reason", "Filter by reason: `attempts`, `expired` or `rejected`"),
+    Parameter::text("key", "Return only records with this key"),
+    Parameter::text(
+        "from",
+        "Return only records dead-lettered at or after this time, such as `@-1h` or `@2026-11-20T10:00Z`",
+    ),
+    Parameter::text("until", "Return only records dead-lettered before this time"),
+    Parameter::number("limit", (1, 10_000), "Maximum number of results (default: 100)"),
+    Parameter::text("after", "Pagination cursor: the `next` value of the previous response"),
 ];
 
 operations! {
-    "GET /api/v1/dlq" "List the topics that have dead letters" => new(topics), patient();
-    "GET /api/v1/dlq/{topic}" "Look at dead letters" => new(letters), parameters(CHOICE), patient();
-    "POST /api/v1/dlq/{topic}/redrive" "Write dead letters to the topics that they are from"
+    "GET /api/v1/dlq" "List dead-letter topics" => new(topics), patient();
+    "GET /api/v1/dlq/{topic}" "List dead letters" => new(letters), parameters(CHOICE), patient();
+    "POST /api/v1/dlq/{topic}/redrive" "Redrive dead letters to their source topics"
         => taking(|asked, choice| settle(asked, choice, true)), patient();
     "POST /api/v1/dlq/{topic}/drop" "Drop dead letters"
         => taking(|asked, choice| settle(asked, choice, false)), patient();
@@ -37,6 +40,7 @@ operations! {
 
 /// Topics for dead letters.
 #[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Topics")]
 struct Topics {
     /// By name.
     topics: Vec<Topic>,
@@ -93,6 +97,7 @@ document! {
 
 /// Which dead letters are meant; without any field, all of the topic.
 #[derive(Deserialize, JsonSchema)]
+#[schemars(rename = "Choice")]
 #[serde(deny_unknown_fields)]
 struct Choice {
     /// Only these.
@@ -152,8 +157,8 @@ fn query(asked: &Asked, choice: Choice) -> Result<LetterQuery, Problem> {
     let reason = choice.reason.unwrap_or_default();
     // A misspelt one would mean no letter at all, and nobody would notice.
     if !reason.is_empty() && !REASONS.contains(&reason.as_str()) {
-        let message = format!("no message is given up for the reason {}", shown(&reason));
-        return Err(Problem::invalid(message, format!("the reasons are {}", REASONS.join(", "))));
+        let message = format!("unknown dead letter reason {}", shown(&reason));
+        return Err(Problem::invalid(message, format!("valid reasons: {}", REASONS.join(", "))));
     }
     Ok(LetterQuery {
         topic: asked.parameter("topic"),

@@ -11,12 +11,13 @@ use crate::document::document;
 use crate::problem::Problem;
 
 operations! {
-    "GET /api/v1/errors" "List the errors that brokers answer with" => new(list);
-    "GET /api/v1/errors/{code}" "Explain an error, by its code or its name" => new(explain);
+    "GET /api/v1/errors" "List all error codes" => new(list);
+    "GET /api/v1/errors/{code}" "Explain an error by code or name" => new(explain);
 }
 
 /// All errors.
 #[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Errors")]
 struct Errors {
     /// By their codes.
     errors: Vec<Explained>,
@@ -52,8 +53,8 @@ async fn list(_: Asked) -> Result<Answered<Errors>, Problem> {
 async fn explain(asked: Asked) -> Result<Answered<Explained>, Problem> {
     let name = asked.parameter("code");
     let found = ErrorCode::from_code(&name).or_else(|| ErrorCode::from_name(&name)).ok_or_else(|| {
-        ApiError::new(ErrorCode::InvalidRequest, format!("there is no error {}", shown(&name)))
-            .hint("GET /api/v1/errors lists them")
+        ApiError::new(ErrorCode::InvalidRequest, format!("unknown error code {}", shown(&name)))
+            .hint("list the error codes with GET /api/v1/errors")
     })?;
     Ok(Explained::from(found).into())
 }

@@ -9,24 +9,27 @@ use super::query::Parameter;
 use crate::document::document;
 use crate::problem::Problem;
 
-const KINDS: &str = "the kinds are cluster, broker, topic, partition, group, queue and subscription";
+const KINDS: &str = "valid kinds: cluster, broker, topic, partition, group, queue, subscription";
 
-const ALL: &[Parameter] =
-    &[Parameter::text("kind", "topic, broker, group, queue, subscription or partition")];
+const ALL: &[Parameter] = &[Parameter::text(
+    "kind",
+    "Resource kind: topic (default), broker, group, queue, subscription or partition",
+)];
 const HOUR: &[Parameter] = &[
-    Parameter::text("topic", "The counts of this topic"),
-    Parameter::text("group", "The counts of this consumer group"),
+    Parameter::text("topic", "Return the metrics of this topic"),
+    Parameter::text("group", "Return the metrics of this consumer group"),
 ];
 
 operations! {
-    "GET /api/v1/explain" "Say with which things of a kind something is wrong" => new(all), parameters(ALL);
-    "GET /api/v1/explain/cluster" "Say what is wrong with the cluster, and why" => new(cluster);
-    "GET /api/v1/explain/{kind}/{name}" "Say what is wrong with something, and why" => new(one);
-    "GET /api/v1/hour" "Tell what was counted during the last hour" => new(hour), parameters(HOUR);
+    "GET /api/v1/explain" "List the resources of one kind that have problems" => new(all), parameters(ALL);
+    "GET /api/v1/explain/cluster" "Diagnose problems with the cluster" => new(cluster);
+    "GET /api/v1/explain/{kind}/{name}" "Diagnose problems with a resource" => new(one);
+    "GET /api/v1/hour" "Get the metrics and events of the last hour" => new(hour), parameters(HOUR);
 }
 
 /// Things with which something is wrong.
 #[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Things")]
 struct Things {
     /// When the facts were gathered, ms since 1970.
     time_ms: i64,
@@ -83,7 +86,10 @@ async fn one(asked: Asked) -> Result<Answered<Answer>, Problem> {
 async fn hour(asked: Asked) -> Result<Answered<Hour>, Problem> {
     let of = match (asked.query.text("topic"), asked.query.text("group")) {
         (Some(_), Some(_)) => {
-            return Err(Problem::invalid("a topic and a group have no counts together", "name one of them"));
+            return Err(Problem::invalid(
+                "topic and group cannot be used together",
+                "specify only one of them",
+            ));
         }
         (Some(topic), None) => HourOf::Topic(topic.to_owned()),
         (None, Some(group)) => HourOf::Group(group.to_owned()),

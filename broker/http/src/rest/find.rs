@@ -33,12 +33,16 @@ const GROWTH: u64 = 4;
 const PAUSE: Duration = Duration::from_millis(50);
 
 const PARAMETERS: &[Parameter] = &[
-    Parameter::text("from", "How far back to look, as in reading; unless told, to the beginning"),
+    Parameter::text(
+        "from",
+        "The oldest position to search, in the same syntax as for reading (default: the start of the log)",
+    ),
     Parameter::text(
         "to",
-        "Where to begin, in the same grammar, or the `next` of the answer before; unless told, at the end",
+        "The position to search backwards from, in the same syntax, or the `next` value of the \
+             previous response (default: the end of the log)",
     ),
-    Parameter::number("limit", (1, 1_000), "At most so many messages; 100 unless told"),
+    Parameter::number("limit", (1, 1_000), "Maximum number of records (default: 100)"),
     PARTITION,
     KEY,
     HEADER,
@@ -49,12 +53,13 @@ const PARAMETERS: &[Parameter] = &[
 
 operations! {
     "GET /api/v1/topics/{topic}/search"
-        "Search messages, the newest first: a piece at a time, until `next` is null"
+        "Search records, newest first; repeat the request until `next` is null"
         => new(search), parameters(PARAMETERS);
 }
 
 /// What was found in a piece of a topic.
 #[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Found")]
 struct Found {
     /// About the newest first; those of one partition are so exactly.
     messages: Vec<RecordDocument>,
@@ -72,6 +77,7 @@ struct Found {
 
 /// A partition that cannot be read now.
 #[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Unread")]
 struct Unread {
     /// Its number.
     partition: u32,
@@ -145,8 +151,10 @@ async fn what_is_left(
         |brokers| brokers.iter().filter(|one| one.state == BrokerState::Fenced).map(|one| one.id).collect(),
     );
     let silence = |partition: &PartitionDescription| match partition.leader {
-        None => Some("it has no leader now".to_owned()),
-        Some(leader) => down.contains(&leader).then(|| format!("its leader, broker {leader}, is down")),
+        None => Some("the partition has no leader".to_owned()),
+        Some(leader) => {
+            down.contains(&leader).then(|| format!("the partition leader (broker {leader}) is down"))
+        }
     };
     let without = |one: &PartitionDescription| Some(Unread { partition: one.index.0, reason: silence(one)? });
     let mut unread: Vec<Unread> = topic.partitions.iter().filter_map(without).collect();
@@ -205,7 +213,7 @@ impl Left {
                 Reading::Done => break,
                 Reading::Missed(_) | Reading::CaughtUp | Reading::Idle => {
                     if context.deadline <= Instant::now() {
-                        return Err(ApiError::new(ErrorCode::Timeout, "the search took too long"));
+                        return Err(ApiError::new(ErrorCode::Timeout, "search timed out"));
                     }
                 }
             }

@@ -39,6 +39,7 @@ const CLOSED_WITHIN: Duration = Duration::from_secs(1);
 
 /// What the broker sends over a socket.
 #[derive(Serialize, JsonSchema)]
+#[schemars(rename = "FromBroker")]
 #[serde(untagged)]
 pub(super) enum FromBroker {
     /// A message.
@@ -203,11 +204,11 @@ impl Socket {
 /// What ends the socket, by the codes of RFC 6455, section 7.4.1; `None` if the client knows it, or is gone.
 fn farewell(ended: &Result<(), SocketError>) -> Option<CloseFrame> {
     let (code, reason) = match ended {
-        Ok(()) => (CloseCode::Away, "the broker ends the connection".to_owned()),
+        Ok(()) => (CloseCode::Away, "the broker is closing the connection".to_owned()),
         Err(SocketError::Protocol(error)) => (CloseCode::Protocol, error.to_string()),
-        Err(SocketError::Utf8(_)) => (CloseCode::Invalid, "a text is not UTF-8".to_owned()),
+        Err(SocketError::Utf8(_)) => (CloseCode::Invalid, "text message is not valid UTF-8".to_owned()),
         Err(SocketError::Capacity(_)) => {
-            (CloseCode::Size, format!("a message has at most {MESSAGE_BYTES_MAX} bytes"))
+            (CloseCode::Size, format!("message exceeds the limit of {MESSAGE_BYTES_MAX} bytes"))
         }
         Err(_) => return None,
     };
@@ -227,6 +228,9 @@ pub(super) fn acknowledged(text: &str) -> Result<(TopicPartition, u64), Problem>
         Some((of, offset.parse().ok()?))
     };
     read().ok_or_else(|| {
-        Problem::invalid("this acknowledges nothing", "send the ack of a message as it came: orders/3@4711")
+        Problem::invalid(
+            "invalid ack token",
+            "send the ack value exactly as delivered, such as orders/3@4711",
+        )
     })
 }

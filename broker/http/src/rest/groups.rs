@@ -21,22 +21,22 @@ use crate::problem::{Problem, ProblemDocument};
 const PAGE: usize = 1_000;
 
 const LIST: &[Parameter] = &[
-    Parameter::text("name", "A part of the id"),
-    Parameter::number("limit", (1, 1_000), "Groups of one answer; 1000 unless told"),
-    Parameter::text("after", "Only ids behind this one: `next` of the answer before"),
+    Parameter::text("name", "Return only groups whose ID contains this text"),
+    Parameter::number("limit", (1, 1_000), "Maximum number of groups (default: 1000)"),
+    Parameter::text("after", "Pagination cursor: the `next` value of the previous response"),
 ];
 
 operations! {
     "GET /api/v1/groups" "List consumer groups" => new(list), parameters(LIST);
     "GET /api/v1/groups/{group}" "Describe a group, its members and its lag" => new(describe);
     "DELETE /api/v1/groups/{group}" "Delete a group that has no members" => new(delete), parameters(DRY_RUN);
-    "GET /api/v1/groups/{group}/lag" "Tell how far a group is behind" => new(lag);
+    "GET /api/v1/groups/{group}/lag" "Get the lag of a group" => new(lag);
     "GET /api/v1/groups/{group}/offsets" "List committed offsets" => new(offsets);
-    "POST /api/v1/groups/{group}/offsets" "Commit offsets of a group that has no members" => taking(commit);
-    "POST /api/v1/groups/{group}/offsets/reset" "Move committed offsets" => taking(move_offsets);
-    "POST /api/v1/groups/{group}/pause" "Let the members stop reading"
+    "POST /api/v1/groups/{group}/offsets" "Commit offsets for a group that has no members" => taking(commit);
+    "POST /api/v1/groups/{group}/offsets/reset" "Reset committed offsets" => taking(move_offsets);
+    "POST /api/v1/groups/{group}/pause" "Pause consumption by the group's members"
         => new(|asked| set_paused(asked, true));
-    "POST /api/v1/groups/{group}/resume" "Let the members go on" => new(|asked| set_paused(asked, false));
+    "POST /api/v1/groups/{group}/resume" "Resume consumption by the group's members" => new(|asked| set_paused(asked, false));
 }
 
 /// Consumer groups.
@@ -198,6 +198,7 @@ struct GroupLag {
 
 /// What a group has committed.
 #[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Offsets")]
 struct Offsets {
     /// One for each partition.
     offsets: Vec<CommittedOffset>,
@@ -221,6 +222,7 @@ document! {
 
 /// Offsets to commit.
 #[derive(Deserialize, JsonSchema)]
+#[schemars(rename = "Commit")]
 #[serde(deny_unknown_fields)]
 struct Commit {
     /// One for each partition.
@@ -245,6 +247,7 @@ struct NewOffset {
 
 /// What became of a commit.
 #[derive(Serialize, JsonSchema)]
+#[schemars(rename = "CommitAnswer")]
 struct CommitAnswer {
     /// What was committed.
     offsets: Vec<NewOffset>,
@@ -266,6 +269,7 @@ document! {
 
 /// Where committed offsets shall go.
 #[derive(Deserialize, JsonSchema)]
+#[schemars(rename = "Reset")]
 #[serde(deny_unknown_fields)]
 struct Reset {
     /// `earliest`, `latest`, an offset, `-100` for a hundred records before the end, `@2026-11-20T10:00Z` or `@-15m`.
@@ -280,6 +284,7 @@ struct Reset {
 
 /// Offsets that were moved.
 #[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Moved")]
 struct Moved {
     /// One for each partition.
     offsets: Vec<MovedOffset>,
@@ -403,7 +408,10 @@ async fn move_offsets(asked: Asked, reset: Reset) -> Result<Answered<Moved>, Pro
     let to = lookup::target(&asked.api, &reset.to)?;
     let partitions = reset.partitions.unwrap_or_default().into_iter().map(PartitionIndex).collect::<Vec<_>>();
     if reset.topic.is_none() && !partitions.is_empty() {
-        return Err(Problem::invalid("partitions need their topic", "name the topic, too"));
+        return Err(Problem::invalid(
+            "partitions requires topic",
+            "set topic to the topic that the partitions belong to",
+        ));
     }
     let scope = reset.topic.map(|topic| ResetScope { topic, partitions });
     let dry_run = reset.dry_run.unwrap_or(false);

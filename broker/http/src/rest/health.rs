@@ -13,7 +13,7 @@ use super::operation::{Answered, Asked, operations};
 use crate::problem::Problem;
 
 operations! {
-    "GET /api/v1/brokers/{broker}/health" "Say which components of a broker work, and since when"
+    "GET /api/v1/brokers/{broker}/health" "Get the health of a broker's components"
         => new(health);
 }
 
@@ -40,6 +40,7 @@ struct BrokerHealth {
 
 /// A component of a broker.
 #[derive(Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "Component")]
 struct Component {
     /// `healthy`, `degraded` or `unhealthy`.
     status: String,
@@ -59,6 +60,7 @@ struct Component {
 
 /// A change of a component's status.
 #[derive(Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "Change")]
 struct Change {
     /// When it was seen.
     time: String,
@@ -71,7 +73,8 @@ struct Change {
 async fn health(asked: Asked) -> Result<Answered<BrokerHealth>, Problem> {
     let document = asked.api.broker_health(&asked.context, broker_id(&asked)?).await?;
     let health: BrokerHealth = serde_json::from_value(document).map_err(|error| {
-        ApiError::new(ErrorCode::Internal, "the broker's health is not understood").reason(error.to_string())
+        ApiError::new(ErrorCode::Internal, "failed to parse the broker's health report")
+            .reason(error.to_string())
     })?;
     Ok(health.into())
 }

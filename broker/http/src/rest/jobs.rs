@@ -14,12 +14,12 @@ use crate::document::document;
 use crate::problem::Problem;
 
 operations! {
-    "GET /api/v1/jobs" "List what the brokers move, and the orders that ended lately" => new(list);
-    "POST /api/v1/jobs" "Empty or remove a broker, or move replicas"
+    "GET /api/v1/jobs" "List running and recently finished reassignment jobs" => new(list);
+    "POST /api/v1/jobs" "Start a job that drains or removes a broker, or reassigns replicas"
         => taking(start), parameters(DRY_RUN), succeeds_with(StatusCode::CREATED);
-    "POST /api/v1/jobs/{job}/cancel" "Take an order back; what is on its way still arrives"
+    "POST /api/v1/jobs/{job}/cancel" "Cancel a job; reassignments that are already in progress still complete"
         => new(cancel), parameters(DRY_RUN);
-    "POST /api/v1/brokers/{broker}/undrain" "Take a drained broker back into service"
+    "POST /api/v1/brokers/{broker}/undrain" "Return a drained broker to service"
         => new(undrain), parameters(DRY_RUN);
 }
 
@@ -168,6 +168,7 @@ async fn cancel(asked: Asked) -> Result<Answered<Job>, Problem> {
 
 /// A broker that is in service again.
 #[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Undrained")]
 struct Undrained {
     /// Its `node.id`.
     broker: u32,

@@ -70,6 +70,6 @@ mod tests {
         left_out.acknowledged(&at, 8);
         assert_eq!(due(&mut left_out, 9), Some(9));
         left_out.forget(&at);
-        assert_eq!(due(&mut left_out, 9), Some(9), "it is assigned anew");
+        assert_eq!(due(&mut left_out, 9), Some(9), "the partition was reassigned");
     }
 }

@@ -29,8 +29,8 @@ pub(super) fn nearest<'a>(name: &str, known: &[&'a str]) -> Option<&'a str> {
 pub(super) fn place(text: &str) -> Result<Place, Problem> {
     text.parse().map_err(|error: PlaceError| {
         let hint = match unmarked_time(text) {
-            Some(time) => format!("write an @ before a time: {time}"),
-            None => "for example earliest, -100 or @-15m".to_owned(),
+            Some(time) => format!("prefix a time with @: {time}"),
+            None => "use a position such as earliest, -100 or @-15m".to_owned(),
         };
         Problem::invalid(error.to_string(), hint)
     })
@@ -64,7 +64,7 @@ pub(super) fn time(api: &Api, text: &str) -> Result<i64, Problem> {
     match place(text)? {
         Place::Time(ms) => Ok(ms),
         Place::Ago(ms) => Ok(ago(api, ms)),
-        _ => Err(Problem::invalid("a time is wanted here", "for example @-15m or @2026-11-20T10:00Z")),
+        _ => Err(Problem::invalid("expected a time", "use a time such as @-15m or @2026-11-20T10:00Z")),
     }
 }
 
@@ -92,5 +92,5 @@ pub(super) fn millis(time: Duration) -> u64 {
 
 /// The broker gave fewer answers than there were questions.
 pub(super) fn nothing() -> ApiError {
-    ApiError::new(ErrorCode::Internal, "the request has no answer")
+    ApiError::new(ErrorCode::Internal, "the response is missing a result")
 }

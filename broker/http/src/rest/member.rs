@@ -59,7 +59,8 @@ impl Acks {
     pub(super) fn add(&self, of: TopicPartition, next: u64) -> Result<(), ApiError> {
         let mut waiting = self.waiting();
         if waiting.len() >= ACKS_MAX && !waiting.contains_key(&of) {
-            let message = format!("acknowledgements of {ACKS_MAX} partitions wait to be committed");
+            let message =
+                format!("too many pending acknowledgements: {ACKS_MAX} partitions are waiting for a commit");
             return Err(ApiError::new(ErrorCode::Overloaded, message));
         }
         let known = waiting.entry(of).or_default();
@@ -232,7 +233,7 @@ fn is_expelled(error: &ApiError) -> bool {
 }
 
 fn expelled() -> ApiError {
-    ApiError::new(ErrorCode::UnknownMember, "the member is not in its group any more")
+    ApiError::new(ErrorCode::UnknownMember, "the member is no longer in the group")
 }
 
 #[cfg(test)]
@@ -255,7 +256,11 @@ mod tests {
         assert_eq!(committed, BTreeMap::from([(at(0), 5), (at(1), 3)]));
         acks.add(at(1), 7).unwrap();
         acks.settle(&committed);
-        assert_eq!(*acks.waiting(), BTreeMap::from([(at(1), 7)]), "it came while the others were committed");
+        assert_eq!(
+            *acks.waiting(),
+            BTreeMap::from([(at(1), 7)]),
+            "an ack added during the commit stays pending"
+        );
     }
 
     #[test]

@@ -44,32 +44,40 @@ const EXPIRES_BYTES: usize = 40;
 
 const IDEMPOTENCY_KEY: Parameter = Parameter::text(
     "Idempotency-Key",
-    "1 to 255 visible characters. The same request under the same key is written once: its partition remembers the key for \
-     at least a day, unless 61,440 others come in the meantime",
+    "1 to 255 visible characters. Repeating a request with the same key writes it only once. The \
+         partition remembers the key for at least a day, unless 61,440 newer keys arrive first",
 );
 const KEYED: &[Parameter] = &[IDEMPOTENCY_KEY];
 const OF_RAW: &[Parameter] = &[
     IDEMPOTENCY_KEY,
-    Parameter::text("Altair-Key", "The message's key"),
-    Parameter::number("Altair-Partition", (0, u64::MAX), "The partition; else the key decides"),
-    Parameter::number("Altair-Timestamp-Ms", (0, u64::MAX), "The message's time, ms since 1970; else now"),
-    Parameter::text(
-        "Altair-Delay",
-        "The message appears in its topic this much later, for example after `10m`",
+    Parameter::text("Altair-Key", "The record key"),
+    Parameter::number("Altair-Partition", (0, u64::MAX), "The target partition (default: chosen by the key)"),
+    Parameter::number(
+        "Altair-Timestamp-Ms",
+        (0, u64::MAX),
+        "The record timestamp, as Unix time in milliseconds (default: now)",
     ),
-    Parameter::text("Altair-Deliver-At", "The message appears in its topic then: `2026-12-24T18:00Z`"),
-    Parameter::text("Altair-Ttl", "Queues and endpoints give the message up once it is older than this"),
+    Parameter::text("Altair-Delay", "Delay before the record appears in its topic, for example `10m`"),
+    Parameter::text(
+        "Altair-Deliver-At",
+        "Time at which the record appears in its topic, for example `2026-12-24T18:00Z`",
+    ),
+    Parameter::text(
+        "Altair-Ttl",
+        "Time to live: queues and webhook subscriptions dead-letter the record once it is older than this",
+    ),
 ];
 /// What follows this in a header's name is the name of a header of the message.
 const OWN_HEADER: &str = "altair-header-";
 
 operations! {
-    "POST /api/v1/messages" "Write a message" => taking(post), headers(KEYED);
-    "POST /api/v1/messages/batch" "Write many messages to a topic"
+    "POST /api/v1/messages" "Produce a record" => taking(post), headers(KEYED);
+    "POST /api/v1/messages/batch" "Produce a batch of records to a topic"
         => taking(post_batch), headers(KEYED),
         answers(StatusCode::MULTI_STATUS, Content::json::<BatchWritten>());
     "POST /api/v1/topics/{topic}/messages"
-        "Write the body as the value of a message; `Altair-Header-<name>` becomes its header"
+        "Produce the raw request body as a record value; each `Altair-Header-<name>` becomes a record \
+             header"
         => new(post_raw), headers(OF_RAW), takes(Content::of::<String>("*/*"));
 }
 
@@ -95,7 +103,7 @@ macro_rules! message {
         $visible struct $name {
             $($(#[$meta])* $field: $kind,)*
             /// A text is written as its text, anything else as JSON; null is a null value.
-            #[serde(default, deserialize_with = "as_sent")]
+            #[serde(default, deserialize_with = "nullable_json")]
             #[schemars(with = "Option<serde_json::Value>")]
             value: Option<Box<RawValue>>,
             /// The value's bytes in base64, in the place of `value`.
@@ -111,11 +119,11 @@ macro_rules! message {
             /// The message's time; missing or 0 = now.
             timestamp_ms: Option<i64>,
             /// The message appears in its topic this much later, for example after `10m`.
-            delay: Option<Span>,
+            delay: Option<HumanDuration>,
             /// The message appears in its topic then: `2026-12-24T18:00Z`.
-            deliver_at: Option<Moment>,
+            deliver_at: Option<UtcTimestamp>,
             /// Queues and endpoints give the message up once it is older than this.
-            ttl: Option<Span>,
+            ttl: Option<HumanDuration>,
         }
 
         impl $name {
@@ -164,7 +172,7 @@ struct NewMessages {
     #[serde(default)]
     atomic: bool,
     /// The messages, 1 to 20,000.
-    #[serde(deserialize_with = "bounded")]
+    #[serde(deserialize_with = "bounded_messages")]
     #[schemars(length(min = 1, max = 20_000), extend("examples" = [[{ "value": "a" }, { "value": "b" }]]))]
     messages: Vec<BatchMessage>,
 }
@@ -179,7 +187,7 @@ struct Header {
     /// Its name.
     key: String,
     /// Its value; null is a null value.
-    #[serde(default, deserialize_with = "as_given")]
+    #[serde(default, deserialize_with = "nullable_string")]
     #[schemars(with = "Option<String>")]
     value: Option<Option<String>>,
     /// The value's bytes in base64, in the place of `value`.
@@ -189,7 +197,7 @@ struct Header {
 /// Headers as an object of texts, or as a list.
 #[derive(JsonSchema)]
 #[schemars(untagged, rename = "Headers")]
-#[expect(dead_code, reason = "it is there for its schema")]
+#[expect(dead_code, reason = "only used to generate the schema")]
 enum HeadersDocument {
     Texts(BTreeMap<String, Option<String>>),
     List(Vec<Header>),
@@ -197,6 +205,7 @@ enum HeadersDocument {
 
 /// A message that was written.
 #[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Written")]
 pub(super) struct Written {
     /// The topic.
     topic: String,
@@ -215,6 +224,7 @@ pub(super) struct Written {
 
 /// Messages that were written.
 #[derive(Serialize, JsonSchema)]
+#[schemars(rename = "BatchWritten")]
 struct BatchWritten {
     /// The topic.
     topic: String,
@@ -265,7 +275,7 @@ impl<'de> Deserialize<'de> for Headers {
             type Value = Headers;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("headers as an object of texts, or as a list of objects with key and value")
+                f.write_str("headers as an object of strings or as a list of objects with key and value")
             }
 
             fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Headers, A::Error> {
@@ -282,7 +292,11 @@ impl<'de> Deserialize<'de> for Headers {
                     let value = match (value, value_base64) {
                         (Some(text), None) => text.map_or_else(null, Bytes::from),
                         (None, Some(text)) => from_base64(&text).map_err(A::Error::custom)?,
-                        _ => return Err(A::Error::custom("a header has either value or value_base64")),
+                        _ => {
+                            return Err(A::Error::custom(
+                                "a header must have exactly one of value and value_base64",
+                            ));
+                        }
                     };
                     push::<A::Error>(&mut headers, (key, value))?;
                 }
@@ -295,7 +309,7 @@ impl<'de> Deserialize<'de> for Headers {
             header: (String, Bytes),
         ) -> Result<(), E> {
             if headers.len() == HEADERS_MAX {
-                return Err(E::custom(format!("a message has at most {HEADERS_MAX} headers")));
+                return Err(E::custom(format!("a record can have at most {HEADERS_MAX} headers")));
             }
             headers.push(header);
             Ok(())
@@ -320,7 +334,7 @@ fn bounded<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<BatchMessag
 }
 
 fn from_base64(text: &str) -> Result<Bytes, String> {
-    BASE64_STANDARD.decode(text).map(Bytes::from).map_err(|error| format!("this is no base64: {error}"))
+    BASE64_STANDARD.decode(text).map(Bytes::from).map_err(|error| format!("invalid base64: {error}"))
 }
 
 /// Something is wrong with this field of the message that `at` points to.
@@ -330,7 +344,9 @@ fn wrong(at: &str, field: &str, message: &str, hint: &str) -> Problem {
 }
 
 fn bytes(at: &str, field: &str, text: &str) -> Result<Option<Bytes>, Problem> {
-    from_base64(text).map(Some).map_err(|error| wrong(at, field, &error, "see RFC 4648"))
+    from_base64(text)
+        .map(Some)
+        .map_err(|error| wrong(at, field, &error, "use standard base64 with padding (RFC 4648)"))
 }
 
 fn value(at: &str, value: Option<Box<RawValue>>, base64: Option<String>) -> Result<Option<Bytes>, Problem> {
@@ -340,12 +356,17 @@ fn value(at: &str, value: Option<Box<RawValue>>, base64: Option<String>) -> Resu
             "null" => Ok(None),
             text if text.starts_with('"') => serde_json::from_str(text)
                 .map(|text: String| Some(text.into()))
-                .map_err(|error| wrong(&error.to_string(), "send bytes as value_base64")),
+                .map_err(|error| wrong(&error.to_string(), "send binary data as value_base64")),
             json => Ok(Some(Bytes::copy_from_slice(json.as_bytes()))),
         },
         (None, Some(text)) => bytes(at, "value_base64", &text),
-        (None, None) => Err(wrong("the message has no value", "a null value is written as null")),
-        (Some(_), Some(_)) => Err(wrong("the message has two values", "leave value or value_base64 away")),
+        (None, None) => Err(wrong(
+            "the record has no value",
+            "set value or value_base64; for a null value, set value to null",
+        )),
+        (Some(_), Some(_)) => {
+            Err(wrong("both value and value_base64 are set", "remove either value or value_base64"))
+        }
     }
 }
 
@@ -354,7 +375,7 @@ fn key(at: &str, key: Option<String>, base64: Option<String>) -> Result<Option<B
         (key, None) => Ok(key.map(Bytes::from)),
         (None, Some(text)) => bytes(at, "key_base64", &text),
         (Some(_), Some(_)) => {
-            Err(wrong(at, "key", "the message has two keys", "leave key or key_base64 away"))
+            Err(wrong(at, "key", "both key and key_base64 are set", "remove either key or key_base64"))
         }
     }
 }
@@ -426,7 +447,10 @@ fn idempotency_key(asked: &Asked) -> Result<Option<String>, Problem> {
     let mut keys = asked.call.head.headers.get_all(IDEMPOTENCY_KEY.name).iter();
     let Some(key) = keys.next() else { return Ok(None) };
     if keys.next().is_some() {
-        return Err(Problem::invalid("the request has several idempotency keys", "send one of them"));
+        return Err(Problem::invalid(
+            "the request has more than one Idempotency-Key header",
+            "send only one Idempotency-Key header",
+        ));
     }
     // The broker says what a key may be; here it must be text at all.
     Ok(Some(String::from_utf8_lossy(key.as_bytes()).into_owned()))
@@ -511,7 +535,12 @@ async fn time_of(
 fn time<T: FromStr<Err = String>>(asked: &Asked, name: &str) -> Result<Option<T>, Problem> {
     let Some(value) = asked.call.head.headers.get(name) else { return Ok(None) };
     let read = String::from_utf8_lossy(value.as_bytes()).parse().map(Some);
-    read.map_err(|error| Problem::invalid(format!("{name}: {error}"), "correct the header"))
+    read.map_err(|error| {
+        Problem::invalid(
+            format!("invalid {name} header: {error}"),
+            "use a duration such as 10m, or for Altair-Deliver-At a time such as 2026-12-24T18:00Z",
+        )
+    })
 }
 
 async fn post_raw(asked: Asked) -> Result<Answered<Written>, Problem> {
@@ -520,7 +549,10 @@ async fn post_raw(asked: Asked) -> Result<Answered<Written>, Problem> {
         None => Ok(None),
         Some(value) => match value.to_str().map(str::parse::<u64>) {
             Ok(Ok(number)) => Ok(Some(number)),
-            _ => Err(Problem::invalid(format!("{name} is a number"), "correct the header")),
+            _ => Err(Problem::invalid(
+                format!("invalid {name} header: must be a number"),
+                "set the header to a non-negative integer",
+            )),
         },
     };
     let partition =
@@ -547,7 +579,7 @@ async fn post_raw(asked: Asked) -> Result<Answered<Written>, Problem> {
 async fn post_batch(asked: Asked, new: NewMessages) -> Result<Answered<BatchWritten>, Problem> {
     let idempotency_key = idempotency_key(&asked)?;
     if new.messages.is_empty() {
-        return Err(Problem::invalid("there are no messages", "send at least one"));
+        return Err(Problem::invalid("messages is empty", "send at least one record"));
     }
     let message = |(at, message): (usize, BatchMessage)| {
         let partition = message.partition.map(PartitionIndex);

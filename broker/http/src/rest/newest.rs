@@ -46,9 +46,10 @@ pub(super) async fn find_newest(
     let is_single = lengths().filter(|length| *length > 0).count() == 1;
     let wanted = usize::try_from(count).unwrap_or(usize::MAX);
     if wanted > NEWEST_MAX {
-        let message = format!("at most the newest {NEWEST_MAX} messages of several partitions can be found");
+        let message =
+            format!("cannot read more than the newest {NEWEST_MAX} records across several partitions");
         let error = ApiError::new(ErrorCode::InvalidRequest, message)
-            .hint("name a time, such as @-15m, or one partition");
+            .hint("specify a time such as @-15m, or a single partition");
         return if is_single { Ok(by_offsets()) } else { Err(error) };
     }
     let searches = logs.iter().map(|log| PartitionSearch { unread: log.clone(), found: 0 });

@@ -64,7 +64,8 @@ fn document(operations: &[About]) -> Value {
         "info": {
             "title": "Altair",
             "version": env!("CARGO_PKG_VERSION"),
-            "description": "Topics, messages, consumer groups and queues of an Altair cluster. Any broker answers for all.",
+            "description": "Manage the topics, records, consumer groups and queues of an Altair cluster. Any broker \
+                 can serve any request.",
         },
         // A cluster that is open asks for nothing.
         "security": [{ "token": [] }, { "password": [] }, { "session": [] }, {}],
@@ -104,7 +105,7 @@ fn operation(about: &About, schemas: &mut Schemas) -> Value {
     }
     let problem = [Content::of::<ProblemDocument>(PROBLEM)];
     let refusal = json!({
-        "description": "What is wrong, and what to do",
+        "description": "An error, with a hint on how to fix it",
         "content": content(&problem, &mut schemas.answered),
     });
     answers.insert("default".to_owned(), refusal);
@@ -165,7 +166,7 @@ mod tests {
         assert!(references.len() > 20, "{references:?}");
         for reference in references {
             let found = document.pointer(reference.trim_start_matches('#'));
-            assert!(found.is_some(), "{reference} leads to nothing");
+            assert!(found.is_some(), "{reference} does not resolve");
         }
         let mut ids: Vec<String> = about.iter().map(id).collect();
         ids.sort();

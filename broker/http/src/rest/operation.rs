@@ -140,7 +140,8 @@ impl<T> From<T> for Answered<T> {
 impl<T: Serialize> Answered<T> {
     fn answer(&self) -> Result<Answer, Problem> {
         let mut text = serde_json::to_vec(&self.body).map_err(|error| {
-            ApiError::new(ErrorCode::Internal, "the answer is no JSON").reason(error.to_string())
+            ApiError::new(ErrorCode::Internal, "failed to serialize the response as JSON")
+                .reason(error.to_string())
         })?;
         // On a terminal the next prompt begins a line of its own.
         text.push(b'\n');
@@ -326,8 +327,10 @@ fn check_encoding(headers: &HeaderMap) -> Result<(), Problem> {
     if headers.get_all(header::CONTENT_ENCODING).iter().all(plain) {
         return Ok(());
     }
-    let problem =
-        Problem::invalid("compressed bodies are not taken", "send the body without content-encoding");
+    let problem = Problem::invalid(
+        "compressed request bodies are not supported",
+        "send the body uncompressed, without Content-Encoding",
+    );
     Err(problem.with_status(StatusCode::UNSUPPORTED_MEDIA_TYPE))
 }
 

@@ -21,11 +21,14 @@ pub(super) fn check(head: &Parts) -> Result<(), Problem> {
     let origin = origin.to_str().unwrap_or_default();
     let host = text(headers, header::HOST.as_str());
     if !is_own(origin, host) {
-        return Err(refused("a page of another site cannot write here", "open the broker's own page"));
+        return Err(refused(
+            "cross-origin writes are not allowed",
+            "send the request from a page served by this broker",
+        ));
     }
     if head.method == Method::POST && is_of_form(headers) {
-        let message = "a form cannot write here";
-        return Err(refused(message, "send the content type of the body, such as application/json"));
+        let message = "HTML form submissions are not allowed";
+        return Err(refused(message, "set Content-Type to the type of the body, such as application/json"));
     }
     Ok(())
 }
@@ -81,13 +84,13 @@ mod tests {
         let (own, other) = (("origin", "http://broker:8080"), ("origin", "http://evil.example"));
         let (json, plain) =
             (("content-type", "application/json"), ("content-type", "text/plain; charset=utf-8"));
-        assert!(is_taken(Method::POST, &[plain]), "curl names no page");
+        assert!(is_taken(Method::POST, &[plain]), "curl sends no Origin");
         assert!(is_taken(Method::POST, &[own, json]));
         assert!(!is_taken(Method::POST, &[own, plain]));
         assert!(is_taken(Method::POST, &[own, plain, ("altair-key", "7")]));
         assert!(!is_taken(Method::POST, &[other, json]) && !is_taken(Method::DELETE, &[other]));
         assert!(!is_taken(Method::POST, &[("origin", "null"), json]));
-        assert!(is_taken(Method::GET, &[other]), "the browser keeps the answer from the page");
+        assert!(is_taken(Method::GET, &[other]), "the browser hides the response from the page");
         assert!(!is_taken(Method::GET, &[other, ("upgrade", "websocket")]));
     }
 

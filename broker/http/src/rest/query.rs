@@ -8,7 +8,8 @@ use crate::router::decoded;
 const SHOWN: usize = 60;
 
 /// For operations that can also only look what they would do.
-pub(super) const DRY_RUN: &[Parameter] = &[Parameter::flag("dry_run", "Check everything, change nothing")];
+pub(super) const DRY_RUN: &[Parameter] =
+    &[Parameter::flag("dry_run", "Validate the request without changing anything")];
 
 /// A parameter that an operation takes.
 #[derive(Debug, Clone, Copy)]
@@ -54,17 +55,17 @@ impl Parameter {
                     return Ok(());
                 }
                 if most == u64::MAX {
-                    format!("a number from {least}")
+                    format!("an integer of at least {least}")
                 } else {
-                    format!("a number from {least} to {most}")
+                    format!("an integer from {least} to {most}")
                 }
             }
             Kind::Flag if matches!(value, "" | "true" | "false") => return Ok(()),
             Kind::Flag => "true or false".to_owned(),
         };
         Err(Problem::invalid(
-            format!("{} cannot be {}", self.name, shown(value)),
-            format!("it takes {expected}"),
+            format!("invalid value for {}: {}", self.name, shown(value)),
+            format!("expected {expected}"),
         ))
     }
 }
@@ -80,16 +81,16 @@ impl Query {
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
             let (Some(name), Some(value)) = (plain(name), plain(value)) else {
                 return Err(Problem::invalid(
-                    "the address has a wrong % escape",
-                    "write %25 for a percent sign",
+                    "invalid percent-encoding in the query string",
+                    "encode a percent sign as %25",
                 ));
             };
             let Some(parameter) = takes.iter().find(|parameter| parameter.name == name) else {
                 return Err(unknown(&name, takes));
             };
             if !parameter.repeats && found.iter().any(|(known, _)| *known == parameter.name) {
-                let message = format!("{name} is given more than once");
-                return Err(Problem::invalid(message, "give it once"));
+                let message = format!("duplicate query parameter {name}");
+                return Err(Problem::invalid(message, "specify the parameter only once"));
             }
             parameter.check(&value)?;
             found.push((parameter.name, value));
@@ -156,11 +157,11 @@ pub(super) fn shown(text: &str) -> String {
 fn unknown(name: &str, takes: &[Parameter]) -> Problem {
     let known: Vec<&str> = takes.iter().map(|parameter| parameter.name).collect();
     let hint = match (nearest(name, &known), known.is_empty()) {
-        (Some(near), _) => format!("did you mean {near}? It takes {}", known.join(", ")),
-        (None, false) => format!("it takes {}", known.join(", ")),
-        (None, true) => "it takes none".to_owned(),
+        (Some(near), _) => format!("did you mean {near}? Valid parameters: {}", known.join(", ")),
+        (None, false) => format!("valid parameters: {}", known.join(", ")),
+        (None, true) => "this endpoint has no query parameters".to_owned(),
     };
-    Problem::invalid(format!("this path has no parameter {}", shown(name)), hint)
+    Problem::invalid(format!("unknown query parameter {}", shown(name)), hint)
 }
 
 #[cfg(test)]
@@ -186,8 +187,8 @@ mod tests {
         assert!(!Query::parse(Some("dry_run=false"), TAKES).unwrap().flag("dry_run"));
         for (text, said) in [
             ("limti=7", "did you mean limit"),
-            ("limit=0", "a number from 1 to 100"),
-            ("limit=1&limit=2", "give it once"),
+            ("limit=0", "an integer from 1 to 100"),
+            ("limit=1&limit=2", "only once"),
             ("dry_run=yes", "true or false"),
             ("name=%f", "%25"),
         ] {

@@ -11,7 +11,7 @@ use crate::problem::Problem;
 
 operations! {
     "GET /api/v1/quotas" "List quotas" => new(list);
-    "POST /api/v1/quotas" "Limit what a user, a client or a topic uses at each broker, in the place of its quota"
+    "POST /api/v1/quotas" "Set or replace the per-broker quota of a user, client or topic"
         => taking(set);
     "DELETE /api/v1/quotas/{kind}/{name}" "Remove a quota" => new(delete);
 }
@@ -45,7 +45,7 @@ document! {
 }
 
 fn kind(text: &str) -> Result<QuotaKind, Problem> {
-    Ok(named("something that quotas are for", &QuotaKind::EVERY, QuotaKind::name, text)?)
+    Ok(named("a valid quota kind", &QuotaKind::EVERY, QuotaKind::name, text)?)
 }
 
 fn all(asked: &Asked) -> Result<Answered<Quotas>, Problem> {

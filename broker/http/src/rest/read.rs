@@ -29,13 +29,13 @@ const NDJSON: &str = "application/x-ndjson";
 const PARAMETERS: &[Parameter] = &[
     Parameter::text(
         "from",
-        "Where to begin: `earliest`, `latest`, an offset, `-100` for the newest hundred, `@2026-11-20T10:00Z`, `@-15m`, or the \
-         `next` of a page",
+        "Start position: `earliest`, `latest`, an offset, `-100` (the newest 100 records), a time such \
+             as `@2026-11-20T10:00Z` or `@-15m`, or the `next` value of a page",
     ),
-    Parameter::text("to", "Where to end, in the same grammar; this one is not included"),
+    Parameter::text("to", "End position (exclusive), in the same syntax as `from`"),
     PARTITION,
-    Parameter::number("limit", (1, 10_000), "At most so many messages; a page has 100 unless told"),
-    Parameter::text("wait", "Wait at most this long for a message, for example `5s`; 20 seconds at most"),
+    Parameter::number("limit", (1, 10_000), "Maximum number of records (default for a page: 100)"),
+    Parameter::text("wait", "How long to wait for a record, for example `5s` (at most 20 seconds)"),
     KEY,
     HEADER,
     CONTAINS,
@@ -43,14 +43,14 @@ const PARAMETERS: &[Parameter] = &[
     FILTER,
     Parameter::text(
         "last_event_id",
-        "As the header Last-Event-ID: go on behind this event; it wins over `from`",
+        "Same as the Last-Event-ID header: resume after this event. Overrides `from`",
     ),
 ];
 const HEADERS: &[Parameter] =
-    &[Parameter::text("Last-Event-ID", "Go on behind this event; it wins over `from`")];
+    &[Parameter::text("Last-Event-ID", "Resume after this event. Overrides `from`")];
 
 operations! {
-    "GET /api/v1/topics/{topic}/messages" "Read messages: a page, all of them line by line, or live events"
+    "GET /api/v1/topics/{topic}/messages" "Read records as a page, as an NDJSON stream or as Server-Sent Events"
         => free(read), parameters(PARAMETERS), headers(HEADERS),
         answers(StatusCode::OK, Content::json::<Page>()),
         answers(StatusCode::OK, Content::of::<String>(NDJSON)),
@@ -59,6 +59,7 @@ operations! {
 
 /// Some messages of a topic.
 #[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Page")]
 struct Page {
     /// About in the order of their times; those of one partition in the order of their offsets.
     messages: Vec<RecordDocument>,

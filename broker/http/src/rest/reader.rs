@@ -48,6 +48,7 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 
 /// Messages of a partition that were removed before they were read.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
+#[schemars(rename = "Missed")]
 pub(super) struct Missed {
     /// The topic.
     topic: String,

@@ -15,22 +15,26 @@ use crate::problem::Problem;
 const ANY: &str = "*";
 
 operations! {
-    "GET /api/v1/rules" "List the rules that say who may do what" => new(list);
-    "POST /api/v1/rules" "Add a rule; what no rule speaks of is denied" => taking(add);
-    "DELETE /api/v1/rules/{rule}" "Remove a rule" => new(remove);
-    "GET /api/v1/rights" "Say whether a user may do something, and which rule decides"
+    "GET /api/v1/rules" "List ACL rules" => new(list);
+    "POST /api/v1/rules" "Add an ACL rule; anything that no rule allows is denied" => taking(add);
+    "DELETE /api/v1/rules/{rule}" "Remove an ACL rule" => new(remove);
+    "GET /api/v1/rights" "Check whether a user has a permission, and which ACL rule decides"
         => new(check), parameters(QUESTION);
 }
 
 const QUESTION: &[Parameter] = &[
-    Parameter::text("user", "the user"),
-    Parameter::text("right", "read, write, create, delete, alter or describe"),
-    Parameter::text("resource", "cluster, topic, group, subscription or transactional-id; without it topic"),
-    Parameter::text("name", "what the thing is called"),
+    Parameter::text("user", "The user name"),
+    Parameter::text("right", "The permission: read, write, create, delete, alter or describe"),
+    Parameter::text(
+        "resource",
+        "The resource type: cluster, topic (default), group, subscription or transactional-id",
+    ),
+    Parameter::text("name", "The resource name"),
 ];
 
 /// Rules in the order in which they are listed everywhere.
 #[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Rules")]
 struct Rules {
     /// The rules; after a change, those that changed something.
     rules: Vec<RuleDocument>,
@@ -66,7 +70,7 @@ struct NewRule {
     /// A user, `role:NAME`, or `*` for everybody.
     principal: String,
     /// False denies.
-    #[serde(default = "yes")]
+    #[serde(default = "default_true")]
     allow: bool,
     /// `all`, `read`, `write`, `create`, `delete`, `alter` or `describe`.
     right: String,
@@ -87,6 +91,7 @@ const fn yes() -> bool {
 
 /// What follows from the rules.
 #[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Decision")]
 struct Decision {
     /// True if the user may do it.
     allowed: bool,
@@ -112,12 +117,12 @@ pub(super) fn named<T: Copy>(
 
 /// A thing that rules speak of, by the word for its kind.
 pub(super) fn kind(text: &str) -> Result<ResourceKind, ApiError> {
-    named("a thing that rules speak of", &ResourceKind::EVERY, ResourceKind::name, text)
+    named("a valid resource type", &ResourceKind::EVERY, ResourceKind::name, text)
 }
 
 fn right(text: &str) -> Result<Right, ApiError> {
     let all = [&Right::EVERY[..], &Right::OF_KAFKA].concat();
-    named("a right", &all, Right::name, text)
+    named("a valid permission", &all, Right::name, text)
 }
 
 async fn list(asked: Asked) -> Result<Answered<Rules>, Problem> {

@@ -12,15 +12,15 @@ use crate::document::document;
 use crate::problem::Problem;
 
 const LIST: &[Parameter] = &[
-    Parameter::text("topic", "Only messages for this topic"),
-    Parameter::number("limit", (1, 10_000), "At most so many; a page has 100 unless told"),
-    Parameter::text("after", "Only those behind this one: `next` of the answer before"),
+    Parameter::text("topic", "Return only records for this topic"),
+    Parameter::number("limit", (1, 10_000), "Maximum number of results (default: 100)"),
+    Parameter::text("after", "Pagination cursor: the `next` value of the previous response"),
 ];
 
 operations! {
-    "GET /api/v1/schedules" "List messages that wait for their time"
+    "GET /api/v1/schedules" "List delayed records"
         => new(list), parameters(LIST), patient();
-    "DELETE /api/v1/schedules/{schedule}" "Cancel a message that waits for its time"
+    "DELETE /api/v1/schedules/{schedule}" "Cancel a delayed record"
         => new(cancel), patient();
 }
 

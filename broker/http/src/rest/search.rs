@@ -35,22 +35,24 @@ pub(super) const SIGN_OF_LIFE: Duration = Duration::from_secs(15);
 const PAUSE: Duration = Duration::from_secs(1);
 
 pub(super) const PARTITION: Parameter =
-    Parameter::number("partition", (0, 9_999), "Only this partition; may be given more than once").repeated();
-pub(super) const KEY: Parameter = Parameter::text("key", "Only messages with this key");
+    Parameter::number("partition", (0, 9_999), "Read only this partition; can be repeated").repeated();
+pub(super) const KEY: Parameter = Parameter::text("key", "Return only records with this key");
 pub(super) const HEADER: Parameter = Parameter::text(
     "header",
-    "Only messages with this header: `name` or `name:value`; all that are given must be there",
+    "Return only records with this header, given as `name` or `name:value`. If repeated, all must match",
 )
 .repeated();
-pub(super) const CONTAINS: Parameter = Parameter::text("contains", "Only messages whose value has this text");
+pub(super) const CONTAINS: Parameter =
+    Parameter::text("contains", "Return only records whose value contains this text");
 pub(super) const TEXT: Parameter = Parameter::text(
     "text",
-    "Only messages that have all these words in their key, value or headers, in small or capital letters; a number is not found \
-     inside of a longer one",
+    "Return only records that contain all of these words in their key, value or headers, ignoring \
+         case. A number does not match inside a longer number",
 );
 pub(super) const FILTER: Parameter = Parameter::text(
     "filter",
-    "Only messages that it fits, as those of queues, and with fields of JSON: `value.order = 4711 and key ~ \"shop-*\"`",
+    "Return only records that match this expression. It uses the queue filter syntax and can also \
+         refer to JSON fields: `value.order = 4711 and key ~ \"shop-*\"`",
 );
 
 /// Which messages somebody wants to see.
@@ -194,11 +196,11 @@ pub(super) fn keep_wanted(topic: &mut TopicDescription, query: &Query) -> Result
 pub(super) fn partitions_of(topic: &TopicDescription) -> Result<Vec<TopicPartition>, Problem> {
     if topic.partitions.len() > PARTITIONS_MAX {
         let message = format!(
-            "at most {PARTITIONS_MAX} partitions are read at once, {} has {}",
+            "cannot read more than {PARTITIONS_MAX} partitions at once: topic {} has {}",
             topic.name,
             topic.partitions.len()
         );
-        return Err(Problem::invalid(message, "name those that you want: partition=0&partition=1"));
+        return Err(Problem::invalid(message, "select the partitions to read: partition=0&partition=1"));
     }
     let one = |index| TopicPartition { topic: topic.name.clone(), partition: index };
     Ok(topic.partitions.iter().map(|partition| one(partition.index)).collect())
@@ -214,7 +216,10 @@ impl Search {
         let wait = match query.text("wait") {
             None => Duration::ZERO,
             Some(text) => humantime::parse_duration(text).map_err(|_| {
-                Problem::invalid(format!("wait cannot be {}", shown(text)), "it is a duration, such as 5s")
+                Problem::invalid(
+                    format!("invalid value for wait: {}", shown(text)),
+                    "use a duration such as 5s",
+                )
             })?,
         };
         let to = match query.text("to") {
@@ -226,7 +231,7 @@ impl Search {
         if let (Start::At(from), Some(to)) = (&start, to)
             && from.is_behind(to)
         {
-            return Err(Problem::invalid("the range ends before it begins", "exchange from and to"));
+            return Err(Problem::invalid("invalid range: to is before from", "swap from and to"));
         }
         Filter::of(query)?;
         // Leaders leave out what they can; what speaks of values is looked at here.

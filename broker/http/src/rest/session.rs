@@ -13,19 +13,26 @@ use crate::problem::Problem;
 use crate::request::{Call, SESSION};
 
 operations! {
-    "GET /api/v1/session" "Tell who asks, and whether a login is needed" => new(show);
-    "GET /api/v1/session/rights" "Tell what the one who asks may do" => new(rights), parameters(ABOUT);
-    "POST /api/v1/session" "Log a page in: the answer has a cookie" => taking(create);
-    "DELETE /api/v1/session" "Log a page out" => new(delete);
+    "GET /api/v1/session" "Get the current user and whether authentication is required" => new(show);
+    "GET /api/v1/session/rights" "Get the current user's permissions" => new(rights), parameters(ABOUT);
+    "POST /api/v1/session" "Log in and receive a session cookie" => taking(create);
+    "DELETE /api/v1/session" "Log out and clear the session cookie" => new(delete);
 }
 
 const ABOUT: &[Parameter] = &[
-    Parameter::text("resource", "cluster, topic, group, subscription or transactional-id; without it topic"),
-    Parameter::text("name", "what the thing is called; without it, some thing of the kind"),
+    Parameter::text(
+        "resource",
+        "The resource type: cluster, topic (default), group, subscription or transactional-id",
+    ),
+    Parameter::text(
+        "name",
+        "The resource name. If omitted, returns the permissions on any resource of the type",
+    ),
 ];
 
 /// What somebody may do.
 #[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Rights")]
 struct Rights {
     /// Some of read, write, create, delete, alter and describe.
     rights: Vec<&'static str>,

@@ -47,26 +47,32 @@ const ID_BYTES_MAX: usize = 40 << 10;
 const WRITTEN_WITHIN: Duration = Duration::from_secs(5);
 
 const PARAMETERS: &[Parameter] = &[
-    Parameter::text("topic", "The topic; may be given more than once").repeated(),
-    Parameter::text("pattern", "All topics of a pattern, also later ones: `orders.*`, `orders.>`"),
+    Parameter::text("topic", "A topic to read; can be repeated").repeated(),
+    Parameter::text(
+        "pattern",
+        "Read all topics that match this pattern, including ones created later: `orders.*`, `orders.>`",
+    ),
     Parameter::text(
         "group",
-        "Read as a member of this group, which shares the partitions and remembers acknowledgements",
+        "Read as a member of this consumer group, which distributes the partitions and commits \
+             acknowledged offsets",
     ),
     Parameter::text(
         "from",
-        "Where to begin, as when reading messages; `latest` unless told. In a group: where nothing is committed, `earliest` unless told",
+        "Start position, in the same syntax as for reading records (default: `latest`). In a group, it \
+             applies only to partitions without a committed offset (default: `earliest`)",
     ),
     Parameter::text(
         "filter",
-        "Only messages that pass, such as `header.type = created`; a group counts the others as acknowledged",
+        "Deliver only records that match this filter, such as `header.type = created`. In a group, the \
+             other records count as acknowledged",
     ),
-    Parameter::text("last_event_id", "Go on behind the message with this `id`; it wins over `from`"),
+    Parameter::text("last_event_id", "Resume after the record with this `id`. Overrides `from`"),
 ];
-const HEADERS: &[Parameter] = &[Parameter::text("Last-Event-ID", "As the parameter last_event_id")];
+const HEADERS: &[Parameter] = &[Parameter::text("Last-Event-ID", "Same as the last_event_id parameter")];
 
 operations! {
-    "GET /ws/v1/consume" "Open a WebSocket: messages come, acknowledgements and messages go"
+    "GET /ws/v1/consume" "Open a WebSocket to consume, acknowledge and produce records"
         => free(consume), parameters(PARAMETERS), headers(HEADERS),
         answers(StatusCode::SWITCHING_PROTOCOLS, Content::json::<FromBroker>());
 }
@@ -105,8 +111,10 @@ async fn consume(asked: Asked) -> Result<Answer, Problem> {
     let protocols = asked.header(header::SEC_WEBSOCKET_PROTOCOL.as_str()).unwrap_or_default();
     let is_ours = protocols.split(',').any(|protocol| protocol.trim() == PROTOCOL);
     let Some(accept) = accept.and_then(|accept| HeaderValue::from_str(&accept).ok()) else {
-        let problem =
-            Problem::invalid("this path speaks WebSocket", "open it with a WebSocket client, version 13");
+        let problem = Problem::invalid(
+            "this endpoint requires a WebSocket upgrade",
+            "connect with a WebSocket client (protocol version 13)",
+        );
         let mut answer = problem.with_status(StatusCode::UPGRADE_REQUIRED).answer();
         answer.headers_mut().insert(header::SEC_WEBSOCKET_VERSION, HeaderValue::from_static(VERSION));
         return Ok(answer);
@@ -165,7 +173,10 @@ impl Session {
         let topics: Vec<String> = query.all("topic").map(str::to_owned).collect();
         let pattern = query.text("pattern").map(TopicPattern::parse).transpose()?;
         if topics.is_empty() && pattern.is_none() {
-            return Err(Problem::invalid("no topic is named", "?topic=orders, or ?pattern=orders.*"));
+            return Err(Problem::invalid(
+                "no topic or pattern specified",
+                "add ?topic=orders or ?pattern=orders.* to the URL",
+            ));
         }
         let (acks, refused) = Acks::new();
         let membership = query.text("group").map(|group| Membership {
@@ -227,8 +238,11 @@ impl Session {
         let all: Vec<TopicDescription> =
             all.into_iter().filter_map(|named| named.result.ok()).filter(is_wanted).collect();
         if id_bytes(&all) > ID_BYTES_MAX {
-            let message = format!("{} topics are too many to read without a group", all.len());
-            return Err(Problem::invalid(message, "name fewer, or open the socket with ?group=…"));
+            let message = format!("too many topics ({}) to read without a consumer group", all.len());
+            return Err(Problem::invalid(
+                message,
+                "subscribe to fewer topics, or open the socket with ?group=…",
+            ));
         }
         let mut fresh = Vec::new();
         for topic in &all {
@@ -401,7 +415,7 @@ impl Session {
         let said: FromClient = body::read(text)?;
         if said.ack.is_none() && said.produce.is_none() {
             return Err(Problem::invalid(
-                "this says nothing",
+                "the message contains neither ack nor produce",
                 r#"send {"ack": "orders/3@4711"} or {"produce": {…}}"#,
             ));
         }
@@ -409,13 +423,16 @@ impl Session {
             let (of, offset) = acknowledged(ack)?;
             let Some(membership) = &self.membership else {
                 return Err(Problem::invalid(
-                    "only a group remembers acknowledgements",
+                    "acknowledgements require a consumer group",
                     "open the socket with ?group=…",
                 ));
             };
             if self.reader.is_beyond_end(&of, offset) {
-                let message = format!("{}/{} has no message {offset} yet", of.topic, of.partition);
-                return Err(Problem::invalid(message, "send the ack of a message as it came"));
+                let message = format!(
+                    "cannot acknowledge offset {offset}: it is beyond the end of {}/{}",
+                    of.topic, of.partition
+                );
+                return Err(Problem::invalid(message, "send the ack value exactly as delivered"));
             }
             self.left_out.acknowledged(&of, offset.saturating_add(1));
             membership.acks.add(of, offset.saturating_add(1))?;

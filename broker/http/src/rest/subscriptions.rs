@@ -20,31 +20,31 @@ use crate::problem::Problem;
 const AT_ONCE: Duration = Duration::from_millis(1);
 
 const ROTATION: &[Parameter] =
-    &[Parameter::text("overlap", "How long the secret before stays valid; `24h` unless told")];
+    &[Parameter::text("overlap", "How long the previous secret stays valid (default: `24h`)")];
 
 operations! {
-    "GET /api/v1/subscriptions" "List subscriptions" => new(list), parameters(LIST);
-    "POST /api/v1/subscriptions" "Send the messages of topics to an endpoint"
+    "GET /api/v1/subscriptions" "List webhook subscriptions" => new(list), parameters(LIST);
+    "POST /api/v1/subscriptions" "Create a webhook subscription that sends records to an endpoint"
         => taking(|asked, new: NewSubscription| create(asked, new.name.clone(), new.into())),
         succeeds_with(StatusCode::CREATED);
-    "GET /api/v1/subscriptions/{subscription}" "Describe a subscription, and how its endpoint does"
+    "GET /api/v1/subscriptions/{subscription}" "Describe a subscription and the health of its endpoint"
         => new(describe);
-    "PATCH /api/v1/subscriptions/{subscription}" "Change settings of a subscription"
+    "PATCH /api/v1/subscriptions/{subscription}" "Update the settings of a subscription"
         => taking(|asked, change: SubscriptionChange| update(asked, change.into()));
-    "DELETE /api/v1/subscriptions/{subscription}" "Delete a subscription; its topics stay"
+    "DELETE /api/v1/subscriptions/{subscription}" "Delete a subscription; its topics are kept"
         => new(delete), parameters(DRY_RUN);
     "POST /api/v1/subscriptions/{subscription}/test"
-        "Send a made-up message to the endpoint, once, and tell its answer"
+        "Send one test request to the endpoint and return its response"
         => new(try_out), patient();
-    "POST /api/v1/subscriptions/{subscription}/pause" "Send nothing" => new(|asked| set_paused(asked, true));
-    "POST /api/v1/subscriptions/{subscription}/resume" "Send messages again"
+    "POST /api/v1/subscriptions/{subscription}/pause" "Pause delivery" => new(|asked| set_paused(asked, true));
+    "POST /api/v1/subscriptions/{subscription}/resume" "Resume delivery"
         => new(|asked| set_paused(asked, false));
     "POST /api/v1/subscriptions/{subscription}/replay"
-        "Send everything from a place on, and nothing before it"
+        "Replay records from a position, skipping everything before it"
         => taking(|asked, Replay { from, topic, dry_run }| go_on(asked, from, topic, dry_run)),
         answers(StatusCode::MULTI_STATUS, Content::json::<Sought>());
     "POST /api/v1/subscriptions/{subscription}/rotate-secret"
-        "Sign with a new secret; the one before stays valid for a while"
+        "Rotate the signing secret; the previous one stays valid during an overlap period"
         => new(rotate_secret), parameters(ROTATION);
 }
 
@@ -59,6 +59,7 @@ struct Subscriptions {
 
 /// From where on messages are sent again.
 #[derive(Deserialize, JsonSchema)]
+#[schemars(rename = "Replay")]
 #[serde(deny_unknown_fields)]
 struct Replay {
     /// `earliest`, `latest`, an offset, `-100` for a hundred messages before the end, `@2026-11-20T10:00Z` or `@-15m`.
@@ -83,7 +84,7 @@ async fn rotate_secret(asked: Asked) -> Result<Answered<QueueDocument>, Problem>
     let overlap = match asked.query.text("overlap").map(str::parse::<Span>) {
         None => Duration::ZERO,
         Some(Ok(Span(overlap))) => overlap.max(AT_ONCE),
-        Some(Err(error)) => return Err(Problem::invalid(error, "for example overlap=1h")),
+        Some(Err(error)) => return Err(Problem::invalid(error, "use a duration such as overlap=1h")),
     };
     let request = RotateSecretRequest { name: name(&asked).await?, overlap };
     Ok(QueueDocument::from(&asked.api.rotate_secret(&asked.context, request).await?).into())

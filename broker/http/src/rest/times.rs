@@ -45,8 +45,10 @@ impl FromStr for Span {
     fn from_str(text: &str) -> Result<Self, String> {
         match humantime::parse_duration(text) {
             Ok(span) if span <= SPAN_MAX => Ok(Self(span)),
-            Ok(_) => Err(format!("{} is longer than a century", shown(text))),
-            Err(_) => Err(format!("{} is no duration, such as 30s, 10m or 1h30m", shown(text))),
+            Ok(_) => Err(format!("invalid duration {}: must not exceed 100 years", shown(text))),
+            Err(_) => {
+                Err(format!("invalid duration {}: expected a value such as 30s, 10m or 1h30m", shown(text)))
+            }
         }
     }
 }
@@ -69,7 +71,7 @@ impl FromStr for Pauses {
             text => text.parse().map(|Span(pause)| Some(pause)),
         };
         match (side(first)?, side(most)?) {
-            (None, None) => Err("there are no pauses; write 1s..10m".to_owned()),
+            (None, None) => Err("empty backoff range: expected a value such as 1s..10m".to_owned()),
             (first, most) => Ok(Self { first, most }),
         }
     }
@@ -81,7 +83,7 @@ impl FromStr for Moment {
     fn from_str(text: &str) -> Result<Self, String> {
         match format!("@{text}").parse() {
             Ok(Place::Time(ms)) => Ok(Self(ms)),
-            _ => Err(format!("{} is no time in UTC, such as 2026-12-24T18:00Z", shown(text))),
+            _ => Err(format!("invalid time {}: expected a UTC time such as 2026-12-24T18:00Z", shown(text))),
         }
     }
 }

@@ -29,34 +29,36 @@ const PAGE: usize = 1_000;
 const LIST: &[Parameter] = &[
     Parameter::text(
         "name",
-        "A part of the name, or a pattern: `orders.*` is any one part, `orders.>` one or more",
+        "A substring of the name, or a pattern: `orders.*` matches one more name segment, `orders.>` \
+             one or more",
     ),
     Parameter::text(
         "label",
-        "Only topics with this label: `team=shop`, or `team` for any value; several must all hold",
+        "Return only topics with this label: `team=shop`, or `team` for any value. If repeated, all \
+             must match",
     )
     .repeated(),
-    Parameter::number("limit", (1, 10_000), "Topics of one answer; 1000 unless told"),
-    Parameter::text("after", "Only names behind this one: `next` of the answer before"),
+    Parameter::number("limit", (1, 10_000), "Maximum number of topics (default: 1000)"),
+    Parameter::text("after", "Pagination cursor: the `next` value of the previous response"),
 ];
 const UNDELETE: &[Parameter] = &[
     Parameter::text(
         "id",
-        "Which of the deleted topics that had the name; the one that was deleted last unless told",
+        "The topic ID, if several deleted topics had this name (default: the most recently deleted)",
     ),
-    Parameter::text("as", "The name that it gets, if it shall have another one than before"),
-    Parameter::flag("dry_run", "Check everything, change nothing"),
+    Parameter::text("as", "Restore the topic under this new name"),
+    Parameter::flag("dry_run", "Validate the request without changing anything"),
 ];
 
 operations! {
     "GET /api/v1/topics" "List topics by name" => new(list), parameters(LIST);
     "POST /api/v1/topics" "Create a topic" => taking(create), succeeds_with(StatusCode::CREATED);
     "GET /api/v1/topics/{topic}" "Describe a topic and its partitions" => new(describe);
-    "PATCH /api/v1/topics/{topic}" "Change settings of a topic, or let it grow" => taking(update);
-    "DELETE /api/v1/topics/{topic}" "Delete a topic with its records" => new(delete), parameters(DRY_RUN);
-    "GET /api/v1/deleted-topics" "List deleted topics that can come back" => new(deleted);
+    "PATCH /api/v1/topics/{topic}" "Update a topic's settings or add partitions" => taking(update);
+    "DELETE /api/v1/topics/{topic}" "Delete a topic and its records" => new(delete), parameters(DRY_RUN);
+    "GET /api/v1/deleted-topics" "List deleted topics that can be restored" => new(deleted);
     "POST /api/v1/topics/{topic}/undelete"
-        "Bring a deleted topic back, with its records and the offsets of groups"
+        "Restore a deleted topic with its records and committed offsets"
         => new(undelete), parameters(UNDELETE);
 }
 
@@ -167,7 +169,7 @@ impl Topic {
 
 /// Value of a setting.
 #[derive(Deserialize, JsonSchema)]
-#[serde(untagged, expecting = "a setting is a text or a number")]
+#[serde(untagged, expecting = "a setting must be a string or a number")]
 enum Setting {
     /// As text: `7d`, `64MiB`, `none`.
     Text(String),
@@ -350,8 +352,8 @@ async fn undelete(asked: Asked) -> Result<Answered<Topic>, Problem> {
 }
 
 fn topic_id(text: &str) -> Result<TopicId, Problem> {
-    let hint = "the list of deleted topics has their ids";
-    text.parse().map_err(|_| Problem::invalid(format!("{} is no id of a topic", shown(text)), hint))
+    let hint = "find the ID with GET /api/v1/deleted-topics";
+    text.parse().map_err(|_| Problem::invalid(format!("invalid topic ID {}", shown(text)), hint))
 }
 
 async fn delete(asked: Asked) -> Result<Answered<DeletedTopic>, Problem> {

@@ -13,7 +13,7 @@ use crate::problem::Problem;
 
 operations! {
     "GET /api/v1/topics/{topic}/partitions/{partition}/messages/{offset}/trace"
-        "Tell what became of a message"
+        "Trace what happened to a record"
         => new(trace);
 }
 
@@ -56,8 +56,8 @@ async fn trace(asked: Asked) -> Result<Answered<Traced>, Problem> {
 fn number<T: std::str::FromStr>(asked: &Asked, name: &str) -> Result<T, Problem> {
     let wrong = |_| {
         Problem::invalid(
-            format!("the {name} of a message is a number"),
-            "for example partitions/3/messages/4711",
+            format!("invalid {name}: must be a number"),
+            "use a path such as partitions/3/messages/4711",
         )
     };
     asked.parameter(name).parse().map_err(wrong)

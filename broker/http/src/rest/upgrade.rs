@@ -11,9 +11,9 @@ use crate::document::document;
 use crate::problem::Problem;
 
 operations! {
-    "GET /api/v1/cluster/upgrade" "Say how far an upgrade is, and whether there is a way back"
+    "GET /api/v1/cluster/upgrade" "Get the status of a rolling upgrade and whether rollback is possible"
         => new(upgrade);
-    "POST /api/v1/cluster/upgrade/finalize" "End an upgrade: there is no way back from then on"
+    "POST /api/v1/cluster/upgrade/finalize" "Finalize an upgrade; rollback is no longer possible afterwards"
         => new(finalize), parameters(DRY_RUN);
 }
 
@@ -61,6 +61,7 @@ document! {
 
 /// What an upgrade came to.
 #[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Finalized")]
 struct Finalized {
     /// Feature level before.
     before: u32,

@@ -11,10 +11,10 @@ use crate::problem::Problem;
 
 operations! {
     "GET /api/v1/users" "List users" => new(list);
-    "POST /api/v1/users" "Make a user; rules say what it may do"
+    "POST /api/v1/users" "Create a user; ACL rules determine the user's permissions"
         => taking(create), succeeds_with(StatusCode::CREATED);
-    "PATCH /api/v1/users/{user}" "Give a user other roles or another password" => taking(update);
-    "DELETE /api/v1/users/{user}" "Delete a user with its keys and rules; what it has open ends within seconds"
+    "PATCH /api/v1/users/{user}" "Change a user's roles or password" => taking(update);
+    "DELETE /api/v1/users/{user}" "Delete a user with their API tokens and ACL rules; open sessions end within seconds"
         => new(delete);
 }
 
@@ -64,6 +64,7 @@ struct UserChange {
 
 /// A user is gone.
 #[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Deleted")]
 struct Deleted {
     /// Its name.
     deleted: String,
@@ -91,13 +92,14 @@ async fn update(asked: Asked, change: UserChange) -> Result<Answered<Changed>, P
         (None, Some(password)) => {
             asked.api.change_password(&asked.context, name.clone(), password).await?;
         }
-        (None, None) => return Err(Problem::invalid("nothing is to change", "name roles or a password")),
+        (None, None) => return Err(Problem::invalid("no changes specified", "set roles, password or both")),
     }
     Ok(Changed { changed: name }.into())
 }
 
 /// A user is not as it was.
 #[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Changed")]
 struct Changed {
     /// Its name.
     changed: String,

@@ -24,14 +24,15 @@ const LEASES_MAX: usize = 10_000;
 const REASON_MAX: usize = 1_000;
 
 operations! {
-    "POST /api/v1/queues/{queue}/receive" "Take messages from a queue, each for a limited time"
+    "POST /api/v1/queues/{queue}/receive" "Receive records from a queue, each with a lease (visibility timeout)"
         => taking(receive), patient();
-    "POST /api/v1/queues/{queue}/settle" "Say what became of messages, each by its lease"
+    "POST /api/v1/queues/{queue}/settle" "Settle leased records: acknowledge, release, fail, reject or extend them"
         => taking(settle), answers(StatusCode::MULTI_STATUS, Content::json::<Settled>()), patient();
 }
 
 /// What a worker wants.
 #[derive(Deserialize, JsonSchema)]
+#[schemars(rename = "Receive")]
 #[serde(deny_unknown_fields)]
 struct Receive {
     /// At most so many messages; 1 unless told.
@@ -49,6 +50,7 @@ struct Receive {
 
 /// Messages for a worker.
 #[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Received")]
 struct Received {
     /// The messages; none if there were none in time.
     messages: Vec<Leased>,
@@ -74,6 +76,7 @@ document! {
 
 /// What became of messages, by their leases.
 #[derive(Default, Deserialize, JsonSchema)]
+#[schemars(rename = "Settle")]
 #[serde(deny_unknown_fields, default)]
 struct Settle {
     /// These are done, for good.
@@ -106,6 +109,7 @@ struct Settle {
 
 /// What was noted of what a worker said.
 #[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Settled")]
 struct Settled {
     /// Leases that were settled as told.
     settled: usize,
@@ -134,17 +138,17 @@ impl Settle {
             Err(Problem::invalid(message, hint).at(Place { pointer: Some(field.to_owned()), position: None }))
         };
         if after.is_some() && release.is_none() {
-            return wrong("/after", "after belongs to release", "name the leases in release");
+            return wrong("/after", "after requires release", "list the leases in release, or remove after");
         }
         if reason.is_some() && failed.is_none() && rejected.is_none() {
             return wrong(
                 "/reason",
-                "nothing has failed for this reason",
-                "name the leases in failed or rejected",
+                "reason requires failed or rejected",
+                "list the leases in failed or rejected, or remove reason",
             );
         }
         if by.is_none() && extend.as_ref().is_some_and(|leases| !leases.is_empty()) {
-            return wrong("/by", "it is not said for how long", r#"for example "by": "1m""#);
+            return wrong("/by", "extend requires a duration in by", r#"add a duration such as "by": "1m""#);
         }
         let (after, by) = (after.unwrap_or_default().0, by.unwrap_or_default().0);
         let reason: String = reason.unwrap_or_default().chars().take(REASON_MAX).collect();
@@ -157,8 +161,8 @@ impl Settle {
         ];
         if outcomes.iter().all(|(leases, _)| leases.is_none()) {
             return Err(Problem::invalid(
-                "there are no leases",
-                r#"for example "done": ["orders/3@4711:1f000000025e6c1a2b"]"#,
+                "no leases to settle",
+                r#"list at least one lease, such as "done": ["orders/3@4711:1f000000025e6c1a2b"]"#,
             ));
         }
         let of_kind = |(leases, outcome): (Option<Vec<String>>, Outcome)| {
@@ -231,7 +235,7 @@ mod tests {
         assert_eq!(told, wanted);
         let empty =
             settlements(r#"{"done":["a"],"failed":[],"release":[],"extend":[],"reason":"no","after":"1s"}"#);
-        assert_eq!(empty.unwrap().len(), 1, "an empty list does no harm");
+        assert_eq!(empty.unwrap().len(), 1, "empty lists are allowed");
         assert_eq!(settlements(r#"{"done":[],"rejected":[],"reason":"no"}"#).unwrap(), []);
         let many = serde_json::json!({ "done": vec!["x"; LEASES_MAX + 1] }).to_string();
         for (json, said) in [

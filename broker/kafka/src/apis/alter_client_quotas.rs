@@ -63,17 +63,22 @@ fn rates(ops: Vec<Op>) -> Result<BTreeMap<Meter, Option<u64>>, ApiError> {
                 continue;
             }
             return Err(refused(
-                format!("there is no limit {key:?}"),
-                "limit producer_byte_rate or consumer_byte_rate",
+                format!("unsupported quota key {key:?}"),
+                "use producer_byte_rate or consumer_byte_rate",
             ));
         };
         // Only a whole number is written without a point.
         let rate = if remove { None } else { Some(value.to_string().parse().ok()) };
         let rate = rate.map(|rate: Option<u64>| {
-            rate.ok_or_else(|| refused(format!("{key} cannot be {value}"), "say a whole number of bytes"))
+            rate.ok_or_else(|| {
+                refused(
+                    format!("invalid value {value} for {key}"),
+                    "use a non-negative integer number of bytes per second",
+                )
+            })
         });
         if rates.insert(*meter, rate.transpose()?).is_some() {
-            return Err(refused(format!("{key} is there twice"), "say it once"));
+            return Err(refused(format!("duplicate quota key {key}"), "specify each key only once"));
         }
     }
     Ok(rates)

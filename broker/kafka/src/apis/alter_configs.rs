@@ -96,9 +96,8 @@ fn check_kind(kind: i8) -> Result<(), ApiError> {
     match kind {
         TOPIC => Ok(()),
         BROKER => {
-            let message = "settings of brokers stand in their configuration files";
-            Err(ApiError::new(ErrorCode::InvalidConfig, message)
-                .hint("change the file and start the broker again"))
+            let message = "broker settings can only be changed in the broker's configuration file";
+            Err(ApiError::new(ErrorCode::InvalidConfig, message).hint("edit the file and restart the broker"))
         }
         other => Err(no_settings(other)),
     }
@@ -127,20 +126,23 @@ fn changes(call: &Call, resource: &Resource<Change>) -> Result<Option<Changes>, 
         match *config_operation {
             operation @ (SET | DELETE) => changes.add(name, value.filter(|_| operation != DELETE))?,
             APPEND | SUBTRACT if !is_list(name) => {
-                let message = format!("{name} is no list that something could be added to or taken from");
+                let message = format!("cannot append to or subtract from {name}: it is not a list");
                 return Err(ApiError::new(ErrorCode::InvalidConfig, message));
             }
             operation @ (APPEND | SUBTRACT) => {
                 let list =
                     edited(&listed(call, resource, name)?, value.unwrap_or_default(), operation == APPEND);
                 if list.is_empty() {
-                    let message = format!("{name} cannot be without {:?}", value.unwrap_or_default());
+                    let message = format!(
+                        "cannot remove {:?} from {name}: the list must not be empty",
+                        value.unwrap_or_default()
+                    );
                     return Err(ApiError::new(ErrorCode::InvalidConfig, message));
                 }
                 changes.add(name, Some(&list))?;
             }
             other => {
-                let message = format!("there is no operation {other}");
+                let message = format!("unknown config operation {other}");
                 return Err(ApiError::new(ErrorCode::InvalidRequest, message));
             }
         }

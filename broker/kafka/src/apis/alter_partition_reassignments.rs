@@ -111,7 +111,7 @@ async fn stay(call: &Call, of: &TopicPartition) -> Result<(), ApiError> {
         job.state == JobState::Running && job.moves.as_ref().is_some_and(|(moved, _)| moved == of)
     };
     let Some(job) = jobs.iter().find(moves) else {
-        let message = format!("nobody ordered {}/{} to move", of.topic, of.partition);
+        let message = format!("no reassignment is in progress for {}/{}", of.topic, of.partition);
         return Err(ApiError::new(ErrorCode::UnknownJob, message));
     };
     call.api.cancel_job(&call.context, job.number, false).await.map(drop)

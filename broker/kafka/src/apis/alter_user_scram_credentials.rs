@@ -69,7 +69,7 @@ fn add(changes: &mut Changes, change: Result<(Hash, Option<Verifier>), Told>) ->
     let (hash, verifier) = change?;
     match changes.insert(hash, verifier) {
         None => Ok(()),
-        Some(_) => refused(DUPLICATE_RESOURCE, "a password is named twice"),
+        Some(_) => refused(DUPLICATE_RESOURCE, "the same credential appears twice in the request"),
     }
 }
 
@@ -93,7 +93,7 @@ fn refused<T>(error_code: i16, why: &str) -> Result<T, Told> {
 fn hash(mechanism: i8) -> Result<Hash, Told> {
     let known = MECHANISMS.iter().find(|(known, _)| *known == mechanism);
     known.map_or_else(
-        || refused(UNSUPPORTED_SASL_MECHANISM, "the mechanism is neither SCRAM-SHA-256 nor SCRAM-SHA-512"),
+        || refused(UNSUPPORTED_SASL_MECHANISM, "the mechanism must be SCRAM-SHA-256 or SCRAM-SHA-512"),
         |(_, hash)| Ok(*hash),
     )
 }
@@ -105,7 +105,8 @@ fn password(one: &Upsertion) -> Result<(Hash, Option<Verifier>), Told> {
         Some(verifier) => Ok((hash, Some(verifier))),
         None => refused(
             UNACCEPTABLE_CREDENTIAL,
-            "a salted password is as long as its hash, has a salt of 1 to 256 bytes, and 4,096 to 16,384 iterations",
+            "invalid SCRAM credential: the salted password must be as long as the hash output, the \
+                 salt must be 1 to 256 bytes, and the iteration count must be between 4,096 and 16,384",
         ),
     }
 }

@@ -86,13 +86,13 @@ async fn describe(call: &Call, group: &str) -> Result<DescribedGroup, ApiError> 
         Err(error) if error.code == ErrorCode::OtherGroupProtocol => {}
         Err(error) => return Err(error),
         Ok(_) => {
-            let message = "the members of the group assign its partitions themselves";
+            let message = "the group uses the classic protocol";
             return Err(ApiError::new(ErrorCode::OtherGroupProtocol, message));
         }
     }
     let request = DescribeGroupsRequest { groups: vec![group.to_owned()], lag: false };
     let found = call.api.describe_groups(&call.context, request).await?.groups.pop();
-    let unknown = || ApiError::new(ErrorCode::UnknownGroup, "there is no such group");
+    let unknown = || ApiError::new(ErrorCode::UnknownGroup, "the group does not exist");
     let GroupDescription { summary, epoch, members, partitions, .. } = found.ok_or_else(unknown)?.result?;
     let ids = topic_ids(call, &summary.topics)?;
     let epoch = i32::try_from(epoch.0).unwrap_or(i32::MAX);

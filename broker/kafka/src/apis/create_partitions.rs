@@ -51,7 +51,10 @@ async fn grow(call: &Call, topic: &Topic, dry_run: bool) -> Result<(), ApiError>
     let now = named.map(|named| named.result).transpose()?.map_or(0, |topic| topic.partitions.len());
     let wanted = u32::try_from(topic.count).unwrap_or_default();
     if usize::try_from(wanted).unwrap_or_default() <= now {
-        let message = format!("topic {:?} has {now} partitions, so {} are no more", topic.name, topic.count);
+        let message = format!(
+            "topic {:?} already has {now} partitions; the new count {} must be greater",
+            topic.name, topic.count
+        );
         return Err(ApiError::new(ErrorCode::InvalidPartitionCount, message));
     }
     let update =

@@ -105,7 +105,7 @@ async fn create(
         (DEFAULT, None) => Ok(0),
         (DEFAULT, Some(placed)) => Ok(u32::try_from(placed).unwrap_or(u32::MAX)),
         (number, _) if number > 0 => Ok(number.unsigned_abs()),
-        _ => Err(ApiError::new(code, format!("a topic cannot have {number} {what}"))),
+        _ => Err(ApiError::new(code, format!("invalid number of {what}: {number}"))),
     };
     let given = topic.configs.iter().map(|config| (config.name.as_str(), config.value.as_deref()));
     let Changes { set: config, labels, .. } = Changes::of(given)?;

@@ -53,7 +53,7 @@ impl Component {
 pub(super) async fn handle(call: Call, request: Request) -> Response {
     let Request { components, strict } = request;
     if components.iter().any(|component| !(EXACT..=EVERY).contains(&component.match_type)) {
-        let why = "a filter wants one name (0), the default (1) or all (2)".to_owned();
+        let why = "invalid match type: must be exact name (0), default (1) or any (2)".to_owned();
         return Response { error_code: INVALID_REQUEST, error_message: Some(why), ..Default::default() };
     }
     let quotas = call.api.list_quotas(&call.context);
@@ -65,7 +65,7 @@ pub(super) async fn handle(call: Call, request: Request) -> Response {
             let is_found = components.iter().all(|component| component.finds(&entity))
                 && (!strict || components.len() == 1);
             let value = |(key, meter): &(&str, _)| {
-                #[expect(clippy::cast_precision_loss, reason = "a rate above 2^53 is none")]
+                #[expect(clippy::cast_precision_loss, reason = "realistic rates are below 2^53")]
                 quota.rate(*meter).map(|rate| Value { key: (*key).to_owned(), value: rate as f64 })
             };
             let values: Vec<Value> = RATES.iter().filter_map(value).collect();

@@ -45,7 +45,7 @@ pub(super) async fn handle(call: Call, request: Request) -> Result<Response, Res
         ..Default::default()
     };
     if request.endpoint_type != BROKERS {
-        let why = "brokers are all that there is: ask them with bootstrap.servers";
+        let why = "controller endpoints are not supported: connect with bootstrap.servers";
         return Err(refused(MISMATCHED_ENDPOINT_TYPE, Some(why.to_owned())));
     }
     let map = call.api.metadata(&call.context, &[]);

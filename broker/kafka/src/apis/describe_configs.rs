@@ -75,8 +75,8 @@ pub(super) async fn handle(call: Call, request: Request) -> Response {
 
 /// The error for whatever has no settings.
 pub(super) fn no_settings(kind: i8) -> ApiError {
-    let message = format!("resources of type {kind} have no settings here");
-    ApiError::new(ErrorCode::InvalidRequest, message).hint("ask for topics (2) or brokers (4)")
+    let message = format!("configs are not supported for resource type {kind}");
+    ApiError::new(ErrorCode::InvalidRequest, message).hint("use TOPIC (2) or BROKER (4)")
 }
 
 fn of_topic(call: &Call, name: &str) -> Result<Vec<Config>, ApiError> {
@@ -87,7 +87,7 @@ fn of_topic(call: &Call, name: &str) -> Result<Vec<Config>, ApiError> {
 
 /// Settings of a broker stand in its own configuration, so they go by their own names; those that tools look for by Kafka's as well.
 async fn of_broker(call: &Call, name: &str) -> Result<Vec<Config>, ApiError> {
-    let unknown = || ApiError::new(ErrorCode::UnknownBroker, format!("there is no broker {name:?}"));
+    let unknown = || ApiError::new(ErrorCode::UnknownBroker, format!("broker {name:?} does not exist"));
     if name.is_empty() {
         // Settings that hold for all brokers: there are none.
         return Ok(Vec::new());
@@ -96,7 +96,7 @@ async fn of_broker(call: &Call, name: &str) -> Result<Vec<Config>, ApiError> {
     let settings = call.api.describe_broker_settings(&call.context, broker).await?;
     let source = |setting: &KnownSetting| if setting.origin == "default" { DEFAULT } else { OF_BROKER };
     let theirs = of_brokers::named(&settings).into_iter().map(|(name, kind, found)| {
-        let about = format!("{} of this broker", found.key);
+        let about = format!("value of the broker setting {}", found.key);
         config((name, kind), found.value.clone(), (source(&found), true), &about)
     });
     let own = settings.iter().map(|setting| {

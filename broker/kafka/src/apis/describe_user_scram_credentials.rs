@@ -59,7 +59,7 @@ pub(super) async fn handle(call: Call, request: Request) -> Response {
         Some(credential_infos) => UserResult { user, credential_infos, ..Default::default() },
         None => UserResult {
             error_code: RESOURCE_NOT_FOUND,
-            error_message: Some(format!("there is no user {user:?} with a password")),
+            error_message: Some(format!("user {user:?} does not exist or has no SCRAM credentials")),
             user,
             ..Default::default()
         },

@@ -46,7 +46,8 @@ pub(super) async fn handle(mut call: Call, request: Request) -> Result<Response,
             let (error_code, error_message) = if request.election_type == PREFERRED {
                 elect(&call, (&topic.name, known), partition_index).await
             } else {
-                let why = "only a replica that has every acknowledged record can lead";
+                let why = "unclean leader election is not supported: only a replica that has every acknowledged \
+                     record can become leader";
                 (INVALID_REQUEST, Some(why.to_owned()))
             };
             // Of all partitions only those are told of that something happened to.
@@ -78,7 +79,7 @@ async fn elect(
         return (UNKNOWN_TOPIC_OR_PARTITION, None);
     };
     if now.leader.is_some() && now.leader == now.preferred_leader {
-        return (ELECTION_NOT_NEEDED, Some("the preferred broker leads already".to_owned()));
+        return (ELECTION_NOT_NEEDED, Some("the preferred leader is already the leader".to_owned()));
     }
     let of = TopicPartition { topic: topic.to_owned(), partition: now.index };
     match call.api.transfer_leader(&call.context, TransferLeaderRequest { of, to: None }).await {

@@ -54,7 +54,7 @@ fn find(call: &Call, key_type: i8, key: String) -> Coordinator {
         GROUP => call.api.find_coordinator(&call.context, &key),
         TRANSACTION => call.api.find_transaction_coordinator(&call.context, &key),
         _ => {
-            let error_message = Some("this broker coordinates groups and transactions only".to_owned());
+            let error_message = Some("unsupported key type: must be group (0) or transaction (1)".to_owned());
             return Coordinator {
                 key,
                 node_id: -1,
@@ -71,7 +71,7 @@ fn find(call: &Call, key_type: i8, key: String) -> Coordinator {
                 return Coordinator { key, node_id, host, port, error_code: NONE, error_message: None };
             }
             None => {
-                let why = "the coordinator has no door for Kafka's clients";
+                let why = "the coordinator has no Kafka listener with the same name as this one";
                 (COORDINATOR_NOT_AVAILABLE, why.to_owned())
             }
         },

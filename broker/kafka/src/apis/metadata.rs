@@ -120,7 +120,7 @@ async fn create_missing(call: &Call, map: &ClusterMap) -> bool {
                 // Another client was faster.
                 Err(error) if error.code == ErrorCode::TopicExists => true,
                 Err(error) => {
-                    tracing::info!(topic = name, %error, "a topic could not be created for a Kafka client");
+                    tracing::info!(topic = name, %error, "failed to auto-create topic");
                     false
                 }
             }

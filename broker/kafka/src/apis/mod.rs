@@ -225,7 +225,7 @@ fn again<Q: Field + PartialEq + std::fmt::Debug, F>(
     // A number that is none differs from itself.
     assert!(
         found.as_ref() == Ok(&request) || format!("{request:?}").contains("NaN"),
-        "{request:?} became {found:?}"
+        "{request:?} round-tripped to {found:?}"
     );
     Ok(())
 }

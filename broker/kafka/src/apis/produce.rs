@@ -94,7 +94,7 @@ pub(super) async fn handle(call: Call, request: Request) -> Answer<Response> {
     match partitions.filter(|partition| partition.error_code != NONE).count() {
         0 => Answer::Silence,
         // The only way to say that something was lost.
-        failed => Answer::Close(format!("{failed} partitions took no records that were sent with acks=0")),
+        failed => Answer::Close(format!("produce request with acks=0 failed for {failed} partitions")),
     }
 }
 

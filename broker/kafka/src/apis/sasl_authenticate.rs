@@ -30,11 +30,11 @@ const PART_ENDS: char = '\u{1}';
 
 pub(super) async fn handle(call: Call, request: Request) -> Answer<Response> {
     let Some((mechanism, first)) = call.session.progress() else {
-        let why = "a login begins with SaslHandshake, version 1 or later";
+        let why = "SaslAuthenticate must be preceded by SaslHandshake version 1 or later";
         return refuse(ILLEGAL_SASL_STATE, Some(why.to_owned()));
     };
     let Ok(said) = std::str::from_utf8(&request.auth_bytes) else {
-        return refuse(SASL_AUTHENTICATION_FAILED, Some("the login is no text".to_owned()));
+        return refuse(SASL_AUTHENTICATION_FAILED, Some("the SASL message is not valid UTF-8".to_owned()));
     };
     let progress = match mechanism {
         PLAIN => plain(&call, said).await,
@@ -60,7 +60,7 @@ pub(super) async fn handle(call: Call, request: Request) -> Answer<Response> {
 pub(super) async fn without_header(call: Call, auth_bytes: Bytes) -> Answer {
     match handle(call, Request { auth_bytes }).await {
         Answer::Reply(answer) => Answer::Reply(vec![answer.auth_bytes]),
-        _ => Answer::Close("a login failed".to_owned()),
+        _ => Answer::Close("authentication failed".to_owned()),
     }
 }
 
@@ -82,7 +82,7 @@ async fn identify(call: &Call, authorization: &str) -> Result<Option<i64>, ApiEr
     call.session.go_on(None);
     match principal {
         Principal::User(login) => Ok(login.until_ms),
-        _ => Err(failed("the login names nobody")),
+        _ => Err(failed("the credentials do not identify a user")),
     }
 }
 
@@ -90,10 +90,10 @@ async fn identify(call: &Call, authorization: &str) -> Result<Option<i64>, ApiEr
 async fn plain(call: &Call, said: &str) -> Progress {
     let parts: Vec<&str> = said.split('\0').collect();
     let [on_behalf_of, name, password] = parts[..] else {
-        return Err(failed("the login cannot be understood"));
+        return Err(failed("malformed SASL PLAIN message"));
     };
     if !on_behalf_of.is_empty() && on_behalf_of != name {
-        return Err(failed("nobody logs in for somebody else"));
+        return Err(failed("the authorization identity must be empty or equal to the user name"));
     }
     let both = BASE64.encode(format!("{name}:{password}"));
     Ok((String::new(), identify(call, &format!("Basic {both}")).await?))
@@ -103,7 +103,7 @@ async fn plain(call: &Call, said: &str) -> Progress {
 async fn bearer(call: &Call, said: &str) -> Progress {
     let token = said.split(PART_ENDS).find_map(|part| part.strip_prefix("auth=")).unwrap_or_default();
     if !token.to_ascii_lowercase().starts_with("bearer ") {
-        return Err(failed("the login has no token"));
+        return Err(failed("the OAUTHBEARER message contains no bearer token"));
     }
     Ok((String::new(), identify(call, token).await?))
 }

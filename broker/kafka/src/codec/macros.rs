@@ -32,7 +32,7 @@ macro_rules! messages {
                     read.$field = crate::codec::Field::read(reader)?;
                 })*
                 for _ in 0..reader.tags()? {
-                    #[allow(unused_mut, unused_variables, reason = "most structures know no tagged field")]
+                    #[allow(unused_mut, unused_variables, reason = "most structures have no tagged fields")]
                     let (tag, mut field) = reader.tagged()?;
                     $(match tag {
                         $($tag => read.$tagged = crate::codec::Field::read(&mut field)?,)+
@@ -46,7 +46,7 @@ macro_rules! messages {
                 $(if std::ops::RangeBounds::contains(&($versions), &writer.version()) {
                     crate::codec::Field::write(&self.$field, writer);
                 })*
-                #[allow(unused_mut, reason = "most structures have no tagged field")]
+                #[allow(unused_mut, reason = "most structures have no tagged fields")]
                 let mut tagged = Vec::new();
                 $(
                     let unsaid = Self::default();

@@ -35,7 +35,7 @@ impl Buf for Pieces {
     }
 
     fn advance(&mut self, mut count: usize) {
-        assert!(count <= self.left, "nobody writes more than there is");
+        assert!(count <= self.left, "cannot advance past the end of the buffer");
         self.left -= count;
         while let Some(first) = self.pieces.front_mut() {
             if first.len() > count {

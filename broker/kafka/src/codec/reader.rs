@@ -14,16 +14,16 @@ pub(crate) enum Malformed {
     #[error("the request ends in the middle of a field")]
     Short,
     /// A length that no field can have.
-    #[error("a length or number in the request cannot be right")]
+    #[error("the request contains an invalid length or varint")]
     Number,
     /// Null where there has to be something.
-    #[error("a field is null that must not be")]
+    #[error("a non-nullable field is null")]
     Null,
     /// Text that is none.
-    #[error("a text in the request is not UTF-8")]
+    #[error("a string in the request is not valid UTF-8")]
     Text,
     /// See [`ELEMENTS_MAX`].
-    #[error("the lists of the request have more than {ELEMENTS_MAX} elements")]
+    #[error("the request contains more than {ELEMENTS_MAX} array elements")]
     Elements,
 }
 

@@ -80,7 +80,7 @@ mod tests {
         assert_eq!(
             longest_gap(&acks, start + Duration::from_secs(1)),
             Duration::ZERO,
-            "before the time asked for"
+            "gaps that end before `from` are ignored"
         );
     }
 

@@ -65,14 +65,14 @@ async fn write_as(
         let value = Bytes::from(format!("{}{filler}", name.encode()));
         let record = ProducerRecord::new(TOPIC, value).partition(partition);
         let sent = Instant::now();
-        let delivery = producer.send(record).await.context("the producer refused a record")?;
+        let delivery = producer.send(record).await.context("the producer rejected a record")?;
         pace.sent.fetch_add(1, Ordering::Relaxed);
         let pace = pace.clone();
         open.spawn(async move {
             let receipt = delivery
                 .await
                 // Not acked, so nothing was promised; whether it was written is for the final read to see.
-                .inspect_err(|error| tracing::warn!(%error, "a record has no receipt"));
+                .inspect_err(|error| tracing::warn!(%error, "record was not acknowledged"));
             let place = Place { partition, offset: receipt.ok()?.offset? };
             pace.acked.fetch_add(1, Ordering::Relaxed);
             Some(Ack { name, place, sent, acked: Instant::now() })
@@ -99,7 +99,7 @@ pub(super) async fn read_all(
         .collect();
     let mut consumer = client.consumer(client::ConsumerConfig::default())?;
     consumer.assign_topic(TOPIC).await?;
-    let ends = consumer.end_offsets(&partitions).await.context("asking for the end of each partition")?;
+    let ends = consumer.end_offsets(&partitions).await.context("fetching the end offsets")?;
     let total: u64 = ends.values().sum();
     let mut read = Vec::new();
     let mut last_news = Instant::now();
@@ -110,12 +110,15 @@ pub(super) async fn read_all(
         }
         anyhow::ensure!(
             last_news.elapsed() < patience,
-            "{} of {total} records came, then nothing more",
+            "timed out after reading {} of {total} records",
             read.len()
         );
         for record in records {
-            let name =
-                record.value.as_deref().and_then(RecordName::decode).context("a record that nobody wrote")?;
+            let name = record
+                .value
+                .as_deref()
+                .and_then(RecordName::decode)
+                .context("read a record that the demo did not write")?;
             read.push((name, Place { partition: record.partition, offset: record.offset }));
         }
     }

@@ -112,7 +112,7 @@ async fn play(args: &DemoArgs, dir: &std::path::Path) -> Result<Report> {
     let mut cluster = LocalCluster::prepare(ClusterSpec {
         brokers: args.brokers,
         dir: dir.to_owned(),
-        binary: std::env::current_exe().context("finding this binary")?,
+        binary: std::env::current_exe().context("locating the current executable")?,
         ports: PortChoice::Free,
         kafka: true,
         settings: BTreeMap::from([own_machine()]),
@@ -151,7 +151,7 @@ async fn under_load(args: &DemoArgs, cluster: &mut LocalCluster, client: &Client
     let mib_s =
         burst_acked as f64 * f64::from(args.record_bytes) / f64::from(1 << 20) / burst_time.as_secs_f64();
     note(&format!(
-        "as fast as it goes: {burst_acked} records acked, {mib_s:.1} MiB/s; now {} a second",
+        "maximum throughput: {burst_acked} records acked, {mib_s:.1} MiB/s; continuing at {} records/s",
         args.rate
     ));
 
@@ -168,7 +168,7 @@ async fn under_load(args: &DemoArgs, cluster: &mut LocalCluster, client: &Client
     note(&format!("broker {victim} killed with SIGKILL"));
     tokio::time::sleep(seconds * 3 / 10).await;
     cluster.start(victim)?;
-    note(&format!("broker {victim} started again"));
+    note(&format!("broker {victim} restarted"));
     tokio::time::sleep(seconds * 3 / 10).await;
     pace.stop.store(true, Ordering::Relaxed);
     let acks = writers.join_all().await.into_iter().collect::<Result<Vec<_>>>()?.concat();

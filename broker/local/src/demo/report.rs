@@ -17,7 +17,7 @@ pub(super) struct Report {
     pub(super) read: u64,
     /// What became of them.
     #[serde(flatten)]
-    pub(super) verdict: Verdict,
+    pub(super) verdict: Violations,
     /// Longest time without an ack on any partition around the kill, ms.
     pub(super) unavailable_ms: u64,
     /// Throughput of the first phase, as fast as it goes, MiB/s.
@@ -43,7 +43,7 @@ impl Report {
         } else if self.acked == 0 {
             "NO RECORD WAS ACKED"
         } else {
-            "A PROMISE WAS BROKEN"
+            "A DELIVERY GUARANTEE WAS VIOLATED"
         };
         let Self { brokers, records, acked, read, killed_broker, .. } = self;
         let Verdict { lost, duplicated, reordered } = self.verdict;
@@ -59,7 +59,7 @@ impl Report {
   broker killed      {killed_broker} (SIGKILL, while it led partitions under load)
   unavailable        {unavailable_ms} ms, the longest time without an ack on any partition
   throughput         {produce_mib_s:.1} MiB/s, on disk on a majority before each ack
-  ack latency        p50 {ack_p50_ms:.2} ms, p99 {ack_p99_ms:.2} ms, paced
+  ack latency        p50 {ack_p50_ms:.2} ms, p99 {ack_p99_ms:.2} ms, rate-limited
 
 {verdict}"
         )
@@ -100,7 +100,7 @@ mod tests {
         assert!(report().clean());
         let broken = Report { verdict: Verdict { lost: 1, ..Verdict::default() }, ..report() };
         assert!(!broken.clean());
-        assert!(broken.text().contains("A PROMISE WAS BROKEN"));
+        assert!(broken.text().contains("A DELIVERY GUARANTEE WAS VIOLATED"));
     }
 
     #[test]

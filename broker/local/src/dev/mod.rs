@@ -40,7 +40,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(500);
 /// Without COMMAND it starts the brokers and reads commands. With COMMAND it sends that one to the console that runs in the same
 /// directory: `altair dev broker kill 2`.
 #[derive(Debug, Clone, Args)]
-#[command(after_help = format!("Commands of the console:\n{}", words::HELP))]
+#[command(after_help = format!("Commands (at the prompt, or as COMMAND):\n{}", words::HELP))]
 pub struct DevArgs {
     /// Number of brokers.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=9))]
@@ -75,8 +75,8 @@ async fn play(args: DevArgs, file: Option<PathBuf>, certify: MakeCertificates) -
     if !args.words.is_empty() {
         return one_shot(&args, file.as_deref()).await;
     }
-    std::fs::create_dir_all(&args.dir).with_context(|| format!("making {}", args.dir.display()))?;
-    let dir = args.dir.canonicalize().with_context(|| format!("finding {}", args.dir.display()))?;
+    std::fs::create_dir_all(&args.dir).with_context(|| format!("creating {}", args.dir.display()))?;
+    let dir = args.dir.canonicalize().with_context(|| format!("resolving {}", args.dir.display()))?;
     let listener = socket::bind(&dir).await?;
     let mut settings = settings(&args.settings)?;
     let has_kafka = settings.contains_key("kafka.addr");
@@ -88,14 +88,14 @@ async fn play(args: DevArgs, file: Option<PathBuf>, certify: MakeCertificates) -
     let cluster = LocalCluster::prepare(ClusterSpec {
         brokers: args.brokers,
         dir: dir.clone(),
-        binary: std::env::current_exe().context("finding this binary")?,
+        binary: std::env::current_exe().context("locating the current executable")?,
         ports: if args.free_ports { PortChoice::Free } else { PortChoice::Standard },
         kafka: !has_kafka,
         settings,
         own,
     })?;
     if cluster.ports_moved() {
-        note("some of the ports 7400.., 8080.., 7500.. are taken: using free ones");
+        note("some of the default ports (7400.., 8080.., 7500..) are in use; using free ports instead");
     }
     let started = Instant::now();
     let kafka = if has_kafka { None } else { Some(cluster.addresses(1)?.kafka) };
@@ -162,7 +162,7 @@ fn greeting(
     } else {
         format!("altair-cli {addr}topic create orders --rf {}   |   ", args.brokers.min(3))
     };
-    let kafka = kafka.map(|address| format!("Kafka's clients: {address}\n")).unwrap_or_default();
+    let kafka = kafka.map(|address| format!("Kafka clients: {address}\n")).unwrap_or_default();
     format!(
         "{} brokers ready in {} ms: {bootstrap}\nconsole: {console}\n{kafka}data, configs and logs: {}\nnext: {next}help   |   quit",
         args.brokers,
@@ -244,7 +244,7 @@ mod tests {
     fn settings_need_a_section_a_key_and_a_value() {
         let good = settings(&["storage.segment_bytes=1MiB".to_owned()]).unwrap();
         assert_eq!(good.get("storage.segment_bytes").map(String::as_str), Some("1MiB"));
-        assert!(good.contains_key("push.allow"), "endpoints on this machine");
+        assert!(good.contains_key("push.allow"), "local webhook endpoints are allowed by default");
         let own = settings(&["push.allow=[]".to_owned()]).unwrap();
         assert_eq!(own.get("push.allow").map(String::as_str), Some("[]"));
         assert!(settings(&["segment_bytes=1".to_owned()]).is_err());

@@ -40,7 +40,9 @@ impl Secured {
         let found = Self::find(dir, settings, certify)?;
         for (key, value) in found.settings() {
             if let Some(other) = settings.insert(key.clone(), value.clone()).filter(|other| *other != value) {
-                bail!("--tls sets {key} to {value}, and --set to {other}: leave one of them out");
+                bail!(
+                    "--tls sets {key} to {value}, but --set sets it to {other}: remove one of the two flags"
+                );
             }
         }
         Ok(found)
@@ -109,7 +111,8 @@ impl Secured {
         };
         let authority = self.certificates.join("ca.crt");
         format!(
-            "with a login and TLS: ALTAIR_PASSWORD={password} altair-cli --addr {bootstrap} --ca {} --user {} topic list",
+            "with authentication and TLS: ALTAIR_PASSWORD={password} altair-cli --addr {bootstrap} \
+                 --ca {} --user {} topic list",
             authority.display(),
             self.user
         )
@@ -118,7 +121,7 @@ impl Secured {
 
 fn made_up() -> Result<String> {
     let mut bytes = [0; PASSWORD_BYTES];
-    #[expect(clippy::disallowed_types, reason = "the system's random numbers are a file")]
+    #[expect(clippy::disallowed_types, reason = "/dev/urandom is read as a file")]
     std::fs::File::open("/dev/urandom")?.read_exact(&mut bytes)?;
     Ok(bytes.iter().map(|byte| format!("{byte:02x}")).collect())
 }
@@ -127,7 +130,7 @@ fn made_up() -> Result<String> {
 ///
 /// # Errors
 /// The operating system's.
-#[expect(clippy::disallowed_types, reason = "an operator's file, and no data of a broker")]
+#[expect(clippy::disallowed_types, reason = "this is an operator's file, not broker data")]
 pub fn write_secret(path: &Path, text: &str) -> std::io::Result<()> {
     use std::io::Write as _;
     let mut options = std::fs::OpenOptions::new();
@@ -156,7 +159,10 @@ mod tests {
         let environment = secured.broker().environment;
         let told = [NAME, PASSWORD].map(|name| environment.get(name).map(String::as_str));
         assert_eq!(told, [Some("root"), Some("secret")]);
-        assert!(!settings.contains_key("security.admin.password"), "files of brokers have no password");
+        assert!(
+            !settings.contains_key("security.admin.password"),
+            "broker configuration files must not contain the password"
+        );
         assert!(secured.greeting("127.0.0.1:7400").contains("--user root"));
     }
 

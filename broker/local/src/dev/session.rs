@@ -108,7 +108,9 @@ impl Session {
         let down: Vec<u32> = self.cluster.ids().filter(is_down).collect();
         // To wait would keep the console from starting the others.
         if let Some(next) = down.first().filter(|_| 2 * down.len() >= self.cluster.ids().count()) {
-            return Ok(format!("broker {id} started, and waits for a majority\nnext: broker start {next}"));
+            return Ok(format!(
+                "broker {id} started and is waiting for a majority\nnext: broker start {next}"
+            ));
         }
         self.cluster.wait_ready(id, READY_DEADLINE).await?;
         Ok(format!("broker {id} ready in {} ms", started.elapsed().as_millis()))
@@ -141,7 +143,7 @@ impl Session {
                 worker.consume(&self.client, self.rf, &self.counters).await?;
             }
         }
-        let state = if worker.is_running() { "runs" } else { "is stopped" };
+        let state = if worker.is_running() { "is running" } else { "is stopped" };
         Ok(format!("{name} {state}, topic {}", super::traffic::TOPIC))
     }
 
@@ -181,9 +183,9 @@ impl Session {
             Ok(Err(error)) => {
                 let _ = write!(text, "\n\ncluster: {error}");
             }
-            Err(_) => text.push_str("\n\ncluster: no broker answered in time"),
+            Err(_) => text.push_str("\n\ncluster: status request timed out"),
         }
-        let running = |worker: &Worker| if worker.is_running() { "runs" } else { "stopped" };
+        let running = |worker: &Worker| if worker.is_running() { "running" } else { "stopped" };
         let count = |counter: &std::sync::atomic::AtomicU64| counter.load(Ordering::Relaxed);
         let _ = write!(
             text,
@@ -207,7 +209,7 @@ impl Session {
                 Ok(ProcessState::Exited { how, .. }) => {
                     if known.insert(id) {
                         news.push(format!(
-                            "broker {id} ended ({how}); its last words:\n{}",
+                            "broker {id} exited ({how}); last log lines:\n{}",
                             self.cluster.log_tail(id)
                         ));
                     }

@@ -46,7 +46,7 @@ pub(super) async fn bind(dir: &Path) -> Result<UnixListener> {
     // What is left of an earlier run that was killed.
     let _ = std::fs::remove_file(&path);
     UnixListener::bind(&path).with_context(|| {
-        format!("binding the console's socket {} (its path may have at most 107 bytes)", path.display())
+        format!("binding the control socket {} (the path must not exceed 107 bytes)", path.display())
     })
 }
 
@@ -55,7 +55,7 @@ pub(super) async fn serve(listener: UnixListener, requests: mpsc::Sender<Request
     while let Ok((stream, _)) = listener.accept().await {
         // One after the other: commands change the cluster, and a person at the console expects an order.
         if let Err(error) = answer_one(stream, &requests).await {
-            tracing::debug!(%error, "one-shot command ended early");
+            tracing::debug!(%error, "failed to serve one-shot command");
         }
         if requests.is_closed() {
             return;
@@ -67,7 +67,9 @@ async fn answer_one(stream: UnixStream, requests: &mpsc::Sender<Request>) -> Res
     let (read, mut write) = stream.into_split();
     let mut line = String::new();
     let mut reader = BufReader::new(read.take(LINE_BYTES_MAX));
-    timeout(LINE_DEADLINE, reader.read_line(&mut line)).await.context("no command came")??;
+    timeout(LINE_DEADLINE, reader.read_line(&mut line))
+        .await
+        .context("timed out waiting for a command")??;
     let (sender, receiver) = oneshot::channel();
     requests.send(Request { line, answer: sender }).await.context("the session has ended")?;
     let text = match receiver.await {
@@ -99,11 +101,11 @@ pub(super) async fn ask(dir: &Path, line: &str, elsewhere: Option<&Path>) -> Res
     let mut text = String::new();
     timeout(ANSWER_DEADLINE, read.take(ANSWER_BYTES_MAX).read_to_string(&mut text))
         .await
-        .context("the console did not answer in time")??;
+        .context("timed out waiting for a response from altair dev")??;
     match text.split_once('\n') {
         Some(("ok", rest)) => Ok(Ok(rest.to_owned())),
         Some(("error", rest)) => Ok(Err(rest.to_owned())),
-        _ => bail!("the console's answer makes no sense: {text:?}"),
+        _ => bail!("invalid response from altair dev: {text:?}"),
     }
 }
 

@@ -88,7 +88,7 @@ impl Worker {
                         });
                     }
                     Err(error) => {
-                        tracing::warn!(%error, "the console's producer was refused");
+                        tracing::warn!(%error, "sample producer failed to send a record");
                         counters.failed.fetch_add(1, Ordering::Relaxed);
                     }
                 }
@@ -108,7 +108,7 @@ impl Worker {
     pub(super) async fn consume(&mut self, client: &Client, rf: u32, counters: &Arc<Counters>) -> Result<()> {
         crate::topics::create(client, TOPIC, PARTITIONS, rf, TOPIC_DEADLINE).await?;
         let (mut consumer, counters) = (client.consumer(ConsumerConfig::default())?, counters.clone());
-        consumer.assign_topic(TOPIC).await.context("assigning the console's consumer")?;
+        consumer.assign_topic(TOPIC).await.context("assigning partitions to the sample consumer")?;
         self.start(|stop| async move {
             let mut next = std::collections::BTreeMap::new();
             loop {
@@ -119,7 +119,7 @@ impl Worker {
                 let records = match records {
                     Ok(records) => records,
                     Err(error) => {
-                        tracing::warn!(%error, "the console's consumer met an error");
+                        tracing::warn!(%error, "sample consumer failed to poll");
                         tokio::time::sleep(EVERY).await;
                         continue;
                     }

@@ -26,14 +26,14 @@ pub(super) enum Word {
 pub(super) const HELP: &str = "\
 status                        show brokers, leaders and traffic, and whether the cluster is healthy
 broker list                   show processes and addresses
-broker stop <n>               stop broker n; others lead its partitions first
+broker stop <n>               stop broker n gracefully, transferring its leaderships first
 broker kill <n>               kill broker n with SIGKILL, as in a crash
-broker start <n>              start broker n again
+broker start <n>              start broker n
 broker restart <n>            stop broker n and start it again
 restart all                   stop all brokers and start them again
 producer start|stop|restart   write 10 records per second to the topic dev
-consumer start|stop|restart   read the topic dev from its start, and check the order
-quit                          stop all brokers and the console";
+consumer start|stop|restart   read the topic dev from the beginning and check the order
+quit                          stop all brokers and exit";
 
 const TOP: &[&str] = &["help", "status", "broker", "restart", "producer", "consumer", "quit"];
 const BROKER: &[&str] = &["list", "start", "stop", "kill", "restart"];
@@ -52,10 +52,10 @@ pub(super) fn parse(line: &str) -> Result<Word, String> {
         ["broker" | "brokers", "list"] | ["brokers"] => Ok(Word::BrokerList),
         ["broker", verb @ ("start" | "stop" | "kill" | "restart"), id] => match id.parse() {
             Ok(id) => Ok(Word::Broker(action(verb), id)),
-            Err(_) => Err(format!("\"{id}\" is not the number of a broker: broker {verb} 2")),
+            Err(_) => Err(format!("invalid broker ID \"{id}\"; example: broker {verb} 2")),
         },
         ["broker", verb @ ("start" | "stop" | "kill" | "restart")] => {
-            Err(format!("broker {verb} needs a number: broker {verb} 2"))
+            Err(format!("broker {verb} requires a broker ID; example: broker {verb} 2"))
         }
         ["restart", "all"] => Ok(Word::RestartAll),
         ["producer", verb] if ACTION.contains(verb) => Ok(Word::Producer(action(verb))),
@@ -63,10 +63,10 @@ pub(super) fn parse(line: &str) -> Result<Word, String> {
         ["producer" | "consumer", verb] => Err(unknown(verb, verb, ACTION)),
         ["broker", verb, ..] => Err(unknown(&format!("broker {verb}"), verb, BROKER)),
         ["broker" | "producer" | "consumer" | "restart"] => {
-            Err(format!("\"{line}\" is only the beginning of a command; help lists them", line = line.trim()))
+            Err(format!("incomplete command \"{line}\"; use help to list the commands", line = line.trim()))
         }
         [first, ..] => Err(unknown(line.trim(), first, TOP)),
-        [] => Err("nothing was asked; help lists the commands".to_owned()),
+        [] => Err("no command given; use help to list the commands".to_owned()),
     }
 }
 
@@ -83,9 +83,9 @@ fn unknown(said: &str, word: &str, known: &[&str]) -> String {
     let nearest = known.iter().max_by(|a, b| strsim::jaro(a, word).total_cmp(&strsim::jaro(b, word)));
     match nearest.filter(|nearest| strsim::jaro(nearest, word) > 0.7) {
         Some(nearest) => {
-            format!("there is no command \"{said}\"; did you mean \"{nearest}\"? help lists all")
+            format!("unknown command \"{said}\"; did you mean \"{nearest}\"? Use help to list the commands")
         }
-        None => format!("there is no command \"{said}\"; help lists all"),
+        None => format!("unknown command \"{said}\"; use help to list the commands"),
     }
 }
 
@@ -114,9 +114,9 @@ mod tests {
     fn a_mistyped_word_gets_the_nearest_right_one() {
         assert!(parse("staus").unwrap_err().contains("\"status\""));
         assert!(parse("broker kil 2").unwrap_err().contains("\"kill\""));
-        assert!(parse("broker stop two").unwrap_err().contains("not the number"));
-        assert!(parse("broker stop").unwrap_err().contains("needs a number"));
+        assert!(parse("broker stop two").unwrap_err().contains("invalid broker ID"));
+        assert!(parse("broker stop").unwrap_err().contains("requires a broker ID"));
         assert!(parse("").unwrap_err().contains("help"));
-        assert!(parse("restart").unwrap_err().contains("beginning"));
+        assert!(parse("restart").unwrap_err().contains("incomplete"));
     }
 }

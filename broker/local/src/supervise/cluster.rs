@@ -181,7 +181,7 @@ impl LocalCluster {
             if !matches!(state, ProcessState::Running { .. }) {
                 let log = self.log_tail(id);
                 let what =
-                    format!("broker {id} ended before it was ready ({state}); the end of its log:\n{log}");
+                    format!("broker {id} exited before it was ready ({state}); last log lines:\n{log}");
                 return Err(SuperviseError::new(what, None));
             }
             let answer = match http_get(member.addresses.http, "/health/ready", PROBE_DEADLINE).await {
@@ -192,7 +192,7 @@ impl LocalCluster {
             if Instant::now() >= until {
                 let log = member.dir.join("broker.log");
                 let what = format!(
-                    "broker {id} was not ready within {deadline:?}: {answer}; its log is {}",
+                    "broker {id} was not ready within {deadline:?}: {answer}; see its log at {}",
                     log.display()
                 );
                 return Err(SuperviseError::new(what, None));
@@ -315,7 +315,7 @@ impl LocalCluster {
 }
 
 fn unknown(id: u32, brokers: u32) -> SuperviseError {
-    SuperviseError::new(format!("there is no broker {id}; ids are 1 to {brokers}"), None)
+    SuperviseError::new(format!("broker {id} does not exist; valid IDs are 1 to {brokers}"), None)
 }
 
 impl Member {
@@ -369,7 +369,7 @@ fn config_text(spec: &ClusterSpec, id: u32, own: &BrokerAddresses, all: &[Broker
         set(key, value.clone());
     }
     let mut text =
-        String::from("# Written when the cluster was started; changed by hand, it is overwritten.\n");
+        String::from("# Generated when the cluster was started. Manual changes will be overwritten.\n");
     for (section, keys) in sections {
         text.push_str(&format!("{section}:\n"));
         for (key, value) in keys {
@@ -442,7 +442,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let mut cluster = LocalCluster::prepare(spec(dir.path(), "false")).unwrap();
         let error = cluster.start_all(Duration::from_secs(20)).await.unwrap_err();
-        assert!(error.to_string().starts_with("broker 1 ended before it was ready"), "{error}");
+        assert!(error.to_string().starts_with("broker 1 exited before it was ready"), "{error}");
     }
 
     #[test]
@@ -451,7 +451,7 @@ mod tests {
         let mut cluster = LocalCluster::prepare(spec(dir.path(), "true")).unwrap();
         for id in [0, 4] {
             let error = cluster.start(id).unwrap_err();
-            assert_eq!(error.to_string(), format!("there is no broker {id}; ids are 1 to 3"));
+            assert_eq!(error.to_string(), format!("broker {id} does not exist; valid IDs are 1 to 3"));
         }
     }
 }

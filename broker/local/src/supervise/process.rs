@@ -55,7 +55,7 @@ impl BrokerProcess {
     /// The operating system's.
     #[expect(
         clippy::disallowed_types,
-        reason = "a child's output needs a descriptor of the operating system"
+        reason = "redirecting a child's output requires an OS file descriptor"
     )]
     pub(super) fn spawn(command: &mut Command, log: &Path) -> std::io::Result<Self> {
         let out = std::fs::File::options().create(true).append(true).open(log)?;
@@ -63,7 +63,7 @@ impl BrokerProcess {
         let mut child = command.stdin(Stdio::null()).stdout(out).stderr(err).spawn()?;
         let pid = child.id();
         let number = i32::try_from(pid).ok().and_then(Pid::from_raw);
-        let number = number.ok_or_else(|| std::io::Error::other("the child has no process number"))?;
+        let number = number.ok_or_else(|| std::io::Error::other("child process has an invalid PID"))?;
         let handle = Arc::new(pidfd_open(number, PidfdFlags::empty())?);
         let (sender, ended) = watch::channel(None);
         // Reaping blocks for the life of the child; a thread of its own keeps the runtime's pool free.
@@ -123,7 +123,7 @@ mod tests {
         assert!(matches!(process.state(), ProcessState::Running { .. }));
         process.signal(Signal::KILL);
         assert!(process.wait_end(DEADLINE).await);
-        let ProcessState::Exited { how, code } = process.state() else { panic!("still there") };
+        let ProcessState::Exited { how, code } = process.state() else { panic!("process has not exited") };
         assert!(how.contains('9'), "{how}");
         assert_eq!(code, None);
     }

@@ -43,8 +43,9 @@ impl Net for Names {
 
     fn connect<'a>(&'a self, addr: &'a str, deadline: Duration) -> BoxFuture<'a, io::Result<BoxStream>> {
         async move {
-            let address: SocketAddr = addr.parse().expect("what was checked is connected to, not a name");
-            assert!(address.ip().is_loopback(), "tests talk to themselves only, not to {address}");
+            let address: SocketAddr =
+                addr.parse().expect("connections must use a validated address, not a host name");
+            assert!(address.ip().is_loopback(), "tests may only connect to loopback, not to {address}");
             TcpNet.connect(addr, deadline).await
         }
         .boxed()
@@ -125,7 +126,7 @@ async fn answered<F: Future<Output = ()> + Send + 'static>(
     });
     let connections = connections(&url, Arc::default(), untrusting());
     let exchange = connections.exchange(request(), within);
-    tokio::time::timeout(PATIENCE, exchange).await.expect("it comes to an end")
+    tokio::time::timeout(PATIENCE, exchange).await.expect("the request completes")
 }
 
 #[tokio::test]
@@ -139,7 +140,7 @@ async fn a_connection_is_used_again_and_replaced_when_the_endpoint_closes_it() {
         assert_eq!((answer.status, answer.is_whole), (StatusCode::NO_CONTENT, true));
         used.push(told.recv().await.unwrap());
     }
-    assert_eq!(used, [0, 0, 0, 1, 1, 1, 2], "nobody hears of a connection that was closed while idle");
+    assert_eq!(used, [0, 0, 0, 1, 1, 1, 2], "a connection closed while idle is replaced transparently");
 }
 
 #[tokio::test]
@@ -151,7 +152,7 @@ async fn redirects_are_answers_like_others() {
     assert_eq!((answer.status, answer.text.as_str()), (StatusCode::TEMPORARY_REDIRECT, "gone"));
     assert_eq!(answer.retry_after.as_deref(), Some("7"));
     assert_eq!(told.recv().await, Some(0));
-    assert!(told.try_recv().is_err(), "one request");
+    assert!(told.try_recv().is_err(), "only one request is sent");
 }
 
 #[tokio::test]
@@ -239,7 +240,7 @@ async fn what_is_no_http_is_told() {
         let _ = stream.write_all(b"HTTP/1.1 200 OK\r\nx: ").await;
         while stream.write_all(&[b'x'; 4_096]).await.is_ok() {}
     });
-    assert!(matches!(huge.await, Err(Fault::Broken(_))), "a head without end");
+    assert!(matches!(huge.await, Err(Fault::Broken(_))), "endless response headers are an error");
 }
 
 #[tokio::test]
@@ -332,7 +333,10 @@ async fn the_public_internet_is_reached_through_the_proxy() {
         "CONNECT hooks.example:8443 HTTP/1.1\r\nhost: hooks.example:8443\r\n\r\n"
     );
     let refused = to("https://other.example/").exchange(request(), PATIENCE).await.unwrap_err().to_string();
-    assert_eq!(refused, "no connection to other.example through the proxy: it answered 403 Forbidden");
+    assert_eq!(
+        refused,
+        "failed to connect to other.example through the proxy: the proxy responded with 403 Forbidden"
+    );
     for near in ["https://127.0.0.1/", "http://hooks.example/"] {
         let closed = to(near).exchange(request(), PATIENCE).await;
         assert!(matches!(closed, Err(Fault::Closed(Closed::Forbidden(_) | Closed::Failed(..)))), "{near}");
@@ -372,7 +376,7 @@ async fn over_https_an_endpoint_has_to_prove_its_name() {
     for (connections, said, code) in [
         (other_name, "certificate", "tls_name"),
         (without_roots, "SSL_CERT_FILE", "tls_failed"),
-        (plain, "no secure connection", "tls_failed"),
+        (plain, "TLS handshake", "tls_failed"),
         (by_others, "certificate", "tls_untrusted"),
     ] {
         let fault = connections.exchange(request(), Duration::from_secs(5)).await.unwrap_err();

@@ -103,7 +103,11 @@ fn the_type_of_a_body_follows_from_what_it_is() {
     ] {
         assert_eq!(kind_of(value), kind, "{value:?}");
     }
-    assert_eq!(kind_of("[".repeat(1_000_000).as_bytes()), "text/plain; charset=utf-8", "no matter how deep");
+    assert_eq!(
+        kind_of("[".repeat(1_000_000).as_bytes()),
+        "text/plain; charset=utf-8",
+        "deep nesting does not overflow the stack"
+    );
 }
 
 #[test]
@@ -115,7 +119,7 @@ fn what_is_too_large_for_a_header_is_left_out_and_named() {
     };
     assert_eq!(key(4_096, b'a'), (4_096, String::new()));
     assert_eq!(key(4_097, b'a'), (0, "altair-key".to_owned()));
-    assert_eq!(key(2_000, b' '), (0, "altair-key".to_owned()), "encoded it is larger");
+    assert_eq!(key(2_000, b' '), (0, "altair-key".to_owned()), "the limit applies to the encoded size");
     let leased =
         with(record(1, None), |record| record.headers = vec![("a".into(), vec![b'a'; 5_000].into())]);
     let (_, request) = envelope(signed()).unwrap().request(&[leased], 0);
@@ -148,7 +152,11 @@ fn a_head_has_room_at_servers_that_take_8_kib() {
         assert!(bytes < 7_500, "{sizes:?}: {bytes}");
         assert_eq!(left, left_out, "{sizes:?}");
     }
-    assert_eq!(head(100, 100, 9_000).1, "", "an endpoint that takes so much has room for more");
+    assert_eq!(
+        head(100, 100, 9_000).1,
+        "",
+        "nothing is omitted if the custom headers alone exceed the limit"
+    );
 }
 
 #[test]
@@ -159,7 +167,7 @@ fn an_id_stays_the_same_and_belongs_to_one_record() {
     assert_eq!(id(record(1, None)), id(again));
     assert_ne!(id(record(1, None)), id(record(2, None)));
     let later = with(record(1, None), |record| record.timestamp_ms = 256);
-    assert_ne!(id(record(1, None)), id(later), "of a later topic with the same name");
+    assert_ne!(id(record(1, None)), id(later), "a record of a recreated topic has a different ID");
     assert!(!id(record(1, None)).contains('.'));
 }
 
@@ -175,7 +183,7 @@ fn several_records_are_an_array_with_an_id_of_its_own() {
     assert_eq!(id, envelope.request(&records, 9_000).0);
     assert_ne!(id, envelope.request(&records[..1], 0).0);
     let (_, alone) = envelope.request(&records[..1], 0);
-    assert!(body(alone).starts_with(b"["), "one record is an array, too");
+    assert!(body(alone).starts_with(b"["), "a batch of one record is still an array");
 }
 
 #[test]
@@ -186,7 +194,7 @@ fn an_owner_sets_headers_but_not_those_of_the_broker() {
     };
     let (_, request) = with("Authorization", "Bearer x").unwrap().request(&[record(1, None)], 0);
     assert_eq!(text(&request, "authorization"), "Bearer x");
-    assert!(!format!("{request:?}").contains("Bearer"), "not even where a request is printed");
+    assert!(!format!("{request:?}").contains("Bearer"), "debug output must not contain header values");
     let (_, request) =
         with("content-type", "application/cloudevents+json").unwrap().request(&[record(1, None)], 0);
     assert_eq!(text(&request, "content-type"), "application/cloudevents+json");
@@ -201,7 +209,10 @@ fn an_owner_sets_headers_but_not_those_of_the_broker() {
         ("x", "a\r\nb: c"),
     ] {
         let error = with(name, value).err().map(|error| error.to_string());
-        assert_eq!(error, Some(format!("the header {name:?} cannot be sent to an endpoint")));
+        assert_eq!(
+            error,
+            Some(format!("header {name:?} is invalid or reserved and cannot be sent to an endpoint"))
+        );
     }
 }
 
@@ -240,5 +251,5 @@ fn a_single_record_brings_its_trace_and_nothing_else_passes_for_one() {
     }
     let several = PushSettings { batch: 2, ..signed() };
     let (_, request) = envelope(several).unwrap().request(&[traced(PLACE, ""), traced(PLACE, "")], 0);
-    assert!(!request.headers().contains_key("traceparent"), "they are in the body");
+    assert!(!request.headers().contains_key("traceparent"), "a batch carries trace context in its body");
 }

@@ -14,15 +14,15 @@ use super::finding::{Finding, ok, problem, warning};
 /// Time to get new ones.
 const SOON: Duration = Duration::from_secs(30 * DAY);
 const DAY: u64 = 86_400;
-const RENEW: &str =
-    "make new ones (altair certs create) and put them in place: the broker takes them without a restart";
+const RENEW: &str = "create new certificates (altair certs create) and replace the files; the broker reloads them \
+         without a restart";
 
 pub(super) fn look(config: &TlsConfig) -> Vec<Finding> {
     if config.mode == TlsMode::Off {
         return Vec::new();
     }
     if let Err(error) = certificates::load(config) {
-        return vec![problem(format!("{error:#}"), "altair certs create makes some")];
+        return vec![problem(format!("{error:#}"), "create certificates with altair certs create")];
     }
     let now = Clock::system().now_ms() / 1_000;
     let files =
@@ -47,20 +47,22 @@ fn span((key, file): (&str, &str), now: i64) -> Option<Finding> {
 fn judge(name: &str, (from, until): (i64, i64), now: i64) -> Finding {
     let days = |seconds: i64| u64::try_from(seconds).unwrap_or(0) / DAY;
     if until <= now {
-        problem(format!("{name} ended {} days ago: no connection comes about", days(now - until)), RENEW)
+        problem(format!("{name} expired {} days ago: TLS connections will fail", days(now - until)), RENEW)
     } else if from > now {
-        let seen = format!("{name} is not good yet, by this machine's clock");
-        problem(seen, "check the clock of this machine, and of the one that made it")
+        let seen = format!("{name} is not valid yet according to this machine's clock");
+        problem(seen, "check the clocks of this machine and of the machine that issued the certificate")
     } else if u64::try_from(until - now).is_ok_and(|left| left < SOON.as_secs()) {
-        warning(format!("{name} ends in {} days", days(until - now)), RENEW)
+        warning(format!("{name} expires in {} days", days(until - now)), RENEW)
     } else {
-        ok(format!("{name} is good for {} days", days(until - now)))
+        ok(format!("{name} is valid for {} days", days(until - now)))
     }
 }
 
 fn key_is_open(file: &str) -> Option<Finding> {
     let mode = std::fs::metadata(Path::new(file)).ok()?.permissions().mode();
-    let seen = format!("every user of this machine can read {file}, a key of this broker, and pass for it");
+    let seen = format!(
+        "private key {file} is accessible to all users of this machine, who could impersonate this broker"
+    );
     (mode & 0o007 != 0).then(|| warning(seen, format!("chmod o= {file}")))
 }
 

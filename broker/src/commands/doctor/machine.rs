@@ -36,7 +36,13 @@ fn kernel(release: &str) -> Finding {
     match (numbers.next(), numbers.next()) {
         (Some(major), Some(minor)) if (major, minor) < KERNEL => {
             let (major, minor) = KERNEL;
-            warning(seen, format!("use {major}.{minor} or newer: consumers that lag behind slow others down"))
+            warning(
+                seen,
+                format!(
+                    "upgrade to {major}.{minor} or newer: on older kernels, lagging consumers slow down other \
+                 clients"
+                ),
+            )
         }
         _ => ok(seen),
     }
@@ -45,13 +51,16 @@ fn kernel(release: &str) -> Finding {
 fn memory() -> Finding {
     let limit = memory_limit();
     let seen = match &limit.set_by {
-        Some(file) => format!("at most {}, by {}", bytes(limit.bytes), file.display()),
-        None => format!("{} in this machine", bytes(limit.bytes)),
+        Some(file) => format!("limited to {} by {}", bytes(limit.bytes), file.display()),
+        None => format!("{} on this machine", bytes(limit.bytes)),
     };
     if limit.bytes >= MEMORY_MIN {
         return ok(seen);
     }
-    warning(seen, format!("give it {} or more: the system ends a broker that goes beyond", bytes(MEMORY_MIN)))
+    warning(
+        seen,
+        format!("provide at least {}: the kernel kills a broker that runs out of memory", bytes(MEMORY_MIN)),
+    )
 }
 
 fn files(config: &BrokerConfig, running: Option<&Running>) -> Finding {
@@ -59,17 +68,19 @@ fn files(config: &BrokerConfig, running: Option<&Running>) -> Finding {
     // A broker raises its soft limit to the hard one.
     let (limit, whose) = match running.and_then(|running| running.open_files_max()) {
         Some(limit) => (limit, "the running broker"),
-        None => (getrlimit(Resource::Nofile).maximum.unwrap_or(u64::MAX), "what is started from here"),
+        None => {
+            (getrlimit(Resource::Nofile).maximum.unwrap_or(u64::MAX), "processes started from this shell")
+        }
     };
     let seen = match limit {
         u64::MAX => format!("no limit for {whose}"),
         limit => format!("at most {limit} for {whose}"),
     };
-    let advice = "raise it: LimitNOFILE= of systemd, --ulimit nofile= of Docker, ulimit -n";
+    let advice = "raise the limit with LimitNOFILE= in systemd, --ulimit nofile= in Docker, or ulimit -n";
     if limit < open_files_wanted(replicas) {
         problem(format!("{seen}, too few for {replicas} replicas"), advice)
     } else if limit < FILES {
-        warning(format!("{seen}; each partition takes two, and each connection one"), advice)
+        warning(format!("{seen}; each partition needs two file descriptors and each connection one"), advice)
     } else {
         ok(seen)
     }
@@ -85,17 +96,23 @@ fn replicas(config: &BrokerConfig) -> usize {
 }
 
 fn clock(told: std::io::Result<KernelClock>) -> Finding {
-    let advice =
-        "run chrony, systemd-timesyncd or ntpd: brokers that are a minute apart remove nothing by age";
+    let advice = "run chrony, systemd-timesyncd or ntpd: time-based retention stops when broker clocks differ \
+             by a minute";
     match told {
         Ok(KernelClock { in_step: false, .. }) => {
-            warning("the kernel knows of nothing that keeps it in step", advice)
+            warning("not synchronized, according to the kernel", advice)
         }
         Ok(KernelClock { off_max, .. }) => {
-            let seen = format!("in step, off by at most {} ms as the kernel says", off_max.as_millis());
+            let seen = format!(
+                "synchronized, with a maximum error of {} ms according to the kernel",
+                off_max.as_millis()
+            );
             if off_max > OFF_MAX { warning(seen, advice) } else { ok(seen) }
         }
-        Err(error) => warning(format!("the kernel does not tell: {error}"), "ask on the host"),
+        Err(error) => warning(
+            format!("cannot read the clock status from the kernel: {error}"),
+            "check clock synchronization on the host",
+        ),
     }
 }
 

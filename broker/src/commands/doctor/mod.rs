@@ -53,15 +53,17 @@ pub(crate) fn run(args: &DoctorArgs) -> anyhow::Result<ExitCode> {
 fn examine(loaded: &Loaded) -> Vec<Checked> {
     let config = &loaded.config;
     let file = match &loaded.file {
-        Some(file) => format!("{} is right", file.display()),
-        None => "there is no file; every key has its default, or a value of the environment".to_owned(),
+        Some(file) => format!("{} is valid", file.display()),
+        None => {
+            "no configuration file; using defaults and any overrides from the environment or flags".to_owned()
+        }
     };
     let mut found = vec![("configuration", ok(file))];
     found.extend(loaded.warnings.iter().map(|seen| ("configuration", warning(seen, ""))));
     let running = Running::in_directory(&config.storage.data_dir);
     if config.storage.mode == StorageMode::Memory {
-        let seen = "storage.mode is memory: nothing is kept when the broker ends";
-        found.push(("data directory", warning(seen, "set storage.mode to disk for data that matters")));
+        let seen = "storage.mode is memory: all data is lost when the broker exits";
+        found.push(("data directory", warning(seen, "set storage.mode to disk to persist data")));
     } else {
         found.extend(storage::look(config, &OsDisk::new(), running.as_ref()));
     }
@@ -89,7 +91,7 @@ fn table(found: &[Checked]) -> String {
     let plural = |count: usize, what: &str| format!("{count} {what}{}", if count == 1 { "" } else { "s" });
     let (problems, warnings) = (count(State::Problem), count(State::Warning));
     let _ = match (problems, warnings) {
-        (0, 0) => writeln!(text, "\nall is well"),
+        (0, 0) => writeln!(text, "\nall checks passed"),
         _ => writeln!(text, "\n{}, {}", plural(problems, "problem"), plural(warnings, "warning")),
     };
     text

@@ -19,7 +19,7 @@ const WITHIN: Duration = Duration::from_secs(3);
 pub(super) fn look(config: &BrokerConfig, running: Option<&Running>) -> Vec<Checked> {
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
-        Err(error) => return vec![("port", problem(format!("no socket can be opened: {error}"), ""))],
+        Err(error) => return vec![("port", problem(format!("cannot open sockets: {error}"), ""))],
     };
     let found = runtime.block_on(async {
         let ports = ports(config, running).await.into_iter().map(|found| ("port", found));
@@ -41,40 +41,44 @@ async fn ports(config: &BrokerConfig, running: Option<&Running>) -> Vec<Finding>
     let judge = |(listener, bound): (ListenerSettings<'_>, io::Result<()>)| {
         let (key, address) = (listener.addr_key, listener.address);
         let seen = format!("{address} ({key})");
-        let other = format!("set {key} to another port, or end what has this one (ss -ltnp shows it)");
+        let other = format!(
+            "set {key} to another port, or stop the process that uses this one (find it with ss -ltnp)"
+        );
         match bound {
             Ok(()) if running.is_some() && listener.is_optional => {
                 let without = listener.name;
                 let seen = format!(
-                    "{seen} is free, although the broker runs: it had started without {without} clients"
+                    "{seen} is free although the broker is running: it started without the {without} \
+                         listener"
                 );
-                warning(seen, "start it again if it should have them")
+                warning(seen, "restart the broker if it should serve these clients")
             }
             Ok(()) if running.is_some() => problem(
-                format!("{seen} is free, although the broker runs"),
-                "does it run with another configuration?",
+                format!("{seen} is free although the broker is running"),
+                "check whether the broker is running with a different configuration",
             ),
             Ok(()) => ok(format!("{seen} is free")),
             Err(error) if is_taken(&error) && running.is_some() => {
-                ok(format!("{seen} is held by the broker that runs here"))
+                ok(format!("{seen} is in use by the running broker"))
             }
             Err(error) if is_taken(&error) && is_altair => warning(
-                format!("{seen} is held by an Altair broker in another container or data directory"),
+                format!("{seen} is in use by an Altair broker in another container or data directory"),
                 other,
             ),
             Err(error) if is_taken(&error) && listener.is_optional => {
                 let without = listener.name;
                 let seen = format!(
-                    "{seen} is taken by another program: the broker would start without {without} clients"
+                    "{seen} is in use by another process: the broker would start without the {without} \
+                         listener"
                 );
                 warning(seen, other)
             }
-            Err(error) if is_taken(&error) => problem(format!("{seen} is taken by another program"), other),
+            Err(error) if is_taken(&error) => problem(format!("{seen} is in use by another process"), other),
             Err(error) if error.kind() == io::ErrorKind::AddrNotAvailable => problem(
-                format!("{seen} is no address of this machine"),
+                format!("{seen} is not an address of this machine"),
                 format!("set {key} to 0.0.0.0:{}, or to an address that `ip address` lists", address.port()),
             ),
-            Err(error) => problem(format!("{seen}: {error}"), "use a port from 1024 on"),
+            Err(error) => problem(format!("{seen}: {error}"), "use port 1024 or higher"),
         }
     };
     tried.into_iter().map(judge).collect()
@@ -91,7 +95,7 @@ async fn resolve(address: &str) -> Result<Vec<SocketAddr>, String> {
     match timeout(WITHIN, lookup_host(address)).await {
         Ok(Ok(found)) => Ok(found.collect()),
         Ok(Err(error)) => Err(format!("cannot be resolved: {error}")),
-        Err(_) => Err("cannot be resolved: the name servers do not answer".to_owned()),
+        Err(_) => Err("cannot be resolved: DNS lookup timed out".to_owned()),
     }
 }
 
@@ -102,15 +106,16 @@ async fn names(config: &BrokerConfig) -> Vec<Finding> {
         let name = format!("{} ({})", listener.advertise, listener.advertise_key);
         match resolve(listener.advertise).await {
             Err(why) => {
-                let advice = "add it to the name server, or to /etc/hosts of every machine that needs it";
+                let advice = "add the name to DNS, or to /etc/hosts on every machine that needs it";
                 warning(format!("{name} {why}"), advice)
             }
             Ok(found) if has_others && found.iter().all(|address| address.ip().is_loopback()) => {
-                let seen =
-                    format!("{name} is this machine's loopback, as /etc/hosts or the name server says");
-                warning(seen, "check that the other machines resolve it to one that they reach")
+                let seen = format!(
+                    "{name} resolves to a loopback address on this machine (through /etc/hosts or DNS)"
+                );
+                warning(seen, "check that the other machines resolve it to an address that they can reach")
             }
-            Ok(found) => ok(format!("{name} is {}", list(&found))),
+            Ok(found) => ok(format!("{name} resolves to {}", list(&found))),
         }
     };
     join_all(config.listeners().into_iter().filter(|listener| !listener.advertise.is_empty()).map(look)).await
@@ -131,7 +136,7 @@ async fn seeds(config: &BrokerConfig, is_running: bool) -> Vec<Finding> {
     let own = config.advertised([], config.peer.addr).peer;
     let look = async |seed: &String| match resolve(seed).await {
         Err(why) => {
-            warning(format!("{seed} {why}"), "check cluster.seeds, and the name server of this machine")
+            warning(format!("{seed} {why}"), "check cluster.seeds and this machine's DNS configuration")
         }
         Ok(_) if *seed == own && !is_running => ok(format!("{seed} is this broker")),
         Ok(found) => reach(seed, &found).await,
@@ -141,14 +146,15 @@ async fn seeds(config: &BrokerConfig, is_running: bool) -> Vec<Finding> {
 
 async fn reach(seed: &str, addresses: &[SocketAddr]) -> Finding {
     match timeout(WITHIN, TcpStream::connect(addresses)).await {
-        Ok(Ok(_)) => ok(format!("{seed} answers")),
+        Ok(Ok(_)) => ok(format!("{seed} accepts connections")),
         Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => warning(
-            format!("{seed} is reached, but nothing listens there"),
-            "start the broker there; a new cluster needs bootstrap_expect of them at the same time",
+            format!("{seed} refused the connection: nothing is listening on that port"),
+            "start the broker on that host; a new cluster needs cluster.bootstrap_expect brokers \
+                 running at the same time",
         ),
-        Ok(Err(error)) => warning(format!("{seed} is not reached: {error}"), "check the network"),
+        Ok(Err(error)) => warning(format!("{seed} is unreachable: {error}"), "check the network"),
         Err(_) => warning(
-            format!("{seed} does not answer"),
+            format!("connection to {seed} timed out"),
             "open that port in the firewall, for the other brokers only",
         ),
     }
@@ -212,6 +218,6 @@ mod tests {
         let found = seeds(&config, false).await;
         let states: Vec<State> = found.iter().map(|finding| finding.state).collect();
         assert_eq!(states, [State::Ok, State::Warning, State::Ok], "{found:?}");
-        assert!(found[1].seen.contains("nothing listens"), "{found:?}");
+        assert!(found[1].seen.contains("nothing is listening"), "{found:?}");
     }
 }

@@ -34,13 +34,14 @@ pub(super) fn look(config: &BrokerConfig, disk: &dyn Disk, running: Option<&Runn
     let root = &config.storage.data_dir;
     let Some(place) = nearest(root) else {
         let seen = format!("{} cannot be found", root.display());
-        return vec![(DIRECTORY, problem(seen, "set storage.data_dir to a directory of this machine"))];
+        return vec![(DIRECTORY, problem(seen, "set storage.data_dir to a directory on this machine"))];
     };
     let mut found = vec![(DIRECTORY, directory(config, disk, (&place, running)))];
     let aside = layout::quarantine_dir(root);
     if may_write(&place) && disk.list(&aside).is_ok_and(|files| !files.is_empty()) {
-        let seen = format!("recovery has set files aside in {}", aside.display());
-        let advice = "the broker does not need them; remove them once nothing is missed";
+        let seen = format!("recovery has quarantined files in {}", aside.display());
+        let advice =
+            "the broker does not need these files; delete them once you are sure that no data is missing";
         found.push((DIRECTORY, warning(seen, advice)));
     }
     found.push(("file system", file_system(disk, &place)));
@@ -65,34 +66,34 @@ fn directory(config: &BrokerConfig, disk: &dyn Disk, (place, running): (&Path, O
     let (root, id) = (&config.storage.data_dir, config.node.id);
     let shown = root.display();
     if !may_write(place) {
-        let seen = format!("{} cannot be written to by this user", place.display());
-        return problem(seen, format!("give it to the user that runs the broker: chown -R altair: {shown}"));
+        let seen = format!("{} is not writable by this user", place.display());
+        return problem(seen, format!("make the broker's user its owner: chown -R altair: {shown}"));
     }
     if root.exists() && !root.is_dir() {
-        return problem(format!("{shown} is no directory"), "set storage.data_dir to another name");
+        return problem(format!("{shown} is not a directory"), "set storage.data_dir to another path");
     }
     if !root.exists() {
-        return ok(format!("{shown} is not there yet; the broker makes it"));
+        return ok(format!("{shown} does not exist yet; the broker will create it"));
     }
     match NodeIdentity::load(disk, root) {
         Ok(Some(found)) if found.broker_id != id => problem(
             format!("{shown} belongs to broker {}, but node.id is {id}", found.broker_id),
-            "one of the two is wrong: each broker keeps its number and its directory",
+            "correct node.id or storage.data_dir: a broker must keep the same ID and data directory",
         ),
         Ok(Some(found)) => {
-            let user = owner(root).map(|user| format!(", of user {user}")).unwrap_or_default();
-            let runs = running.map(|running| format!("; the broker runs as process {}", running.pid));
+            let user = owner(root).map(|user| format!(", owned by user {user}")).unwrap_or_default();
+            let runs = running.map(|running| format!("; the broker is running with PID {}", running.pid));
             let runs = runs.unwrap_or_default();
-            ok(format!("{shown} is that of broker {id}, format {}{user}{runs}", found.format))
+            ok(format!("{shown} belongs to broker {id}, format {}{user}{runs}", found.format))
         }
         Ok(None) if disk.list(&layout::wal_dir(root)).is_ok_and(|files| !files.is_empty()) => problem(
-            format!("{shown} has a write-ahead log but no meta.properties, which says whose it is"),
-            "put that file back; or empty the directory, if other brokers hold replicas of all that was here",
+            format!("{shown} has a write-ahead log but no meta.properties, which identifies the broker"),
+            "restore that file, or empty the directory if other brokers hold replicas of all its data",
         ),
         Ok(None) => ok(format!("{shown} has no data yet")),
         Err(error) => {
             let seen = format!("{shown}: {}", engine::runtime::causes(&error));
-            problem(seen, "docs/operations.md says how a disk is replaced")
+            problem(seen, "see docs/operations.md for how to replace a disk")
         }
     }
 }
@@ -105,20 +106,22 @@ fn owner(root: &Path) -> Option<u32> {
 
 fn file_system(disk: &dyn Disk, place: &Path) -> Finding {
     let mounts = std::fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
-    let (kind, mounted) = mount_of(&mounts, place).unwrap_or(("of an unknown kind", "/"));
+    let (kind, mounted) = mount_of(&mounts, place).unwrap_or(("unknown file system", "/"));
     let seen = format!("{kind}, mounted at {mounted}");
     match kind {
         "tmpfs" | "ramfs" => warning(
-            format!("{seen}: it is memory, and nothing survives a restart of the machine"),
+            format!("{seen}: data is held in memory and is lost when the machine restarts"),
             "set storage.data_dir to a directory on a disk",
         ),
-        "overlay" => {
-            warning(format!("{seen}: the data goes with the container"), "mount a volume at storage.data_dir")
-        }
+        "overlay" => warning(
+            format!("{seen}: data is lost when the container is removed"),
+            "mount a volume at storage.data_dir",
+        ),
         _ => match disk.peculiarity(place) {
-            Some(peculiarity) => {
-                warning(format!("{seen}: {peculiarity}"), "a broker is safest on ext4 or xfs")
-            }
+            Some(peculiarity) => warning(
+                format!("{seen}: {peculiarity}"),
+                "use ext4 or xfs, which are the safest choices for a broker",
+            ),
             None => ok(seen),
         },
     }
@@ -145,27 +148,27 @@ fn room(config: &BrokerConfig, disk: &dyn Disk, place: &Path) -> Finding {
         Reserve { bytes: storage.reject_free_bytes, percent: u64::from(storage.reject_free_percent) };
     let kept = reserve.on(space.total);
     let seen = format!("{} of {} are free", bytes(space.free), bytes(space.total));
-    let advice = "get a larger disk, or keep less: altair-cli topic update TOPIC --retention 1d";
+    let advice = "use a larger disk or reduce retention: altair-cli topic update TOPIC --retention 1d";
     if space.free < kept {
-        let seen = format!("{seen}, less than the reserve of {}: the broker refuses records", bytes(kept));
+        let seen = format!("{seen}, less than the reserve of {}: the broker rejects writes", bytes(kept));
         problem(seen, advice)
     } else if space.free < kept.saturating_mul(2) || space.free < space.total / 100 * ROOM_PERCENT {
-        let seen = format!("{seen}; below {} the broker refuses records", bytes(kept));
+        let seen = format!("{seen}; the broker rejects writes below {}", bytes(kept));
         warning(seen, advice)
     } else {
-        ok(format!("{seen}; {} stay in reserve", bytes(kept)))
+        ok(format!("{seen}; {} are reserved", bytes(kept)))
     }
 }
 
 fn speed(disk: &dyn Disk, place: &Path) -> Finding {
     if disk.space(place).is_ok_and(|space| space.free < MEASURED_ABOVE) {
-        return warning("not measured: there is no room for it", "");
+        return warning("not measured: not enough free space", "");
     }
     match measure(disk, place) {
         Ok(times) => judge(times),
         Err(error) => problem(
-            format!("a file of its own could not be written and synced: {}", engine::runtime::causes(&error)),
-            "look at the kernel's log (dmesg): the disk may be failing",
+            format!("failed to write and sync a test file: {}", engine::runtime::causes(&error)),
+            "check the kernel log (dmesg): the disk may be failing",
         ),
     }
 }
@@ -199,14 +202,14 @@ fn judge(mut times: Vec<Duration>) -> Finding {
         return warning("not measured", "");
     };
     let ms = |time: Duration| format!("{:.2} ms", time.as_secs_f64() * 1e3);
-    let seen = format!("a small synced write takes {}, one in a hundred {}", ms(median), ms(slow));
+    let seen = format!("write and fsync latency: median {}, p99 {}", ms(median), ms(slow));
     if median < TOO_FAST {
         warning(
-            format!("{seen}: no disk is that fast, so it may not store what it is told to"),
-            "check that the disk, or the host of this virtual machine, does not ignore syncs",
+            format!("{seen}: no disk is this fast, so writes may not be durable"),
+            "check that neither the disk nor the hypervisor ignores fsync",
         )
     } else if median > MEDIAN_MAX || slow > SLOWEST_MAX {
-        let advice = "every acknowledged record waits for this: use an SSD, and nothing else on it";
+        let advice = "every acknowledgement waits for an fsync: use a dedicated SSD";
         warning(seen, advice)
     } else {
         ok(seen)

@@ -51,16 +51,16 @@ fn a_secret_comes_from_every_layer_and_is_shown_as_set() {
 
 #[test]
 fn a_secret_may_stand_in_a_file_of_its_own() {
-    let dir = tempfile::tempdir().expect("a directory");
+    let dir = tempfile::tempdir().expect("create a temporary directory");
     let path = dir.path().join("password");
-    std::fs::write(&path, "hunter2\n").expect("a file");
-    let name = path.to_str().expect("a name");
+    std::fs::write(&path, "hunter2\n").expect("write the secret file");
+    let name = path.to_str().expect("the path is UTF-8");
     let by_env = ("ALTAIR_VAULT__ADMIN__PASSWORD_FILE", name);
     let (config, found) = read("vault:\n  admin:\n    password: other\n", &[by_env], &[]);
     assert_eq!((config.password.reveal(), found.problems.len()), ("hunter2", 0), "{found:?}");
     let (_, found) = read("", &[by_env, ("ALTAIR_VAULT__ADMIN__PASSWORD", "other")], &[]);
     assert!(found.problems[0].message.contains("set twice"), "{found:?}");
-    std::fs::write(&path, "\n").expect("a file");
+    std::fs::write(&path, "\n").expect("write the secret file");
     let (_, found) = read("", &[by_env], &[]);
     assert_eq!(found.problems[0].key, "vault.admin.password_file");
 }

@@ -21,21 +21,22 @@ kind! {
         "RULE" = format!("{} {}", if rule.deny { "deny" } else { "allow" }, rule.right), resource "RESOURCE",
         "NAME" = name(rule), "HOST" = text(&rule.host).unwrap_or("*").to_owned()
     ] row(rule: &pb::Rule)
-    id: "string or null", "what it is removed by" = text(&rule.id);
-    principal: "string", "a user, role:NAME, or * for everybody" = rule.who;
-    allow: "boolean", "false if it denies" = !rule.deny;
-    right: "string", "all, read, write, create, delete, alter or describe, or what Kafka's tools call it, such as describe-configs" = rule.right;
+    id: "string or null", "ACL ID, as accepted by acl remove" = text(&rule.id);
+    principal: "string", "a user name, role:NAME, or * for all users" = rule.who;
+    allow: "boolean", "true for an allow ACL, false for a deny ACL" = !rule.deny;
+    right: "string", "permission: all, read, write, create, delete, alter, describe, or a Kafka operation name such as \
+         describe-configs" = rule.right;
     resource: "string", "cluster, topic, group, subscription or transactional-id" = rule.resource;
-    name: "string", "the thing's name, or * for all" = rule.name;
-    prefix: "boolean", "true if all names are meant that begin so" = rule.prefix;
-    host: "string or null", "the address or network that it holds for; null = any" = text(&rule.host);
+    name: "string", "resource name, or * for all" = rule.name;
+    prefix: "boolean", "true if name is matched as a prefix" = rule.prefix;
+    host: "string or null", "client address or network that the ACL applies to; null for any" = text(&rule.host);
 }
 
 kind! {
-    DECISION = "decisions" [allowed "ALLOWED", "BECAUSE"]
-    allowed: "boolean", "true if the user may do it";
-    rule: "object or null", "the rule that decides, as in acl list; null = none speaks of it";
-    unknown_user: "boolean", "true if the cluster has no such user";
+    DECISION = "decisions" [allowed "ALLOWED", "REASON"]
+    allowed: "boolean", "true if the user has the permission";
+    rule: "object or null", "the deciding ACL, as in acl list; null if no ACL matches";
+    unknown_user: "boolean", "true if the user does not exist in the cluster";
 }
 
 pub(crate) async fn run(context: &Context, command: Acl) -> Result<(), Failure> {
@@ -45,24 +46,24 @@ pub(crate) async fn run(context: &Context, command: Acl) -> Result<(), Failure> 
         Acl::Add(rules) => {
             let rules = rules.all()?;
             let changed = change(context, rules, false).await?.iter().map(row).collect();
-            context.out.show(View::list(&RULES, changed).if_empty("these rules were there already"))
+            context.out.show(View::list(&RULES, changed).if_empty("these ACLs already exist"))
         }
         Acl::Remove { ids, rules } => remove(context, &ids, &rules).await,
         Acl::List { principal } => {
             let mut rules = list(context).await?;
             rules.retain(|rule| principal.as_ref().is_none_or(|principal| rule.who == *principal));
-            let none = "no rules; next: altair-cli acl add --principal alice --allow read --topic orders";
+            let none = "no ACLs; next: altair-cli acl add --principal alice --allow read --topic orders";
             context.out.show(View::list(&RULES, rules.iter().map(row).collect()).if_empty(none))
         }
         Acl::Check { user, right, name, resource } => {
             let request = pb::CheckRightRequest { user, right: word(right), resource: word(resource), name };
             let security = context.client()?.security();
             let found = security.check_right(context.call("Security/CheckRight", request.clone())).await?;
-            let because = found.rule.as_ref().map_or_else(|| "no rule speaks of it".to_owned(), told);
+            let because = found.rule.as_ref().map_or_else(|| "no matching ACL".to_owned(), told);
             let json = json!({
                 "allowed": found.allowed, "rule": found.rule.as_ref().map(|rule| row(rule).json), "unknown_user": found.unknown_user,
             });
-            let row = Row::with(&DECISION, json, [("BECAUSE", because)]);
+            let row = Row::with(&DECISION, json, [("REASON", because)]);
             let notes = notes(&request, &found).into_iter();
             context.out.show(notes.fold(View::one(&DECISION, row), View::note))?;
             if found.allowed { Ok(()) } else { Err(Failure::Told(DENIED)) }
@@ -76,7 +77,8 @@ fn notes(asked: &pb::CheckRightRequest, found: &pb::CheckRightResponse) -> Vec<S
     let user = advice::word(&asked.user).unwrap_or_default();
     if found.unknown_user {
         notes.push(format!(
-            "there is no user {:?}: unless a certificate or an issuer brings the name, make it with altair-cli user create {user}",
+            "no user {:?} exists: unless the name comes from a client certificate or an OIDC token, \
+                 create it with altair-cli user create {user}",
             asked.user
         ));
     }
@@ -84,7 +86,7 @@ fn notes(asked: &pb::CheckRightRequest, found: &pb::CheckRightResponse) -> Vec<S
         return notes;
     }
     notes.extend(match &found.rule {
-        Some(_) => Some(format!("a rule denies it; to see its id: altair-cli acl list --principal {user}")),
+        Some(_) => Some(format!("denied by an ACL; to see its ID: altair-cli acl list --principal {user}")),
         None => advice::grant(&asked.user, &asked.right, (&asked.resource, &asked.name))
             .map(|command| format!("to allow it: {command}")),
     });
@@ -108,13 +110,13 @@ async fn remove(context: &Context, ids: &[String], flags: &Rules) -> Result<(), 
         for id in ids {
             let found = known.iter().find(|rule| rule.id == *id).cloned();
             rules.push(found.ok_or_else(|| {
-                let error = ApiError::new(ErrorCode::UnknownUser, format!("there is no rule {id:?}"));
-                Failure::Api(error.hint("to see the ids: altair-cli acl list"))
+                let error = ApiError::new(ErrorCode::UnknownUser, format!("ACL {id:?} does not exist"));
+                Failure::Api(error.hint("to list ACL IDs: altair-cli acl list"))
             })?);
         }
     }
     let removed = change(context, rules, true).await?.iter().map(row).collect();
-    context.out.show(View::list(&RULES, removed).if_empty("there were no such rules"))
+    context.out.show(View::list(&RULES, removed).if_empty("no matching ACLs"))
 }
 
 impl Rules {
@@ -122,7 +124,7 @@ impl Rules {
     fn all(&self) -> Result<Vec<pb::Rule>, Failure> {
         let usage = |message: &str, hint: &str| Err(Failure::usage(message, hint));
         if self.principals.is_empty() {
-            return usage("it is not said whom the rule is about", "for example --principal alice");
+            return usage("no principal specified", "for example --principal alice");
         }
         let of =
             |kind: Resource, names: &[String]| names.iter().map(move |name| (kind, name.clone())).collect();
@@ -135,10 +137,7 @@ impl Rules {
         ];
         let things = things.concat();
         if things.is_empty() {
-            return usage(
-                "it is not said what the rule is about",
-                "for example --topic orders, or --cluster",
-            );
+            return usage("no resource specified", "for example --topic orders, or --cluster");
         }
         let rights: Vec<(Right, bool)> = self
             .allow
@@ -147,7 +146,7 @@ impl Rules {
             .chain(self.deny.iter().map(|right| (*right, true)))
             .collect();
         if rights.is_empty() {
-            return usage("it is not said what is allowed or denied", "for example --allow read,write");
+            return usage("no permission specified", "for example --allow read,write");
         }
         let mut rules = Vec::new();
         for who in &self.principals {
@@ -218,7 +217,7 @@ mod tests {
         let rules = flags.all().unwrap();
         assert_eq!(rules.len(), 8);
         assert_eq!(told(&rules[0]), "alice is allowed to read topic shop.…");
-        assert!(!rules[1].prefix, "* is no beginning");
+        assert!(!rules[1].prefix, "* is never a prefix");
         flags.topics.clear();
         assert!(flags.all().is_err());
         flags.cluster = true;

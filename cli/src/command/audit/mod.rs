@@ -35,19 +35,19 @@ kind! {
         time_ms "TIME" Time, user "USER" Dash, host "FROM" Dash, operation "OPERATION" Dash, "NAME", "OUTCOME",
         "BEFORE" + wide, "AFTER" + wide
     ]
-    time_ms: "number", "when, ms since the Unix epoch";
-    user: "string", "who; empty = nobody had logged in";
-    host: "string or null", "from which address";
-    door: "string", "the listener: grpc or http";
-    client: "string", "what the client calls itself";
-    operation: "string", "login, or what was asked for, such as delete_topic";
+    time_ms: "number", "time of the event in milliseconds since the Unix epoch";
+    user: "string", "user name; empty if the client was not authenticated";
+    host: "string or null", "client address";
+    door: "string", "protocol of the listener: grpc or http";
+    client: "string", "client name, as reported by the client";
+    operation: "string", "login, or the requested operation, such as delete_topic";
     resource: "string", "cluster, topic, group, subscription or transactional-id";
-    names: "array of string", "the things that it was about";
+    names: "array of string", "names of the affected resources";
     outcome: "string", "done, refused, failed or unknown";
-    error: "string", "the error's code, if there was one";
-    before: "any", "what there was before, without secrets";
-    after: "any", "what there is since";
-    times: "number", "how often it came since the entry before; missing = once";
+    error: "string", "error code, if the operation failed";
+    before: "any", "state before the change, with secrets removed";
+    after: "any", "state after the change";
+    times: "number", "number of occurrences since the previous entry; omitted if 1";
 }
 
 pub(crate) async fn run(context: &Context, command: Audit) -> Result<(), Failure> {
@@ -87,8 +87,12 @@ impl<'a> Reader<'a> {
         let assigned = consumer.assign([(AUDIT, 0)]).await;
         assigned.map_err(|error| match error.code() {
             ErrorCode::UnknownTopic => {
-                let error = ApiError::new(ErrorCode::UnknownTopic, "the cluster has no audit trail");
-                Failure::Api(error.hint("it begins when brokers ask for a login: security.enabled"))
+                let error = ApiError::new(ErrorCode::UnknownTopic, "the cluster has no audit log");
+                Failure::Api(
+                    error.hint(
+                        "the audit log is created when authentication is enabled: set security.enabled",
+                    ),
+                )
             }
             _ => error.into(),
         })?;
@@ -104,7 +108,7 @@ impl<'a> Reader<'a> {
         let (_, offset) = found
             .into_iter()
             .next()
-            .ok_or_else(|| Failure::new(ErrorCode::NoLeader, "nobody has the trail"))?;
+            .ok_or_else(|| Failure::new(ErrorCode::NoLeader, "the audit log partition has no leader"))?;
         Ok(offset?)
     }
 
@@ -129,7 +133,10 @@ impl<'a> Reader<'a> {
             if !records.is_empty() {
                 last_progress = Instant::now();
             } else if last_progress.elapsed() > self.context.timeout() {
-                return Err(Failure::new(ErrorCode::Timeout, "the audit trail cannot be read to its end"));
+                return Err(Failure::new(
+                    ErrorCode::Timeout,
+                    "timed out before reaching the end of the audit log",
+                ));
             }
             for entry in records.iter().filter(|record| record.offset < end).filter_map(entry) {
                 if wanted(&entry) {
@@ -203,7 +210,9 @@ fn row(entry: Value) -> Row {
 }
 
 fn show(context: &Context, entries: VecDeque<Value>) -> Result<(), Failure> {
-    context.out.show(View::list(&ENTRIES, entries.into_iter().map(row).collect()).if_empty("no such entries"))
+    context
+        .out
+        .show(View::list(&ENTRIES, entries.into_iter().map(row).collect()).if_empty("no matching entries"))
 }
 
 /// One line for an entry that has just come.

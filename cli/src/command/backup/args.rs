@@ -11,13 +11,13 @@ use crate::convert;
 #[derive(Debug, Subcommand)]
 pub(crate) enum Backup {
     /// Copy topics to a folder or bucket. The same name again adds what is new
-    #[command(after_help = "\
-Each time is a moment that can be restored. After Ctrl-C or a failure, run the same command again: it goes on where it ended. One \
-command with the same name may run at a time.\n\n\
-Where the cluster asks for logins, it takes the rights to read and describe the topics, and to describe their groups.\n\n\
-Examples:\n  \
-altair-cli backup create nightly --to /mnt/backups --topic orders\n  \
-altair-cli backup create nightly --to s3://backups/shop --keep 30d")]
+    #[command(
+        after_help = "Each run creates a restore point. After Ctrl-C or a failure, run the same command again to \
+         resume. Only one command per backup name can run at a time.\n\nIf authentication is enabled, this \
+         requires the read and describe permissions on the topics, and the describe permission on their \
+         groups.\n\nExamples:\n  altair-cli backup create nightly --to /mnt/backups --topic \
+         orders\n  altair-cli backup create nightly --to s3://backups/shop --keep 30d"
+    )]
     Create(BackupCreate),
     /// Show the backups at a place, or every moment of one backup that can be restored
     #[command(after_help = "Example: altair-cli backup list --from /mnt/backups")]
@@ -25,7 +25,7 @@ altair-cli backup create nightly --to s3://backups/shop --keep 30d")]
         /// Only this backup, with all its moments
         name: Option<String>,
         /// Folder or bucket that has them
-        #[arg(long, value_name = "PLACE")]
+        #[arg(long, value_name = "LOCATION")]
         from: Store,
         #[command(flatten)]
         endpoint: Endpoint,
@@ -36,7 +36,7 @@ altair-cli backup create nightly --to s3://backups/shop --keep 30d")]
         /// Name of the backup
         name: String,
         /// Folder or bucket that has it
-        #[arg(long, value_name = "PLACE")]
+        #[arg(long, value_name = "LOCATION")]
         from: Store,
         #[command(flatten)]
         endpoint: Endpoint,
@@ -45,13 +45,13 @@ altair-cli backup create nightly --to s3://backups/shop --keep 30d")]
         no_progress: bool,
     },
     /// Put topics back, with the same offsets
-    #[command(after_help = "\
-The topic must not exist. After Ctrl-C or a failure, run the same command again: it goes on where it ended.\n\n\
-Where the cluster asks for logins, it takes the rights to create, alter and write the topics, and to create, read and alter their \
-groups.\n\n\
-Examples:\n  \
-altair-cli backup restore nightly --from /mnt/backups --topic orders\n  \
-altair-cli backup restore nightly --from /mnt/backups --topic orders --as orders-friday --until 2026-11-20T10:00Z")]
+    #[command(
+        after_help = "The topic must not exist. After Ctrl-C or a failure, run the same command again to resume.\n\nIf \
+         authentication is enabled, this requires the create, alter and write permissions on the topics, \
+         and the create, read and alter permissions on their groups.\n\nExamples:\n  altair-cli backup \
+         restore nightly --from /mnt/backups --topic orders\n  altair-cli backup restore nightly --from \
+         /mnt/backups --topic orders --as orders-friday --until 2026-11-20T10:00Z"
+    )]
     Restore(BackupRestore),
 }
 
@@ -70,7 +70,7 @@ pub(crate) struct BackupCreate {
     /// Name of the backup
     pub(crate) name: String,
     /// Folder to write to, or s3://bucket/folder; it may have other backups
-    #[arg(long, value_name = "PLACE")]
+    #[arg(long, value_name = "LOCATION")]
     pub(crate) to: Store,
     #[command(flatten)]
     pub(crate) endpoint: Endpoint,
@@ -93,7 +93,7 @@ pub(crate) struct BackupRestore {
     /// Name of the backup
     pub(crate) name: String,
     /// Folder that has it, or s3://bucket/folder
-    #[arg(long, value_name = "PLACE")]
+    #[arg(long, value_name = "LOCATION")]
     pub(crate) from: Store,
     #[command(flatten)]
     pub(crate) endpoint: Endpoint,

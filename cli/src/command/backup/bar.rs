@@ -44,7 +44,7 @@ pub(super) async fn with_bar<T>(
     match done {
         Some(done) => Ok(done?),
         None => {
-            terminal::note("interrupted: run the same command again, and it goes on from here");
+            terminal::note("interrupted: run the same command again to resume");
             Err(Failure::Told(ERROR))
         }
     }

@@ -18,7 +18,7 @@ use crate::exit::{Failure, UNHEALTHY};
 use crate::output::View;
 use crate::terminal;
 
-const DRY: &str = "nothing was changed; run it without --dry-run to do it";
+const DRY: &str = "nothing was changed; run again without --dry-run to apply";
 
 pub(crate) async fn run(context: &Context, command: Backup) -> Result<(), Failure> {
     let kind = match &command {
@@ -64,7 +64,8 @@ async fn create(context: &Context, args: BackupCreate) -> Result<(), Failure> {
     ));
     if created.removed > 0 {
         let removed = u64::try_from(created.removed).unwrap_or(u64::MAX);
-        view = view.note(format!("removed {} that --keep does not want", counted(removed, "older moment")));
+        view = view
+            .note(format!("removed {} outside the --keep period", counted(removed, "older restore point")));
     }
     let mut next =
         format!("altair-cli backup verify {} --from {}", wish.name, word(&store.place()).unwrap_or_default());
@@ -101,15 +102,15 @@ async fn verify(
     let verified = with_bar(context, &progress, shows_bar, work).await?;
     let read = format!(
         "read {} in {}, {}",
-        counted(u64::try_from(verified.runs).unwrap_or(u64::MAX), "moment"),
+        counted(u64::try_from(verified.runs).unwrap_or(u64::MAX), "restore point"),
         counted(u64::try_from(verified.files).unwrap_or(u64::MAX), "file"),
         size_text(verified.bytes)
     );
     let view = View::list(&shown::FAULTS, verified.faults.iter().map(shown::fault).collect());
     if verified.faults.is_empty() {
-        return context.out.show(view.detail(format!("backup {name} is whole")).note(read));
+        return context.out.show(view.detail(format!("backup {name} is intact")).note(read));
     }
-    context.out.show(view.note(read).note("files that are missing or damaged cannot be restored"))?;
+    context.out.show(view.note(read).note("missing or corrupt files cannot be restored"))?;
     Err(Failure::Told(UNHEALTHY))
 }
 

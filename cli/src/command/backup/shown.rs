@@ -9,42 +9,42 @@ kind! {
         name "TOPIC", partition_count "PARTITIONS" Number, records "RECORDS" Count, size_bytes "SIZE" Size,
         moment_ms "AS OF" Time
     ] topic(name: &str, copy: &TopicCopy, moment_ms: i64)
-    name: "string", "the topic; after a restore, its name in the cluster" = name;
-    topic_id: "string", "id of the topic that was copied" = copy.id;
-    partition_count: "number", "how many partitions it has" = copy.partitions.len();
-    records: "number", "offsets in the backup, including transaction markers" = copy.records();
-    size_bytes: "number", "size of the files that the topic needs" = copy.bytes();
-    moment_ms: "number", "the topic is as it was then, ms since the Unix epoch" = moment_ms;
+    name: "string", "topic name; for a restore, the name of the restored topic" = name;
+    topic_id: "string", "ID of the source topic" = copy.id;
+    partition_count: "number", "number of partitions" = copy.partitions.len();
+    records: "number", "number of offsets in the backup, including transaction markers" = copy.records();
+    size_bytes: "number", "total size of the topic's backup files" = copy.bytes();
+    moment_ms: "number", "time of the restore point in milliseconds since the Unix epoch" = moment_ms;
 }
 
 kind! {
     pub(super) BACKUPS = "backups" [
-        name "BACKUP", moments "MOMENTS" Number, first_ms "FIRST" Time, last_ms "LAST" Time, size_bytes "SIZE" Size,
+        name "BACKUP", moments "RESTORE POINTS" Number, first_ms "FIRST" Time, last_ms "LAST" Time, size_bytes "SIZE" Size,
         topics "TOPICS" List
     ] backup(listed: &Listed)
     name: "string", "name of the backup" = listed.name;
-    moments: "number", "how many moments can be restored" = listed.runs;
-    first_ms: "number", "the first of them, ms since the Unix epoch" = listed.first_ms;
-    last_ms: "number", "the last of them, ms since the Unix epoch" = listed.last.moment_ms;
-    size_bytes: "number", "size of the files that the last one needs" = bytes(&listed.last);
-    topics: "array of string", "topics of the last one" = names(&listed.last);
+    moments: "number", "number of restore points" = listed.runs;
+    first_ms: "number", "oldest restore point in milliseconds since the Unix epoch" = listed.first_ms;
+    last_ms: "number", "newest restore point in milliseconds since the Unix epoch" = listed.last.moment_ms;
+    size_bytes: "number", "total size of the files of the newest restore point" = bytes(&listed.last);
+    topics: "array of string", "topics in the newest restore point" = names(&listed.last);
 }
 
 kind! {
     pub(super) RUNS = "moments" [
-        moment_ms "MOMENT" Time, records "RECORDS" Count, size_bytes "SIZE" Size, topics "TOPICS" List,
+        moment_ms "RESTORE POINT" Time, records "RECORDS" Count, size_bytes "SIZE" Size, topics "TOPICS" List,
         groups "GROUPS" List + wide, queues "QUEUES" List + wide, cluster "CLUSTER" + wide
     ] run(backup: &str, run: &Run)
     backup: "string", "name of the backup" = backup;
-    moment_ms: "number", "everything is as it was then, ms since the Unix epoch" = run.moment_ms;
-    records: "number", "records in it" = run.topics.iter().map(TopicCopy::records).sum::<u64>();
-    size_bytes: "number", "size of the files that it needs; moments share files" = bytes(run);
-    topics: "array of string", "its topics" = names(run);
-    groups: "array of string", "consumer groups whose offsets are in it"
+    moment_ms: "number", "time of the restore point in milliseconds since the Unix epoch" = run.moment_ms;
+    records: "number", "number of records in the restore point" = run.topics.iter().map(TopicCopy::records).sum::<u64>();
+    size_bytes: "number", "total size of the restore point's files; restore points share files" = bytes(run);
+    topics: "array of string", "topics in the restore point" = names(run);
+    groups: "array of string", "consumer groups whose offsets are included"
         = run.groups.iter().map(|group| &group.name).collect::<Vec<_>>();
-    queues: "array of string", "queues and subscriptions that are in it"
+    queues: "array of string", "queues and subscriptions that are included"
         = run.queues.iter().map(|queue| &queue.name).collect::<Vec<_>>();
-    cluster: "string", "name of the cluster that it is from" = run.cluster_name;
+    cluster: "string", "name of the source cluster" = run.cluster_name;
 }
 
 fn names(run: &Run) -> Vec<&String> {
@@ -56,7 +56,7 @@ fn bytes(run: &Run) -> u64 {
 }
 
 kind! {
-    pub(super) FAULTS = "faults" [file "FILE", reason "FAULT"] fault(fault: &Fault)
-    file: "string", "a file that is missing or damaged, from the place on" = fault.file;
-    reason: "string", "what is wrong with it" = fault.reason;
+    pub(super) FAULTS = "faults" [file "FILE", reason "PROBLEM"] fault(fault: &Fault)
+    file: "string", "path of the missing or corrupt file, relative to the backup location" = fault.file;
+    reason: "string", "description of the problem" = fault.reason;
 }

@@ -30,7 +30,7 @@ pub(super) async fn measure(
 ) -> Result<BenchResult, Failure> {
     let meter = Meter::new(context, args.no_progress);
     if stage.own {
-        meter.over("writing records to read", preload(context, args, &stage, &meter)).await?;
+        meter.over("preloading records", preload(context, args, &stage, &meter)).await?;
     }
     let client = context.patient_client()?;
     let consumer =
@@ -60,7 +60,7 @@ async fn preload(
         let lost = tally.failed + tally.unknown;
         return Err(Failure::new(
             ErrorCode::DeliveryExpired,
-            format!("{lost} of the records to read could not be written"),
+            format!("failed to write {lost} of the preload records"),
         ));
     }
     Ok(())

@@ -70,7 +70,7 @@ async fn tail(client: &Client, stage: &Stage) -> Result<Consumer, Failure> {
     while consumer.positions().values().any(Option::is_none) {
         if begun.elapsed() >= ARRIVE_WITHIN {
             let message =
-                format!("the end offsets of {} were not known within {ARRIVE_WITHIN:?}", stage.name);
+                format!("failed to fetch the end offsets of {} within {ARRIVE_WITHIN:?}", stage.name);
             return Err(Failure::new(ErrorCode::Timeout, message));
         }
         consumer.poll(POLL).await?;

@@ -78,8 +78,8 @@ impl Load {
         let size = usize::try_from(writing.record_size).unwrap_or(usize::MAX);
         if size > wire::limits::MESSAGE_BYTES_MAX {
             return Err(Failure::usage(
-                format!("a record of {size} bytes does not fit into a request"),
-                format!("--record-size takes at most {} bytes", wire::limits::MESSAGE_BYTES_MAX),
+                format!("record size of {size} bytes exceeds the maximum request size"),
+                format!("--record-size must be at most {} bytes", wire::limits::MESSAGE_BYTES_MAX),
             ));
         }
         let pace =
@@ -304,7 +304,8 @@ mod tests {
             compression: wire::record::Compression::None,
             producers: 2,
         };
-        let load = Load::new("t", 3, &writing, 1_000).unwrap_or_else(|_| panic!("a plain load"));
+        let load =
+            Load::new("t", 3, &writing, 1_000).unwrap_or_else(|_| panic!("the workload should be valid"));
         scenario.map_or(load.clone(), |scenario| load.scenario(scenario, 2))
     }
 

@@ -149,7 +149,7 @@ impl Meter {
         let done = tokio::select! {
             biased;
             done = work => done,
-            () = self.show(what) => unreachable!("the meter goes on until it is dropped"),
+            () = self.show(what) => unreachable!("the progress loop never returns"),
         };
         self.bar.finish_and_clear();
         done
@@ -175,11 +175,7 @@ impl Meter {
 }
 
 /// A figure for people without its fraction.
-#[expect(
-    clippy::cast_possible_truncation,
-    clippy::cast_sign_loss,
-    reason = "a rate, which no u64 is too small for"
-)]
+#[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "a rate always fits in a u64")]
 pub(super) fn whole(figure: f64) -> u64 {
     figure.max(0.0) as u64
 }

@@ -49,7 +49,7 @@ pub(super) async fn on_a_topic<T, F: Future<Output = Result<T, Failure>>>(
         tokio::select! {
             () = remove(context, &client, &name) => {}
             () = interrupts.next() => {
-                terminal::note(&format!("the topic is still there\nnext: altair-cli topic delete {name} --yes"));
+                terminal::note(&format!("the topic was not deleted\nnext: altair-cli topic delete {name} --yes"));
             }
         }
     }
@@ -95,6 +95,6 @@ async fn remove(context: &Context, client: &Client, name: &str) {
         Ok(_) => {}
         // It was interrupted before it came to be.
         Err(error) if error.code() == ErrorCode::UnknownTopic => {}
-        Err(error) => terminal::note(&format!("warning: topic {name} was not deleted: {error}")),
+        Err(error) => terminal::note(&format!("warning: failed to delete topic {name}: {error}")),
     }
 }

@@ -13,16 +13,16 @@ use crate::output::{View, kind};
 use crate::terminal;
 
 kind! {
-    RECOVERIES = "recoveries" [survivor "GOES ON AT" Number] row(recovery: &pb::RecoverClusterResponse, dry_run: bool)
-    survivor: "number", "id of the broker whose metadata counts" = recovery.survivor;
-    gone: "array of number", "ids of the brokers whose votes are given up" = recovery.gone;
-    living: "array of number", "ids of the brokers that answer" = recovery.living;
-    metadata_version: "number", "last change of the metadata that the survivor has" = recovery.metadata_version;
+    RECOVERIES = "recoveries" [survivor "SURVIVOR" Number] row(recovery: &pb::RecoverClusterResponse, dry_run: bool)
+    survivor: "number", "ID of the broker whose copy of the metadata is kept" = recovery.survivor;
+    gone: "array of number", "IDs of the lost brokers, which are removed as voters" = recovery.gone;
+    living: "array of number", "IDs of the brokers that are reachable" = recovery.living;
+    metadata_version: "number", "latest metadata version on the survivor" = recovery.metadata_version;
     missing: "string",
         "acknowledged changes that may be missing: nothing, entries (at least missing_entries) or unknown"
         = recovery.missing;
-    missing_entries: "number", "changes that the survivor is known to lack" = recovery.missing_entries;
-    dry_run: "boolean", "nothing was changed" = dry_run;
+    missing_entries: "number", "number of changes that the survivor is known to be missing" = recovery.missing_entries;
+    dry_run: "boolean", "true if this was a dry run and nothing was changed" = dry_run;
 }
 
 pub(super) async fn run(
@@ -58,9 +58,11 @@ async fn recover(context: &Context, accepts_loss: bool, gone: Vec<u32>, yes: boo
         let dry_run = pb::RecoverClusterRequest { dry_run: true, ..Default::default() };
         let plan = ask_recovery(context, dry_run).await?;
         let verb = if plan.gone.len() == 1 { "is" } else { "are" };
-        let question =
-            format!("{} {verb} gone for good, and the cluster goes on without", brokers(&plan.gone));
-        terminal::confirm(&question, yes, &format!("or name them: --gone {}", ids(&plan.gone)))?;
+        let question = format!(
+            "{} {verb} permanently lost and will be removed from the metadata quorum",
+            brokers(&plan.gone)
+        );
+        terminal::confirm(&question, yes, &format!("or list the lost brokers: --gone {}", ids(&plan.gone)))?;
         request.gone = plan.gone;
     }
     let recovery = ask_recovery(context, request).await?;
@@ -81,7 +83,7 @@ async fn wait_for_controller(context: &Context) {
         }
         tokio::time::sleep(HEALTH_PAUSE).await;
     }
-    terminal::note("the cluster has no controller yet; look again with altair-cli cluster status");
+    terminal::note("the cluster has no controller yet; check again with altair-cli cluster status");
 }
 
 fn show_recovery(
@@ -90,15 +92,15 @@ fn show_recovery(
     dry_run: bool,
 ) -> Result<(), Failure> {
     let missing = match recovery.missing.as_str() {
-        "nothing" => "no acknowledged change".to_owned(),
+        "nothing" => "no acknowledged changes".to_owned(),
         "entries" => format!("{} or more", counted(recovery.missing_entries, "change")),
-        _ => "perhaps the last changes of topics, groups and committed offsets".to_owned(),
+        _ => "possibly the most recent changes to topics, groups and committed offsets".to_owned(),
     };
-    let goes_on = if dry_run { "would go on" } else { "goes on" };
-    let given_up = if dry_run { "would be given up" } else { "given up" };
+    let goes_on = if dry_run { "would be recovered" } else { "was recovered" };
+    let given_up = if dry_run { "voters to remove" } else { "removed voters" };
     let text = format!(
-        "the cluster {goes_on} with the metadata of broker {}, up to version {}\n  missing: {missing}\n  \
-         {given_up}: the votes of {}\n  answering: {}",
+        "the cluster {goes_on} from the metadata of broker {}, up to version {}\n  missing: \
+             {missing}\n  {given_up}: {}\n  reachable brokers: {}",
         recovery.survivor,
         recovery.metadata_version,
         ids(&recovery.gone),

@@ -34,11 +34,11 @@ pub(super) async fn run(context: &Context, args: &Consume, group: &str) -> Resul
     if is_name
         && client.partitions(&args.topic).await.is_err_and(|error| error.code() == ErrorCode::UnknownTopic)
     {
-        let message = format!("there is no topic {:?}", args.topic);
+        let message = format!("topic {:?} does not exist", args.topic);
         if !args.follow {
             return Err(Failure::new(ErrorCode::UnknownTopic, message));
         }
-        terminal::note(&format!("{message} yet: waiting for it"));
+        terminal::note(&format!("{message} yet: waiting for it to be created"));
     }
     let consumer = ConsumerConfig {
         offset_reset: reset(args.from, group)?,
@@ -90,9 +90,11 @@ fn reset(from: Option<Range>, group: &str) -> Result<OffsetReset, Failure> {
         Some(Range { from: Some(Place::Earliest), to: None }) => Ok(OffsetReset::Earliest),
         Some(Range { from: Some(Place::Latest), to: None }) => Ok(OffsetReset::Latest),
         Some(_) => Err(Failure::usage(
-            "with --group, reading starts at the committed offsets; --from is only for partitions without one",
+            "with --group, reading starts at the committed offsets; --from applies only to partitions \
+                 that have none",
             format!(
-                "use --from earliest or --from latest, or move the committed offsets: altair-cli group seek {} --to earliest",
+                "use --from earliest or --from latest, or reset the committed offsets: altair-cli \
+                     group seek {} --to earliest",
                 word(group).unwrap_or_default()
             ),
         )),
@@ -221,17 +223,18 @@ impl Ends {
 }
 
 fn stuck(waited: Duration, member: &GroupConsumer, group: &str) -> Failure {
-    let message = format!("no record came for {}", humantime::format_duration(waited));
+    let message = format!("no records received for {}", humantime::format_duration(waited));
     let reason = match (member.member(), member.assignment().len()) {
-        (None, _) => "this consumer is not a member of the group yet".to_owned(),
-        (_, 0) => "the group has assigned no partition to this consumer".to_owned(),
+        (None, _) => "this consumer has not joined the group yet".to_owned(),
+        (_, 0) => "the group has not assigned any partitions to this consumer".to_owned(),
         (_, count) => format!(
             "{} could not be read to the end; a partition is also withheld while an open transaction has pending offsets for it",
             counted(count as u64, "partition")
         ),
     };
     Failure::Api(ApiError::new(ErrorCode::Timeout, message).reason(reason).hint(format!(
-        "--follow waits without a limit; to see who has the partitions: altair-cli group describe {}",
+        "use --follow to wait indefinitely; to see the partition assignment: altair-cli group describe \
+             {}",
         word(group).unwrap_or_default()
     )))
 }

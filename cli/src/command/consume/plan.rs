@@ -85,8 +85,10 @@ pub(super) async fn chosen(client: &Client, args: &Consume) -> Result<Vec<TopicP
     let chosen: Vec<u32> =
         if args.partition.is_empty() { (0..count).collect() } else { args.partition.clone() };
     if let Some(missing) = chosen.iter().find(|partition| **partition >= count) {
-        let message =
-            format!("topic {:?} has no partition {missing}: it has {count}, numbered from 0", args.topic);
+        let message = format!(
+            "topic {:?} has no partition {missing}: its partition count is {count}, numbered from 0",
+            args.topic
+        );
         return Err(Failure::new(ErrorCode::UnknownPartition, message));
     }
     let at = |partition| TopicPartition { topic: args.topic.clone(), partition: PartitionIndex(partition) };
@@ -103,7 +105,7 @@ pub(super) fn unread(missing: &Missing) -> Result<(), Failure> {
         format!("{} could not be read: {}", counted(missing.len() as u64, "partition"), named(missing));
     Err(Failure::Api(
         ApiError::new(code, message)
-            .reason(format!("{error:#}; all others were read to the end"))
+            .reason(format!("{error:#}; all other partitions were read to the end"))
             .hint(format!("to see their replicas: altair-cli topic describe {}", first.topic)),
     ))
 }
@@ -220,7 +222,7 @@ async fn find_last_records(
                 None if last_progress.elapsed() > timeout => {
                     return Err(ApiError::new(
                         ErrorCode::Timeout,
-                        format!("{at} returned no records in time"),
+                        format!("timed out reading records from {at}"),
                     ));
                 }
                 None => {}
@@ -234,7 +236,7 @@ async fn find_last_records(
 }
 
 fn no_leader(at: &TopicPartition) -> ApiError {
-    ApiError::new(ErrorCode::NoLeader, format!("{at} has no leader now"))
+    ApiError::new(ErrorCode::NoLeader, format!("{at} currently has no leader"))
 }
 
 /// One partition's offset must exist; of several, each is read as far as it goes.
@@ -242,11 +244,10 @@ fn clamp(offset: u64, begin: u64, end: u64, of: usize) -> Result<u64, Failure> {
     if of > 1 || (begin..=end).contains(&offset) {
         return Ok(offset.clamp(begin, end.max(begin)));
     }
-    let message = format!("offset {offset} is outside the partition, which has the offsets {begin} to {end}");
-    Err(Failure::Api(
-        ApiError::new(ErrorCode::OffsetOutOfRange, message)
-            .hint(format!("use --from {begin}..{end}; records behind an open transaction come later")),
-    ))
+    let message = format!("offset {offset} is out of range: the partition has offsets {begin} to {end}");
+    Err(Failure::Api(ApiError::new(ErrorCode::OffsetOutOfRange, message).hint(format!(
+        "use --from {begin}..{end}; records after an open transaction become visible when it ends"
+    ))))
 }
 
 #[cfg(test)]
@@ -267,8 +268,10 @@ mod tests {
     fn partitions_that_nobody_leads_are_named_and_worth_another_try() {
         let at = |n| TopicPartition { topic: "t".into(), partition: PartitionIndex(n) };
         assert!(unread(&Missing::new()).is_ok());
-        let lost = |n| (at(n), ApiError::new(ErrorCode::OutcomeUnknown, "no answer"));
-        let Err(Failure::Api(error)) = unread(&(0..10).map(lost).collect()) else { panic!("it is an error") };
+        let lost = |n| (at(n), ApiError::new(ErrorCode::OutcomeUnknown, "no response"));
+        let Err(Failure::Api(error)) = unread(&(0..10).map(lost).collect()) else {
+            panic!("expected an API error")
+        };
         assert_eq!(exit_code(error.code), UNAVAILABLE);
         assert!(error.message.ends_with("t/6, t/7 and 2 more"), "{error}");
     }

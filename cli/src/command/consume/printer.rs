@@ -180,7 +180,7 @@ mod tests {
         assert_eq!(json["value"], "grün\n");
         assert_eq!(json["headers"], json!([{"key": "h", "value": "1"}]));
         assert!(json.get("key").is_none());
-        let Value::Object(map) = json else { panic!("a record is an object") };
+        let Value::Object(map) = json else { panic!("expected a JSON object") };
         assert!(map.keys().all(|key| RECORDS.fields.iter().any(|(name, ..)| name == key)));
         assert_eq!(shown(record.value.as_ref()), "grün\\n");
     }

@@ -74,7 +74,7 @@ fn header(name: &str, length: usize, time: u64) -> io::Result<[u8; BLOCK]> {
     if name.len() >= 100 || length >= 1 << 33 {
         return Err(io::Error::new(
             io::ErrorKind::InvalidInput,
-            format!("{name} does not fit into an archive"),
+            format!("name or size of {name} exceeds the limits of the tar format"),
         ));
     }
     let mut header = [0; BLOCK];

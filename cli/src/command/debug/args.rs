@@ -11,15 +11,16 @@ pub(crate) enum Debug {
 }
 
 #[derive(Debug, Args)]
-#[command(after_help = "\
-In it are what altair-cli explain --facts reads, the state of the cluster, brokers, topics, partitions, groups and subscriptions, and of each broker health, metrics, \
-settings with their origin, and the last 256 KiB of the log. Never in it are passwords, tokens, keys, signing secrets, values of \
-headers, and the paths of endpoints. Records are in it only with --records. Names of topics, groups, hosts and users are.\n\n\
-It needs the rights of an administrator where the cluster asks for logins, and the audit trail shows it. about.txt names what could \
-not be asked, such as a broker that does not answer; the rest is there.\n\n\
-Examples:\n  \
-altair-cli debug bundle\n  \
-altair-cli --timeout 1m debug bundle --out case-4711.tar.gz")]
+#[command(
+    after_help = "The bundle contains the input for altair-cli explain --facts; the state of the cluster, brokers, \
+     topics, partitions, groups and subscriptions; and each broker's health, metrics, settings with their \
+     source, and the last 256 KiB of its log. It never contains passwords, tokens, keys, signing secrets, \
+     header values or webhook URL paths. Records are included only with --records. Names of topics, groups, \
+     hosts and users are included.\n\nIf authentication is enabled, this requires administrator permissions \
+     and is recorded in the audit log. about.txt lists the data that could not be collected, for example \
+     from an unreachable broker; everything else is still included.\n\nExamples:\n  altair-cli debug \
+     bundle\n  altair-cli --timeout 1m debug bundle --out case-4711.tar.gz"
+)]
 pub(crate) struct Bundle {
     /// The archive to write; it must not exist [default: altair-bundle-<time>.tar.gz]
     #[arg(long, value_name = "FILE")]

@@ -101,14 +101,14 @@ impl Collected {
     pub(super) fn lacks(&mut self, what: &str, failure: &Failure) {
         let why = match failure {
             Failure::Api(error) => format!("{error:#}"),
-            Failure::Told(_) | Failure::BrokenPipe => "no answer".to_owned(),
+            Failure::Told(_) | Failure::BrokenPipe => "no response".to_owned(),
         };
         self.missing.push(format!("{what}: {why}"));
     }
 
     /// Puts a page about the bundle before everything else.
     pub(super) fn describe(&mut self, time: &str, records: u32) {
-        let mut text = format!("made {time} by altair-cli {}\n", env!("CARGO_PKG_VERSION"));
+        let mut text = format!("created {time} by altair-cli {}\n", env!("CARGO_PKG_VERSION"));
         text.push_str(match records {
             0 => "no secrets, no records\n",
             _ => "no secrets; the last records of each partition are in records/\n",
@@ -162,10 +162,10 @@ mod tests {
         found.add_json("cluster.json", &json!({}));
         found.lacks(
             "broker 3",
-            &Failure::new(wire::error_code::ErrorCode::Timeout, "broker 3 does not answer"),
+            &Failure::new(wire::error_code::ErrorCode::Timeout, "broker 3 did not respond"),
         );
         found.describe("now", 0);
         let page = String::from_utf8(found.files[0].content.clone()).unwrap();
-        assert!(page.contains("missing: broker 3: ") && page.contains("does not answer"), "{page}");
+        assert!(page.contains("missing: broker 3: ") && page.contains("did not respond"), "{page}");
     }
 }

@@ -26,11 +26,11 @@ use crate::terminal;
 
 kind! {
     BUNDLES = "bundles" [file "FILE", "SIZE", "FILES" Number, "MISSING"]
-    file: "string", "the archive";
-    size_bytes: "number", "its size";
-    files: "array of string", "what is in it";
-    missing: "array of string", "what could not be asked, and why";
-    with_records: "boolean", "true if records are in it";
+    file: "string", "path of the archive";
+    size_bytes: "number", "size of the archive";
+    files: "array of string", "files in the archive";
+    missing: "array of string", "data that could not be collected, with the reason";
+    with_records: "boolean", "true if the archive contains records";
 }
 
 pub(super) async fn run(context: &Context, command: Debug) -> Result<(), Failure> {
@@ -46,7 +46,7 @@ async fn bundle(context: &Context, args: &Bundle) -> Result<(), Failure> {
     let name = format!("altair-bundle-{}", stamp.to_string().replace([':', '-'], ""));
     let path = args.out.clone().unwrap_or_else(|| format!("{name}.tar.gz").into());
     if path.exists() {
-        return Err(refused(&path, "it exists already"));
+        return Err(refused(&path, "the file already exists"));
     }
     let mut found = collect::all(context).await?;
     if args.records > 0 {
@@ -74,25 +74,30 @@ fn tell(files: &[File], records: u32) {
     let broker = |file: &&File| file.name.ends_with("health.json");
     let brokers = counted(files.iter().filter(broker).count() as u64, "broker");
     terminal::note(&format!(
-        "in it: state of the cluster, brokers, topics, partitions, groups, subscriptions; health, metrics, settings and log of {brokers}"
+        "included: state of the cluster, brokers, topics, partitions, groups and subscriptions; \
+             health, metrics, settings and logs of {brokers}"
     ));
     terminal::note(match records {
         0 => {
-            "not in it: passwords, tokens, keys, signing secrets, records. Names of topics, groups, hosts and users are"
+            "not included: passwords, tokens, keys, signing secrets, records. Names of topics, groups, \
+                 hosts and users are included"
         }
-        _ => "RECORDS ARE IN IT, with keys, values and headers: give it to nobody who may not read them",
+        _ => {
+            "THE ARCHIVE CONTAINS RECORDS, with keys, values and headers: share it only with people who \
+             are allowed to read them"
+        }
     });
 }
 
-#[expect(
-    clippy::disallowed_methods,
-    reason = "the name of a file is for a person, by the clock of that person's machine"
-)]
+#[expect(clippy::disallowed_methods, reason = "the file name uses the wall clock of the user's machine")]
 fn now_seconds() -> u64 {
     std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).map_or(0, |since| since.as_secs())
 }
 
-#[expect(clippy::disallowed_types, reason = "the user's own file, not a broker's data: Disk is not for it")]
+#[expect(
+    clippy::disallowed_types,
+    reason = "this is the user's file, not broker data, so it does not go through Disk"
+)]
 fn write(path: &Path, packed: &[u8]) -> Result<(), Failure> {
     let file = std::fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(path);
     let written = file.and_then(|mut file| {
@@ -107,6 +112,6 @@ fn write(path: &Path, packed: &[u8]) -> Result<(), Failure> {
 }
 
 fn refused(path: &Path, why: &str) -> Failure {
-    let error = ApiError::new(ErrorCode::LocalIo, format!("{} cannot be written", path.display()));
-    Failure::Api(error.reason(why).hint("name another file with --out"))
+    let error = ApiError::new(ErrorCode::LocalIo, format!("failed to write {}", path.display()));
+    Failure::Api(error.reason(why).hint("choose another path with --out"))
 }

@@ -25,9 +25,10 @@ pub(crate) enum Dlq {
         watch: Watch,
     },
     /// Show dead letters with all that is in them, and why each was given up
-    #[command(after_help = "Examples:\n  \
-        altair-cli dlq inspect orders.dlq --reason rejected -n 3\n  \
-        altair-cli dlq inspect orders.dlq -o ndjson | jq -c .record >mended; altair-cli produce orders --format json --file mended")]
+    #[command(
+        after_help = "Examples:\n  altair-cli dlq inspect orders.dlq --reason rejected -n 3\n  altair-cli dlq inspect \
+         orders.dlq -o ndjson | jq -c .record >fixed; altair-cli produce orders --format json --file fixed"
+    )]
     Inspect {
         /// Topic with dead letters
         #[arg(add = ArgValueCompleter::new(candidates::topics))]

@@ -35,8 +35,8 @@ pub(crate) async fn run(context: &Context, command: Dlq) -> Result<(), Failure> 
         Dlq::List { topic: None, which, watch, .. } => {
             if which != Which::default() {
                 return Err(Failure::usage(
-                    "these flags choose dead letters of one topic",
-                    "name it; to see the topics: altair-cli dlq list",
+                    "filter flags require a dead-letter topic",
+                    "specify the topic; to list dead-letter topics: altair-cli dlq list",
                 ));
             }
             context.watch(&watch, || topics(context)).await
@@ -73,11 +73,12 @@ async fn inspect(context: &Context, topic: &str, which: &Which, count: usize) ->
 
 fn told(view: View, topic: &str, count: usize, is_all: bool) -> View {
     match (count, is_all) {
-        (0, _) => view.note(format!("no such dead letters in {topic}")),
+        (0, _) => view.note(format!("no matching dead letters in {topic}")),
         (_, true) => view.note(format!("next: altair-cli dlq redrive {topic} --dry-run")),
-        (_, false) => {
-            view.note(format!("there are more than {}: use -n to see them", count_text(count as u64)))
-        }
+        (_, false) => view.note(format!(
+            "more than {} dead letters match: increase -n to see more",
+            count_text(count as u64)
+        )),
     }
 }
 
@@ -135,8 +136,8 @@ async fn settle(context: &Context, args: &Settle, redrive: bool) -> Result<(), F
     if !args.dry_run && letters > 0 {
         let of = format!("{} of {}", counted(letters, "dead letter"), args.topic);
         let question =
-            if redrive { format!("write {of} to the topics they came from") } else { format!("drop {of}") };
-        terminal::confirm(&question, args.yes, "--dry-run only counts them")?;
+            if redrive { format!("redrive {of} to their source topics") } else { format!("drop {of}") };
+        terminal::confirm(&question, args.yes, "use --dry-run to only count them")?;
         let request = pb::SettleDeadLettersRequest { dry_run: false, ..preview };
         let request = context.call("Queues/SettleDeadLetters", request);
         letters = queues.settle_dead_letters(request).await?.letters;
@@ -159,7 +160,7 @@ async fn times(context: &Context, which: &Which) -> Result<(i64, i64), Failure> 
     let from = brokers_time::of(&client, which.from).await?.unwrap_or(0);
     let until = brokers_time::of(&client, which.until).await?.unwrap_or(0);
     if until != 0 && from >= until {
-        return Err(Failure::usage("--until is not later than --from", "swap them"));
+        return Err(Failure::usage("--until must be later than --from", "swap the two times"));
     }
     Ok((from, until))
 }

@@ -11,9 +11,9 @@ use crate::visible;
 kind! {
     pub(super) TOPICS = "topics" [topic "TOPIC", letters "DEAD LETTERS" Count, "GROUPS" = topic.queues.join(",")]
     topic_row(topic: &pb::DeadLetterTopic)
-    topic: "string", "a topic for dead letters" = topic.topic;
-    letters: "number", "dead letters that were neither written again nor dropped" = topic.letters;
-    groups: "array of string", "queues that give up to it" = topic.queues;
+    topic: "string", "dead-letter topic" = topic.topic;
+    letters: "number", "number of dead letters that have not been redriven or dropped" = topic.letters;
+    groups: "array of string", "queues that use this dead-letter topic" = topic.queues;
 }
 
 kind! {
@@ -21,22 +21,22 @@ kind! {
         id "ID", reason "REASON", attempts "ATTEMPTS" Number, time_ms "TIME" Time, origin "FROM", group_id "GROUP",
         "KEY" = brief(contents(letter).key.as_ref()), "ERROR" = visible::line(&letter.error).into_owned()
     ] letter_row(letter: &pb::DeadLetter)
-    id: "string", "its place, for --id" = letter.id;
-    reason: "string", "attempts (it failed too often), expired, or rejected" = letter.reason;
-    attempts: "number", "how often it was handed out" = letter.attempts;
-    error: "string or null", "what its last worker said" = text(&letter.error);
-    time_ms: "number or null", "when it was given up, ms since the Unix epoch" = time(letter.time_ms);
-    origin: "string", "where it came from, for example orders/3@4711" = letter.origin;
-    group_id: "string", "the queue that gave it up" = letter.queue;
-    record: "object", "the record as it was: key, value, headers, timestamp_ms; produce --format json reads it"
+    id: "string", "dead letter ID (topic/partition@offset), as accepted by --id" = letter.id;
+    reason: "string", "attempts (maximum delivery attempts reached), expired, or rejected" = letter.reason;
+    attempts: "number", "number of delivery attempts" = letter.attempts;
+    error: "string or null", "error reported by the last worker" = text(&letter.error);
+    time_ms: "number or null", "time when the record was dead-lettered, in milliseconds since the Unix epoch" = time(letter.time_ms);
+    origin: "string", "original location of the record, for example orders/3@4711" = letter.origin;
+    group_id: "string", "queue that dead-lettered the record" = letter.queue;
+    record: "object", "the original record: key, value, headers, timestamp_ms; accepted by produce --format json"
         = contents_json(&contents(letter));
 }
 
 kind! {
     pub(super) SETTLED = "settled" [topic "TOPIC", letters "DEAD LETTERS" Count, outcome "OUTCOME"]
-    topic: "string", "the topic for dead letters";
-    letters: "number", "how many";
-    outcome: "string", "what became of them";
+    topic: "string", "dead-letter topic";
+    letters: "number", "number of dead letters affected";
+    outcome: "string", "action applied to the dead letters";
     dry_run: "boolean", "true if nothing was changed";
 }
 
@@ -44,8 +44,8 @@ kind! {
 pub(super) fn letter_text(letter: &pb::DeadLetter) -> String {
     let attempts = counted(u64::from(letter.attempts), "attempt");
     let why = match letter.reason.as_str() {
-        "attempts" => format!("failed too often, {attempts}"),
-        "expired" => format!("became too old, {attempts}"),
+        "attempts" => format!("maximum attempts reached, {attempts}"),
+        "expired" => format!("expired, {attempts}"),
         reason => format!("{reason}, {attempts}"),
     };
     let error = if letter.error.is_empty() {
@@ -54,7 +54,7 @@ pub(super) fn letter_text(letter: &pb::DeadLetter) -> String {
         format!("\n  error: {}", visible::line(&letter.error))
     };
     format!(
-        "{}   {why}   {}\nfrom {}   given up by {}{error}\n{}",
+        "{}   {why}   {}\nfrom {}   dead-lettered by {}{error}\n{}",
         letter.id,
         time_text(letter.time_ms),
         letter.origin,
@@ -93,12 +93,13 @@ mod tests {
         };
         assert_eq!(
             letter_text(&letter),
-            "orders.dlq/0@12   rejected, 1 attempt   1970-01-01T00:00:00.000Z\nfrom orders/3@4711   given up by billing\n  \
-             error: no such\\ncustomer\n  key: 7\n  value: x"
+            "orders.dlq/0@12   rejected, 1 attempt   1970-01-01T00:00:00.000Z\nfrom \
+                 orders/3@4711   dead-lettered by billing\n  error: no such\\ncustomer\n  key: 7\n  value: \
+                 x"
         );
         let row = letter_row(&letter);
         assert_eq!((row.cells.len(), &row.json["record"]["value"]), (LETTERS.columns.len(), &json!("x")));
-        let Value::Object(json) = row.json else { panic!("a letter is an object") };
+        let Value::Object(json) = row.json else { panic!("expected a JSON object") };
         assert!(json.keys().all(|key| LETTERS.fields.iter().any(|(name, ..)| name == key)));
     }
 }

@@ -6,15 +6,14 @@ use clap::Args;
 use why::Kind;
 
 #[derive(Debug, Args)]
-#[command(after_help = "\
-What is wrong comes first: what stops everything, then what slows, then what threatens. Of what is behind, each cause says how much of it it \
-explains. The exit status is 10 if there is a cause, else 0; -o json has them as the ordered list \"causes\". docs/explain.md lists all \
-kinds of causes.\n\n\
-Examples:\n  \
-altair-cli explain\n  \
-altair-cli explain group billing\n  \
-altair-cli explain partition orders/7\n  \
-altair-cli explain group billing --facts altair-bundle-20261120T021500Z.tar.gz")]
+#[command(
+    after_help = "Causes are listed by severity: first those that stop progress, then those that slow it down, then \
+     risks. For lag, each cause shows the share of the lag that it accounts for. The exit code is 10 if a \
+     cause was found, and 0 otherwise; -o json returns the causes as the ordered list \"causes\". \
+     docs/explain.md describes every cause.\n\nExamples:\n  altair-cli explain\n  altair-cli explain group \
+     billing\n  altair-cli explain partition orders/7\n  altair-cli explain group billing --facts \
+     altair-bundle-20261120T021500Z.tar.gz"
+)]
 pub(crate) struct Explain {
     /// What to explain: cluster, broker, topic, partition, group, queue or subscription
     #[arg(value_name = "KIND", default_value = "cluster", hide_default_value = true, value_parser = str::parse::<Kind>)]

@@ -19,22 +19,23 @@ use crate::output::{View, kind};
 
 kind! {
     ANSWERS = "answers" [name "NAME", state "STATE"] row(answer: &Answer)
-    kind: "string", "what was asked about" = answer.kind;
-    name: "string", "its name; empty for the cluster" = answer.name;
+    kind: "string", "type of the diagnosed resource" = answer.kind;
+    name: "string", "resource name; empty for the cluster" = answer.name;
     state: "string", "ok, threatened, slowed or stopped" = answer.state;
-    time_ms: "number", "when the facts were gathered, in ms since 1970" = answer.time_ms;
-    lines: "array of string", "what is the case" = answer.lines;
+    time_ms: "number", "time when the facts were collected, in milliseconds since the Unix epoch" = answer.time_ms;
+    lines: "array of string", "summary of the current state" = answer.lines;
     causes: "array of object",
-        "the most important first: code, about, text, share (percent), certainty, since_ms, next (a command), effects" = answer.causes;
-    ruled_out: "array of string", "what it is not, with numbers" = answer.ruled_out;
-    unknown: "array of string", "what could not be asked" = answer.unknown;
+        "causes, most important first: code, about, text, share (percent), certainty, since_ms, next \
+             (a command), effects" = answer.causes;
+    ruled_out: "array of string", "causes that were ruled out, with supporting numbers" = answer.ruled_out;
+    unknown: "array of string", "data that could not be collected" = answer.unknown;
 }
 
 pub(crate) async fn run(context: &Context, args: Explain) -> Result<(), Failure> {
     context.out.explained(&ANSWERS)?;
     let subject = Subject { kind: args.kind, name: args.name.unwrap_or_default() };
     if subject.kind == Kind::Cluster && !subject.name.is_empty() {
-        return Err(Failure::usage("the cluster needs no name", "leave it out"));
+        return Err(Failure::usage("explain cluster does not take a name", "omit the name"));
     }
     let (answer, is_old) = match args.facts {
         Some(file) => (why::explain(&known(&read(&file)?, &subject, &file)?, &subject), true),
@@ -59,7 +60,7 @@ pub(crate) async fn ask(
     let request = context.call("Admin/Explain", pb::ExplainRequest { kind, name, with_facts });
     let found = context.client()?.admin().explain(request).await?;
     let unread = |error: serde_json::Error| {
-        Failure::new(ErrorCode::Internal, format!("the answer is not understood: {error}"))
+        Failure::new(ErrorCode::Internal, format!("failed to parse the broker's response: {error}"))
     };
     Ok((serde_json::from_str(&found.answer).map_err(unread)?, found.facts))
 }
@@ -67,16 +68,19 @@ pub(crate) async fn ask(
 /// Facts of a file, or of the bundle that has them.
 fn read(file: &Path) -> Result<Facts, Failure> {
     let refused = |why: String| {
-        let error = ApiError::new(ErrorCode::LocalIo, format!("{} cannot be explained", file.display()));
+        let error =
+            ApiError::new(ErrorCode::LocalIo, format!("failed to read facts from {}", file.display()));
         Failure::Api(
-            error.reason(why).hint("name a bundle of altair-cli debug bundle, or the facts.json in it"),
+            error
+                .reason(why)
+                .hint("pass a bundle created by altair-cli debug bundle, or the facts.json file from it"),
         )
     };
     let bytes = std::fs::read(file).map_err(|error| refused(error.to_string()))?;
     let bytes = match unpacked(&bytes, "facts.json") {
         None => bytes,
         Some(Ok(Some(found))) => found,
-        Some(Ok(None)) => return Err(refused("the archive has no facts.json".to_owned())),
+        Some(Ok(None)) => return Err(refused("the archive does not contain facts.json".to_owned())),
         Some(Err(error)) => return Err(refused(error.to_string())),
     };
     let text = plain_text::read(&bytes).map_err(|error| refused(error.to_string()))?;
@@ -94,10 +98,10 @@ fn known(facts: &Facts, subject: &Subject, file: &Path) -> Result<Facts, Failure
         _ => ErrorCode::UnknownGroup,
     };
     let why = match subject.kind {
-        Kind::Topic | Kind::Partition => "it was not there, or did well with little to do",
-        _ => "it was not there",
+        Kind::Topic | Kind::Partition => "it did not exist, or was healthy and mostly idle",
+        _ => "it did not exist",
     };
-    Err(Failure::new(code, format!("{} tells nothing of {subject}: {why}", file.display())))
+    Err(Failure::new(code, format!("{} has no data about {subject}: {why}", file.display())))
 }
 
 fn page(subject: &Subject, answer: &Answer, is_old: bool) -> String {
@@ -120,11 +124,11 @@ fn page(subject: &Subject, answer: &Answer, is_old: bool) -> String {
             cause.text
         );
         for effect in &cause.effects {
-            let _ = write!(page, "\n    so {effect}");
+            let _ = write!(page, "\n    effect: {effect}");
         }
     }
     if !answer.ruled_out.is_empty() {
-        let _ = write!(page, "\nnot: {}", answer.ruled_out.join(", "));
+        let _ = write!(page, "\nruled out: {}", answer.ruled_out.join(", "));
     }
     for unknown in &answer.unknown {
         let _ = write!(page, "\nunknown: {unknown}");
@@ -146,13 +150,13 @@ mod tests {
         let subject = Subject { kind: Kind::Cluster, name: String::new() };
         let answer = why::explain(&facts, &subject);
         let text = page(&subject, &answer, false);
-        assert!(text.starts_with("cluster: stopped\nBroker 3 is down since 01:52 UTC.\n"), "{text}");
+        assert!(text.starts_with("cluster: stopped\nBroker 3 is down (since 01:52 UTC).\n"), "{text}");
         assert!(
             text.contains("\n 1. too-few-in-sync, proven\n    broker 3 is down: 2 partitions have fewer"),
             "{text}"
         );
-        assert!(text.contains("\n    so 2 partitions take no writes"), "{text}");
-        let serde_json::Value::Object(json) = row(&answer).json else { panic!("an answer is an object") };
+        assert!(text.contains("\n    effect: 2 partitions reject writes"), "{text}");
+        let serde_json::Value::Object(json) = row(&answer).json else { panic!("expected a JSON object") };
         assert!(json.keys().all(|key| ANSWERS.fields.iter().any(|(name, ..)| name == key)), "{json:?}");
     }
 }

@@ -52,12 +52,11 @@ pub(crate) enum Group {
     },
     /// Move a group forward or back: its members, or the workers of a queue, continue from there
     #[command(
-        after_help = "A PLACE is earliest, latest, an offset (4711), -100 (the last 100 records of each partition), a time in UTC (@2026-11-20T10:00Z), or a \
-        time ago (@-15m).\n\
-        Examples:\n  \
-        altair-cli group seek billing --to earliest --dry-run\n  \
-        altair-cli group seek billing --to @-15m --topic orders\n  \
-        altair-cli group seek billing --shift -100 --partition orders/3 --yes"
+        after_help = "A POSITION is earliest, latest, an offset (4711), -100 (the last 100 records of each \
+             partition), a time in UTC (@2026-11-20T10:00Z), or a relative time \
+             (@-15m).\nExamples:\n  altair-cli group seek billing --to earliest --dry-run\n  altair-cli \
+             group seek billing --to @-15m --topic orders\n  altair-cli group seek billing --shift -100 \
+             --partition orders/3 --yes"
     )]
     Seek(GroupSeek),
     /// Delete queues, and other groups that have no members, with their offsets
@@ -108,7 +107,7 @@ pub(crate) struct GroupCreate {
     #[arg(long, value_enum)]
     pub(crate) mode: Mode,
     /// Where it begins [default: earliest]
-    #[arg(long, value_enum, value_name = "PLACE")]
+    #[arg(long, value_enum, value_name = "POSITION")]
     pub(crate) from: Option<Start>,
     /// How long a worker has for a record, unless it asks for another time; 1s to 12h [default: 30s]
     #[arg(long, value_name = "DURATION", value_parser = convert::duration)]
@@ -144,7 +143,7 @@ pub(crate) struct GroupSeek {
     #[arg(add = ArgValueCompleter::new(candidates::groups))]
     pub(crate) name: String,
     /// Where the group continues to read
-    #[arg(long, value_name = "PLACE", allow_hyphen_values = true, required_unless_present = "shift")]
+    #[arg(long, value_name = "POSITION", allow_hyphen_values = true, required_unless_present = "shift")]
     pub(crate) to: Option<Place>,
     /// Move by this many records; a negative number moves back. Not for queues
     #[arg(long, value_name = "N", allow_hyphen_values = true, conflicts_with = "to")]

@@ -20,10 +20,7 @@ pub(super) async fn update(context: &Context, args: &GroupUpdate) -> Result<(), 
         ..args.rules.settings()
     };
     if settings == pb::QueueSettings::default() {
-        return Err(Failure::usage(
-            "there is nothing to change",
-            "for example --lease 1m or --max-attempts 5",
-        ));
+        return Err(Failure::usage("no changes specified", "for example --lease 1m or --max-attempts 5"));
     }
     let request =
         pb::UpdateQueueRequest { name: args.name.clone(), settings: Some(settings), dry_run: args.dry_run };
@@ -42,8 +39,8 @@ pub(super) async fn delete(
     dry_run: bool,
 ) -> Result<(), Failure> {
     if !dry_run {
-        let question = format!("delete {} with all offsets", names.join(", "));
-        terminal::confirm(&question, yes, "--dry-run shows whether it can be done")?;
+        let question = format!("delete {} and all committed offsets", names.join(", "));
+        terminal::confirm(&question, yes, "use --dry-run to check whether the deletion would succeed")?;
     }
     let client = context.client()?;
     let (groups, queues) = (client.groups(), client.queues());

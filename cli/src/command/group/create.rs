@@ -59,11 +59,11 @@ async fn new_queue(context: &Context, args: &GroupCreate) -> Result<Row, Failure
 async fn stream(context: &Context, args: &GroupCreate) -> Result<Row, Failure> {
     check_stream(args)?;
     if exists(context, &args.name).await? {
-        let message = format!("group {:?} exists already", args.name);
+        let message = format!("group {:?} already exists", args.name);
         let error = ApiError::new(ErrorCode::Conflict, message);
         let name = word(&args.name).unwrap_or_default();
         return Err(Failure::Api(
-            error.hint(format!("to move its offsets: altair-cli group seek {name} --to earliest")),
+            error.hint(format!("to reset its offsets: altair-cli group seek {name} --to earliest")),
         ));
     }
     let to = match args.from {
@@ -96,8 +96,9 @@ fn check_stream(args: &GroupCreate) -> Result<(), Failure> {
         return Ok(());
     }
     Err(Failure::usage(
-        "a stream has no leases, retries, dead letters and filters: its members only remember offsets",
-        "use --mode queue, or only --topic and --from",
+        "stream mode does not support leases, retries, dead letters or filters: its members only \
+             commit offsets",
+        "use --mode queue, or pass only --topic and --from",
     ))
 }
 

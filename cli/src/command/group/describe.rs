@@ -77,7 +77,7 @@ fn member_json(member: &pb::GroupMember) -> Value {
 kind! {
     MEMBERS = "members" [
         "MEMBER", client_id "CLIENT", host "HOST", partitions "PARTITIONS" Number,
-        session_timeout_ms "SESSION" Duration, "JOINED", "READS"
+        session_timeout_ms "SESSION" Duration, "JOINED", "TOPICS"
     ]
 }
 
@@ -136,8 +136,8 @@ fn page(group: &pb::GroupDescription) -> String {
 
 fn member_row(member: &pb::GroupMember) -> Row {
     let reads: Vec<&str> = member.topics.iter().chain(&member.patterns).map(String::as_str).collect();
-    let joined = if member.away { "away".to_owned() } else { time_text(member.joined_ms) };
-    let own = [("MEMBER", name_of(member)), ("JOINED", joined), ("READS", reads.join(","))];
+    let joined = if member.away { "disconnected".to_owned() } else { time_text(member.joined_ms) };
+    let own = [("MEMBER", name_of(member)), ("JOINED", joined), ("TOPICS", reads.join(","))];
     Row::with(&MEMBERS, member_json(member), own)
 }
 
@@ -216,7 +216,7 @@ mod tests {
         }
         let found = queue::tests::described();
         for shown in [row(&group), Row::of(&GROUPS, queue::queue_json(&found))] {
-            let Value::Object(json) = shown.json else { panic!("a group is an object") };
+            let Value::Object(json) = shown.json else { panic!("expected a JSON object") };
             assert!(json.keys().all(|key| GROUPS.fields.iter().any(|(name, ..)| name == key)), "{json:?}");
             assert_eq!(shown.cells.len(), GROUPS.columns.len());
         }

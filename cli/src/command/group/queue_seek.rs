@@ -26,8 +26,8 @@ pub(crate) async fn run(context: &Context, seek: &SubReplay) -> Result<(), Failu
             checked(at.error.clone())?;
         }
         let partitions = counted(moved.len() as u64, "partition");
-        let question = format!("move group {} in {partitions} to {}", seek.name, seek.from);
-        terminal::confirm(&question, seek.yes, "--dry-run shows the new offsets")?;
+        let question = format!("reset the offsets of group {} in {partitions} to {}", seek.name, seek.from);
+        terminal::confirm(&question, seek.yes, "use --dry-run to preview the new offsets")?;
         moved = sought(context, seek, (to, false)).await?;
     }
     let rows = moved.iter().filter(|at| at.error.is_none()).map(|at| row(at, seek.dry_run)).collect();

@@ -36,8 +36,8 @@ pub(super) async fn run(context: &Context, args: &GroupSeek) -> Result<(), Failu
     };
     let mut answer = groups.reset_offsets(context.call("Groups/ResetOffsets", preview.clone())).await?;
     if !args.dry_run {
-        let question = format!("move {} offsets of group {}", answer.partitions.len(), args.name);
-        terminal::confirm(&question, args.yes, "--dry-run shows the new offsets")?;
+        let question = format!("reset {} offsets of group {}", answer.partitions.len(), args.name);
+        terminal::confirm(&question, args.yes, "use --dry-run to preview the new offsets")?;
         let request = pb::ResetOffsetsRequest { dry_run: false, ..preview };
         answer = groups.reset_offsets(context.call("Groups/ResetOffsets", request)).await?;
     }
@@ -50,8 +50,8 @@ pub(super) async fn run(context: &Context, args: &GroupSeek) -> Result<(), Failu
 fn queue(args: &GroupSeek) -> Result<SubReplay, Failure> {
     let (Some(to), true) = (args.to, args.partition.is_empty()) else {
         let message =
-            format!("group {} is a queue, for which --shift and --partition do not work", args.name);
-        return Err(Failure::usage(message, "use --to, and --topic for some of its topics"));
+            format!("group {} is a queue, and queues do not support --shift or --partition", args.name);
+        return Err(Failure::usage(message, "use --to, optionally with --topic"));
     };
     let GroupSeek { name, topic, yes, dry_run, .. } = args.clone();
     Ok(SubReplay { name, from: to, topic, yes, dry_run })
@@ -62,7 +62,10 @@ fn target(args: &GroupSeek, now_ms: i64) -> Result<To, Failure> {
         (_, Some(shift)) => return Ok(To::ShiftBy(shift)),
         (Some(place), None) => place,
         (None, None) => {
-            return Err(Failure::usage("the new place is missing", "--to earliest, or --shift -100"));
+            return Err(Failure::usage(
+                "no target position specified",
+                "for example --to earliest, or --shift -100",
+            ));
         }
     };
     Ok(match place {

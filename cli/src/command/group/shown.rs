@@ -11,39 +11,43 @@ kind! {
         partition_count "PARTITIONS" Number, topics "TOPICS", assignor "ASSIGNOR" + wide,
         generation "GENERATION" Number + wide
     ] group_row(group: &pb::GroupSummary)
-    group_id: "string", "its id" = group.group_id;
+    group_id: "string", "group ID" = group.group_id;
     mode: "string",
-        "stream (members share partitions), queue (workers share records), or keyed-queue (the same, in the order of each key)"
+        "stream (partitions are assigned to members), queue (records are distributed to workers), or \
+             keyed-queue (a queue with FIFO order per key)"
         = "stream";
-    state: "string", "empty, rebalancing or stable; of a queue: active or paused" = group.state;
-    paused: "boolean", "true while it reads nothing, see group pause" = group.paused;
-    member_count: "number", "how many members it has; queues have none" = group.members;
-    partition_count: "number", "partitions that are assigned or have an offset" = group.partitions;
-    topics: "array of string", "topics that it reads; of a queue also patterns" = group.topics;
-    assignor: "string", "how partitions are shared out: sticky, range or round_robin" = group.assignor;
+    state: "string", "empty, rebalancing or stable; for a queue: active or paused" = group.state;
+    paused: "boolean", "true if consumption is paused; see group pause" = group.paused;
+    member_count: "number", "number of members; queues have none" = group.members;
+    partition_count: "number", "number of partitions that are assigned or have a committed offset" = group.partitions;
+    topics: "array of string", "subscribed topics; for a queue also patterns" = group.topics;
+    assignor: "string", "partition assignment strategy: sticky, range or round_robin" = group.assignor;
     generation: "number", "number of rebalances so far" = group.generation;
-    idle_since_ms: "number or null", "since when it has neither members nor commits, ms since the Unix epoch"
+    idle_since_ms: "number or null", "time since when the group has had no members and no commits, in milliseconds since the Unix epoch"
         = time(group.idle_since_ms);
-    coordinator: "number or null", "describe: id of the broker that watches over its members";
-    lag_records: "number or null", "describe: records that are not done; null = a leader did not answer";
-    lag_ms: "number or null", "describe: age of the oldest record that is not done";
+    coordinator: "number or null", "describe: broker ID of the group coordinator";
+    lag_records: "number or null", "describe: number of unprocessed records; null if a leader did not respond";
+    lag_ms: "number or null", "describe: age of the oldest unprocessed record";
     lost_records: "number or null",
-        "describe: records that were removed before they were committed; missing for queues";
+        "describe: records that were deleted before they were committed; omitted for queues";
     last_rebalance: "object or null", "describe: reason, time_ms (or null), moved";
     members: "array of object",
         "describe: member_id, instance_id, client_id, host, topics, patterns, assignor, session_timeout_ms, joined_ms, away, partitions";
     partitions: "array of object",
-        "describe: topic, partition, member_id, next_member_id, committed_offset, metadata, committed_ms, log_start_offset, high_watermark, lag_records, lag_ms, lost_records; of a queue also leased_records, waiting_records, error";
-    created_ms: "number or null", "of a queue: when it was created, ms since the Unix epoch";
-    paused_reason: "string or null", "of a queue: why it is paused";
-    paused_ms: "number or null", "of a queue: since when it is paused";
-    leased_records: "number", "of a queue: records that workers have now";
-    waiting_records: "number", "of a queue: records that failed or were released, and wait to come again";
-    dead_letters: "number or null", "of a queue: its dead letters that were neither sent again nor dropped";
+        "describe: topic, partition, member_id, next_member_id, committed_offset, metadata, \
+             committed_ms, log_start_offset, high_watermark, lag_records, lag_ms, lost_records; for a queue \
+             also leased_records, waiting_records, error";
+    created_ms: "number or null", "queue: creation time in milliseconds since the Unix epoch";
+    paused_reason: "string or null", "queue: reason why it is paused";
+    paused_ms: "number or null", "queue: time when it was paused";
+    leased_records: "number", "queue: records in flight (leased to workers)";
+    waiting_records: "number", "queue: failed or released records awaiting redelivery";
+    dead_letters: "number or null", "queue: dead letters that have not been redriven or dropped";
     settings: "object",
-        "of a queue: start, lease_ms, max_attempts, backoff_first_ms, backoff_most_ms, ttl_ms, dead_letter_topic, filter";
-    endpoint: "object or null", "of a queue: its HTTP endpoint, as in sub describe";
-    deleted: "boolean", "after delete";
+        "queue: start, lease_ms, max_attempts, backoff_first_ms, backoff_most_ms, ttl_ms, \
+             dead_letter_topic, filter";
+    endpoint: "object or null", "queue: the webhook endpoint, as in sub describe";
+    deleted: "boolean", "delete: true if the group was deleted";
     dry_run: "boolean", "true if nothing was changed";
 }
 
@@ -52,13 +56,14 @@ kind! {
         group_id "GROUP", state "STATE" = state(summary), member_count "MEMBERS" Number,
         partition_count "PARTITIONS" Number, lag_records "LAG" Count, lag_ms "LAG TIME" Lag, lost_records "LOST" Count
     ] lag_row(summary: &pb::GroupSummary, group: &pb::GroupDescription)
-    group_id: "string", "the group" = summary.group_id;
+    group_id: "string", "group ID" = summary.group_id;
     state: "string", "empty, rebalancing or stable" = summary.state;
-    member_count: "number", "how many members it has" = summary.members;
-    partition_count: "number", "partitions that are assigned or have an offset" = summary.partitions;
-    lag_records: "number or null", "records behind; null = a leader did not answer" = group.lag_records;
-    lag_ms: "number or null", "age of the oldest record that is not committed" = group.lag_ms;
-    lost_records: "number or null", "records that were removed before they were read; of a queue since its leaders began"
+    member_count: "number", "number of members" = summary.members;
+    partition_count: "number", "number of partitions that are assigned or have a committed offset" = summary.partitions;
+    lag_records: "number or null", "lag in records; null if a leader did not respond" = group.lag_records;
+    lag_ms: "number or null", "age of the oldest uncommitted record" = group.lag_ms;
+    lost_records: "number or null", "records that were deleted before they were read; for a queue, counted since the current leaders \
+         were elected"
         = group.lost_records;
 }
 
@@ -67,20 +72,21 @@ kind! {
         group_id "GROUP", partition "PARTITION" Place, "MEMBER", committed_offset "COMMITTED" Number,
         high_watermark "END" Number, lag_records "LAG" Count, lag_ms "LAG TIME" Lag, lost_records "LOST" Number
     ] partition_row(at: &pb::GroupPartition)
-    group_id: "string", "the group";
-    topic: "string", "the topic" = at.topic;
-    partition: "number", "the partition" = at.partition;
-    member_id: "string or null", "member that reads it" = text(&at.member_id);
-    next_member_id: "string or null", "member that reads it next, once the present one has released it"
+    group_id: "string", "group ID";
+    topic: "string", "topic name" = at.topic;
+    partition: "number", "partition number" = at.partition;
+    member_id: "string or null", "member that the partition is assigned to" = text(&at.member_id);
+    next_member_id: "string or null", "member that receives the partition after the current owner releases it"
         = text(&at.next_member_id);
-    committed_offset: "number or null", "the next record to read" = at.committed_offset;
-    metadata: "string", "text that the consumer stored with the offset" = at.metadata;
-    committed_ms: "number or null", "when it was committed, ms since the Unix epoch" = time(at.committed_ms);
-    log_start_offset: "number or null", "offset of the first record that still exists" = at.log_start_offset;
+    committed_offset: "number or null", "offset of the next record to read" = at.committed_offset;
+    metadata: "string", "metadata that the consumer committed with the offset" = at.metadata;
+    committed_ms: "number or null", "commit time in milliseconds since the Unix epoch" = time(at.committed_ms);
+    log_start_offset: "number or null", "offset of the oldest retained record" = at.log_start_offset;
     high_watermark: "number or null", "offset after the last committed record" = at.high_watermark;
-    lag_records: "number or null", "records behind; null = the leader did not answer" = at.lag_records;
-    lag_ms: "number or null", "age of the oldest record that is not committed" = at.lag_ms;
-    lost_records: "number or null", "records that were removed before they were read; of a queue since its leaders began"
+    lag_records: "number or null", "lag in records; null if the leader did not respond" = at.lag_records;
+    lag_ms: "number or null", "age of the oldest uncommitted record" = at.lag_ms;
+    lost_records: "number or null", "records that were deleted before they were read; for a queue, counted since the current leaders \
+         were elected"
         = at.lost_records;
 }
 
@@ -89,11 +95,11 @@ kind! {
         partition "PARTITION" Place, before "BEFORE" Number, after "AFTER" Number, log_start_offset "START" Number,
         high_watermark "END" Number
     ] seek_row(at: &pb::ResetOffset, dry_run: bool)
-    topic: "string", "the topic" = at.topic;
-    partition: "number", "the partition" = at.partition;
-    before: "number or null", "committed offset before" = at.before;
-    after: "number", "committed offset afterwards" = at.after;
-    log_start_offset: "number", "offset of the first record that still exists" = at.log_start_offset;
+    topic: "string", "topic name" = at.topic;
+    partition: "number", "partition number" = at.partition;
+    before: "number or null", "committed offset before the reset" = at.before;
+    after: "number", "committed offset after the reset" = at.after;
+    log_start_offset: "number", "offset of the oldest retained record" = at.log_start_offset;
     high_watermark: "number", "offset after the last committed record" = at.high_watermark;
     dry_run: "boolean", "true if nothing was changed" = dry_run;
 }

@@ -23,29 +23,29 @@ use crate::terminal;
 
 kind! {
     JOBS = "jobs" [
-        job "JOB", what "WHAT", state "STATE", left "LEFT" Number, left_bytes "BYTES LEFT" Size,
-        since_ms "SINCE" Time, reason "WAITS FOR", by "BY" + wide, ended_ms "ENDED" Time + wide
+        job "JOB", what "DESCRIPTION", state "STATE", left "LEFT" Number, left_bytes "BYTES LEFT" Size,
+        since_ms "SINCE" Time, reason "WAITING FOR", by "BY" + wide, ended_ms "ENDED" Time + wide
     ] plain_row(job: &pb::Job)
-    job: "number or null", "its number; null = the cluster does it by itself" = (job.number > 0).then_some(job.number);
-    what: "string", "what was ordered" = job.what;
+    job: "number or null", "job number; null for work that the cluster started automatically" = (job.number > 0).then_some(job.number);
+    what: "string", "description of the job" = job.what;
     state: "string", "running, done, cancelled or failed" = job.state;
-    reason: "string or null", "what it waits for, or why it failed" = text(&job.reason);
-    by: "string or null", "who ordered it" = text(&job.by);
-    since_ms: "number or null", "when it began, ms since the Unix epoch" = (job.number > 0).then_some(job.since_ms);
-    ended_ms: "number or null", "when it ended, ms since the Unix epoch" = job.ended_ms;
-    left: "number", "partitions that are not yet as ordered" = job.left;
-    left_bytes: "number", "their bytes" = job.left_bytes;
+    reason: "string or null", "what the job is waiting for, or why it failed" = text(&job.reason);
+    by: "string or null", "user who started the job" = text(&job.by);
+    since_ms: "number or null", "start time in milliseconds since the Unix epoch" = (job.number > 0).then_some(job.since_ms);
+    ended_ms: "number or null", "end time in milliseconds since the Unix epoch" = job.ended_ms;
+    left: "number", "number of partitions that remain to be reassigned" = job.left;
+    left_bytes: "number", "total size of the remaining partitions" = job.left_bytes;
 }
 
 kind! {
     PLANS = "plans" [partition "PARTITION", from "FROM", to "TO", bytes "BYTES" Size]
-    job: "number or null", "number of the job; null after a dry run";
-    dry_run: "boolean", "nothing was changed";
-    moves: "array of object", "replicas that come, go or move: partition, from, to, bytes";
-    leaders: "number", "leaderships that move among replicas that are there";
-    bytes: "number", "bytes that are copied";
-    takes_ms: "number", "about how long it takes";
-    warnings: "array of string", "what somebody should know before";
+    job: "number or null", "job number; null for a dry run";
+    dry_run: "boolean", "true if this was a dry run and nothing was changed";
+    moves: "array of object", "replicas that are added, removed or moved: partition, from, to, bytes";
+    leaders: "number", "number of leadership transfers between existing replicas";
+    bytes: "number", "bytes to copy";
+    takes_ms: "number", "estimated duration";
+    warnings: "array of string", "warnings about the risks of the job";
 }
 
 /// Between two looks at a job.
@@ -82,7 +82,7 @@ fn row(job: &pb::Job) -> Row {
 async fn cancel(context: &Context, number: u64, dry_run: bool) -> Result<(), Failure> {
     let request = context.call("Admin/CancelJob", pb::CancelJobRequest { number, dry_run });
     let job = context.client()?.admin().cancel_job(request).await?.job.unwrap_or_default();
-    let what = if dry_run { "could be cancelled" } else { "is cancelled" };
+    let what = if dry_run { "can be cancelled" } else { "was cancelled" };
     context.out.show(View::one(&JOBS, row(&job)).detail(format!("job {number} ({}) {what}", job.what)))
 }
 
@@ -92,7 +92,7 @@ async fn follow(context: &Context, number: u64) -> Result<(), Failure> {
     let mut told: Option<Instant> = None;
     loop {
         let found = all(context).await?.into_iter().find(|job| job.number == number);
-        let unknown = || Failure::new(ErrorCode::UnknownJob, format!("there is no job {number}"));
+        let unknown = || Failure::new(ErrorCode::UnknownJob, format!("job {number} does not exist"));
         let job = found.ok_or_else(unknown)?;
         if job.ended_ms.is_some() {
             let ended = format!("job {number} ({}) is {}", job.what, job.state);
@@ -108,7 +108,7 @@ async fn follow(context: &Context, number: u64) -> Result<(), Failure> {
         tokio::select! {
             () = tokio::time::sleep(PAUSE) => {}
             () = interrupts.next() => {
-                terminal::note(&format!("job {number} goes on; see it again: altair-cli job watch {number}"));
+                terminal::note(&format!("job {number} is still running; to keep watching: altair-cli job watch {number}"));
                 return Ok(());
             }
         }
@@ -118,11 +118,11 @@ async fn follow(context: &Context, number: u64) -> Result<(), Failure> {
 fn progress(job: &pb::Job) -> String {
     let mut line = format!("job {} ({}): ", job.number, job.what);
     let _ = match job.left {
-        0 => write!(line, "about to end"),
+        0 => write!(line, "finishing"),
         left => write!(line, "{} left, {}", counted(left, "partition"), size_text(job.left_bytes)),
     };
     if !job.reason.is_empty() {
-        let _ = write!(line, "; waits for {}", job.reason);
+        let _ = write!(line, "; waiting for {}", job.reason);
     }
     line
 }
@@ -158,9 +158,9 @@ fn summary(plan: &pb::StartJobResponse, dry_run: bool) -> String {
         Some(number) => format!("job {number}: "),
         None => String::new(),
     };
-    let will = if dry_run { "would move" } else { "move" };
+    let will = if dry_run { "would move" } else { "will move" };
     if plan.moves.is_empty() && plan.leaders == 0 {
-        text.push_str("nothing more has to move");
+        text.push_str("nothing needs to move");
         return text;
     }
     let seconds = plan.takes_ms.div_ceil(1_000).max(1);
@@ -168,7 +168,7 @@ fn summary(plan: &pb::StartJobResponse, dry_run: bool) -> String {
         text,
         "{} and {} {will}, {} in about {}",
         counted(plan.moves.len() as u64, "replica"),
-        counted(plan.leaders, "leadership"),
+        counted(plan.leaders, "leader"),
         size_text(plan.bytes),
         duration_text(seconds * 1_000),
     );

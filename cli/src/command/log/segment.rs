@@ -48,7 +48,7 @@ impl<'a> Scan<'a> {
         let header = match self.read()? {
             Ok(header) => header,
             Err(reason) => {
-                self.damage = Some(format!("not whole from byte {position}: {reason}"));
+                self.damage = Some(format!("invalid batch at byte {position}: {reason}"));
                 return Ok(None);
             }
         };
@@ -73,7 +73,7 @@ impl<'a> Scan<'a> {
         let header = match BatchHeader::parse(&self.buffer) {
             Ok(header) => header,
             Err(_) if self.buffer.iter().all(|byte| *byte == 0) => {
-                return Ok(Err("zeros that nothing was written to".to_owned()));
+                return Ok(Err("unwritten space (all zeros)".to_owned()));
             }
             Err(error) => return Ok(Err(error.to_string())),
         };

@@ -50,7 +50,7 @@ impl Dump<'_> {
             "frames": counted.frames, "entries": counted.entries, "direct": file.direct,
         });
         let note = match file.first_lsn {
-            None => "no frame: its header is damaged or was never written".to_owned(),
+            None => "no frames: the file header is corrupt or was never written".to_owned(),
             Some(lsn) => format!(
                 "{} frames from LSN {lsn}, {} of them entries, {} used{}",
                 counted.frames,
@@ -83,7 +83,7 @@ impl Dump<'_> {
     fn checkpoint(&mut self, checkpoint: &CheckpointView) {
         let path = layout::checkpoint_file(self.root, checkpoint.id);
         let note = match checkpoint.lsn {
-            None => "damaged".to_owned(),
+            None => "corrupt".to_owned(),
             Some(lsn) => format!(
                 "up to LSN {lsn}, {} groups, needs WAL files from {}",
                 checkpoint.groups.len(),
@@ -133,18 +133,20 @@ fn at(position: LogPosition) -> String {
 
 fn described(frame: &FrameView) -> String {
     match &frame.content {
-        FrameContent::GroupStart { durable_lsn } => format!("write begins, durable up to LSN {durable_lsn}"),
+        FrameContent::GroupStart { durable_lsn } => {
+            format!("start of group commit, durable up to LSN {durable_lsn}")
+        }
         FrameContent::Entry { position, kind, body, relocated } => {
             let again = if *relocated { ", relocated" } else { "" };
             format!("entry {} {kind}, {}{again}", at(*position), size_text(body.len() as u64))
         }
         FrameContent::Vote(Some(vote)) => format!("vote {vote}"),
-        FrameContent::Vote(None) => "vote that cannot be read".to_owned(),
-        FrameContent::Truncate { from } => format!("log ends before index {from}"),
-        FrameContent::Purge(position) => format!("log begins after {}", at(*position)),
+        FrameContent::Vote(None) => "unreadable vote".to_owned(),
+        FrameContent::Truncate { from } => format!("log truncated from index {from}"),
+        FrameContent::Purge(position) => format!("log purged up to {}", at(*position)),
         FrameContent::Committed(position) => format!("committed up to {}", at(*position)),
-        FrameContent::GroupCreate { replica } => format!("group begins, replica {replica:x}"),
-        FrameContent::GroupDelete => "group ends".to_owned(),
+        FrameContent::GroupCreate { replica } => format!("group created, replica {replica:x}"),
+        FrameContent::GroupDelete => "group deleted".to_owned(),
         FrameContent::Pad => "padding".to_owned(),
     }
 }
@@ -203,7 +205,7 @@ mod tests {
         };
         let all = dumped(true, None);
         let of = |kind: &str| all.iter().filter(|row| row["kind"] == kind).collect::<Vec<_>>();
-        assert!(of("frame").iter().any(|frame| frame["content"] == "group begins, replica 69"));
+        assert!(of("frame").iter().any(|frame| frame["content"] == "group created, replica 69"));
         let counted: u64 = of("wal").iter().filter_map(|file| file["frames"].as_u64()).sum();
         assert_eq!(counted, of("frame").len() as u64);
         let marks = of("mark");

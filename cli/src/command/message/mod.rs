@@ -15,12 +15,12 @@ use crate::output::{Row, View, kind, render};
 use crate::visible;
 
 kind! {
-    TRACES = "traces" [time_ms "TIME" Time, group_id "GROUP", "WHAT HAPPENED"]
-    topic: "string", "where the record stands";
-    partition: "number", "where it stands";
-    offset: "number", "its place in the partition";
+    TRACES = "traces" [time_ms "TIME" Time, group_id "GROUP", "EVENT"]
+    topic: "string", "topic of the record";
+    partition: "number", "partition of the record";
+    offset: "number", "offset of the record in the partition";
     record: "object", "key, value, headers, timestamp_ms";
-    steps: "array of object", "time_ms (or null if it is not known), group_id (or null for the topic itself), what";
+    steps: "array of object", "events: time_ms (null if unknown), group_id (null for events of the topic itself), what";
 }
 
 pub(crate) async fn run(context: &Context, command: Message) -> Result<(), Failure> {
@@ -45,7 +45,7 @@ fn step_json(step: &pb::TraceStep) -> serde_json::Value {
 
 fn page(name: &str, record: &pb::Record, steps: &[pb::TraceStep]) -> String {
     let row = |step: &pb::TraceStep| {
-        Row::with(&TRACES, step_json(step), [("WHAT HAPPENED", visible::line(&step.what).into_owned())])
+        Row::with(&TRACES, step_json(step), [("EVENT", visible::line(&step.what).into_owned())])
     };
     let rows: Vec<Row> = steps.iter().map(row).collect();
     format!(

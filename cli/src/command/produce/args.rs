@@ -44,7 +44,10 @@ pub(crate) struct TimeArgs {
 fn moment(text: &str) -> Result<i64, String> {
     match convert::time(text)? {
         Place::Time(ms) => Ok(ms),
-        _ => Err("this is a time ago; for a time from now use --delay".to_owned()),
+        _ => {
+            Err("a relative time in the past is not allowed; use --delay for a time relative to now"
+                .to_owned())
+        }
     }
 }
 

@@ -49,7 +49,7 @@ pub(super) async fn run(
     while let Err(error) = transaction.commit().await {
         match error {
             ClientError::Unknown(error) if begun.elapsed() < args.delivery_timeout => {
-                terminal::note(&format!("no answer yet, and trying again: {error:#}"));
+                terminal::note(&format!("no response yet, retrying: {error:#}"));
             }
             ClientError::Unknown(error) => return Err(undelivered(DeliveryError::Unknown(error))),
             error => return Err(error.into()),
@@ -61,5 +61,5 @@ pub(super) async fn run(
 }
 
 fn nothing(error: ApiError) -> Failure {
-    Failure::Api(error.reason("nothing is written").hint(""))
+    Failure::Api(error.reason("no records were written").hint(""))
 }

@@ -86,7 +86,7 @@ fn check(args: &Produce) -> Result<(), Failure> {
         }
     }
     if args.key.is_some() && input.columns.key.is_some() {
-        return Err(Failure::usage("--key and --key-column both name the key", "omit one of them"));
+        return Err(Failure::usage("--key and --key-column cannot be used together", "omit one of them"));
     }
     Ok(())
 }
@@ -95,7 +95,7 @@ fn decoder(input: &InputArgs) -> Result<Decoder, Failure> {
     let Some(name) = &input.encoding else { return Ok(Decoder::new()) };
     Decoder::named(name).ok_or_else(|| {
         Failure::usage(
-            format!("{name:?} is not a known encoding"),
+            format!("unknown encoding {name:?}"),
             "for example windows-1252, iso-8859-15, utf-16le, shift_jis, gb18030",
         )
     })
@@ -108,8 +108,8 @@ fn separator(input: &InputArgs) -> Result<Option<char>, Failure> {
     match (letters.next(), letters.next()) {
         (Some(separator), None) if !matches!(separator, '"' | '\n' | '\r') => Ok(Some(separator)),
         _ => Err(Failure::usage(
-            format!("{text:?} cannot separate columns"),
-            "one character, for example ; or \\t",
+            format!("invalid column separator {text:?}"),
+            "use a single character, for example ; or \\t",
         )),
     }
 }

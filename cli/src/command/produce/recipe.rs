@@ -55,8 +55,10 @@ impl Recipe {
         let is_at_home = parts.partitions.is_none_or(|count| count == *partitions);
         let partition = template.partition.or(parts.partition.filter(|_| is_at_home));
         if let Some(partition) = partition.filter(|partition| partition >= partitions) {
-            let message =
-                format!("there is no partition {partition}: the topic has {partitions}, numbered from 0");
+            let message = format!(
+                "partition {partition} does not exist: the topic's partition count is {partitions}, \
+                     numbered from 0"
+            );
             return Err(ApiError::new(ErrorCode::UnknownPartition, message));
         }
         Ok(ProducerRecord {

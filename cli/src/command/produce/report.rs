@@ -23,7 +23,7 @@ pub(super) fn undelivered(error: DeliveryError) -> Failure {
         DeliveryError::Failed(error) => Failure::Api(error),
         // Whatever broke, what the user must know is that the outcome is open.
         DeliveryError::Unknown(error) if error.definite() => Failure::Api(
-            ApiError::new(ErrorCode::OutcomeUnknown, "it is not known whether the record was written")
+            ApiError::new(ErrorCode::OutcomeUnknown, "the record may or may not have been written")
                 .reason(format!("{error:#}")),
         ),
         DeliveryError::Unknown(error) => Failure::Api(error),
@@ -37,22 +37,23 @@ kind! {
     pub(super) RECEIPT = "receipts" [
         topic "TOPIC", partition "PARTITION" Number, offset "OFFSET" Number,
         "LEVEL" = format!("{}{}", level(written.level), if written.provisional { " (provisional)" } else { "" }),
-        on_disk_brokers "ON DISK OF", leader_epoch "EPOCH" Number + wide, raft_index "RAFT INDEX" Number + wide,
+        on_disk_brokers "PERSISTED ON", leader_epoch "EPOCH" Number + wide, raft_index "RAFT INDEX" Number + wide,
         duplicate "DUPLICATE" + wide
     ] plain_receipt(written: &RecordMetadata)
-    topic: "string", "where it was written" = &*written.topic;
-    partition: "number or null", "where it was written" = written.partition;
-    offset: "number or null", "its offset; only known with acks=all" = written.offset;
+    topic: "string", "topic that the record was written to" = &*written.topic;
+    partition: "number or null", "partition that the record was written to" = written.partition;
+    offset: "number or null", "offset of the record; known only with acks=all" = written.offset;
     level: "string", "all (on disk on a majority of replicas), leader (on the leader's disk) or none"
         = level(written.level);
-    provisional: "boolean", "true if a majority of replicas did not have it yet" = written.provisional;
-    duplicate: "boolean", "an earlier attempt had written it already" = written.duplicate;
-    leader_epoch: "number", "of the leader that took it" = written.leader_epoch;
-    raft_index: "number", "Raft log entry that contains it" = written.raft_index;
-    on_disk_brokers: "array of number", "brokers that had it on disk when it was committed" = &*written.on_disk_brokers;
+    provisional: "boolean", "true if the record was not yet replicated to a majority of replicas" = written.provisional;
+    duplicate: "boolean", "true if an earlier attempt had already written the record" = written.duplicate;
+    leader_epoch: "number", "epoch of the leader that accepted the record" = written.leader_epoch;
+    raft_index: "number", "index of the Raft log entry that contains the record" = written.raft_index;
+    on_disk_brokers: "array of number", "brokers that had persisted the record when it was committed" = &*written.on_disk_brokers;
     timestamp_ms: "number", "timestamp of the record" = written.timestamp_ms;
     schedule_id: "string",
-        "only if the record waits for its time: what schedule cancel takes. Then it has no partition and offset yet";
+        "delayed records only: the ID for schedule cancel. A delayed record has no partition or offset \
+             yet";
 }
 
 kind! {
@@ -60,15 +61,15 @@ kind! {
         topic "TOPIC", written "WRITTEN" Count, failed "FAILED" Count, unknown "UNKNOWN" Count, bytes "BYTES" Size,
         "SECONDS" Number, "RECORDS/S" Number, "OFFSETS"
     ]
-    topic: "string", "where the records were written";
-    sent: "number", "records read and given to the cluster";
-    written: "number", "of these: acknowledged";
-    failed: "number", "of these: certainly not written";
-    unknown: "number", "of these: may have been written";
-    first_unwritten: "number or null", "the first record of the input that was not, or may not have been, written";
-    duplicates: "number", "records that an earlier attempt had written already; they are stored once";
-    bytes: "number", "of keys and values, before compression";
-    elapsed_ms: "number", "from the first byte read to the last receipt";
+    topic: "string", "topic that the records were written to";
+    sent: "number", "records read from the input and sent";
+    written: "number", "sent records that were acknowledged";
+    failed: "number", "sent records that were definitely not written";
+    unknown: "number", "sent records that may or may not have been written";
+    first_unwritten: "number or null", "position of the first input record that is not known to be written";
+    duplicates: "number", "records that an earlier attempt had already written; they are stored only once";
+    bytes: "number", "total size of keys and values before compression";
+    elapsed_ms: "number", "time from reading the first byte to the last acknowledgement";
     partitions: "array of object", "partition, records, first_offset, last_offset";
 }
 
@@ -237,17 +238,17 @@ impl Report {
         let (unit, number) = (self.unit, first.number);
         let beside = match first.beside {
             0 => String::new(),
-            count => format!(", {} of it as well", counted(count, "record")),
+            count => format!(", plus {} from it", counted(count, "record")),
         };
         let mut standing =
-            format!("everything before {unit} {number} is written{beside}, and {later} after it");
+            format!("everything before {unit} {number} was written{beside}, and {later} after it");
         if self.unknown > 0 {
-            standing.push_str(&format!(", perhaps {} more", count_text(self.unknown)));
+            standing.push_str(&format!(", and possibly {} more", count_text(self.unknown)));
         }
         if number > 1 {
-            standing.push_str(&format!("; continue with --start-at {number}"));
+            standing.push_str(&format!("; resume with --start-at {number}"));
             if first.beside > 0 {
-                standing.push_str(", which writes those again");
+                standing.push_str(", which duplicates those records");
             }
         }
         let Some(error) = &self.cause else {
@@ -351,10 +352,10 @@ mod tests {
         let error = |code| ApiError::new(code, "x");
         let place = report.count(1, 10);
         report.add(place, Err(DeliveryError::Failed(error(ErrorCode::RecordTooLarge))));
-        let Err(Failure::Api(failed)) = report.outcome() else { panic!("a failure is an error") };
+        let Err(Failure::Api(failed)) = report.outcome() else { panic!("expected an API error") };
         assert_eq!(failed.code, ErrorCode::RecordTooLarge);
         report.add(place, Err(DeliveryError::Unknown(error(ErrorCode::ConnectionLost))));
-        let Err(Failure::Api(unknown)) = report.outcome() else { panic!("a failure is an error") };
+        let Err(Failure::Api(unknown)) = report.outcome() else { panic!("expected an API error") };
         assert_eq!(unknown.code, ErrorCode::OutcomeUnknown);
         assert_eq!(
             (report.row().json["failed"].clone(), report.row().json["unknown"].clone()),
@@ -373,9 +374,9 @@ mod tests {
         report.add(places[3], written(1, 8));
         report.add(places[0], written(0, 7));
         assert_eq!(report.row().json["first_unwritten"], 3);
-        let Err(Failure::Api(error)) = report.outcome() else { panic!("a failure is an error") };
+        let Err(Failure::Api(error)) = report.outcome() else { panic!("expected an API error") };
         assert_eq!(error.code, ErrorCode::StorageFull);
-        assert!(error.reason.contains("before record 3 is written, and 1 record after it"), "{error}");
+        assert!(error.reason.contains("before record 3 was written, and 1 record after it"), "{error}");
     }
 
     #[test]
@@ -399,10 +400,11 @@ mod tests {
             report.add(place, written(0, offset));
         }
         report.refuse(2, ApiError::new(ErrorCode::InvalidRequest, "x"));
-        let Err(Failure::Api(error)) = report.outcome() else { panic!("a refusal is an error") };
-        for told in
-            ["before line 2 is written, 2 records of it as well, and nothing after", "writes those again"]
-        {
+        let Err(Failure::Api(error)) = report.outcome() else { panic!("expected an API error") };
+        for told in [
+            "before line 2 was written, plus 2 records from it, and nothing after",
+            "duplicates those records",
+        ] {
             assert!(error.reason.contains(told), "{error}");
         }
     }

@@ -34,12 +34,10 @@ pub(super) fn check(
         return Ok(());
     }
     let message =
-        format!("the record takes {bytes} bytes, but topic {:?} accepts at most {largest}", &*record.topic);
+        format!("the record is {bytes} bytes, but topic {:?} accepts at most {largest}", &*record.topic);
     let hint = if bytes <= BATCH_BYTES_MAX {
         let (topic, mib) = (&record.topic, bytes.div_ceil(1 << 20));
-        format!(
-            "raise the limit of the topic: altair-cli topic update {topic} --config max_batch_bytes={mib}MiB"
-        )
+        format!("raise the topic's limit: altair-cli topic update {topic} --config max_batch_bytes={mib}MiB")
     } else {
         format!("send smaller records: no topic accepts more than {} MiB", BATCH_BYTES_MAX >> 20)
     };

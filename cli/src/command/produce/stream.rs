@@ -29,9 +29,9 @@ use crate::terminal;
 
 /// Between two updates of the progress bar.
 const PROGRESS_EVERY: Duration = Duration::from_millis(100);
-const INTERRUPTED: &str = "interrupted: writing what was read so far; interrupt again to stop at once";
+const INTERRUPTED: &str = "interrupted: writing the records read so far; interrupt again to stop immediately";
 const INTERRUPTED_PACED: &str =
-    "interrupted: waiting for what was sent so far; interrupt again to stop at once";
+    "interrupted: waiting for in-flight records; interrupt again to stop immediately";
 
 /// Sends the records that `cut` makes of what `args` names.
 pub(super) async fn run(

@@ -28,7 +28,7 @@ pub(super) async fn telling<T>(producer: Producer, tell: impl Fn(&str), work: im
             continue;
         };
         if since.get_or_insert_with(Instant::now).elapsed() >= SILENT_FOR && told.insert(cause.code) {
-            tell(&format!("waiting, and trying again: {cause:#}"));
+            tell(&format!("waiting and retrying: {cause:#}"));
         }
     }
 }

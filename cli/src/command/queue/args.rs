@@ -22,21 +22,22 @@ pub(crate) enum Start {
 pub(crate) enum Queue {
     /// Take records from a queue. Each has a lease: say what became of it before that ends, or another worker gets the record
     #[command(
-        after_help = "It waits for the first record, and takes what there is then. No record in that time is no error. If nobody reads \
-        the output any more, the records go back to the queue.\n\n\
-        Records with the same key may come together: to keep their order, work on them one after the other.\n\n\
-        -o json prints one object a line, each with its lease; -o name prints the leases alone.\n\n\
-        Examples:\n  \
-        altair-cli queue receive billing -o json\n  \
-        altair-cli queue receive billing -n 100 --lease 5m -o json | ./work | altair-cli queue ack billing -"
+        after_help = "The command waits for the first record and then returns the records that are available. \
+             Receiving no record is not an error. If the output pipe is closed, the records are released \
+             back to the queue.\n\nRecords with the same key may be returned together. To preserve their \
+             order, process them sequentially.\n\n-o json prints one object per line, including the lease; \
+             -o name prints only the leases.\n\nExamples:\n  altair-cli queue receive billing -o \
+             json\n  altair-cli queue receive billing -n 100 --lease 5m -o json | ./work | altair-cli queue \
+             ack billing -"
     )]
     Receive(Receive),
     /// Say that records are done, for good
     #[command(
-        after_help = "A LEASE is the text that came with a record, for example orders/3@4711:1f000000025e6c1a2b. Records that came together \
-        from one partition are also a range: orders/3@4711-4790:1f000000025e6c1a2b. A lease that is refused holds up no others; the \
-        exit code is that of the first one.\n\
-        Example: altair-cli queue ack billing orders/3@4711:1f000000025e6c1a2b"
+        after_help = "A LEASE is the token returned with a record, for example orders/3@4711:1f000000025e6c1a2b. \
+             Records that were received together from one partition can also be given as a range: \
+             orders/3@4711-4790:1f000000025e6c1a2b. A rejected lease does not affect the others; the exit \
+             code is that of the first rejection.\nExample: altair-cli queue ack billing \
+             orders/3@4711:1f000000025e6c1a2b"
     )]
     Ack {
         #[command(flatten)]

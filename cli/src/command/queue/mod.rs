@@ -40,7 +40,12 @@ pub(crate) async fn missing(context: &Context, topics: &[String]) -> Option<Stri
     let known = context.client().ok()?.admin().metadata(named.clone()).await.ok()?.topics;
     let is_missing = |name: &&String| known.iter().all(|topic| topic.name != **name || topic.error.is_some());
     let missing: Vec<&str> = named.iter().filter(is_missing).map(String::as_str).collect();
-    (!missing.is_empty()).then(|| format!("not there yet, and read once it is: {}", missing.join(", ")))
+    (!missing.is_empty()).then(|| {
+        format!(
+            "these topics do not exist yet and will be read once they are created: {}",
+            missing.join(", ")
+        )
+    })
 }
 
 /// Queues, with where they stand, in the order of their names here.

@@ -28,19 +28,19 @@ const EMPTY_PAUSE: Duration = Duration::from_millis(100);
 
 kind! {
     RECORDS = "records" []
-    lease: "string", "what to give to queue ack, release, fail, reject and extend";
-    attempt: "number", "which attempt this is, from 1";
-    lease_until_ms: "number", "when the lease ends, ms since the Unix epoch";
-    topic: "string", "where it stands";
-    partition: "number", "where it stands";
-    offset: "number", "its place in the partition";
-    timestamp: "string", "its time, RFC 3339";
-    timestamp_ms: "number", "the same in ms since the Unix epoch";
-    key: "string or null", "if it is text";
-    key_base64: "string", "instead of key, if the key is not text";
-    value: "string or null", "if it is text";
-    value_base64: "string", "instead of value, if the value is not text";
-    headers: "array of object", "key, and value or value_base64";
+    lease: "string", "lease token for queue ack, release, fail, reject and extend";
+    attempt: "number", "delivery attempt, starting at 1";
+    lease_until_ms: "number", "lease expiry time in milliseconds since the Unix epoch";
+    topic: "string", "topic of the record";
+    partition: "number", "partition of the record";
+    offset: "number", "offset of the record in the partition";
+    timestamp: "string", "record timestamp in RFC 3339 format";
+    timestamp_ms: "number", "record timestamp in milliseconds since the Unix epoch";
+    key: "string or null", "record key, if it is valid UTF-8";
+    key_base64: "string", "base64-encoded key; replaces key if the key is not valid UTF-8";
+    value: "string or null", "record value, if it is valid UTF-8";
+    value_base64: "string", "base64-encoded value; replaces value if the value is not valid UTF-8";
+    headers: "array of object", "record headers, each with key and either value or value_base64";
 }
 
 /// Takes what there is, up to the count; waits only for the first record.
@@ -64,7 +64,7 @@ pub(super) async fn run(context: &Context, args: &Receive) -> Result<(), Failure
             Ok(answer) => answer.records,
             // What is printed has leases that run: whoever works on it must not take this for a failure of all.
             Err(error) if taken > 0 => {
-                terminal::note(&format!("no more records: {error}"));
+                terminal::note(&format!("failed to receive more records: {error}"));
                 break;
             }
             Err(error) => return Err(error.into()),
@@ -84,7 +84,7 @@ pub(super) async fn run(context: &Context, args: &Receive) -> Result<(), Failure
     }
     if context.out.is_for_people() {
         terminal::note(&if taken == 0 {
-            format!("no record came within {}", humantime::format_duration(args.wait))
+            format!("no records received within {}", humantime::format_duration(args.wait))
         } else {
             format!("next: altair-cli queue ack {} LEASE, or release, fail, reject, extend", args.name)
         });
@@ -188,7 +188,7 @@ mod tests {
         );
         let json: Value = serde_json::from_str(&line(Format::Json)).unwrap();
         assert_eq!((&json["lease"], &json["offset"]), (&json!("orders/3@4711:1f"), &json!(4_711)));
-        let Value::Object(map) = json else { panic!("a record is an object") };
+        let Value::Object(map) = json else { panic!("expected a JSON object") };
         assert!(map.keys().all(|key| RECORDS.fields.iter().any(|(name, ..)| name == key)));
     }
 }

@@ -62,9 +62,9 @@ impl std::str::FromStr for Backoff {
         let side = |text: &str| if text.is_empty() { Ok(None) } else { convert::duration_ms(text).map(Some) };
         let (first_ms, longest_ms) = (side(first)?, side(longest)?);
         match (first_ms, longest_ms) {
-            (None, None) => Err("it names no pause; examples are 1s..10m and 30s".to_owned()),
+            (None, None) => Err("no duration specified; for example 1s..10m or 30s".to_owned()),
             (Some(first), Some(longest)) if first > longest => {
-                Err("the first pause is longer than the longest one; an example is 1s..10m".to_owned())
+                Err("the initial backoff must not exceed the maximum; for example 1s..10m".to_owned())
             }
             _ => Ok(Self { first_ms, longest_ms }),
         }

@@ -25,11 +25,11 @@ const STDIN: &str = "-";
 
 kind! {
     SETTLED = "settled" [group_id "GROUP", outcome "OUTCOME", accepted "LEASES" Count, refused "REFUSED" Count]
-    group_id: "string", "the queue";
+    group_id: "string", "queue ID";
     outcome: "string", "done, released, failed, rejected or extended";
-    accepted: "number", "leases that were accepted; a range counts once";
-    refused: "number", "leases that were refused";
-    refusals: "array of object", "the first 1,000 of these: lease, code, message";
+    accepted: "number", "number of accepted leases; a range counts as one";
+    refused: "number", "number of rejected leases";
+    refusals: "array of object", "the first 1,000 rejected leases: lease, code, message";
 }
 
 pub(super) async fn run(context: &Context, args: &Leases, outcome: &Outcome) -> Result<(), Failure> {
@@ -63,7 +63,7 @@ impl Settle<'_> {
         let mut lines = Records::open(None, Box::new(|source| lines.cut(source)))?;
         while let Some(pieces) = lines.next().await {
             let pieces = pieces.map_err(|fault| {
-                let hint = "pass on the leases alone: altair-cli queue receive billing -o name";
+                let hint = "pass only the leases: altair-cli queue receive billing -o name";
                 Failure::Api(fault.error.hint(hint))
             })?;
             // A line that is no lease ends the input, but not what stands before it.
@@ -100,8 +100,8 @@ impl Settle<'_> {
 fn lease(piece: &Piece) -> Result<Option<String>, Failure> {
     let wrong = || {
         Failure::usage(
-            format!("line {} of the input has no lease", piece.number),
-            "write on each line a lease, or the JSON of a record that has one",
+            format!("line {} of the input does not contain a lease", piece.number),
+            "each line must be a lease, or a JSON record with a lease field",
         )
     };
     let Content::Plain(line) = &piece.content else { return Err(wrong()) };
@@ -156,13 +156,13 @@ impl Report {
         }
         let of = counted(self.accepted + self.refused, "lease");
         let Some((lease, error)) = self.refusals.into_iter().next() else {
-            let message = format!("{} of {of} refused", count_text(self.refused));
+            let message = format!("{} of {of} rejected", count_text(self.refused));
             return Err(Failure::new(ErrorCode::UnknownLease, message));
         };
         if self.accepted == 0 && self.refused == 1 {
             return Err(Failure::Api(error));
         }
-        let message = format!("{} of {of} refused, {lease} first", count_text(self.refused));
+        let message = format!("{} of {of} rejected, starting with {lease}", count_text(self.refused));
         let reason = if error.reason.is_empty() { error.message } else { error.reason };
         Err(Failure::Api(ApiError::new(error.code, message).reason(reason).hint(error.hint)))
     }
@@ -204,7 +204,9 @@ mod tests {
         let refusal = |at| pb::SettleError {
             at,
             error: Some(
-                ApiError::new(ErrorCode::LeaseLost, "it holds no longer").reason("it ran out").into(),
+                ApiError::new(ErrorCode::LeaseLost, "the lease is no longer valid")
+                    .reason("the lease expired")
+                    .into(),
             ),
         };
         let mut report = Report::default();
@@ -214,8 +216,8 @@ mod tests {
         let row = report.row("billing", &Outcome::Done(true));
         assert_eq!(row.cells, ["billing", "done", "4", "2"]);
         assert_eq!(row.json["refusals"][0]["lease"], "a/0@2:2");
-        let Err(Failure::Api(error)) = report.outcome() else { panic!("a refusal is an error") };
-        assert_eq!((error.code, error.reason.as_str()), (ErrorCode::LeaseLost, "it ran out"));
-        assert_eq!(error.message, "2 of 6 leases refused, a/0@2:2 first");
+        let Err(Failure::Api(error)) = report.outcome() else { panic!("expected an API error") };
+        assert_eq!((error.code, error.reason.as_str()), (ErrorCode::LeaseLost, "the lease expired"));
+        assert_eq!(error.message, "2 of 6 leases rejected, starting with a/0@2:2");
     }
 }

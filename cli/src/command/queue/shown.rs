@@ -108,8 +108,8 @@ fn partition_json(at: &pb::QueuePartition) -> Value {
 
 kind! {
     PARTITIONS = "partitions" [
-        partition "PARTITION" Place, committed_offset "DONE UP TO" Known, high_watermark "END" Known,
-        lag_records "OPEN" Known, leased_records "LEASED" Known, waiting_records "WAITING" Known, lag_ms "OLDEST" Lag
+        partition "PARTITION" Place, committed_offset "COMMITTED" Known, high_watermark "END" Known,
+        lag_records "BACKLOG" Known, leased_records "LEASED" Known, waiting_records "WAITING" Known, lag_ms "OLDEST" Lag
     ]
 }
 
@@ -117,17 +117,17 @@ kind! {
     /// Requests to an endpoint.
     pub(crate) ATTEMPTS = "attempts" [
         time_ms "TIME" Time, status "STATUS" Number, took_ms "TOOK" Duration, webhook_id "WEBHOOK ID",
-        "ANSWER" = answer_text(attempt)
+        "RESPONSE" = answer_text(attempt)
     ] plain_attempt(attempt: &pb::DeliveryAttempt)
-    time_ms: "number", "when it was sent, ms since the Unix epoch" = time(attempt.time_ms);
-    webhook_id: "string", "its header webhook-id, the same for each attempt with these records" = attempt.id;
-    status: "number or null", "status of the answer; null = there was none"
+    time_ms: "number", "send time in milliseconds since the Unix epoch" = time(attempt.time_ms);
+    webhook_id: "string", "value of the webhook-id header; the same for every attempt to deliver these records" = attempt.id;
+    status: "number or null", "HTTP status of the response; null if there was no response"
         = Some(attempt.status).filter(|status| *status != 0);
-    took_ms: "number", "time until the answer" = attempt.took_ms;
-    error: "string or null", "what went wrong" = text(&attempt.error);
+    took_ms: "number", "response time" = attempt.took_ms;
+    error: "string or null", "error message" = text(&attempt.error);
     fault: "string or null",
-        "what went wrong as one word, such as refused, dns, timeout, tls_expired or status_503" = text(&attempt.fault);
-    answer: "string", "the beginning of the answer" = attempt.answer;
+        "error category, such as refused, dns, timeout, tls_expired or status_503" = text(&attempt.fault);
+    answer: "string", "start of the response body" = attempt.answer;
 }
 
 pub(crate) fn attempt_row(attempt: &pb::DeliveryAttempt) -> Row {
@@ -150,13 +150,13 @@ pub(crate) fn page(queue: &pb::QueueDescription) -> String {
         let _ = write!(page, "{since}: {}", visible::line(&queue.paused));
     }
     let (open, oldest_ms) = lag(queue);
-    let _ = write!(page, "\nreads {}\nopen {} records", topics(queue), records(open));
+    let _ = write!(page, "\ntopics {}\nbacklog {} records", topics(queue), records(open));
     if oldest_ms.is_some_and(|ms| ms > 0) {
-        let _ = write!(page, ", the oldest {} old", behind(oldest_ms));
+        let _ = write!(page, ", oldest {}", behind(oldest_ms));
     }
     let _ = write!(
         page,
-        "\n{} with workers, {} waiting to come again, {}",
+        "\n{} in flight, {} awaiting retry, {}",
         records(Some(queue.leased)),
         records(Some(queue.waiting)),
         dead(queue).map_or_else(|| "? dead letters".to_owned(), |dead| counted(dead, "dead letter"))
@@ -183,16 +183,16 @@ fn put_settings(page: &mut String, settings: &pb::QueueSettings) {
     let named = |text: &Option<String>| text.clone().filter(|text| !text.is_empty());
     let pauses = match (lasting(settings.backoff_first_ms), lasting(settings.backoff_most_ms)) {
         (Some(first), Some(longest)) if first != longest => {
-            Some(format!("{first}, then longer, up to {longest}"))
+            Some(format!("{first}, increasing up to {longest}"))
         }
         (first, longest) => first.or(longest),
     };
     let lines = [
         ("lease", lasting(settings.lease_ms.map(u64::from))),
         ("attempts", settings.max_attempts.filter(|most| *most > 0).map(|most| format!("at most {most}"))),
-        ("pause after a failure", pauses),
+        ("retry backoff", pauses),
         ("time to live", lasting(settings.ttl_ms)),
-        ("dead letters go to", named(&settings.dead_letters)),
+        ("dead-letter topic", named(&settings.dead_letters)),
         ("filter", named(&settings.filter)),
     ];
     for (name, value) in lines {
@@ -213,24 +213,24 @@ fn put_endpoint(
         let _ = write!(page, "\n  headers: {}", names.join(", "));
     }
     if let Some(batch) = push.batch.filter(|batch| *batch > 1) {
-        let _ = write!(page, "\n  records in one request: up to {batch}");
+        let _ = write!(page, "\n  records per request: up to {batch}");
     }
     if let Some(rate) = push.rate.filter(|rate| *rate > 0) {
-        let _ = write!(page, "\n  requests a second: at most {rate}");
+        let _ = write!(page, "\n  rate limit: {rate} requests per second");
     }
     if let Some(ms) = push.timeout_ms {
-        let _ = write!(page, "\n  time for an answer: {}", duration_text(u64::from(ms)));
+        let _ = write!(page, "\n  request timeout: {}", duration_text(u64::from(ms)));
     }
     if let Some(ms) = push.connect_timeout_ms {
-        let _ = write!(page, ", for a connection: {}", duration_text(u64::from(ms)));
+        let _ = write!(page, ", connect timeout: {}", duration_text(u64::from(ms)));
     }
     if let Some(most) = push.max_in_flight.filter(|most| *most > 0) {
-        let _ = write!(page, "\n  requests at a time: at most {most}");
+        let _ = write!(page, "\n  concurrent requests: at most {most}");
     }
     match push.probe_every_ms {
-        Some(0) => page.push_str("\n  not probed while it gets nothing"),
+        Some(0) => page.push_str("\n  idle probe: disabled"),
         Some(ms) => {
-            let _ = write!(page, "\n  probed while it gets nothing: every {}", duration_text(u64::from(ms)));
+            let _ = write!(page, "\n  idle probe: every {}", duration_text(u64::from(ms)));
         }
         None => {}
     }
@@ -238,7 +238,7 @@ fn put_endpoint(
     let circuit = if is_paused { "paused: nothing is sent".to_owned() } else { circuit(state) };
     let _ = write!(
         page,
-        "\n{}\n{} under way, at most {} at a time; {} answered well, {} not",
+        "\n{}\n{} in flight, concurrency limit {}; {} succeeded, {} failed",
         circuit,
         counted(u64::from(state.in_flight), "request"),
         state.window,
@@ -255,17 +255,17 @@ fn circuit(state: &pb::EndpointState) -> String {
     if state.pause_ms > 0 {
         // Whole seconds, as the endpoint said it.
         let pause = duration_text(state.pause_ms.div_ceil(1_000) * 1_000);
-        return format!("the endpoint asked for a pause: nothing is sent for {pause}");
+        return format!("the endpoint requested a delay: nothing is sent for {pause}");
     }
     let fault = text(&state.last_fault).map(|fault| format!(" ({fault})")).unwrap_or_default();
     if state.circuit != "open" {
         return match time(state.silent_since_ms) {
-            Some(ms) => format!("the endpoint does not answer since {}{fault}", time_text(ms)),
-            None => "circuit closed: requests are sent".to_owned(),
+            Some(ms) => format!("the endpoint has not responded since {}{fault}", time_text(ms)),
+            None => "circuit closed: requests are being sent".to_owned(),
         };
     }
     let since = time(state.open_since_ms).map(|ms| format!(" since {}", time_text(ms))).unwrap_or_default();
-    format!("circuit open{since}: the endpoint fails{fault}, and gets only a probe now and then")
+    format!("circuit open{since}: the endpoint is failing{fault}, and only occasional probes are sent")
 }
 
 #[cfg(test)]
@@ -302,7 +302,7 @@ pub(crate) mod tests {
             oldest_ms: 41_000,
             ..Default::default()
         };
-        let away = ApiError::new(ErrorCode::NoLeader, "nobody leads it");
+        let away = ApiError::new(ErrorCode::NoLeader, "the partition has no leader");
         pb::QueueDescription {
             name: "billing".into(),
             settings: Some(pb::QueueSettings {
@@ -338,31 +338,33 @@ pub(crate) mod tests {
         let mut queue = described();
         let text = page(&queue);
         for part in [
-            "group billing   keyed-queue   paused: the endpoint is gone\nreads orders,pay.>\nopen ? records\n",
-            "20 with workers, 3 waiting to come again, ? dead letters\n",
-            "  attempts: at most 5\n  pause after a failure: 1s, then longer, up to 10m\n",
+            "group billing   keyed-queue   paused: the endpoint is gone\ntopics orders,pay.>\nbacklog \
+                 ? records\n",
+            "20 in flight, 3 awaiting retry, ? dead letters\n",
+            "  attempts: at most 5\n  retry backoff: 1s, increasing up to 10m\n",
             "endpoint https://shop.example/hook\n  headers: authorization\n",
             "paused: nothing is sent",
             "500  12ms  msg_1       no\\nway",
-            "orders/0            5    9     4       1        0     41s",
-            "orders/1: ALT-5002: nobody leads it",
+            "orders/0           5    9        4       1        0     41s",
+            "orders/1: ALT-5002: the partition has no leader",
         ] {
             assert!(text.contains(part), "{part:?} in\n{text}");
         }
         queue.partitions.pop();
         queue.paused.clear();
         queue.endpoint.as_mut().unwrap().pause_ms = 119_001;
-        assert!(page(&queue).contains("a pause: nothing is sent for 2m\n"), "{}", page(&queue));
+        assert!(page(&queue).contains("a delay: nothing is sent for 2m\n"), "{}", page(&queue));
         let endpoint = queue.endpoint.as_mut().unwrap();
         (endpoint.pause_ms, endpoint.open_since_ms, endpoint.last_fault) = (0, 1_000, "refused".into());
-        let failing = "circuit open since 1970-01-01T00:00:01.000Z: the endpoint fails (refused), and gets";
+        let failing =
+            "circuit open since 1970-01-01T00:00:01.000Z: the endpoint is failing (refused), and only";
         assert!(page(&queue).contains(failing), "{}", page(&queue));
         let endpoint = queue.endpoint.as_mut().unwrap();
         (endpoint.circuit, endpoint.silent_since_ms) = ("closed".into(), 2_000);
-        let away = "the endpoint does not answer since 1970-01-01T00:00:02.000Z (refused)\n";
+        let away = "the endpoint has not responded since 1970-01-01T00:00:02.000Z (refused)\n";
         assert!(page(&queue).contains(away), "{}", page(&queue));
         let text = page(&queue);
-        assert!(text.contains("open 1,204 records, the oldest 41s old") && text.contains(" 1 dead letter\n"));
+        assert!(text.contains("backlog 1,204 records, oldest 41s") && text.contains(" 1 dead letter\n"));
     }
 
     #[test]

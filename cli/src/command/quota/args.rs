@@ -53,7 +53,7 @@ fn count(text: &str) -> Result<Limit, String> {
     if text == "none" {
         return Ok(Limit(None));
     }
-    text.parse().map(|count| Limit(Some(count))).map_err(|_| "a number, or none".to_owned())
+    text.parse().map(|count| Limit(Some(count))).map_err(|_| "expected a number or none".to_owned())
 }
 
 /// Whom a quota holds.

@@ -12,16 +12,16 @@ use crate::output::{Row, View, kind};
 
 kind! {
     QUOTAS = "quotas" [
-        kind "FOR", name "NAME", produce_bytes "WRITTEN/S" Size, fetch_bytes "READ/S" Size,
+        kind "TYPE", name "NAME", produce_bytes "WRITTEN/S" Size, fetch_bytes "READ/S" Size,
         requests "REQUESTS/S" Number, connections "CONNECTIONS" Number
     ] plain_row(quota: &pb::Quota)
     kind: "string", "user, client or topic" = quota.kind;
-    name: "string", "whose it is; * = each without one of its own" = quota.name;
-    produce_bytes: "number or null", "bytes written in a second at each broker; null = no limit" = quota.produce_bytes;
-    fetch_bytes: "number or null", "bytes read in a second" = quota.fetch_bytes;
-    requests: "number or null", "requests in a second" = quota.requests;
-    connections: "number or null", "open connections" = quota.connections;
-    deleted: "boolean", "after delete";
+    name: "string", "name of the user, client or topic; * is the default for those without their own quota" = quota.name;
+    produce_bytes: "number or null", "produce limit in bytes per second per broker; null if unlimited" = quota.produce_bytes;
+    fetch_bytes: "number or null", "fetch limit in bytes per second" = quota.fetch_bytes;
+    requests: "number or null", "limit on requests per second" = quota.requests;
+    connections: "number or null", "limit on open connections" = quota.connections;
+    deleted: "boolean", "delete: true if the quota was deleted";
 }
 
 pub(crate) async fn run(context: &Context, command: Quota) -> Result<(), Failure> {
@@ -34,7 +34,7 @@ pub(crate) async fn run(context: &Context, command: Quota) -> Result<(), Failure
     match command {
         Quota::Set { whose, produce, fetch, requests, connections } => {
             if [produce, fetch, requests, connections].iter().all(Option::is_none) {
-                return Err(Failure::usage("it is not said what is limited", "for example --produce 10MiB"));
+                return Err(Failure::usage("no limit specified", "for example --produce 10MiB"));
             }
             let (kind, name) = whose.named();
             let known = known().await?.into_iter().find(|quota| quota.kind == kind && quota.name == name);
@@ -58,7 +58,7 @@ pub(crate) async fn run(context: &Context, command: Quota) -> Result<(), Failure
             let rows: Vec<Row> = known().await?.iter().map(row).collect();
             let note = match rows.is_empty() {
                 true => "no quotas; next: altair-cli quota set --principal alice --produce 10MiB",
-                false => "each holds at every broker by itself",
+                false => "each broker enforces these limits independently",
             };
             context.out.show(View::list(&QUOTAS, rows).note(note))
         }

@@ -20,14 +20,15 @@ kind! {
         id "ID", topic "TOPIC", deliver_at_ms "DUE" Time, "KEY" = brief(record(waiting).key.as_ref()),
         "VALUE" = brief(record(waiting).value.as_ref()), error "ERROR"
     ] row(waiting: &pb::ScheduledRecord)
-    id: "string", "what it is cancelled by" = waiting.id;
-    topic: "string", "where it will appear" = waiting.topic;
-    deliver_at_ms: "number", "when, ms since the Unix epoch" = waiting.deliver_at_ms;
-    record: "object", "key, value, headers, timestamp_ms; produce --format json reads it"
+    id: "string", "schedule ID, as accepted by schedule cancel" = waiting.id;
+    topic: "string", "destination topic" = waiting.topic;
+    deliver_at_ms: "number", "delivery time in milliseconds since the Unix epoch" = waiting.deliver_at_ms;
+    record: "object", "key, value, headers, timestamp_ms; accepted by produce --format json"
         = contents_json(&record(waiting));
-    error: "string", "why the topic rejects the record, which waits until it is accepted or cancelled; otherwise null"
+    error: "string", "reason why the topic rejects the record, which stays scheduled until it is accepted or cancelled; \
+         otherwise null"
         = Some(&waiting.error).filter(|error| !error.is_empty());
-    cancelled: "boolean", "after cancel";
+    cancelled: "boolean", "cancel: true if the record was cancelled";
 }
 
 pub(crate) async fn run(context: &Context, command: Schedule) -> Result<(), Failure> {
@@ -58,10 +59,10 @@ async fn list(context: &Context, topic: &str, count: usize) -> Result<(), Failur
         after = answer.next;
     };
     let listed = rows.len() as u64;
-    let none = "no records wait for their time; next: altair-cli produce orders --delay 10m hello";
+    let none = "no delayed records; next: altair-cli produce orders --delay 10m hello";
     let is_none = listed == 0 && count > 0;
     let has_more = !is_none && topic.is_empty() && waiting > listed;
-    let more = format!("{} wait in all", counted(waiting, "record"));
+    let more = format!("{} scheduled in total", counted(waiting, "record"));
     context.out.show(View::list(&SCHEDULED, rows).note_if(is_none, none).note_if(has_more, more))
 }
 

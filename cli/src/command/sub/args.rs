@@ -18,12 +18,13 @@ pub(crate) enum Sub {
     /// Send the records of topics to an HTTP endpoint, each until the endpoint accepts it, and print the secret that requests
     /// are signed with; or write them to another topic
     #[command(
-        after_help = "An endpoint accepts a record with any status from 200 to 299. Everything else is tried again. -o value prints the secret alone.\n\
-        Examples:\n  \
-        altair-cli sub create billing --topic orders --url https://shop.example/orders\n  \
-        altair-cli sub create billing --topic orders --url https://shop.example/orders --order-by key --max-attempts 20 --backoff 1s..10m --dlq orders.dlq\n  \
-        altair-cli sub create billing --topic 'orders.>' --url https://shop.example/orders --header-env authorization=SHOP_TOKEN\n  \
-        altair-cli sub create orders-eu --topic orders --to orders.eu --filter 'header.region = eu'"
+        after_help = "Any status from 200 to 299 acknowledges a record. All other responses are retried. -o value \
+             prints only the signing secret.\nExamples:\n  altair-cli sub create billing --topic orders \
+             --url https://shop.example/orders\n  altair-cli sub create billing --topic orders --url \
+             https://shop.example/orders --order-by key --max-attempts 20 --backoff 1s..10m --dlq \
+             orders.dlq\n  altair-cli sub create billing --topic 'orders.>' --url \
+             https://shop.example/orders --header-env authorization=SHOP_TOKEN\n  altair-cli sub create \
+             orders-eu --topic orders --to orders.eu --filter 'header.region = eu'"
     )]
     Create(Box<SubCreate>),
     /// List subscriptions, and how their endpoints do
@@ -61,9 +62,9 @@ pub(crate) enum Sub {
     },
     /// Send everything from a place on once more, and nothing before it
     #[command(
-        after_help = "A PLACE is earliest, latest, an offset (4711), -100 (the last 100 records of each partition), a time in UTC (@2026-11-20T10:00Z), or a \
-        time ago (@-15m).\n\
-        Example: altair-cli sub replay billing --from @-1h --dry-run"
+        after_help = "A POSITION is earliest, latest, an offset (4711), -100 (the last 100 records of each \
+             partition), a time in UTC (@2026-11-20T10:00Z), or a relative time (@-15m).\nExample: \
+             altair-cli sub replay billing --from @-1h --dry-run"
     )]
     Replay(SubReplay),
     /// Change a subscription; what is not named stays as it is
@@ -160,7 +161,7 @@ pub(crate) struct SubCreate {
     #[arg(long, value_enum)]
     pub(crate) order_by: Option<OrderBy>,
     /// Where it begins [default: latest]
-    #[arg(long, value_enum, value_name = "PLACE")]
+    #[arg(long, value_enum, value_name = "POSITION")]
     pub(crate) from: Option<Start>,
     #[command(flatten)]
     pub(crate) rules: Rules,
@@ -203,7 +204,7 @@ pub(crate) struct SubReplay {
     #[arg(add = ArgValueCompleter::new(candidates::subscriptions))]
     pub(crate) name: String,
     /// Where to begin
-    #[arg(long, value_name = "PLACE", allow_hyphen_values = true)]
+    #[arg(long, value_name = "POSITION", allow_hyphen_values = true)]
     pub(crate) from: Place,
     /// Only these topics, separated by commas [default: all]
     #[arg(long, value_name = "TOPIC", value_delimiter = ',', add = ArgValueCompleter::new(candidates::topics))]

@@ -18,8 +18,9 @@ use crate::output::{Format, Row, View};
 use crate::terminal;
 
 /// How an endpoint checks a request, in one line.
-const CHECK: &str = "webhook-signature has \"v1,\" and the base64 of HMAC-SHA256 over ID.TIMESTAMP.BODY (headers webhook-id \
-    and webhook-timestamp); the key is what follows whsec_, decoded from base64";
+const CHECK: &str = "the webhook-signature header is \"v1,\" followed by the base64-encoded HMAC-SHA256 of \
+     ID.TIMESTAMP.BODY (from the webhook-id and webhook-timestamp headers); the key is the base64-decoded \
+     part of the secret after whsec_";
 
 pub(super) async fn create(context: &Context, args: &SubCreate) -> Result<(), Failure> {
     let settings = pb::QueueSettings {
@@ -40,7 +41,7 @@ pub(super) async fn create(context: &Context, args: &SubCreate) -> Result<(), Fa
     if args.dry_run {
         let mut shown = changed_row(&found);
         shown.add("dry_run", json!(true));
-        let note = "nothing was created; run it without --dry-run to do it";
+        let note = "nothing was created; run again without --dry-run to apply";
         return context.out.show(View::one(&SUBSCRIPTIONS, shown).note(note));
     }
     show_secrets(context, &found)
@@ -58,7 +59,7 @@ pub(super) async fn update(context: &Context, args: &SubUpdate) -> Result<(), Fa
     };
     if settings == pb::QueueSettings::default() {
         return Err(Failure::usage(
-            "there is nothing to change",
+            "no changes specified",
             "for example --url, --to, --rate or --max-attempts",
         ));
     }
@@ -83,7 +84,8 @@ fn note_forgotten(args: &Requests, found: &pb::QueueDescription) {
     let push = found.settings.as_ref().and_then(|settings| settings.push.as_ref());
     if says && push.is_none_or(|push| push.probe_every_ms.is_none()) {
         terminal::note(
-            "warning: the broker is older and does not know --max-in-flight, --connect-timeout and --probe-every",
+            "warning: the broker is too old to support --max-in-flight, --connect-timeout and \
+                 --probe-every",
         );
     }
 }
@@ -122,7 +124,8 @@ fn show_secrets(context: &Context, found: &pb::QueueDescription) -> Result<(), F
             return Ok(out.flush()?);
         }
         Some(Format::Name) => terminal::note(&format!(
-            "the signing secret is not printed; for another one: altair-cli sub rotate-secret {name}"
+            "the signing secret is not printed in this format; to generate a new one: altair-cli sub \
+                 rotate-secret {name}"
         )),
         _ => {}
     }
@@ -130,8 +133,8 @@ fn show_secrets(context: &Context, found: &pb::QueueDescription) -> Result<(), F
     context.out.show(
         View::one(&SUBSCRIPTIONS, changed_row(found))
             .detail(detail)
-            .note("keep it where the endpoint finds it: it is not shown again")
-            .note(format!("to check that a request is genuine: {CHECK}"))
+            .note("store the secret where the endpoint can read it: it is not shown again")
+            .note(format!("to verify a request: {CHECK}"))
             .note(format!("next: altair-cli sub test {name}")),
     )
 }
@@ -149,8 +152,9 @@ fn without_values(settings: &Option<pb::QueueSettings>) -> Option<pb::QueueSetti
 pub(super) async fn rotate_secret(context: &Context, name: String, overlap: Duration) -> Result<(), Failure> {
     if overlap.is_zero() {
         return Err(Failure::usage(
-            "with an overlap of 0, requests under way would have a signature that nobody can check",
-            "give the endpoint some time, for example --overlap 1m",
+            "--overlap must be greater than 0: the endpoint could not verify the signatures of \
+                 in-flight requests",
+            "allow time to update the endpoint, for example --overlap 1m",
         ));
     }
     let request =
@@ -181,8 +185,8 @@ pub(super) async fn delete(
     dry_run: bool,
 ) -> Result<(), Failure> {
     if !dry_run {
-        let question = format!("delete {}, and send nothing more to the endpoint", names.join(", "));
-        terminal::confirm(&question, yes, "--dry-run shows whether it can be done")?;
+        let question = format!("delete {} and stop delivery to the endpoint", names.join(", "));
+        terminal::confirm(&question, yes, "use --dry-run to check whether the deletion would succeed")?;
     }
     let queues = context.client()?.queues();
     let delete = async |name: &str| {

@@ -37,12 +37,12 @@ fn put(headers: &mut BTreeMap<String, String>, line: &str, place: &str) -> Resul
     let header = line.split_once(':').map(|(name, value)| (name.trim().to_ascii_lowercase(), value.trim()));
     let Some((name, value)) = header.filter(|(name, _)| is_token(name)) else {
         return Err(Failure::usage(
-            format!("{place} has something that is not a header"),
-            "write it as 'NAME: VALUE', for example 'x-shop: berlin'",
+            format!("invalid header in {place}"),
+            "use the format 'NAME: VALUE', for example 'x-shop: berlin'",
         ));
     };
     if headers.insert(name.clone(), value.to_owned()).is_some() {
-        return Err(Failure::usage(format!("the header {name} is given twice"), "omit one of them"));
+        return Err(Failure::usage(format!("duplicate header {name}"), "omit one of them"));
     }
     Ok(())
 }
@@ -95,7 +95,9 @@ mod tests {
             requests(&[], &[("a", "NOT_SET")]),
             requests(&["authorization: x"], &[("authorization", "TOKEN")]),
         ] {
-            let Err(Failure::Api(error)) = read(&wrong, variable) else { panic!("{wrong:?} is refused") };
+            let Err(Failure::Api(error)) = read(&wrong, variable) else {
+                panic!("expected {wrong:?} to be rejected")
+            };
             assert!(!error.to_string().contains("planted"), "{error}");
         }
     }

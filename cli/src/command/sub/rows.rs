@@ -7,31 +7,34 @@ use crate::output::{Row, kind};
 
 kind! {
     pub(super) SUBSCRIPTIONS = "subscriptions" [
-        group_id "SUBSCRIPTION", topics "TOPICS", state "STATE", lag_records "OPEN" Count, lag_ms "OLDEST" Lag,
-        dead_letters "DEAD LETTERS" Count, "ENDPOINT", paused_reason "WHY" + wide
+        group_id "SUBSCRIPTION", topics "TOPICS", state "STATE", lag_records "BACKLOG" Count, lag_ms "OLDEST" Lag,
+        dead_letters "DEAD LETTERS" Count, "ENDPOINT", paused_reason "PAUSE REASON" + wide
     ]
-    group_id: "string", "its name; a subscription is a group like others";
-    mode: "string", "keyed-queue if records with the same key are sent one after the other, else queue";
+    group_id: "string", "subscription name, which is also its group ID";
+    mode: "string", "keyed-queue if records are delivered in order per key, otherwise queue";
     state: "string", "active or paused";
-    paused: "boolean", "true while nothing is sent";
-    paused_reason: "string or null", "why";
-    paused_ms: "number or null", "since when, ms since the Unix epoch";
-    created_ms: "number or null", "when it was created, ms since the Unix epoch";
-    topics: "array of string", "topics and patterns that it reads";
-    lag_records: "number or null", "records that are not accepted yet; null = a leader did not answer";
-    lag_ms: "number or null", "age of the oldest of them";
-    leased_records: "number", "those that are being sent";
-    waiting_records: "number", "those that failed and wait to be sent again";
+    paused: "boolean", "true if delivery is paused";
+    paused_reason: "string or null", "reason why delivery is paused";
+    paused_ms: "number or null", "time when delivery was paused, in milliseconds since the Unix epoch";
+    created_ms: "number or null", "creation time in milliseconds since the Unix epoch";
+    topics: "array of string", "subscribed topics and patterns";
+    lag_records: "number or null", "records that the endpoint has not accepted yet; null if a leader did not respond";
+    lag_ms: "number or null", "age of the oldest undelivered record";
+    leased_records: "number", "records in flight";
+    waiting_records: "number", "failed records awaiting retry";
     dead_letters: "number or null",
-        "its dead letters that were neither sent again nor dropped; null = a leader did not answer";
+        "dead letters that have not been redriven or dropped; null if a leader did not respond";
     settings: "object",
         "start, lease_ms, max_attempts, backoff_first_ms, backoff_most_ms, ttl_ms, dead_letter_topic, filter";
     endpoint: "object or null",
-        "url, headers (their names), batch, rate, timeout_ms, max_in_flight, connect_timeout_ms, probe_every_ms, circuit (closed or open), open_since_ms, silent_since_ms, last_fault, in_flight, window, delivered, failed, pause_ms (it asked for a pause that lasts so long yet), attempts (as of sub test)";
+        "url, headers (names only), batch, rate, timeout_ms, max_in_flight, connect_timeout_ms, \
+             probe_every_ms, circuit (closed or open), open_since_ms, silent_since_ms, last_fault, \
+             in_flight, window, delivered, failed, pause_ms (remaining delay requested by the endpoint), \
+             attempts (as in sub test)";
     partitions: "array of object",
         "describe: topic, partition, committed_offset, high_watermark, lag_records, lag_ms, leased_records, waiting_records, error";
-    secrets: "array of string", "after create and rotate-secret: what requests are signed with";
-    deleted: "boolean", "after delete";
+    secrets: "array of string", "create and rotate-secret: the signing secrets";
+    deleted: "boolean", "delete: true if the subscription was deleted";
     dry_run: "boolean", "true if nothing was changed";
 }
 
@@ -64,7 +67,7 @@ mod tests {
         let shown = row(&found);
         assert_eq!((shown.cells.len(), shown.cells[2].as_str()), (SUBSCRIPTIONS.columns.len(), "paused"));
         assert!(!shown.cells.iter().any(|cell| cell.contains("planted")));
-        let Value::Object(json) = shown.json else { panic!("a subscription is an object") };
+        let Value::Object(json) = shown.json else { panic!("expected a JSON object") };
         assert!(json.keys().all(|key| SUBSCRIPTIONS.fields.iter().any(|(name, ..)| name == key)), "{json:?}");
         found.paused.clear();
         assert_eq!(row(&found).cells[2], "failing");

@@ -15,15 +15,15 @@ use crate::output::{Format, Row, View, kind};
 use crate::terminal;
 
 kind! {
-    TOKENS = "tokens" [id "ID", user "USER", created_ms "CREATED" Time, expires_ms "ENDS" Time, note "NOTE"]
+    TOKENS = "tokens" [id "ID", user "USER", created_ms "CREATED" Time, expires_ms "EXPIRES" Time, note "NOTE"]
     row(key: &pb::Key)
-    id: "string", "what it is deleted by" = key.id;
-    user: "string", "who it acts for" = key.user;
-    created_ms: "number or null", "when it was created, ms since the Unix epoch" = time(key.created_ms);
-    expires_ms: "number or null", "when it ends, ms since the Unix epoch; null = never" = time(key.expires_ms);
-    note: "string or null", "what its owner noted" = text(&key.note);
-    token: "string", "after create: the token itself";
-    deleted: "boolean", "after delete";
+    id: "string", "token ID, as accepted by token delete" = key.id;
+    user: "string", "user that the token authenticates as" = key.user;
+    created_ms: "number or null", "creation time in milliseconds since the Unix epoch" = time(key.created_ms);
+    expires_ms: "number or null", "expiry time in milliseconds since the Unix epoch; null if the token never expires" = time(key.expires_ms);
+    note: "string or null", "note added by the token's owner" = text(&key.note);
+    token: "string", "create: the secret token value";
+    deleted: "boolean", "delete: true if the token was deleted";
 }
 
 pub(crate) async fn run(context: &Context, command: Token) -> Result<(), Failure> {
@@ -40,11 +40,10 @@ pub(crate) async fn run(context: &Context, command: Token) -> Result<(), Failure
             let mut row = row(&answer.key.unwrap_or_default());
             row.add("token", json!(answer.secret));
             let detail = format!("token {}", answer.secret);
-            context.out.show(
-                View::one(&TOKENS, row)
-                    .detail(detail)
-                    .note("it is not shown again; programs take it from ALTAIR_TOKEN, or send it as `authorization: Bearer …`"),
-            )
+            context.out.show(View::one(&TOKENS, row).detail(detail).note(
+                "the token is not shown again; applications read it from ALTAIR_TOKEN, or send it \
+                         as `authorization: Bearer …`",
+            ))
         }
         Token::List => {
             let request = context.call("Security/ListKeys", pb::ListKeysRequest {});

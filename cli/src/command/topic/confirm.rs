@@ -49,8 +49,8 @@ pub(super) async fn delete(context: &Context, names: &[String], yes: bool) -> Re
             }
         }
     }
-    let question = format!("delete {} with all records", names.join(", "));
-    terminal::confirm(&question, yes, "--dry-run shows what would happen")
+    let question = format!("delete {} and all records", names.join(", "));
+    terminal::confirm(&question, yes, "use --dry-run to preview the result")
 }
 
 pub(super) fn no_undo(name: &str) -> String {

@@ -30,13 +30,14 @@ pub(super) async fn list(
     let view = View::list(&DELETED, topics.iter().map(row).collect());
     let names: Vec<&str> = topics.iter().filter_map(|one| Some(one.topic.as_ref()?.name.as_str())).collect();
     let Some(first) = names.first() else {
-        return context.out.show(view.note("no deleted topic can come back"));
+        return context.out.show(view.note("no restorable deleted topics"));
     };
     let view = view.note(format!("next: altair-cli topic undelete {first}"));
     let twice = names.iter().enumerate().find(|(at, name)| names.iter().take(*at).any(|one| one == *name));
     context.out.show(match twice {
         Some((_, name)) => view.note(format!(
-            "several were called {name}: undelete takes the one that was deleted last, or that of --id ID"
+            "several deleted topics are named {name}: undelete restores the most recently deleted one, \
+                 unless you pass --id ID"
         )),
         None => view,
     })
@@ -67,7 +68,7 @@ fn time_left(ms: u64) -> String {
 pub(super) async fn undelete(context: &Context, args: &TopicUndelete) -> Result<(), Failure> {
     let TopicUndelete { names, id, new_name, dry_run } = args;
     if (id.is_some() || new_name.is_some()) && names.len() > 1 {
-        return Err(Failure::usage("--id and --as are about one topic", "name one topic with them"));
+        return Err(Failure::usage("--id and --as apply to a single topic", "specify exactly one topic"));
     }
     let admin = context.client()?.admin();
     let undelete = async |name: &str| {

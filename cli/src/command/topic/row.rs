@@ -15,27 +15,27 @@ kind! {
         "RETENTION" = retention(topic), status "STATUS", topic_id "ID" + wide, overridden "OVERRIDDEN" + wide,
         protected "PROTECTED" + wide, labels "LABELS" + wide, "DESCRIPTION" + wide = description(topic)
     ] topic_row(topic: &pb::TopicInfo)
-    name: "string", "its name" = topic.name;
-    topic_id: "string", "its unique id; a topic that is created again gets another one" = topic.topic_id;
-    partition_count: "number", "how many partitions it has" = topic.partitions.len();
-    replication_factor: "number", "replicas of each partition" = topic.replication_factor;
-    status: "string", "ready, or what is missing" = topic_status(topic);
+    name: "string", "topic name" = topic.name;
+    topic_id: "string", "unique topic ID; a recreated topic gets a new ID" = topic.topic_id;
+    partition_count: "number", "number of partitions" = topic.partitions.len();
+    replication_factor: "number", "number of replicas per partition" = topic.replication_factor;
+    status: "string", "ready, or a summary of the problem" = topic_status(topic);
     config: "object", "effective value of every setting" = topic.config;
     overridden: "array of string", "settings that differ from the default" = topic.overridden;
-    labels: "object", "its labels, such as {\"team\": \"shop\"}" = topic.labels;
-    protected: "boolean", "true if it can neither be deleted nor told to keep less" = topic.protected;
+    labels: "object", "labels, such as {\"team\": \"shop\"}" = topic.labels;
+    protected: "boolean", "true if the topic cannot be deleted or have its retention reduced" = topic.protected;
     partitions: "array of object",
         "partition, leader (or null), leader_epoch, preferred_leader, replicas, isr, raft_group"
         = topic.partitions.iter().map(partition_json).collect::<Vec<_>>();
-    ready_ms: "number", "after create: time until every partition had a leader";
+    ready_ms: "number", "create: time until every partition had a leader";
     dry_run: "boolean", "true if nothing was changed";
-    warnings: "array of string", "warnings of the broker";
-    compacting_partitions: "number", "after compact: partitions where a round begins";
-    deleted_ms: "number", "with --deleted: when it was deleted, ms since the Unix epoch";
-    removed_ms: "number", "with --deleted: when its data goes, ms since the Unix epoch";
-    left_ms: "number", "with --deleted: how long that is from now";
-    deleted: "boolean", "after delete";
-    removed_after_ms: "number", "after delete: longest time until its disk space is free";
+    warnings: "array of string", "warnings returned by the broker";
+    compacting_partitions: "number", "compact: number of partitions on which compaction started";
+    deleted_ms: "number", "with --deleted: deletion time in milliseconds since the Unix epoch";
+    removed_ms: "number", "with --deleted: time when the data is purged, in milliseconds since the Unix epoch";
+    left_ms: "number", "with --deleted: time remaining until the data is purged";
+    deleted: "boolean", "delete: true if the topic was deleted";
+    removed_after_ms: "number", "delete: maximum time until the disk space is reclaimed";
 }
 
 impl Row {

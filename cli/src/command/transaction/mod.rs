@@ -16,15 +16,15 @@ kind! {
         id "ID", state "STATE", began_ms "OPEN SINCE" Time, timeout_ms "TIMEOUT" Duration, partitions "PARTITIONS",
         producer "PRODUCER" + wide, changed_ms "CHANGED" Time + wide
     ] row(one: &pb::TransactionInfo)
-    id: "string", "the transactional id" = one.id;
+    id: "string", "transactional ID" = one.id;
     state: "string", "open, committing, aborting, committed, aborted or unused" = one.state;
-    began_ms: "number or null", "when the open transaction began, ms since the Unix epoch"
+    began_ms: "number or null", "start time of the open transaction in milliseconds since the Unix epoch"
         = (one.began_ms > 0).then_some(one.began_ms);
-    timeout_ms: "number", "after this time it is aborted" = one.timeout_ms;
-    partitions: "array of string", "partitions that it writes to" = one.partitions;
-    producer: "string", "id and epoch of its producer" = format!("{}:{}", one.producer_id, one.producer_epoch);
-    changed_ms: "number", "when something changed last, ms since the Unix epoch" = one.changed_ms;
-    waiting: "array of string", "groups and queues that read these partitions, and wait for its end" = one.waiting;
+    timeout_ms: "number", "timeout after which the transaction is aborted" = one.timeout_ms;
+    partitions: "array of string", "partitions that the transaction writes to" = one.partitions;
+    producer: "string", "producer ID and epoch" = format!("{}:{}", one.producer_id, one.producer_epoch);
+    changed_ms: "number", "time of the last change in milliseconds since the Unix epoch" = one.changed_ms;
+    waiting: "array of string", "groups and queues that read these partitions and are blocked until the transaction ends" = one.waiting;
 }
 
 pub(crate) async fn run(context: &Context, command: Transaction) -> Result<(), Failure> {
@@ -65,7 +65,7 @@ async fn find(context: &Context, id: String) -> Result<pb::TransactionInfo, Fail
     let request = context.call("Transactions/ListTransactions", pb::ListTransactionsRequest { id });
     let found = context.client()?.transactions().list_transactions(request).await?.transactions.pop();
     found.ok_or_else(|| {
-        let message = "nobody has begun under this transactional id";
+        let message = "unknown transactional ID: no producer has used it";
         Failure::Api(
             ApiError::new(ErrorCode::UnknownProducer, message).hint("see `altair-cli transaction list`"),
         )
@@ -74,10 +74,6 @@ async fn find(context: &Context, id: String) -> Result<pb::TransactionInfo, Fail
 
 fn described(one: &pb::TransactionInfo) -> String {
     let table = render(&TRANSACTIONS, &[row(one)], true);
-    let waiting = if one.waiting.is_empty() {
-        "nobody that the cluster knows".to_owned()
-    } else {
-        one.waiting.join(", ")
-    };
-    format!("{table}\nread its partitions, and wait while it is open: {waiting}")
+    let waiting = if one.waiting.is_empty() { "none".to_owned() } else { one.waiting.join(", ") };
+    format!("{table}\nblocked consumer groups: {waiting}")
 }

@@ -19,11 +19,11 @@ kind! {
         name "USER" Dash, roles "ROLES", "PASSWORD" = if user.has_password { "set" } else { "-" }.to_owned(),
         created_ms "CREATED" Time
     ] row(user: &pb::User)
-    name: "string", "what one logs in with" = user.name;
-    roles: "array of string", "rules for role:NAME hold for the user as well" = user.roles;
-    has_password: "boolean", "false if it logs in by other means only" = user.has_password;
-    created_ms: "number or null", "when it was created, ms since the Unix epoch" = time(user.created_ms);
-    deleted: "boolean", "after delete";
+    name: "string", "user name" = user.name;
+    roles: "array of string", "roles; ACLs for role:NAME also apply to the user" = user.roles;
+    has_password: "boolean", "false if the user authenticates only with tokens or certificates" = user.has_password;
+    created_ms: "number or null", "creation time in milliseconds since the Unix epoch" = time(user.created_ms);
+    deleted: "boolean", "delete: true if the user was deleted";
 }
 
 pub(crate) async fn run(context: &Context, command: User) -> Result<(), Failure> {
@@ -43,7 +43,7 @@ pub(crate) async fn run(context: &Context, command: User) -> Result<(), Failure>
             let request = pb::ChangePasswordRequest { name: name.clone(), password };
             context.client()?.security().change_password(request).await?;
             terminal::note(&format!(
-                "{name} has another password; what was open with the one before has ended"
+                "changed the password of {name}; sessions that used the old password have ended"
             ));
             Ok(())
         }
@@ -74,13 +74,12 @@ async fn list(context: &Context) -> Result<(), Failure> {
 async fn who_am_i(context: &Context) -> Result<(), Failure> {
     let security = context.client()?.security();
     let user = security.who_am_i(context.call("Security/WhoAmI", pb::WhoAmIRequest {})).await?;
-    let nobody =
-        "nobody in particular: the brokers ask for no login, or none was given (--user, ALTAIR_TOKEN)";
+    let nobody = "anonymous: authentication is disabled, or no credentials were given (--user, ALTAIR_TOKEN)";
     context.out.show(View::one(&USERS, row(&user)).note_if(user.name.is_empty(), nobody))
 }
 
 async fn delete(context: &Context, names: &[String], yes: bool) -> Result<(), Failure> {
-    let question = format!("delete {}, with its keys, and end what is open", names.join(", "));
+    let question = format!("delete {}, revoke their API tokens and end their sessions", names.join(", "));
     terminal::confirm(&question, yes, "")?;
     let security = context.client()?.security();
     let delete = async |name: &str| {

@@ -20,16 +20,16 @@ impl Password {
     pub(super) fn read(&self, name: &str) -> Result<String, Failure> {
         if !self.password_stdin && !io::stdin().is_terminal() {
             return Err(Failure::usage(
-                "there is no terminal to ask for the password",
+                "cannot prompt for the password: standard input is not a terminal",
                 "pass it on standard input, with --password-stdin",
             ));
         }
         let password = if self.password_stdin { line()? } else { typed(&format!("password for {name}: "))? };
         if password.is_empty() {
-            return Err(Failure::usage("the password is empty", "choose another one"));
+            return Err(Failure::usage("the password is empty", "enter a non-empty password"));
         }
-        if !self.password_stdin && typed("once more: ")? != password {
-            return Err(Failure::usage("the two passwords differ", "type the same one twice"));
+        if !self.password_stdin && typed("repeat password: ")? != password {
+            return Err(Failure::usage("the passwords do not match", "enter the same password twice"));
         }
         Ok(password)
     }

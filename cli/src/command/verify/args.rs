@@ -13,8 +13,8 @@ pub(crate) enum Verify {
     Run(Box<VerifyRun>),
     /// Check the saved history of a run again
     #[command(
-        after_help = "Exit codes: 0 nothing is wrong, 10 something is wrong, 2 the history cannot be read or is damaged.\n\
-        Example: altair-cli verify report kept/"
+        after_help = "Exit codes: 0 no violations, 10 violations found, 2 the history is unreadable or \
+             corrupt.\nExample: altair-cli verify report kept/"
     )]
     Report {
         /// History files of one run, or the directory with its .jsonl files
@@ -24,21 +24,22 @@ pub(crate) enum Verify {
 }
 
 #[derive(Debug, Args)]
-#[command(after_help = "\
-The run creates a topic. Writers send records to it, and readers read them. Every request and its answer is saved in a \
-history. At the end the run reads every replica and checks the history: no acknowledged record is lost, no record of an \
-idempotent producer is stored twice, the order is right, and all replicas are the same. A request whose outcome is unknown, \
-for example after a timeout, counts neither for nor against the cluster. A replica that the cluster knew to be away at the end is \
-named and left out.\n\n\
-The run uses only its own topic and deletes it at the end. If something is wrong, the topic is kept as evidence. While it \
-runs, you can restart brokers or unplug cables. With `--with transfers` the run also moves the leaders of its partitions. \
-Ctrl-C ends the run early and still checks the history. A second Ctrl-C stops at once.\n\n\
-Exit codes: 0 nothing is wrong, 10 something is wrong, 6 the cluster cannot be reached or read, or the run proves little, because a \
-partition has no leader or nothing was acknowledged, 4 the cluster cannot have the topic.\n\n\
-Examples:\n  \
-altair-cli verify run --minutes 5\n  \
-altair-cli verify run --duration 90s --partitions 12 --with transfers --yes\n  \
-altair-cli verify run --minutes 30 --keep kept/ -o json; altair-cli verify report kept/")]
+#[command(
+    after_help = "The run creates a topic, writes records to it and reads them back. Every request and response is \
+     saved in a history. At the end, the run reads every replica and checks the history: no acknowledged \
+     record is lost, no record of an idempotent producer is stored twice, ordering is preserved, and all \
+     replicas are identical. A request with an unknown outcome, for example after a timeout, counts as \
+     neither a success nor a violation. A replica that the cluster knows to be offline at the end is \
+     reported and skipped.\n\nThe run uses only its own topic and deletes it at the end. If a violation is \
+     found, the topic is kept as evidence. During the run, you can restart brokers or cut network links. \
+     With `--with transfers`, the run also transfers the leadership of its partitions. Ctrl-C ends the run \
+     early and still checks the history. A second Ctrl-C stops immediately.\n\nExit codes: 0 no violations, \
+     10 violations found, 6 the cluster is unreachable or unreadable, or the run is inconclusive because a \
+     partition has no leader or nothing was acknowledged, 4 the topic cannot be \
+     created.\n\nExamples:\n  altair-cli verify run --minutes 5\n  altair-cli verify run --duration 90s \
+     --partitions 12 --with transfers --yes\n  altair-cli verify run --minutes 30 --keep kept/ -o json; \
+     altair-cli verify report kept/"
+)]
 pub(crate) struct VerifyRun {
     /// How long to run, in minutes [default: 1]
     #[arg(long, value_name = "M", value_parser = clap::value_parser!(u32).range(1..=10_080), conflicts_with = "duration")]

@@ -69,13 +69,16 @@ impl Kept {
     }
 }
 
-#[expect(clippy::disallowed_types, reason = "the user's own file, not a broker's data: Disk is not for it")]
+#[expect(
+    clippy::disallowed_types,
+    reason = "this is the user's file, not broker data, so it does not go through Disk"
+)]
 fn create_new(path: &Path) -> Result<Box<dyn std::io::Write + Send>, Failure> {
     match std::fs::File::create_new(path) {
         Ok(file) => Ok(Box::new(file)),
         Err(error) if error.kind() == std::io::ErrorKind::AlreadyExists => Err(Failure::Api(
-            ApiError::new(ErrorCode::Conflict, format!("{} exists already", path.display()))
-                .reason("it may be the history of another run, which is not overwritten")
+            ApiError::new(ErrorCode::Conflict, format!("{} already exists", path.display()))
+                .reason("it may be the history of another run, so it is not overwritten")
                 .hint("use another directory with --keep"),
         )),
         Err(error) => Err(refused(path, &error)),
@@ -84,8 +87,8 @@ fn create_new(path: &Path) -> Result<Box<dyn std::io::Write + Send>, Failure> {
 
 fn refused(path: &Path, error: &std::io::Error) -> Failure {
     Failure::Api(
-        ApiError::new(ErrorCode::LocalIo, format!("{} cannot be written", path.display()))
+        ApiError::new(ErrorCode::LocalIo, format!("failed to write {}", path.display()))
             .reason(error.to_string())
-            .hint("give --keep a directory that you may write to"),
+            .hint("pass a writable directory to --keep"),
     )
 }

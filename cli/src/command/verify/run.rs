@@ -32,15 +32,18 @@ const DURATION: Duration = Duration::from_secs(60);
 /// Records that one writer sends before it drops its client and begins anew, as applications do.
 const RESTART_AFTER: u32 = 2_000;
 const INTERRUPTED: &str =
-    "interrupted: finishing early and checking the records; press Ctrl-C again to stop at once";
+    "interrupted: finishing early and checking the records; press Ctrl-C again to stop immediately";
 /// Keys of the writers that choose partitions by key.
 const KEYS: u32 = 100;
 
 pub(super) async fn run(context: &Context, args: &VerifyRun) -> Result<(), Failure> {
     let name = topic::unique_name(&args.topic_prefix)?;
     if !args.with.is_empty() {
-        let question = format!("move leaders of {name} on the cluster at {}", context.addresses());
-        terminal::confirm(&question, args.yes, "without --with no leader is moved")?;
+        let question = format!(
+            "repeatedly transfer the partition leaders of {name} on the cluster at {}",
+            context.addresses()
+        );
+        terminal::confirm(&question, args.yes, "omit --with to run without leader transfers")?;
     }
     let client = context.client()?;
     let mut interrupts = Interrupts::listen()?;
@@ -54,7 +57,7 @@ pub(super) async fn run(context: &Context, args: &VerifyRun) -> Result<(), Failu
         tokio::select! {
             _ = topic::remove(context, &client, &name) => {}
             () = interrupts.next() => {
-                terminal::note(&format!("the topic may still be there\nnext: {}", removal(&name)));
+                terminal::note(&format!("the topic may still exist\nnext: {}", removal(&name)));
             }
         }
     }
@@ -177,7 +180,9 @@ impl Run<'_> {
         let path = self.kept.history.clone();
         // On a thread of its own: a long history takes seconds, and Ctrl-C must be heard meanwhile.
         let judged = tokio::task::spawn_blocking(move || judge(&[path])).await;
-        judged.map_err(|error| Failure::new(ErrorCode::Internal, format!("the judge failed: {error}")))?
+        judged.map_err(|error| {
+            Failure::new(ErrorCode::Internal, format!("failed to check the history: {error}"))
+        })?
     }
 
     /// Shows the report; removes what is not needed as evidence.
@@ -191,7 +196,7 @@ impl Run<'_> {
             self.kept.remove();
         }
         for trouble in &read.troubles {
-            self.say(&format!("not read to the end: {trouble}"));
+            self.say(&format!("failed to read a replica to the end: {trouble}"));
         }
         let history = self.kept.history.display().to_string();
         let unread: Vec<String> = read.troubles.iter().map(ToString::to_string).collect();
@@ -217,13 +222,13 @@ impl Run<'_> {
     /// A clean verdict over nothing is no proof.
     fn is_proof(&self, report: &Report, read: &FinalReads) -> Result<(), Failure> {
         let lacks = match unproven(read) {
-            Some(trouble) => format!("not everything could be read at the end: {trouble}"),
+            Some(trouble) => format!("the final read was incomplete: {trouble}"),
             None if report.acked == 0 => "no record was acknowledged".to_owned(),
             None => return Ok(()),
         };
         Err(Failure::Api(
-            ApiError::new(ErrorCode::Unavailable, format!("this run proves little: {lacks}"))
-                .hint("run it again when the cluster is healthy"),
+            ApiError::new(ErrorCode::Unavailable, format!("the run is inconclusive: {lacks}"))
+                .hint("run the command again when the cluster is healthy"),
         ))
     }
 
@@ -232,7 +237,7 @@ impl Run<'_> {
         // The recording ends here in order, so that it can be judged.
         let _ = self.recorder.finish();
         terminal::note(&format!(
-            "stopped without a result; the history so far is in {}\nnext: {}",
+            "stopped without a result; the partial history is in {}\nnext: {}",
             self.kept.history.display(),
             removal(&self.name)
         ));
@@ -272,7 +277,7 @@ fn unread(topic: &str, error: ApiError) -> FinalReads {
         partition: 0,
         broker: None,
         in_sync: true,
-        what: format!("no broker knows its replicas: {error}"),
+        what: format!("failed to look up the topic's replicas: {error}"),
     };
     FinalReads { troubles: vec![trouble], ..FinalReads::default() }
 }

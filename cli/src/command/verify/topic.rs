@@ -95,8 +95,8 @@ pub(super) async fn create(
 fn refused(error: ApiError) -> Failure {
     Failure::Api(match error.code {
         ErrorCode::TopicExists => error
-            .reason("it does not belong to this run")
-            .hint("run it again, or with another --topic-prefix"),
+            .reason("the existing topic does not belong to this run")
+            .hint("run the command again, or use a different --topic-prefix"),
         ErrorCode::NotEnoughBrokers if error.hint.is_empty() => {
             error.hint("use a smaller --rf, or start more brokers")
         }
@@ -112,7 +112,7 @@ pub(super) async fn remove(context: &Context, client: &Client, name: &str) -> bo
         // The run ended before it came to be.
         Err(error) if error.code() == ErrorCode::UnknownTopic => true,
         Err(error) => {
-            terminal::note(&format!("the topic could not be deleted: {}", error.into_api()));
+            terminal::note(&format!("failed to delete the topic: {}", error.into_api()));
             terminal::note(&format!("next: {}", removal(name)));
             false
         }
@@ -134,7 +134,9 @@ mod tests {
         assert!(name.starts_with("mine-20") && name.len() < 60, "{name}");
         assert!(name.ends_with(&format!("-{}", std::process::id())), "{name}");
         for wrong in ["a b", "__altair", "é"] {
-            let Err(Failure::Api(error)) = unique_name(wrong) else { panic!("{wrong} is a name") };
+            let Err(Failure::Api(error)) = unique_name(wrong) else {
+                panic!("expected {wrong} to be rejected")
+            };
             assert_eq!(error.code, ErrorCode::InvalidTopicName);
         }
     }

@@ -22,7 +22,7 @@ pub(super) async fn transfer(context: &Context, client: &Client, topic: &str, re
                 "transfer",
                 topic,
                 FaultOutcome::Skipped,
-                "no partition with another replica in sync",
+                "no partition has another in-sync replica",
             );
             continue;
         };

@@ -15,7 +15,9 @@ use cluster_test::chaos::plan::families;
 #[command(
     name = "chaos",
     args_override_self = true,
-    after_help = "Examples:\n  chaos --fabric netns --nodes 3 --rounds 10 --secs 30\n  chaos --fabric proxy --rounds 5 --faults kill,pause\n  chaos --fabric netns --seed 17 --round 4\n\nEvery failure prints the line that replays its round."
+    after_help = "Examples:\n  chaos --fabric netns --nodes 3 --rounds 10 --secs 30\n  chaos --fabric proxy \
+         --rounds 5 --faults kill,pause\n  chaos --fabric netns --seed 17 --round 4\n\nEach failed round \
+         prints the command that replays it."
 )]
 pub(crate) struct Args {
     /// What carries the links: network namespaces (netns; root) or TCP proxies (proxy; anybody).
@@ -74,7 +76,7 @@ fn fabric(text: &str) -> Result<FabricKind, String> {
     match text {
         "netns" => Ok(FabricKind::Netns),
         "proxy" => Ok(FabricKind::Proxy),
-        _ => Err("fabrics are netns, proxy".to_owned()),
+        _ => Err("supported fabrics are netns, proxy".to_owned()),
     }
 }
 
@@ -82,7 +84,7 @@ fn size(text: &str) -> Result<u32, String> {
     match text {
         "3" => Ok(3),
         "5" => Ok(5),
-        _ => Err(format!("a cluster has 3 or 5 brokers, not {text}")),
+        _ => Err(format!("a cluster must have 3 or 5 brokers, not {text}")),
     }
 }
 
@@ -90,7 +92,7 @@ fn family(text: &str) -> Result<String, String> {
     let names: Vec<&str> = families().collect();
     match names.contains(&text) {
         true => Ok(text.to_owned()),
-        false => Err(format!("families are {}", names.join(", "))),
+        false => Err(format!("valid fault families are {}", names.join(", "))),
     }
 }
 

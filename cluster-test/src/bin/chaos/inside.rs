@@ -34,14 +34,14 @@ async fn play(args: &Args, work: &Path) -> Result<RunReport> {
     let plan = Plan { seed, brokers: args.nodes, length, only: args.faults.clone() };
     let (fabric, nodes, secs) = (args.fabric.name(), args.nodes, args.secs);
     print(&format!(
-        "chaos on {fabric}: {nodes} brokers, {secs} s a round, seed {seed}, commit {}\n",
+        "chaos on {fabric}: {nodes} brokers, {secs} s per round, seed {seed}, commit {}\n",
         harness::commit()
     ));
     let mut report = RunReport::default();
     let numbers = args.round.map_or(1..=args.rounds, |number| number..=number);
     for number in numbers {
         let dir = work.join(format!("round-{number}"));
-        std::fs::create_dir_all(&dir).with_context(|| format!("making {}", dir.display()))?;
+        std::fs::create_dir_all(&dir).with_context(|| format!("failed to create {}", dir.display()))?;
         let spec = RoundSpec {
             fabric: args.fabric,
             plan: plan.round(number),
@@ -51,7 +51,8 @@ async fn play(args: &Args, work: &Path) -> Result<RunReport> {
         let round = round::run(&spec).await;
         tell(args, &spec, &round)?;
         // Removes the data of the finished round, which would fill the disk.
-        std::fs::remove_dir_all(&spec.dir).with_context(|| format!("removing {}", spec.dir.display()))?;
+        std::fs::remove_dir_all(&spec.dir)
+            .with_context(|| format!("failed to remove {}", spec.dir.display()))?;
         report.rounds.push(round);
     }
     Ok(report)
@@ -69,7 +70,7 @@ fn tell(args: &Args, spec: &RoundSpec, round: &RoundReport) -> Result<()> {
         ));
     }
     if let Some(folder) = keep(args, spec, round)? {
-        print(&format!("  kept: {}", folder.display()));
+        print(&format!("  artifacts saved in {}", folder.display()));
     }
     Ok(())
 }

@@ -17,7 +17,7 @@ pub(crate) fn keep(args: &Args, spec: &RoundSpec, round: &RoundReport) -> Result
     let root = args.keep.clone().unwrap_or_else(default_folder);
     let name = format!("{}-{}-round-{}", args.fabric.name(), args.seed.unwrap_or_default(), round.number);
     let into = root.join(name);
-    copy(spec, round, &into).with_context(|| format!("keeping files in {}", into.display()))?;
+    copy(spec, round, &into).with_context(|| format!("failed to save artifacts in {}", into.display()))?;
     Ok(Some(into))
 }
 

@@ -15,7 +15,7 @@ use super::args::Args;
 
 pub(crate) fn run(args: &Args) -> Result<ExitCode> {
     for path in workdir::clear_stale(&std::env::temp_dir())? {
-        say(&format!("removed {}, which a killed run had left", path.display()));
+        say(&format!("removed {}, left behind by a killed run", path.display()));
     }
     if args.clean {
         return Ok(ExitCode::SUCCESS);
@@ -38,7 +38,7 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode> {
     let status = sandbox::rerun(std::env::args_os().skip(1).chain(more), work.path(), walled)?;
     let code = status.code().and_then(|code| u8::try_from(code).ok());
     if code.is_none() {
-        say(&format!("chaos: the process that played was ended from outside ({status})"));
+        say(&format!("chaos: the process that runs the rounds was killed ({status})"));
     }
     Ok(ExitCode::from(code.unwrap_or(EXIT_FOUND)))
 }
@@ -47,8 +47,8 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode> {
 /// same tree.
 fn binary(given: Option<&Path>) -> Result<PathBuf> {
     if let Some(path) = given {
-        ensure!(path.is_file(), "{} is not a file; name the server's binary", path.display());
-        return std::path::absolute(path).context("finding the binary");
+        ensure!(path.is_file(), "{} is not a file; pass the path of the server binary", path.display());
+        return std::path::absolute(path).context("failed to resolve the path of the binary");
     }
     if std::env::var_os("ALTAIR_BIN").is_none()
         && let Some(cargo) = std::env::var_os("CARGO")
@@ -61,9 +61,9 @@ fn binary(given: Option<&Path>) -> Result<PathBuf> {
             .current_dir(env!("CARGO_MANIFEST_DIR"))
             .stdin(Stdio::null())
             .status();
-        ensure!(built.context("building altair")?.success(), "altair does not build");
+        ensure!(built.context("failed to run cargo build")?.success(), "failed to build altair");
     }
     let path = harness::altair();
-    ensure!(path.is_file(), "{} is not a file; build altair, or name it with --binary", path.display());
-    std::path::absolute(&path).context("finding the binary")
+    ensure!(path.is_file(), "{} is not a file; build altair, or pass its path with --binary", path.display());
+    std::path::absolute(&path).context("failed to resolve the path of the binary")
 }

@@ -56,7 +56,10 @@ pub(super) async fn bench_as(
     let output = run("env".into(), args, None).await?;
     let text = String::from_utf8_lossy(&output.stdout);
     ensure!(output.status.success(), "{text}{}", String::from_utf8_lossy(&output.stderr));
-    figures(&serde_json::from_str(&text).with_context(|| format!("the output of bench: {text}"))?)
+    figures(
+        &serde_json::from_str(&text)
+            .with_context(|| format!("failed to parse the output of bench: {text}"))?,
+    )
 }
 
 /// The results of a benchmark, by the names that rows use.
@@ -90,7 +93,7 @@ mod tests {
             "broker_rss_bytes": 1_048_576, "ack_ms": {"p50": 1.0, "p99": 2.0},
             "end_to_end_ms": {"p50": 3.0, "p99": 4.0}, "arrived_bytes_per_second": 1_048_576.0,
         });
-        let read = figures(&report).expect("whole");
+        let read = figures(&report).expect("the report is complete");
         let wanted = [
             ("arrived_mib", 1.0),
             ("cpu", 9.5),

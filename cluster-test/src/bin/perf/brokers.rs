@@ -29,9 +29,12 @@ pub(super) fn contests(plan: Plan) -> Vec<Contest> {
         started("start-three", "three brokers", 3, (3_000.0, 3_000.0)),
         Contest::alone(
             "dev",
-            "altair dev --brokers 3, as a user starts it",
+            "altair dev --brokers 3, started the way a user would",
             (5, dev),
-            vec![Row::new("greeting", "ms", "altair dev --brokers 3, start to greeting").at_most(3_000.0)],
+            vec![
+                Row::new("greeting", "ms", "altair dev --brokers 3, process start to ready banner")
+                    .at_most(3_000.0),
+            ],
         ),
         scale::idle(plan),
         failover(),
@@ -39,7 +42,7 @@ pub(super) fn contests(plan: Plan) -> Vec<Contest> {
             "size",
             "the release binary of altair, debug info stripped",
             (1, || std::future::ready(size())),
-            vec![Row::new("mib", "MiB", "size of the program").at_most(40.0)],
+            vec![Row::new("mib", "MiB", "binary size").at_most(40.0)],
         ),
     ]
 }
@@ -49,10 +52,12 @@ pub(super) fn failover() -> Contest {
     let gap = |what| Row::new("gap", "ms", what);
     let rows = vec![
         gap("leader killed: longest gap between acks, median").at_most(200.0),
-        gap("… worst of ten").worst().at_most(200.0),
-        Row::new("took", "s", "altair demo with its defaults, longest of ten").worst().at_most(30.0),
+        gap("… worst of ten runs").worst().at_most(200.0),
+        Row::new("took", "s", "duration of altair demo with default settings, worst of ten runs")
+            .worst()
+            .at_most(30.0),
     ];
-    Contest::alone("failover", "a leader killed under load", (10, demo), rows)
+    Contest::alone("failover", "leader failover under load", (10, demo), rows)
 }
 
 async fn start(brokers: u32) -> Result<Figures> {
@@ -81,10 +86,10 @@ async fn dev() -> Result<Figures> {
         .stdout(Stdio::piped())
         .stderr(Stdio::null())
         .spawn()?;
-    let out = child.stdout.take().context("its output")?;
+    let out = child.stdout.take().context("failed to capture the stdout of altair dev")?;
     let out = tokio::net::unix::pipe::Receiver::from_owned_fd(out.into())?;
     let greeting = tokio::time::timeout(READY, BufReader::new(out).lines().next_line()).await??;
-    ensure!(greeting.is_some_and(|line| line.contains("ready")), "altair dev did not greet");
+    ensure!(greeting.is_some_and(|line| line.contains("ready")), "altair dev did not print its ready banner");
     let greeted = millis(begun);
     said(altair(), [OsStr::new("dev"), OsStr::new("--dir"), dir.path().as_os_str(), OsStr::new("quit")])
         .await?;
@@ -96,7 +101,7 @@ async fn dev() -> Result<Figures> {
 async fn demo() -> Result<Figures> {
     let begun = Instant::now();
     let text = said(altair(), ["demo", "--output", "json"]).await?;
-    let report: Value = serde_json::from_str(text.lines().last().context("the demo said nothing")?)?;
+    let report: Value = serde_json::from_str(text.lines().last().context("altair demo printed no output")?)?;
     let gap = report.get("unavailable_ms").and_then(Value::as_f64).context("unavailable_ms")?;
     Ok(Figures::from([("gap", gap), ("took", begun.elapsed().as_secs_f64())]))
 }

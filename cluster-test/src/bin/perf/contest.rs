@@ -149,8 +149,9 @@ impl Contest {
             for side in &self.sides {
                 say(&format!("{}: {}, run {run} of {turns}", self.name, side.name));
                 quiet::disk().await;
-                let figures =
-                    (side.work)().await.with_context(|| format!("{} by {}", self.name, side.name))?;
+                let figures = (side.work)()
+                    .await
+                    .with_context(|| format!("benchmark {} failed on {}", self.name, side.name))?;
                 runs.entry(side.name).or_default().push(figures);
             }
         }
@@ -207,7 +208,7 @@ pub(super) fn chosen(all: Vec<Contest>, names: &[String]) -> Result<Vec<Contest>
     for name in names {
         if !all.iter().any(|contest| contest.name == name) {
             let known: Vec<_> = all.iter().map(|contest| contest.name).collect();
-            bail!("there is no contest {name:?}; there are: {}", known.join(", "));
+            bail!("unknown benchmark {name:?}; available benchmarks: {}", known.join(", "));
         }
     }
     Ok(all
@@ -250,6 +251,6 @@ mod tests {
     fn an_unknown_contest_is_named_with_those_that_there_are() {
         let all = vec![Contest::new("one", "", Vec::new(), Vec::new())];
         let told = chosen(all, &["two".to_owned()]).err().map(|error| error.to_string());
-        assert_eq!(told.as_deref(), Some("there is no contest \"two\"; there are: one"));
+        assert_eq!(told.as_deref(), Some("unknown benchmark \"two\"; available benchmarks: one"));
     }
 }

@@ -66,7 +66,7 @@ fn machine(span: Duration) -> Contest {
     });
     Contest::new(
         "machine",
-        "syncs of 4 KiB and bytes over the loopback interface, without a broker",
+        "4 KiB fsync rate and loopback throughput, without a broker",
         vec![side],
         vec![
             Row::new("records", "/s", "write of 4 KiB and fdatasync").of(MACHINE),
@@ -77,11 +77,11 @@ fn machine(span: Duration) -> Contest {
 
 fn one_broker(span: Duration) -> Contest {
     let ours = ours("fsync before the ack", 1, "produce --partitions 1 --rf 1 --warmup 8s", Some(span));
-    let bare = "sixteen batches of 64 KiB a sync, checksum, segment";
+    let bare = "one sync per sixteen 64 KiB batches, checksum, segment write";
     let rate = Row::new("mib", "MiB/s", "produce, one broker RF 1, 1 partition, 64 KiB batches");
     Contest::new(
         "one-broker",
-        "one broker, one partition, batches of 64 KiB, against the bare way to the disk",
+        "one broker, one partition, 64 KiB batches, compared with the raw disk write path",
         vec![ours, Side::new(MACHINE, bare, move || raw::pipeline(span))],
         vec![rate.against(MACHINE).at_least(0.5)],
     )
@@ -103,7 +103,7 @@ fn produce(span: Duration) -> [Contest; 3] {
                 theirs(Sync::Always, 1 << 10),
             ],
             vec![
-                Row::new("records", "records/s", "… in records"),
+                Row::new("records", "records/s", "… in records per second"),
                 rate.against(NATS).at_least(7.0),
                 rate.against(NATS_SYNC).at_least(4.0),
                 cost("client and cluster, 1 KiB records, 64 KiB batches").at_most(5.0),
@@ -111,7 +111,7 @@ fn produce(span: Duration) -> [Contest; 3] {
         ),
         Contest::new(
             "produce-100",
-            "the same with records of 100 bytes",
+            "three brokers, RF 3, acks=all, 12 partitions, records of 100 bytes",
             vec![
                 ours("produce --partitions 12 --rf 3 --record-size 100 --warmup 8s"),
                 theirs(Sync::Default, 100),
@@ -175,13 +175,13 @@ fn secured_1k(span: Duration) -> Contest {
     let row = |figure, unit, what| Row::new(figure, unit, what).of(ALTAIR_SECURED).against(ALTAIR);
     Contest::new(
         "secured-1k",
-        "records of 1 KiB with TLS, a login and a quota, and without them",
+        "records of 1 KiB with and without TLS, authentication and a quota",
         vec![
             ours(FSYNC_ALL, 3, ARGS, Some(span)),
             Side::new(ALTAIR_SECURED, FSYNC_ALL, move || secured::produce(ARGS, span)),
         ],
         vec![
-            row("mib", "MiB/s", "produce with TLS, a login and a quota").at_least(0.75),
+            row("mib", "MiB/s", "produce with TLS, authentication and a quota").at_least(0.75),
             row("cpu", "CPU-s/GB", "… client and cluster").at_most(1.25),
         ],
     )
@@ -190,13 +190,14 @@ fn secured_1k(span: Duration) -> Contest {
 fn logins(span: Duration) -> Contest {
     Contest::new(
         "logins",
-        "clients with a password that they hashed before connect by TLS, log in and leave, beside 20,000 records a second",
+        "clients connect over TLS, authenticate with a cached password hash and disconnect, while \
+             20,000 records/s are produced",
         vec![Side::new(ALTAIR, FSYNC_ALL, move || secured::logins(span))],
         vec![
-            Row::new("logins", "/s", "logins over new TLS connections, the password hashed once")
+            Row::new("logins", "/s", "logins over new TLS connections, with a cached password hash")
                 .at_least(1_000.0),
-            Row::new("p99_alone", "ms", "… p99 of acks without them"),
-            Row::new("p99_beside", "ms", "… and with them"),
+            Row::new("p99_alone", "ms", "… p99 ack latency without logins"),
+            Row::new("p99_beside", "ms", "… p99 ack latency during logins"),
         ],
     )
 }
@@ -205,14 +206,15 @@ fn kafka_1k() -> Contest {
     let rate = |figure, what| Row::new(figure, "MiB/s", what).against(KAFKA);
     Contest::new(
         "kafka-1k",
-        "Kafka's own load generator on Altair and on Kafka: 500,000 records of 1 KiB, 6 partitions, acks=all",
+        "Kafka's performance tools against Altair and Kafka: 500,000 records of 1 KiB, 6 partitions, \
+             acks=all",
         vec![
             Side::new(ALTAIR, FSYNC_ALL, || kafka::measure("altair")),
             Side::new(KAFKA, "no fsync before the ack", || kafka::measure("kafka")),
         ],
         vec![
-            rate("written", "Kafka's own producer, 1 KiB records").at_least(5.0),
-            rate("read", "Kafka's own consumer, 1 KiB records").at_least(3.0),
+            rate("written", "Kafka Java producer, 1 KiB records").at_least(5.0),
+            rate("read", "Kafka Java consumer, 1 KiB records").at_least(3.0),
         ],
     )
 }
@@ -222,7 +224,7 @@ fn consume_1k() -> Contest {
     let rate = Row::new("mib", "MiB/s", "consume from page cache, 1 KiB records, one consumer");
     Contest::new(
         "consume-1k",
-        "256 MiB of 1 KiB records, just written, read by one consumer from the begin to the end",
+        "one consumer reads 256 MiB of recently written 1 KiB records from start to end",
         vec![ours("page cache", 3, args, None), Side::new(NATS, "page cache", || consume(1 << 10))],
         vec![rate.against(NATS).at_least(2.0), Row::new("cpu", "CPU-s/GB", "… client and cluster")],
     )
@@ -230,10 +232,10 @@ fn consume_1k() -> Contest {
 
 fn tail_1k(span: Duration) -> Contest {
     let args = "e2e --partitions 12 --rf 3 --record-size 1KiB --rate 0 --warmup 8s";
-    let what = "read from the tail by one consumer while others write, 1 KiB records";
+    let what = "one consumer tails the log during writes, 1 KiB records";
     Contest::new(
         "tail-1k",
-        "records of 1 KiB, written as fast as it goes and read from the tail by one consumer meanwhile",
+        "records of 1 KiB, produced at full speed while one consumer tails the log",
         vec![
             ours(FSYNC_ALL, 3, args, Some(span)),
             theirs(Sync::Default, Load { is_read: true, ..Load::default() }, span),
@@ -247,7 +249,7 @@ fn e2e_1k(span: Duration) -> Contest {
     let time = |figure, what| Row::new(figure, "ms", what).against(NATS_SYNC).at_most(1.0);
     Contest::new(
         "e2e-1k",
-        "1,000 records of 1 KiB a second, from the send to the arrival at a consumer",
+        "latency from producer to consumer at 1,000 records/s, records of 1 KiB",
         vec![
             ours(FSYNC_ALL, 3, args, Some(span)),
             theirs(Sync::Always, Load { is_read: true, rate: Some(1_000), ..Load::default() }, span),
@@ -282,10 +284,10 @@ fn singles(span: Duration) -> [Contest; 3] {
     let contest = |name, door, what, rate: Row| {
         let rows = vec![
             rate,
-            Row::new("p99", "ms", "… p99 of an answer"),
-            Row::new("cpu", "µs", "… processor time of each, client and cluster"),
-            Row::new("in_entry", "records", "… that share an entry"),
-            Row::new("in_sync", "records", "… that share a sync"),
+            Row::new("p99", "ms", "… p99 response latency"),
+            Row::new("cpu", "µs", "… CPU time per record, client and cluster"),
+            Row::new("in_entry", "records", "… records per Raft entry"),
+            Row::new("in_sync", "records", "… records per fsync"),
         ];
         Contest::new(
             name,
@@ -299,36 +301,36 @@ fn singles(span: Duration) -> [Contest; 3] {
         contest(
             "http-single",
             Door::Http,
-            "messages that come one by one over HTTP, on many connections",
-            rate("single messages of 100 B, 64 connections to one broker's HTTP port").at_least(15_000.0),
+            "unbatched records over HTTP, on many connections",
+            rate("single records of 100 B, 64 connections to one broker's HTTP port").at_least(15_000.0),
         ),
         contest(
             "grpc-single",
             Door::Grpc,
-            "records that come one by one over gRPC, to the leader of one partition",
-            rate("single records of 100 B, 64 connections by gRPC to one partition"),
+            "unbatched records over gRPC, sent to the leader of one partition",
+            rate("single records of 100 B, 64 gRPC connections to one partition"),
         ),
         contest(
             "kafka-single",
             Door::Kafka,
-            "the same at Kafka's port",
-            rate("single records of 100 B, 64 connections by Kafka's port to one partition"),
+            "unbatched records over the Kafka protocol, sent to the leader of one partition",
+            rate("single records of 100 B, 64 Kafka protocol connections to one partition"),
         ),
     ]
 }
 
 fn keep_alive(span: Duration) -> Contest {
     let silent =
-        |name, every_ms| Side::new(name, "silent connections", move || keep_alive::silence(every_ms, span));
+        |name, every_ms| Side::new(name, "idle connections", move || keep_alive::silence(every_ms, span));
     let default = client::ClientConfig::default().keep_alive_ms;
-    let what = "300 silent clients that probe as often as by default: the broker";
+    let what = "broker CPU with 300 idle clients at the default keep-alive interval";
     Contest::new(
         "keep-alive",
-        "300 clients that say nothing and probe their connections to one broker",
+        "300 idle clients that send keep-alive probes to one broker",
         vec![silent(ALTAIR, default), silent(ALTAIR_UNPROBED, 600_000)],
         vec![
             Row::new("cpu", "% of a core", what),
-            Row::new("cpu", "% of a core", "… without probes").of(ALTAIR_UNPROBED),
+            Row::new("cpu", "% of a core", "… without keep-alive probes").of(ALTAIR_UNPROBED),
         ],
     )
 }

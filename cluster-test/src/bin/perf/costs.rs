@@ -47,35 +47,45 @@ const PARTS: [(&str, &[&str]); 10] = [
     ("raft", &["openraft", "raft_store::", "engine::raft::", "engine::partition::", "engine::metadata::"]),
 ];
 const WHAT: [(&str, &str); 13] = [
-    (CLIENT, "clients, and all other programs"),
+    (CLIENT, "clients and all other processes"),
     ("tls", "encryption, handshakes, hashes"),
-    ("doors", "gRPC, HTTP and Kafka's protocol"),
-    ("api", "checks, routing, metrics"),
-    ("queues", "who works on what"),
-    ("push", "requests to endpoints"),
-    ("raft", "agreement on entries"),
-    ("links", "entries on their way between brokers"),
+    ("doors", "gRPC, HTTP and Kafka protocol frontends"),
+    ("api", "validation, routing, metrics"),
+    ("queues", "queue dispatch"),
+    ("push", "webhook requests"),
+    ("raft", "Raft consensus"),
+    ("links", "replication transport between brokers"),
     ("log", "write-ahead log"),
-    ("apply", "records into segments"),
-    ("read", "records out of segments and memory"),
-    (REST, "the rest of the brokers"),
-    (KERNEL, "the kernel by itself, such as writing back"),
+    ("apply", "appending records to segments"),
+    ("read", "reading records from segments and cache"),
+    (REST, "other broker code"),
+    (KERNEL, "kernel background work, such as page writeback"),
 ];
 
 pub(super) fn contests() -> Vec<Contest> {
     let mut all = vec![
         contest("sdk-write", "1 KiB records written by the SDK", "CPU-s/GB", sdk_write),
-        contest("secured-write", "the same with TLS, a login and a quota", "CPU-s/GB", secured_write),
+        contest(
+            "secured-write",
+            "1 KiB records written by the SDK with TLS, authentication and a quota",
+            "CPU-s/GB",
+            secured_write,
+        ),
         contest("sdk-read", "1 KiB records read by the SDK", "CPU-s/GB", sdk_read),
-        contest("http", "single messages over HTTP", "µs a message", http),
-        contest("logins", "logins by password over new TLS connections", "µs a login", logins),
-        contest("queue", "records that 50 workers end one by one", "µs a record", queue),
-        contest("push", "records sent to an HTTP endpoint", "µs a record", push),
+        contest("http", "unbatched records over HTTP", "µs/record", http),
+        contest("logins", "password logins over new TLS connections", "µs/login", logins),
+        contest("queue", "records acknowledged individually by 50 queue workers", "µs/record", queue),
+        contest("push", "records delivered to a webhook endpoint", "µs/record", push),
     ];
     if kafka::is_there() {
         all.extend([
-            contest("kafka-write", "1 KiB records written by Kafka's own producer", "CPU-s/GB", kafka_write),
-            contest("kafka-read", "1 KiB records read by Kafka's own consumer", "CPU-s/GB", kafka_read),
+            contest(
+                "kafka-write",
+                "1 KiB records written by the Kafka Java producer",
+                "CPU-s/GB",
+                kafka_write,
+            ),
+            contest("kafka-read", "1 KiB records read by the Kafka Java consumer", "CPU-s/GB", kafka_read),
         ]);
     }
     all
@@ -191,15 +201,17 @@ async fn watched<T>(work: impl Future<Output = Result<T>>) -> Result<(T, Figures
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .spawn()
-        .context("starting perf: apt-get install linux-perf")?;
-    let mut output = pipe::Receiver::from_owned_fd(recorder.stdout.take().context("its output")?.into())?;
+        .context("failed to start perf; install it with apt-get install linux-perf")?;
+    let mut output = pipe::Receiver::from_owned_fd(
+        recorder.stdout.take().context("failed to capture the stdout of perf")?.into(),
+    )?;
     let done = if output.read_u8().await.is_ok() { Some(work.await) } else { None };
     let own = i32::try_from(recorder.id())?;
     let said = tokio::task::spawn_blocking(move || recorder.wait_with_output()).await??.stderr;
     let said = String::from_utf8_lossy(&said);
     let done = done
         .filter(|_| !said.contains(" lost "))
-        .with_context(|| format!("perf did not see everything: {said}"))?;
+        .with_context(|| format!("perf failed to start recording or lost samples: {said}"))?;
     let looks = looks(&data, own).await?;
     Ok((done?, looks))
 }
@@ -215,7 +227,7 @@ async fn looks(data: &Path, recorder: i32) -> Result<Figures> {
             *counts.entry(part).or_default() += 1;
         }
     }
-    ensure!(!counts.is_empty(), "perf saw nothing: it has to run as root");
+    ensure!(!counts.is_empty(), "perf recorded no samples; it must run as root");
     Ok(counts.into_iter().map(|(part, count)| (part, f64::from(count) / f64::from(RATE))).collect())
 }
 

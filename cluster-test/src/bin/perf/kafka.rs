@@ -26,13 +26,18 @@ pub(super) fn is_there() -> bool {
 pub(super) async fn measure(side: &'static str) -> Result<Figures> {
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("kafka/speed");
     let altair = altair();
-    let folder = altair.parent().context("its folder")?.join(FOLDER);
+    let folder = altair.parent().context("the altair binary has no parent directory")?.join(FOLDER);
     let args = [folder.into_os_string(), side.into(), altair.into_os_string()];
     let output = run(script, args, None).await?;
     let text = String::from_utf8_lossy(&output.stdout);
     ensure!(output.status.success(), "{text}{}", String::from_utf8_lossy(&output.stderr));
     let mut figures = text.lines().map(|line| line.trim().parse::<f64>());
-    let mut next = || figures.next().context("a figure of Kafka's tools")?.context("a number");
+    let mut next = || {
+        figures
+            .next()
+            .context("missing result in the output of Kafka's tools")?
+            .context("invalid number in the output of Kafka's tools")
+    };
     Ok(Figures::from([("written", next()?), ("read", next()?)]))
 }
 
@@ -58,9 +63,13 @@ pub(super) async fn read(cluster: &TestCluster, records: u64) -> Result<()> {
 }
 
 async fn tool(cluster: &TestCluster, records: u64, tool: &[&str]) -> Result<()> {
-    let folder = altair().parent().context("its folder")?.join(FOLDER).join("oracle-speed");
+    let folder = altair()
+        .parent()
+        .context("the altair binary has no parent directory")?
+        .join(FOLDER)
+        .join("oracle-speed");
     let oracle = Path::new(env!("CARGO_MANIFEST_DIR")).join("kafka/oracle");
-    let first = cluster.brokers.ids().next().context("a broker")?;
+    let first = cluster.brokers.ids().next().context("the cluster has no brokers")?;
     let (address, count) = (cluster.brokers.addresses(first)?.kafka.to_string(), records.to_string());
     let common = ["--topic", "speed", "--bootstrap-server", &address, "--num-records", &count];
     let mut args = vec![JAVA_OPTIONS.into(), oracle.into_os_string(), folder.into_os_string(), "run".into()];

@@ -58,10 +58,7 @@ fn main() -> ExitCode {
 }
 
 fn run(args: &Args) -> Result<bool> {
-    anyhow::ensure!(
-        args.plot.is_none() || args.suite == Suite::Scale,
-        "--plot draws the curve of another suite: add --suite scale"
-    );
+    anyhow::ensure!(args.plot.is_none() || args.suite == Suite::Scale, "--plot requires --suite scale");
     let plan = Plan { runs: args.runs, span: Duration::from_secs(args.secs) };
     let contests = contest::chosen(args.suite.contests(plan), &args.only)?;
     if args.list {

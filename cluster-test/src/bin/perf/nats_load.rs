@@ -91,7 +91,7 @@ pub(super) async fn publish(sync: Sync, load: Load, span: Duration) -> Result<Fi
         read(messages, window),
         cost
     )?;
-    ensure!(acked.count > 0, "NATS acknowledged nothing");
+    ensure!(acked.count > 0, "NATS did not acknowledge any message");
     let times = if load.rate.is_some() { &arrived } else { &acked };
     let bytes = acked.count as f64 * load.size as f64;
     Ok(Figures::from([
@@ -118,7 +118,7 @@ pub(super) async fn consume(size: usize) -> Result<Figures> {
     for number in 0..count {
         waiting.push_back(context.publish(subject(number), value.clone()).await?);
         while waiting.len() >= IN_FLIGHT {
-            waiting.pop_front().context("one that waits")?.await?;
+            waiting.pop_front().context("no pending ack")?.await?;
         }
     }
     for ack in waiting {
@@ -179,7 +179,10 @@ async fn publish_all(
                 tokio::time::sleep_until(due).await;
                 let mut value = BytesMut::zeroed(load.size);
                 let nanos = u64::try_from(window.begun.elapsed().as_nanos())?;
-                value.get_mut(..8).context("room for a stamp")?.copy_from_slice(&nanos.to_le_bytes());
+                value
+                    .get_mut(..8)
+                    .context("the message is too small for a timestamp")?
+                    .copy_from_slice(&nanos.to_le_bytes());
                 value.freeze()
             }
         };
@@ -202,7 +205,7 @@ async fn read(messages: Option<Messages>, window: Window) -> Result<Tally> {
             tally.count += u64::from(Instant::now() >= window.from);
             continue;
         }
-        let nanos = message.payload.first_chunk::<8>().context("a stamp")?;
+        let nanos = message.payload.first_chunk::<8>().context("the message has no timestamp")?;
         let sent = window.begun + Duration::from_nanos(u64::from_le_bytes(*nanos));
         if sent >= window.from {
             tally.add(sent.elapsed());
@@ -212,7 +215,9 @@ async fn read(messages: Option<Messages>, window: Window) -> Result<Tally> {
 }
 
 async fn next(messages: &mut Messages) -> Result<jetstream::Message> {
-    Ok(tokio::time::timeout(PATIENCE, messages.next()).await?.context("the end of a stream")??)
+    Ok(tokio::time::timeout(PATIENCE, messages.next())
+        .await?
+        .context("the message stream ended unexpectedly")??)
 }
 
 /// Waits for acks in the order of their messages; counts those within the window.

@@ -24,14 +24,14 @@ const PANELS: [Panel; 2] = [
     Panel {
         title: "memory of the largest broker",
         unit: "MiB",
-        lines: &[("idle_rss", "idle", BLUE_LINE), ("trickle_rss", "1 record/s each", ORANGE_LINE)],
+        lines: &[("idle_rss", "idle", BLUE_LINE), ("trickle_rss", "1 record/s per partition", ORANGE_LINE)],
     },
     Panel {
-        title: "processor",
+        title: "CPU",
         unit: "% of a core",
         lines: &[
             ("idle_cpu", "idle, busiest broker", BLUE_LINE),
-            ("trickle_cpu", "1 record/s each, all brokers", ORANGE_LINE),
+            ("trickle_cpu", "1 record/s per partition, all brokers", ORANGE_LINE),
         ],
     },
 ];
@@ -41,8 +41,8 @@ const PANELS: [Panel; 2] = [
 /// # Errors
 /// If there are fewer than two points, or the file cannot be written.
 pub(super) fn draw(outcomes: &[Outcome], path: &Path) -> Result<()> {
-    let text = svg(outcomes).map_err(|error| anyhow!("drawing the plot: {error}"))?;
-    std::fs::write(path, text).with_context(|| format!("writing {}", path.display()))
+    let text = svg(outcomes).map_err(|error| anyhow!("failed to draw the plot: {error}"))?;
+    std::fs::write(path, text).with_context(|| format!("failed to write {}", path.display()))
 }
 
 fn svg(outcomes: &[Outcome]) -> Result<String, Box<dyn std::error::Error>> {
@@ -59,7 +59,8 @@ fn svg(outcomes: &[Outcome]) -> Result<String, Box<dyn std::error::Error>> {
             let all = || lines.iter().flat_map(|(points, ..)| points.iter().copied());
             if all().count() < 2 {
                 return Err(
-                    "the plot needs at least two numbers of partitions: run the suite scale whole".into()
+                    "the plot needs results for at least two partition counts; run the whole scale suite"
+                        .into(),
                 );
             }
             let (right, top) =
@@ -120,10 +121,8 @@ mod tests {
     fn a_point_for_each_number_of_partitions_is_drawn() {
         let outcomes = [outcome("partitions-0", 1.0), outcome("partitions-1000", 4.0), outcome("other", 9.0)];
         assert_eq!(points(&outcomes, "idle_cpu"), [(0.0, 1.0), (1_000.0, 4.0)]);
-        let text = svg(&outcomes).expect("two points");
-        assert!(
-            text.starts_with("<svg") && text.contains("processor") && text.matches("<circle").count() >= 6
-        );
+        let text = svg(&outcomes).expect("two points are enough for a plot");
+        assert!(text.starts_with("<svg") && text.contains("CPU") && text.matches("<circle").count() >= 6);
         assert!(svg(&outcomes[..1]).is_err());
     }
 }

@@ -49,7 +49,11 @@ mod tests {
     fn what_a_device_wrote_and_discarded_counts() {
         let line = " 254 0 vda 1 2 3 4 5 6 100 8 9 10 11 12 13 20 15 16 17";
         assert_eq!(of_device(line), 120 * 512);
-        assert_eq!(of_device(" 254 0 vda 1 2 3 4 5 6 100 8 9 10 11"), 100 * 512, "a kernel without discards");
+        assert_eq!(
+            of_device(" 254 0 vda 1 2 3 4 5 6 100 8 9 10 11"),
+            100 * 512,
+            "older kernels have no discard fields"
+        );
         assert_eq!(of_device("garbage"), 0);
     }
 }

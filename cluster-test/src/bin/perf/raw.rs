@@ -137,7 +137,7 @@ pub(super) async fn loopback(span: Duration) -> Result<Figures> {
         while begun.elapsed() < span {
             stream.write_all(&buf).await?;
         }
-        stream.shutdown().await.context("closing")?;
+        stream.shutdown().await.context("failed to close the connection")?;
         Ok(begun.elapsed())
     };
     let (total, took) = tokio::try_join!(read, write)?;

@@ -53,24 +53,28 @@ pub(super) fn idle(plan: Plan) -> Contest {
 fn contest(point: Point, plan: Plan) -> Contest {
     let most = |row: Row, most: f64| if point.partitions == 1_000 { row.at_most(most) } else { row };
     let rss = Row::new("idle_rss", "MiB", "idle: memory of the largest broker");
-    let cpu = Row::new("idle_cpu", "% of a core", "idle: processor of the busiest broker");
+    let cpu = Row::new("idle_cpu", "% of a core", "idle: CPU of the busiest broker");
     let mut rows = match point.partitions {
         0 => {
-            let all = Row::new("idle_all", "MiB", "idle: memory of all brokers, their program counted once");
+            let all = Row::new("idle_all", "MiB", "idle: memory of all brokers, shared pages counted once");
             vec![rss.at_most(30.0), all.at_most(60.0), cpu.at_most(1.0)]
         }
-        _ => vec![most(rss, 300.0), most(cpu, 5.0), most(Row::new("created", "s", "created after"), 15.0)],
+        _ => vec![
+            most(rss, 300.0),
+            most(cpu, 5.0),
+            most(Row::new("created", "s", "topic creation time"), 15.0),
+        ],
     };
     if point.is_written() {
-        let trickle = "a record a second in each, the producer lingers 20 ms: all brokers";
-        let amortised = Row::new("amortised", "", "… appends for each fsync");
+        let trickle = "1 record/s per partition, 20 ms linger: CPU of all brokers";
+        let amortised = Row::new("amortised", "", "… appends per fsync");
         rows.extend([
             most(Row::new("trickle_cpu", "% of a core", trickle), 50.0),
-            most(Row::new("trickle_p99", "ms", "… p99 of an ack"), 50.0),
+            most(Row::new("trickle_p99", "ms", "… p99 ack latency"), 50.0),
             Row::new("trickle_rss", "MiB", "… memory of the largest broker"),
-            Row::new("prompt_cpu", "% of a core", "the same without linger: all brokers"),
-            Row::new("prompt_p99", "ms", "… p99 of an ack"),
-            Row::new("busy", "records/s", "as fast as it goes"),
+            Row::new("prompt_cpu", "% of a core", "1 record/s per partition, no linger: CPU of all brokers"),
+            Row::new("prompt_p99", "ms", "… p99 ack latency"),
+            Row::new("busy", "records/s", "throughput at full speed"),
             if point.partitions == 1_000 { amortised.at_least(20.0) } else { amortised },
             Row::new("busy_rss", "MiB", "… memory of the largest broker"),
         ]);

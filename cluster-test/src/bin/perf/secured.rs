@@ -44,7 +44,7 @@ impl Secured {
         ];
         let cluster = TestCluster::start_with(3, &settings).await?;
         let secured = Self { cluster, certificates, user: Login::password(USER, PASSWORD) };
-        eventually("the first login", READY, || async { secured.log_in().await.ok() }).await?;
+        eventually("the first successful login", READY, || async { secured.log_in().await.ok() }).await?;
         Ok(secured)
     }
 

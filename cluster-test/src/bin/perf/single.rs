@@ -1,6 +1,6 @@
 //! Programs that do not batch: many connections to one door, each with one record at a time.
 
-#![expect(clippy::disallowed_methods, reason = "the connections of a load live as long as it")]
+#![expect(clippy::disallowed_methods, reason = "the connection tasks end with the benchmark")]
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -88,7 +88,7 @@ impl Target {
         for one in try_join_all(writers).await? {
             times.add(one?)?;
         }
-        ensure!(!times.is_empty(), "nothing was written");
+        ensure!(!times.is_empty(), "no record was written");
         Ok(times)
     }
 }
@@ -151,7 +151,8 @@ impl Connection {
                 let answer = client
                     .produce(pb::ProduceRequest { partitions: vec![one], ..Default::default() })
                     .await?;
-                let result = answer.into_inner().results.pop().context("a receipt")?;
+                let result =
+                    answer.into_inner().results.pop().context("the produce response contains no result")?;
                 ensure!(result.error.is_none(), "{:?}", result.error);
                 Ok(())
             }
@@ -192,7 +193,7 @@ fn kafka_answer_length(buffer: &[u8]) -> Result<Option<usize>> {
         return Ok(None);
     };
     let error = answer.get(ERROR_AT..ERROR_AT + 2);
-    ensure!(error == Some(&[0, 0]), "Kafka's port answered with the error {error:?}");
+    ensure!(error == Some(&[0, 0]), "the Kafka listener responded with error code {error:?}");
     Ok(Some(answer.len()))
 }
 
@@ -202,7 +203,7 @@ fn http_answer_length(buffer: &[u8]) -> Result<Option<usize>> {
     ensure!(head.starts_with("HTTP/1.1 200 "), "{}", String::from_utf8_lossy(buffer));
     let length = head.lines().filter_map(|line| line.split_once(':'));
     let mut length = length.filter(|(name, _)| name.eq_ignore_ascii_case("content-length"));
-    let (_, length) = length.next().context("an answer without content-length")?;
+    let (_, length) = length.next().context("the response has no content-length header")?;
     let whole = end + 4 + length.trim().parse::<usize>()?;
     Ok((buffer.len() >= whole).then_some(whole))
 }

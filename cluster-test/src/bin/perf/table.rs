@@ -20,7 +20,7 @@ pub(super) fn say(text: &str) {
 /// The results as a table for the documentation.
 pub(super) fn markdown(outcomes: &[Outcome]) -> String {
     let mut lines = vec![
-        "| contest | what | measured | against | ratio | asked for | |".to_owned(),
+        "| benchmark | metric | measured | baseline | ratio | target | |".to_owned(),
         "|---|---|---|---|---|---|---|".to_owned(),
     ];
     for outcome in outcomes {

@@ -10,7 +10,8 @@ use disk::mutant::Description;
 use super::mutants;
 
 /// Advice for a build without deliberate bugs.
-pub(crate) const NO_MUTANTS: &str = "this build carries no deliberate bugs: build one that does with\n  cargo run --release -p cluster-test --features mutants --bin sim -- --mutants all";
+pub(crate) const NO_MUTANTS: &str = "this build contains no mutants (deliberate bugs); enable them with\n  cargo run --release -p \
+     cluster-test --features mutants --bin sim -- --mutants all";
 
 /// Simulates whole clusters - real brokers, real clients - on simulated time, network and disks, under
 /// faults.
@@ -22,7 +23,10 @@ pub(crate) const NO_MUTANTS: &str = "this build carries no deliberate bugs: buil
 #[command(
     name = "sim",
     args_override_self = true,
-    after_help = "Examples:\n  sim --seeds 0..100 --secs 30 --jobs 2\n  sim --replay 17 --secs 30 --keep target/sim\n  sim --determinism 0..10 --secs 10\n  sim --seeds 0..40 --secs 60 --nodes 5 --no-faults --with orders\n  sim --seeds 0..40 --with copy_beside\n\nRUST_LOG, as in RUST_LOG=info, shows the brokers' own logs in a replay."
+    after_help = "Examples:\n  sim --seeds 0..100 --secs 30 --jobs 2\n  sim --replay 17 --secs 30 --keep \
+         target/sim\n  sim --determinism 0..10 --secs 10\n  sim --seeds 0..40 --secs 60 --nodes 5 \
+         --no-faults --with orders\n  sim --seeds 0..40 --with copy_beside\n\nSet RUST_LOG (for example, \
+         RUST_LOG=info) to include the broker logs in a replay."
 )]
 pub(crate) struct Args {
     /// Runs the seeds A to B-1, each in its own process.
@@ -108,7 +112,10 @@ impl Args {
         let mut modes = modes.into_iter().flatten();
         match (modes.next(), modes.next()) {
             (Some(mode), None) => Ok(mode),
-            _ => Err("give one of --seeds A..B, --replay SEED, --determinism A..B, --mutants all".to_owned()),
+            _ => {
+                Err("specify exactly one of --seeds A..B, --replay SEED, --determinism A..B or --mutants all"
+                    .to_owned())
+            }
         }
     }
 
@@ -125,19 +132,19 @@ pub(crate) fn names(kinds: &[FaultKind]) -> String {
 
 fn kind(text: &str) -> Result<FaultKind, String> {
     let found = FaultKind::ALL.iter().find(|kind| kind.name() == text).copied();
-    found.ok_or_else(|| format!("no such kind of fault; known are {}", names(FaultKind::ALL)))
+    found.ok_or_else(|| format!("unknown fault kind; valid kinds are {}", names(FaultKind::ALL)))
 }
 
 fn seed(text: &str) -> Result<u64, String> {
-    text.parse().map_err(|_| format!("no such seed: a seed is a whole number from 0 to {}", u64::MAX))
+    text.parse().map_err(|_| format!("invalid seed: must be an integer from 0 to {}", u64::MAX))
 }
 
 fn range(text: &str) -> Result<Range<u64>, String> {
     let parsed = text.split_once("..").and_then(|(a, b)| Some((a.parse().ok()?, b.parse().ok()?)));
     match parsed {
         Some((from, to)) if from < to => Ok(from..to),
-        Some(_) => Err("it holds no seed: write A..B with A below B, as 0..100".to_owned()),
-        None => Err("not a range of seeds: write A..B, as 0..100".to_owned()),
+        Some(_) => Err("empty seed range: use A..B with A less than B, for example 0..100".to_owned()),
+        None => Err("invalid seed range: use A..B, for example 0..100".to_owned()),
     }
 }
 
@@ -145,7 +152,7 @@ fn size(text: &str) -> Result<u32, String> {
     match text {
         "3" => Ok(3),
         "5" => Ok(5),
-        _ => Err("a simulated cluster has 3 or 5 brokers".to_owned()),
+        _ => Err("a simulated cluster must have 3 or 5 brokers".to_owned()),
     }
 }
 
@@ -160,26 +167,26 @@ mod tests {
                 assert_eq!(error.exit_code(), 2);
                 error.to_string()
             }
-            Ok(args) => args.mode().expect_err("it makes no sense"),
+            Ok(args) => args.mode().expect_err("the arguments should be rejected"),
         }
     }
 
     #[test]
     fn what_makes_no_sense_is_refused_with_the_reason() {
         for (line, reason) in [
-            (&["--replay", "-1"][..], "no such seed"),
-            (&["--replay", "18446744073709551616"], "no such seed"),
-            (&["--replay", "all"], "no such seed"),
-            (&["--seeds", "5..5"], "holds no seed"),
-            (&["--seeds", "7..3"], "holds no seed"),
-            (&["--seeds", "7"], "not a range"),
-            (&["--determinism", "a..b"], "not a range"),
+            (&["--replay", "-1"][..], "invalid seed:"),
+            (&["--replay", "18446744073709551616"], "invalid seed:"),
+            (&["--replay", "all"], "invalid seed:"),
+            (&["--seeds", "5..5"], "empty seed range"),
+            (&["--seeds", "7..3"], "empty seed range"),
+            (&["--seeds", "7"], "invalid seed range"),
+            (&["--determinism", "a..b"], "invalid seed range"),
             (&["--seeds", "0..1", "--nodes", "3,4"], "3 or 5 brokers"),
             (&["--seeds", "0..1", "--secs", "0"], "0 is not in"),
             (&["--seeds", "0..1", "--jobs", "0"], "0 is not in"),
-            (&["--seeds", "0..1", "--replay", "1"], "give one of"),
-            (&["--seeds", "0..1", "--with", "rain"], "no such kind of fault; known are kill,"),
-            (&[], "give one of"),
+            (&["--seeds", "0..1", "--replay", "1"], "specify exactly one of"),
+            (&["--seeds", "0..1", "--with", "rain"], "unknown fault kind; valid kinds are kill,"),
+            (&[], "specify exactly one of"),
         ] {
             let told = refused(line);
             assert!(told.contains(reason), "{line:?}: {told}");
@@ -195,13 +202,13 @@ mod tests {
     #[cfg(feature = "mutants")]
     #[test]
     fn an_unknown_mutant_is_refused() {
-        assert!(refused(&["--mutants", "skip"]).contains("there is no mutant"));
+        assert!(refused(&["--mutants", "skip"]).contains("unknown mutant"));
     }
 
     #[test]
     fn a_process_for_one_seed_is_called_as_its_parent_with_more() {
         let line = "sim --seeds 0..9 --secs 7 --queues --with kill,wipe --one 5 --queues --with hold";
-        let args = Args::try_parse_from(line.split(' ')).expect("it makes sense");
+        let args = Args::try_parse_from(line.split(' ')).expect("the arguments should be valid");
         assert!(matches!(args.mode(), Ok(Mode::One(5))));
         assert_eq!((args.secs, names(&args.with)), (7, "kill,wipe,hold".to_owned()));
     }
@@ -209,7 +216,7 @@ mod tests {
     #[test]
     fn the_largest_seed_can_be_replayed() {
         let args = Args::try_parse_from(["sim", "--replay", "18446744073709551615", "--nodes", "5"]);
-        let args = args.expect("it makes sense");
+        let args = args.expect("the arguments should be valid");
         assert!(matches!(args.mode(), Ok(Mode::Replay(u64::MAX))));
         assert_eq!(args.nodes_text(), "5");
     }

@@ -16,7 +16,8 @@ const LAST_WORDS: usize = 8;
 pub(crate) fn apart(seed: u64, more: &[String]) -> Result<SeedReport> {
     let mut command = Command::new(std::env::current_exe()?);
     command.args(std::env::args_os().skip(1)).args(["--one", &seed.to_string()]).args(more);
-    let output = command.stdin(Stdio::null()).output().context("starting a process for the seed")?;
+    let output =
+        command.stdin(Stdio::null()).output().context("failed to start the child process for the seed")?;
     let text = String::from_utf8_lossy(&output.stdout);
     match text.lines().last().map(serde_json::from_str) {
         Some(Ok(report)) => Ok(report),
@@ -24,7 +25,7 @@ pub(crate) fn apart(seed: u64, more: &[String]) -> Result<SeedReport> {
             let errors = String::from_utf8_lossy(&output.stderr);
             let lines: Vec<&str> = errors.lines().collect();
             let last = lines.get(lines.len().saturating_sub(LAST_WORDS)..).unwrap_or_default();
-            bail!("the process ended with {} and no report: {}", output.status, last.join(" | "))
+            bail!("child process exited with {} without a report: {}", output.status, last.join(" | "))
         }
     }
 }

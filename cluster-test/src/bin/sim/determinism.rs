@@ -18,7 +18,8 @@ pub(crate) fn run(args: &Args, seeds: Range<u64>) -> Result<bool> {
             (Ok(a), Ok(b)) if a.hash == b.hash => true,
             (Ok(a), Ok(b)) => {
                 say(&format!(
-                    "seed {seed} gave the traces {} ({} events) and {} ({})",
+                    "seed {seed} is not deterministic: trace hash {} ({} events) differs from {} ({} \
+                         events)",
                     a.hash, a.events, b.hash, b.events
                 ));
                 false

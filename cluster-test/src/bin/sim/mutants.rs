@@ -35,7 +35,7 @@ pub(crate) fn named(names: &[String]) -> Result<Vec<&'static Description>, Strin
         let found = ALL.iter().find(|known| known.name == name);
         found.ok_or_else(|| {
             let known: Vec<&str> = ALL.iter().map(|known| known.name).collect();
-            format!("there is no mutant {name:?}; known are: all, {}", known.join(", "))
+            format!("unknown mutant {name:?}; valid names are: all, {}", known.join(", "))
         })
     };
     names.iter().map(find).collect()
@@ -103,7 +103,10 @@ pub(crate) fn run(args: &Args, mutants: &[&'static Description]) -> Result<bool>
     });
     let mut fates = fates.into_inner().unwrap_or_else(PoisonError::into_inner);
     fates.sort_by_key(|fate| fate.mutant.mutant);
-    print("| mutant | seed | seeds tried | simulated s | took | found by |\n|---|---|---|---|---|---|");
+    print(
+        "| mutant | seed | seeds tried | simulated time (s) | wall time | finding \
+         |\n|---|---|---|---|---|---|",
+    );
     fates.iter().for_each(|fate| print(&row(fate)));
     let survived: Vec<&str> =
         fates.iter().filter(|fate| fate.killed.is_none()).map(|fate| fate.mutant.name).collect();
@@ -127,7 +130,7 @@ fn hunt(args: &Args, mutant: &'static Description) -> Fate {
         if found(seed, &occasion).is_none() {
             return Fate { mutant, killed: Some(killed), seeds, took: begun.elapsed() };
         }
-        say(&format!("{}: seed {seed} finds something without it as well: {}", mutant.name, killed.1));
+        say(&format!("{}: seed {seed} also fails without the mutant: {}", mutant.name, killed.1));
     }
     Fate { mutant, killed: None, seeds, took: begun.elapsed() }
 }
@@ -164,7 +167,8 @@ mod tests {
     #[test]
     fn names_are_checked() {
         assert_eq!(named(&["all".to_owned()]).map(|all| all.len()), Ok(ALL.len()));
-        let two = named(&["skip-fsync".to_owned(), "bad-crc-accepted".to_owned()]).expect("known");
+        let two = named(&["skip-fsync".to_owned(), "bad-crc-accepted".to_owned()])
+            .expect("both mutants should exist");
         assert_eq!(
             two.iter().map(|one| one.mutant).collect::<Vec<_>>(),
             [Mutant::SkipFsync, Mutant::BadCrcAccepted]

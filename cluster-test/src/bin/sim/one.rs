@@ -68,17 +68,19 @@ fn carry(_: &str) -> Result<()> {
 /// otherwise.
 fn obey_parent(patience_s: u64) {
     if let Err(error) = set_parent_process_death_signal(Some(Signal::KILL)) {
-        say(&format!("this process will outlive a parent that is killed: {error}"));
+        say(&format!(
+            "failed to set the parent-death signal, so this process may outlive its parent: {error}"
+        ));
     }
     std::thread::spawn(move || {
         std::thread::sleep(Duration::from_secs(patience_s));
-        say(&format!("no end within {patience_s} s of wall-clock time"));
+        say(&format!("seed did not finish within {patience_s} s of wall-clock time"));
         std::process::exit(EXIT_HUNG);
     });
 }
 
 /// Writes a history as JSON Lines.
-#[expect(clippy::disallowed_types, reason = "a history is a file of whoever runs the check, not broker data")]
+#[expect(clippy::disallowed_types, reason = "the history is a test output file, not broker data")]
 fn keep(directory: &Path, seed: u64, history: &[Event]) -> Result<PathBuf> {
     let path = directory.join(format!("seed-{seed}.jsonl"));
     let write = || -> Result<()> {
@@ -90,6 +92,6 @@ fn keep(directory: &Path, seed: u64, history: &[Event]) -> Result<PathBuf> {
         }
         Ok(file.flush()?)
     };
-    write().with_context(|| format!("writing the history to {}", path.display()))?;
+    write().with_context(|| format!("failed to write the history to {}", path.display()))?;
     Ok(path)
 }

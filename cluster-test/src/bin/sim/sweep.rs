@@ -62,7 +62,7 @@ impl Sum {
         let (done, [sim, cpu]) = (self.0.len() as u64, self.secs());
         let rest = begun.elapsed().mul_f64(seeds.saturating_sub(done) as f64 / done.max(1) as f64);
         say(&format!(
-            "{done} of {seeds} seeds, {} found something, {:.1} simulated s per CPU s, about {} s to go",
+            "{done} of {seeds} seeds done, {} failed, {:.1} simulated s per CPU s, about {} s remaining",
             self.failed_seeds().len(),
             sim / cpu.max(0.001),
             rest.as_secs()

@@ -180,7 +180,7 @@ impl Fabric {
             Ok((id, ImageDisk::make(&cluster.dir(id)?.join("data"), image, bytes)?))
         };
         let disks = match spec.disk_bytes {
-            None => Err("data is in folders in this round".to_owned()),
+            None => Err("this round does not use disk images".to_owned()),
             Some(bytes) => {
                 cluster.ids().map(|id| disk(id, bytes)).collect::<Result<_>>().map_err(|e| format!("{e:#}"))
             }
@@ -285,7 +285,7 @@ impl Fabric {
             let log = self.cluster.dir(id)?.join("broker.log");
             if log.exists() {
                 std::fs::copy(&log, into.join(format!("broker-{id}.log")))
-                    .with_context(|| format!("keeping {}", log.display()))?;
+                    .with_context(|| format!("failed to copy {}", log.display()))?;
             }
         }
         Ok(())

@@ -38,12 +38,12 @@ struct Netns {
 /// Creates namespaces and cables, and says where brokers run.
 pub(super) fn lay(brokers: u32, seed: u64) -> Result<(Box<dyn Network>, BTreeMap<u32, BrokerSpec>)> {
     // Clears the rules of an earlier cluster.
-    tool::run("iptables-restore", &[], &rules(&Links::new())).context("setting up the firewall")?;
-    let shaper = Shaper::start(seed).map_err(|error| format!("opening a packet queue: {error}"));
+    tool::run("iptables-restore", &[], &rules(&Links::new())).context("failed to set up the firewall")?;
+    let shaper = Shaper::start(seed).map_err(|error| format!("failed to open the netfilter queue: {error}"));
     let network = Netns { brokers, shaper };
     let mut own = BTreeMap::new();
     for id in 1..=brokers {
-        cable(id).with_context(|| format!("making the namespace of broker {id}"))?;
+        cable(id).with_context(|| format!("failed to create the network namespace of broker {id}"))?;
         let at = |port| SocketAddr::from((address(End::Broker(id), id), port));
         let addresses = BrokerAddresses {
             grpc: at(GRPC_PORT),
@@ -173,7 +173,7 @@ mod tests {
         let there = format!("OUTPUT -s 10.231.3.1 -d 10.231.3.2 -p tcp --dport 7400 {reject}");
         let back = format!("INPUT -s 10.231.3.2 -d 10.231.3.1 -p tcp --sport 7400 {reject}");
         assert!(text.contains(&there) && text.contains(&back), "{text}");
-        assert!(!text.contains("8080"), "health stays reachable: {text}");
+        assert!(!text.contains("8080"), "the health port must stay reachable: {text}");
     }
 
     #[test]

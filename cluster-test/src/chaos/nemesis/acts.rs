@@ -63,7 +63,7 @@ impl Nemesis {
             Act::SyncError => self.fail_syncs(fabric, id).await?,
             Act::SlowSync(ms) => {
                 self.undo = Undo::Detach(trace(fabric, id, Syncs::Slow(ms)).await?);
-                return Ok(format!("{ms} ms each"));
+                return Ok(format!("{ms} ms per sync"));
             }
             Act::DiskFull(left) => {
                 let ballast = storage::fill(&fabric.data_dir(id)?, left)
@@ -72,11 +72,11 @@ impl Nemesis {
                     self.excused.insert(id);
                 }
                 self.undo = Undo::Remove(id, ballast);
-                return Ok(format!("{left} bytes left"));
+                return Ok(format!("{left} bytes free"));
             }
             Act::ClockJump(seconds) => {
                 self.undo = Undo::SetClock(id);
-                fabric.clocks.get(&id).context("its clock cannot be changed")?.set(seconds)?;
+                fabric.clocks.get(&id).context("the broker has no adjustable clock")?.set(seconds)?;
                 sees_jump(fabric, id, seconds).await?;
                 return Ok(format!("by {seconds} s"));
             }
@@ -118,14 +118,14 @@ impl Nemesis {
         };
         match ended {
             Some((_, Some(1))) => {}
-            Some((how, _)) => {
-                self.findings.push(format!("broker {id} ended with {how} when a sync failed, not with 1"))
-            }
+            Some((how, _)) => self
+                .findings
+                .push(format!("broker {id} exited with {how} after a failed sync, expected exit code 1")),
             None if tracer.has_injected() => {
                 self.findings
-                    .push(format!("broker {id} went on for {ENDS_WITHIN:?} after a sync had failed"));
+                    .push(format!("broker {id} kept running for {ENDS_WITHIN:?} after a failed sync"));
             }
-            None => bail!("broker {id} synced nothing for {ENDS_WITHIN:?}"),
+            None => bail!("broker {id} did not sync within {ENDS_WITHIN:?}"),
         }
         // The broker has ended, or will be killed, so there is nothing to restore.
         drop(tracer);
@@ -135,7 +135,7 @@ impl Nemesis {
     /// Flips bits of one broker, `stopped` or at work.
     async fn flip(&mut self, fabric: &mut Fabric, layout: &Layout, id: u32, stopped: bool) -> Result<String> {
         if let Some(why) = layout.unsettled() {
-            bail!(Skipped(format!("the others may lack what it holds: {why}")));
+            bail!(Skipped(format!("the other replicas may not have all of the broker's data: {why}")));
         }
         let id = *self.rotten.get_or_insert(id);
         let files = if stopped {
@@ -160,7 +160,8 @@ impl Nemesis {
             Undo::Plug(id) => fabric.plug(id, true)?,
             Undo::Detach(tracer) => tracer.detach().await?,
             Undo::Remove(id, path) => {
-                std::fs::remove_file(&path).with_context(|| format!("removing {}", path.display()))?;
+                std::fs::remove_file(&path)
+                    .with_context(|| format!("failed to remove {}", path.display()))?;
                 return self.revive_if_ended(fabric, id).await;
             }
             Undo::SetBack(earlier) => return self.set_back(fabric, &earlier).await,
@@ -171,7 +172,7 @@ impl Nemesis {
 }
 
 async fn trace(fabric: &Fabric, id: u32, syncs: Syncs) -> Result<Tracer> {
-    Tracer::attach(fabric.pid(id)?.with_context(|| format!("broker {id} does not run"))?, syncs).await
+    Tracer::attach(fabric.pid(id)?.with_context(|| format!("broker {id} is not running"))?, syncs).await
 }
 
 /// Waits until the time that a broker reports is off by about `seconds`.
@@ -183,7 +184,10 @@ async fn sees_jump(fabric: &Fabric, id: u32, seconds: i64) -> Result<()> {
             return Ok(());
         }
         if Instant::now() >= until {
-            bail!("broker {id} does not see the jump: its clock is off by {off} ms (a static binary cannot)");
+            bail!(
+                "broker {id} did not observe the clock jump: its clock offset is {off} ms (libfaketime has \
+                 no effect on a static binary)"
+            );
         }
         tokio::time::sleep(LOOK_EVERY * 5).await;
     }
@@ -200,12 +204,12 @@ async fn clock_error_ms(fabric: &Fabric, id: u32) -> Option<i64> {
 
 fn tell(state: LinkState) -> String {
     match state {
-        LinkState::Whole => "whole".to_owned(),
+        LinkState::Whole => "healthy".to_owned(),
         LinkState::BlackHole => "black hole".to_owned(),
         LinkState::Reset => "reset".to_owned(),
         LinkState::Held => "held".to_owned(),
         LinkState::Shaped(shape) => {
-            format!("{}±{} ms, {}‰ lost", shape.delay_ms, shape.jitter_ms, shape.loss_permille)
+            format!("{}±{} ms delay, {}‰ packet loss", shape.delay_ms, shape.jitter_ms, shape.loss_permille)
         }
     }
 }

@@ -16,7 +16,8 @@ pub(super) struct Earlier(TempDir);
 impl Earlier {
     /// Copies the disks of stopped brokers.
     pub(super) fn copy(fabric: &Fabric, ids: &[u32]) -> Result<Self> {
-        let earlier = Self(tempfile::tempdir().context("making a folder for copies")?);
+        let earlier =
+            Self(tempfile::tempdir().context("failed to create a directory for the disk snapshot")?);
         for id in ids {
             copy(&fabric.data_dir(*id)?, &earlier.of(*id))?;
         }
@@ -44,7 +45,7 @@ impl Nemesis {
 
 /// Copies the content of a folder into another one, which is created if it does not exist.
 fn copy(from: &Path, to: &Path) -> Result<()> {
-    std::fs::create_dir_all(to).with_context(|| format!("making {}", to.display()))?;
+    std::fs::create_dir_all(to).with_context(|| format!("failed to create {}", to.display()))?;
     let contents = format!("{}/.", from.display());
     tool::run("cp", &["-a", "--sparse=always", &contents, &to.to_string_lossy()], "").map(|_| ())
 }

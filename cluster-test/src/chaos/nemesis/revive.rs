@@ -18,7 +18,7 @@ impl Nemesis {
     pub(in crate::chaos) fn watch(&mut self, fabric: &Fabric) -> Result<()> {
         for id in 1..=self.brokers {
             if fabric.pid(id)?.is_none() && self.down.insert(id) && !self.excused.contains(&id) {
-                self.findings.push(format!("broker {id} ended by itself: {}", fabric.cluster.state(id)?));
+                self.findings.push(format!("broker {id} exited unexpectedly: {}", fabric.cluster.state(id)?));
             }
         }
         Ok(())
@@ -42,7 +42,7 @@ impl Nemesis {
                 Err(error) if self.rotten == Some(*id) && fabric.pid(*id)?.is_none() => {
                     notes.push(self.replace_disk(fabric, *id, &error).await?);
                 }
-                Err(error) => self.findings.push(format!("broker {id} does not come back: {error:#}")),
+                Err(error) => self.findings.push(format!("broker {id} failed to restart: {error:#}")),
             }
         }
         Ok(notes.join("; "))
@@ -57,17 +57,17 @@ impl Nemesis {
     ) -> Result<String> {
         let told = format!("{refusal:#}");
         let reason = told.lines().last().unwrap_or_default().trim().to_owned();
-        storage::empty(&fabric.data_dir(id)?).context("replacing a damaged disk")?;
+        storage::empty(&fabric.data_dir(id)?).context("failed to wipe the corrupted disk")?;
         fabric.start(id)?;
         match fabric.cluster.wait_ready(id, READY).await {
             Ok(()) => {
                 self.down.remove(&id);
             }
             Err(error) => {
-                self.findings.push(format!("broker {id} does not come back with an empty disk: {error:#}"));
+                self.findings.push(format!("broker {id} failed to restart with an empty disk: {error:#}"));
             }
         }
-        Ok(format!("refused to start and got an empty disk: {reason}"))
+        Ok(format!("refused to start and was given an empty disk: {reason}"))
     }
 
     /// Starts a broker again if it ended and was allowed to.
@@ -77,11 +77,11 @@ impl Nemesis {
             return Ok(String::new());
         }
         if !was_excused {
-            self.findings.push(format!("broker {id} ended by itself: {}", fabric.cluster.state(id)?));
+            self.findings.push(format!("broker {id} exited unexpectedly: {}", fabric.cluster.state(id)?));
         }
         self.down.insert(id);
         self.bring_up(fabric, &[id]).await?;
-        Ok("it ended by itself and came back".to_owned())
+        Ok("the broker exited and was restarted".to_owned())
     }
 
     /// Stops, starts and waits for every broker in turn.
@@ -91,7 +91,7 @@ impl Nemesis {
             // A frozen process does not handle SIGTERM.
             fabric.cluster.resume(*id)?;
             if !fabric.cluster.stop(*id, GRACE).await? {
-                self.findings.push(format!("broker {id} did not stop within {GRACE:?} of being asked to"));
+                self.findings.push(format!("broker {id} did not shut down within {GRACE:?} of SIGTERM"));
             }
             self.bring_up(fabric, &[*id]).await?;
         }

@@ -42,7 +42,7 @@ fn grow(ballast: &Path, data: &Path, left_free: u64) -> Result<()> {
             piece /= 2;
         }
     }
-    ensure!(size > 0, "there is no room to take away");
+    ensure!(size > 0, "the disk has no free space to fill");
     Ok(())
 }
 
@@ -84,14 +84,14 @@ pub(super) fn flip_bits(data: &Path, which: Files, count: u64, random: &Random) 
         }
         kinds.entry(kind_of(data, &path)).or_default().push((path, len));
     }
-    ensure!(!kinds.is_empty(), "{} holds no files", data.display());
+    ensure!(!kinds.is_empty(), "{} contains no files", data.display());
     let kinds: Vec<Vec<(PathBuf, u64)>> = kinds.into_values().collect();
     let mut flips = Vec::new();
     for _ in 0..count {
         let files = &kinds[index(random, kinds.len())];
         let (path, len) = &files[index(random, files.len())];
-        let (offset, bit) =
-            flip(path, *len, random).with_context(|| format!("changing {}", path.display()))?;
+        let (offset, bit) = flip(path, *len, random)
+            .with_context(|| format!("failed to flip a bit in {}", path.display()))?;
         let file = path.strip_prefix(data).unwrap_or(path).to_owned();
         flips.push(Flip { file, offset, bit });
     }
@@ -103,7 +103,7 @@ fn index(random: &Random, len: usize) -> usize {
 }
 
 /// Flips a random bit of a file, in a byte that is not zero if one can be found.
-#[expect(clippy::disallowed_types, reason = "damage is done behind the back of every seam")]
+#[expect(clippy::disallowed_types, reason = "corruption must bypass the broker's disk abstraction")]
 fn flip(path: &Path, len: u64, random: &Random) -> Result<(u64, u8)> {
     let mut file = std::fs::File::options().read(true).write(true).open(path)?;
     let mut byte = [0];
@@ -138,7 +138,8 @@ fn kind_of(data: &Path, path: &Path) -> String {
 /// Files that are not empty, with their lengths, by name.
 fn files_below(folder: &Path) -> Result<Vec<(PathBuf, u64)>> {
     let mut files = Vec::new();
-    let entries = std::fs::read_dir(folder).with_context(|| format!("listing {}", folder.display()))?;
+    let entries =
+        std::fs::read_dir(folder).with_context(|| format!("failed to list {}", folder.display()))?;
     for entry in entries {
         let entry = entry?;
         // A running broker removes files, too.
@@ -155,11 +156,11 @@ fn files_below(folder: &Path) -> Result<Vec<(PathBuf, u64)>> {
 
 /// Removes everything in a folder, but not the folder itself, where a disk may be mounted.
 pub(super) fn empty(folder: &Path) -> Result<()> {
-    for entry in std::fs::read_dir(folder).with_context(|| format!("listing {}", folder.display()))? {
+    for entry in std::fs::read_dir(folder).with_context(|| format!("failed to list {}", folder.display()))? {
         let path = entry?.path();
         let removed =
             if path.is_dir() { std::fs::remove_dir_all(&path) } else { std::fs::remove_file(&path) };
-        removed.with_context(|| format!("removing {}", path.display()))?;
+        removed.with_context(|| format!("failed to remove {}", path.display()))?;
     }
     Ok(())
 }

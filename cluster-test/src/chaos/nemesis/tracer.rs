@@ -40,7 +40,7 @@ impl Tracer {
             Syncs::Fail => "error=EIO".to_owned(),
             Syncs::Slow(ms) => format!("delay_enter={}", u64::from(ms) * 1_000),
         };
-        let seen = tempfile::NamedTempFile::new().context("making a file for what strace sees")?;
+        let seen = tempfile::NamedTempFile::new().context("failed to create the output file for strace")?;
         let child = Command::new("strace")
             .args(["-f", "-qq", "-o", &seen.path().to_string_lossy(), "-e", &format!("trace={SYNCS}")])
             .args(["-e", &format!("inject={SYNCS}:{effect}"), "-p", &pid.to_string()])
@@ -48,14 +48,14 @@ impl Tracer {
             .stdout(Stdio::null())
             .stderr(Stdio::null())
             .spawn()
-            .context("starting strace")?;
+            .context("failed to start strace")?;
         let mut tracer = Self { child, seen };
         let until = Instant::now() + ATTACH;
         while !traced(pid)? {
             if let Some(status) = tracer.child.try_wait()? {
-                bail!("strace gave up: {status}");
+                bail!("strace exited before it attached: {status}");
             }
-            ensure!(Instant::now() < until, "strace does not get hold of process {pid}");
+            ensure!(Instant::now() < until, "strace did not attach to process {pid} in time");
             tokio::time::sleep(LOOK_EVERY).await;
         }
         Ok(tracer)
@@ -76,7 +76,7 @@ impl Tracer {
         let _ = kill_process(pid, Signal::TERM);
         let until = Instant::now() + DETACH;
         while self.child.try_wait()?.is_none() {
-            ensure!(Instant::now() < until, "strace does not let go");
+            ensure!(Instant::now() < until, "strace did not detach in time");
             tokio::time::sleep(LOOK_EVERY).await;
         }
         Ok(())
@@ -92,8 +92,8 @@ impl Drop for Tracer {
 
 /// Whether every thread of a process is traced.
 fn traced(pid: u32) -> Result<bool> {
-    let tasks =
-        std::fs::read_dir(format!("/proc/{pid}/task")).with_context(|| format!("process {pid} is gone"))?;
+    let tasks = std::fs::read_dir(format!("/proc/{pid}/task"))
+        .with_context(|| format!("process {pid} has exited"))?;
     Ok(tasks.flatten().all(|task| has_tracer(&task.path())))
 }
 

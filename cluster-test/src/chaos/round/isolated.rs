@@ -67,7 +67,8 @@ impl IsolatedClients {
         spec.observers.clear();
         spec.settle = SETTLE;
         let workers = first_worker..first_worker + spec.workers();
-        let workload = Workload::new(spec, recorder).context("starting clients of a lonely side")?;
+        let workload =
+            Workload::new(spec, recorder).context("failed to start the clients on the minority side")?;
         let (stop, mut task) = (CancellationToken::new(), JoinSet::new());
         let stopped = stop.clone();
         task.spawn(async move {
@@ -111,7 +112,8 @@ impl MinorityWrites {
                 && call.completed.is_some_and(|at| at.t < self.until_ns);
             if acked {
                 findings.push(format!(
-                    "minority-ack: call {} to partition {} was acknowledged by all through brokers {:?}, which were alone",
+                    "minority-ack: call {} to partition {} was acknowledged with acks=all by brokers \
+                         {:?}, which were cut off from the majority",
                     history.call_name(call),
                     send.part,
                     self.side

@@ -73,9 +73,7 @@ pub async fn run(spec: &RoundSpec) -> RoundReport {
     match ran {
         Ok(Ok(())) => {}
         Ok(Err(error)) => report.broken = Some(format!("{error:#}")),
-        Err(_elapsed) => {
-            report.broken = Some(format!("the round hung: it took longer than {:?}", length + HUNG_AFTER))
-        }
+        Err(_elapsed) => report.broken = Some(format!("the round timed out after {:?}", length + HUNG_AFTER)),
     }
     report
 }
@@ -86,7 +84,7 @@ async fn play(spec: &RoundSpec, report: &mut RoundReport) -> Result<()> {
     let recorder = Recorder::file(clock, &spec.history())?;
     recorder.expect(Expectations { replicas: spec.plan.replicas, ..Expectations::default() });
     let dir = spec.dir.join("cluster");
-    std::fs::create_dir_all(&dir).with_context(|| format!("making {}", dir.display()))?;
+    std::fs::create_dir_all(&dir).with_context(|| format!("failed to create {}", dir.display()))?;
     let on = FabricSpec {
         brokers: spec.plan.brokers,
         dir,
@@ -104,7 +102,7 @@ async fn play(spec: &RoundSpec, report: &mut RoundReport) -> Result<()> {
     report.findings.append(&mut stage.nemesis.findings);
     // Keep the brokers' logs in any case: they are the first thing to look at.
     let logs = spec.logs();
-    std::fs::create_dir_all(&logs).with_context(|| format!("making {}", logs.display()))?;
+    std::fs::create_dir_all(&logs).with_context(|| format!("failed to create {}", logs.display()))?;
     stage.fabric.keep_logs(&logs)?;
     drop(stage.fabric);
     played?;
@@ -133,7 +131,7 @@ impl Stage<'_> {
         for id in 1..=plan.brokers {
             self.fabric.start(id)?;
         }
-        self.fabric.cluster.wait_all_ready(FORM_WITHIN).await.context("forming a cluster")?;
+        self.fabric.cluster.wait_all_ready(FORM_WITHIN).await.context("the cluster failed to form")?;
         let topic = CreateTopicRequest {
             name: TOPIC.to_owned(),
             partitions: plan.partitions,
@@ -142,11 +140,11 @@ impl Stage<'_> {
             wait_ms: 30_000,
             ..CreateTopicRequest::default()
         };
-        topic_probe.client().admin().create_topic(topic).await.context("creating the topic")?;
+        topic_probe.client().admin().create_topic(topic).await.context("failed to create the topic")?;
         topic_probe.settled(FORM_WITHIN).await?;
         let (queue, topics) = (load::queue(plan), [load::topic(plan)]);
         let opened = open_queue(topic_probe.client(), &queue, &topics, (&self.recorder, 0)).await;
-        opened.context("creating the queue")
+        opened.context("failed to create the queue")
     }
 
     /// Forms the cluster, applies the faults under load, heals everything, and reads every replica.
@@ -180,7 +178,7 @@ impl Stage<'_> {
         }
         let topics = vec![load::topic(self.plan)];
         let spec = FinalReadSpec { catch_up: CATCH_UP_WITHIN, ..FinalReadSpec::new(client, topics) };
-        let reads = final_read(&spec, &self.recorder).await.context("reading every replica")?;
+        let reads = final_read(&spec, &self.recorder).await.context("failed to read all replicas")?;
         (report.replicas, report.records) = (reads.replicas, reads.records);
         report.findings.extend(reads.troubles.iter().map(|trouble| format!("final-read: {trouble}")));
         self.nemesis.watch(&self.fabric)?;
@@ -194,7 +192,7 @@ impl Stage<'_> {
             let told = self.step(step).await?;
             report.faults.push(told);
         }
-        self.nemesis.heal(&mut self.fabric).await.context("healing")?;
+        self.nemesis.heal(&mut self.fabric).await.context("failed to heal the cluster")?;
         self.recover(progress, report).await;
         Ok(())
     }
@@ -221,7 +219,7 @@ impl Stage<'_> {
         self.nemesis
             .lift(&mut self.fabric, &mut strike)
             .await
-            .with_context(|| format!("lifting {}", strike.kind))?;
+            .with_context(|| format!("failed to revert fault {}", strike.kind))?;
         (strike.from_ms, strike.ms) = (from_ns / NS_PER_MS, (self.recorder.now() - from_ns) / NS_PER_MS);
         if let Some(isolated) = isolated {
             self.alone.push(isolated.finish().await);
@@ -250,12 +248,13 @@ impl Stage<'_> {
                 return;
             }
             if begun.elapsed() >= LIVE_WITHIN {
-                let names = partitions.iter().map(|(_, part)| format!("partition {part} took no write"));
-                let idle =
-                    workers.iter().map(|worker| format!("{:?} {} got nowhere", worker.role, worker.worker));
+                let names = partitions.iter().map(|(_, part)| format!("partition {part} accepted no write"));
+                let idle = workers
+                    .iter()
+                    .map(|worker| format!("{:?} {} made no progress", worker.role, worker.worker));
                 let what = names
                     .chain(idle)
-                    .map(|what| format!("not-live: {what} within {LIVE_WITHIN:?} after the heal"));
+                    .map(|what| format!("not-live: {what} within {LIVE_WITHIN:?} after healing"));
                 report.findings.extend(what);
                 return;
             }
@@ -266,7 +265,7 @@ impl Stage<'_> {
 
 /// Judges a finished round, with what clients wrote on the lonely sides of cuts.
 fn judge(spec: &RoundSpec, alone: &[MinorityWrites], report: &mut RoundReport) -> Result<()> {
-    let history = History::read(&[spec.history()]).context("reading the history back")?;
+    let history = History::read(&[spec.history()]).context("failed to read the history")?;
     let verdict = check(&history, &history.expectations.unwrap_or_default());
     report.lost = verdict.count(Anomaly::LostWrite);
     report.duplicated = verdict.count(Anomaly::Duplicate);

@@ -124,7 +124,7 @@ impl Story {
     }
 
     pub(super) fn breaks(&mut self, broker: u32, event: ProbeEvent, reason: &str) {
-        let told = self.see(broker, &event).expect_err("it breaks the invariant");
+        let told = self.see(broker, &event).expect_err("the event should violate the invariant");
         assert!(told.contains(reason), "{told}");
     }
 }

@@ -23,7 +23,7 @@ impl Nemesis {
     /// Sets a trap for one of the moments of a kind.
     pub(super) fn aim(&mut self, world: &World, kind: FaultKind) -> StrikeResult {
         if world.watch.traps() >= TRAPS_MAX {
-            return Err("enough traps are set".to_owned());
+            return Err("too many traps are already armed".to_owned());
         }
         let (moments, passes): (&[Moment], u64) = match kind {
             FaultKind::AtVote => (&[Moment::Voted, Moment::Voting, Moment::Elected], PASSES_MAX),
@@ -41,7 +41,7 @@ impl Nemesis {
         let strike = pick(&self.random, STRIKES);
         let passes = self.random.range(0..passes);
         world.watch.set(Trap { kind, moment, passes, strike });
-        Err(format!("waits for {moment:?} after {passes} more, then {strike:?}"))
+        Err(format!("trap armed at {moment:?}, skipping {passes} occurrences, action {strike:?}"))
     }
 
     /// Cuts a broker off together with all clients, and sets a trap for the moment when it removes what it
@@ -49,7 +49,7 @@ impl Nemesis {
     pub(super) fn strand(&mut self, world: &World) -> StrikeResult {
         self.free_network()?;
         if world.watch.traps() >= TRAPS_MAX {
-            return Err("enough traps are set".to_owned());
+            return Err("too many traps are already armed".to_owned());
         }
         let machine = self.any(world)?;
         let strike = pick(&self.random, &[Strike::Kill, Strike::Power]);
@@ -57,7 +57,7 @@ impl Nemesis {
         let mut side = vec![machine.name.clone()];
         side.extend(world.clients.iter().cloned());
         let detail = self.cut(world, both_ways(&side, &Self::others(world, &machine.name, false)));
-        Ok(Answer::installed(&machine.name, format!("alone with the clients {detail}, then {strike:?}")))
+        Ok(Answer::installed(&machine.name, format!("isolated with the clients {detail}, then {strike:?}")))
     }
 
     /// Completes the strikes that traps have begun.
@@ -94,6 +94,6 @@ impl Nemesis {
             side.extend(world.clients.iter().cloned());
         }
         let detail = self.cut(world, both_ways(&side, &others));
-        Answer::installed(name, format!("cut off from brokers {detail} at {event}"))
+        Answer::installed(name, format!("isolated from brokers {detail} at {event}"))
     }
 }

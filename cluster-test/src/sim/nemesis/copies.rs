@@ -42,14 +42,14 @@ impl Nemesis {
     /// Copies the victim's disk while it is down, and schedules its return.
     pub(super) fn old_copy(&mut self, world: &mut World) -> Result<Answer, String> {
         if self.rotten || !matches!(self.copied, Copied::Not) {
-            return Err("its disk is no longer the one to copy".to_owned());
+            return Err("the victim's disk is corrupted or already copied".to_owned());
         }
         let machine = world.machine(self.plan.victim);
         self.take_down(world, &machine)?;
         self.copied = Copied::Kept(Copy::of(&machine)?);
         self.later(world, 50..1_000, Undo::Start(machine.id));
         let detail = self.later(world, 2_000..8_000, Undo::PutBack(machine.id));
-        Ok(Answer::installed(&machine.name, format!("copied, kept {detail}")))
+        Ok(Answer::installed(&machine.name, format!("disk copied, copy held {detail}")))
     }
 
     /// Replaces the content of the disk with the copy, if all brokers run by then and hear each other: a copy is recognised by a
@@ -57,16 +57,18 @@ impl Nemesis {
     pub(super) fn put_back(&mut self, world: &mut World, machine: &Machine) {
         let Copied::Kept(copy) = std::mem::take(&mut self.copied) else { return };
         if !self.know_starts(world) || self.rotten {
-            world.trace.note(format_args!("the copy of {} is not needed", machine.name));
+            world.trace.note(format_args!("disk rollback of {} skipped", machine.name));
             return;
         }
         world.crash(machine, Crash::Kill);
         empty(world, machine);
         match copy.restore(&machine.disk) {
             Ok(()) => self.copied = Copied::InUse,
-            Err(error) => self.violations.push(format!("a healthy disk refuses a copy: {error}")),
+            Err(error) => {
+                self.violations.push(format!("failed to restore a copy to a healthy disk: {error}"))
+            }
         }
-        world.trace.note(format_args!("{} gets an old copy of its disk", machine.name));
+        world.trace.note(format_args!("disk of {} rolled back to an old copy", machine.name));
         self.later(world, 50..1_000, Undo::Start(machine.id));
     }
 
@@ -80,10 +82,10 @@ impl Nemesis {
     /// Copies all disks while their brokers are down, and schedules what happens to the copies.
     pub(super) fn copy_beside(&mut self, world: &mut World) -> Result<Answer, String> {
         if !world.copies.is_empty() || !self.beside.is_empty() {
-            return Err("there is a copy of the cluster".to_owned());
+            return Err("the cluster has already been copied".to_owned());
         }
         if world.machines.iter().any(|machine| machine.phase() != Phase::Running) {
-            return Err("not all brokers run".to_owned());
+            return Err("not all brokers are running".to_owned());
         }
         for machine in world.machines.clone() {
             world.crash(&machine, Crash::Kill);
@@ -91,20 +93,22 @@ impl Nemesis {
             self.later(world, 50..1_000, Undo::Start(machine.id));
         }
         let detail = self.later(world, 5_000..9_000, Undo::PutBeside);
-        Ok(Answer::installed("all", format!("copied, kept {detail}")))
+        Ok(Answer::installed("all", format!("disks copied, copies held {detail}")))
     }
 
     /// Puts up a copy of the cluster beside it. As for a single broker, a copy is recognised by later starts.
     pub(super) fn put_beside(&mut self, world: &mut World) {
         let mut copies = std::mem::take(&mut self.beside).into_iter();
         if copies.len() == 0 || !self.know_starts(world) {
-            return world.trace.note(format_args!("the copy of the cluster is not needed"));
+            return world.trace.note(format_args!("cluster clone skipped"));
         }
-        world.trace.note(format_args!("a copy of the cluster is put up beside it"));
+        world.trace.note(format_args!("starting a cloned cluster next to the original"));
         let mut refused = Vec::new();
         world.add_copies(|machine| {
             let restored = copies.next().unwrap_or_default().restore(&machine.disk);
-            refused.extend(restored.err().map(|error| format!("a new disk refuses a copy: {error}")));
+            refused.extend(
+                restored.err().map(|error| format!("failed to restore a copy to a new disk: {error}")),
+            );
         });
         self.violations.extend(refused);
     }
@@ -113,7 +117,7 @@ impl Nemesis {
     pub(super) fn watch_copies(&mut self, world: &mut World) {
         for machine in world.copies.clone() {
             if let Phase::Ended(exit) = machine.phase() {
-                self.violations.push(format!("{} ended beside the original: {exit:?}", machine.name));
+                self.violations.push(format!("cloned broker {} exited unexpectedly: {exit:?}", machine.name));
                 world.crash(&machine, Crash::Kill);
             }
         }

@@ -31,7 +31,7 @@ impl Nemesis {
             struck.push(machine.name.clone());
         }
         if struck.is_empty() {
-            Err("no broker runs".to_owned())
+            Err("no broker is running".to_owned())
         } else {
             Ok(Answer::installed(struck.join(" "), ""))
         }
@@ -55,7 +55,7 @@ impl Nemesis {
         machine.life().broken = true;
         machine.disk.power_off_at(operations);
         self.later(world, 20..500, Undo::PowerCycle(machine.id));
-        Ok(Answer::installed(&machine.name, format!("at the {operations}th operation")))
+        Ok(Answer::installed(&machine.name, format!("at disk operation {operations}")))
     }
 
     pub(super) fn restart(&mut self, world: &mut World) -> StrikeResult {

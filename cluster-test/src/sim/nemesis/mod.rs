@@ -299,7 +299,7 @@ impl Nemesis {
             Undo::Mend(links) => {
                 links.iter().for_each(|(from, to)| world.sim.repair_oneway(from.as_str(), to.as_str()));
                 (self.network_busy, self.whole_since) = (false, world.elapsed());
-                world.trace.note(format_args!("links mended"));
+                world.trace.note(format_args!("network links restored"));
             }
             Undo::Release(links) => {
                 links.iter().for_each(|(a, b)| world.sim.release(a.as_str(), b.as_str()));
@@ -311,7 +311,7 @@ impl Nemesis {
                     world.sim.set_link_max_message_latency(a.as_str(), b.as_str(), LATENCY_MAX)
                 });
                 self.links_slow = false;
-                world.trace.note(format_args!("links are fast again"));
+                world.trace.note(format_args!("link latency restored"));
             }
             Undo::FastDisk(id) => world.machine(id).disk.set_slow(Duration::ZERO),
             Undo::PutBack(id) => {
@@ -339,7 +339,7 @@ impl Nemesis {
             || (self.rotten && machine.id == self.plan.victim);
         match exit {
             Exit::Fatal(why) | Exit::Refused(why) if !expected => {
-                let text = format!("{} ended though its disk was sound: {why}", machine.name);
+                let text = format!("{} exited although its disk was intact: {why}", machine.name);
                 world.trace.note(format_args!("violation: {text}"));
                 self.violations.push(text);
             }
@@ -350,11 +350,11 @@ impl Nemesis {
         world.crash(machine, how);
         if removed {
             storage::empty(world, machine);
-            world.trace.note(format_args!("{} was removed, and comes back as a new broker", machine.name));
+            world.trace.note(format_args!("{} was removed and rejoins as a new broker", machine.name));
         } else if matches!(exit, Exit::Refused(_)) && self.rotten && machine.id == self.plan.victim {
             // Replaces the disk of a broker that cannot start with its files, as an operator would.
             storage::empty(world, machine);
-            world.trace.note(format_args!("{} gets an empty disk", machine.name));
+            world.trace.note(format_args!("{} had its disk replaced with an empty one", machine.name));
         }
         if !self.starting.contains(&machine.id) {
             self.later(world, 100..2_000, Undo::Start(machine.id));
@@ -372,6 +372,6 @@ impl Nemesis {
         let running: Vec<&Arc<Machine>> =
             world.machines.iter().filter(|machine| machine.phase() == Phase::Running).collect();
         let at = usize::try_from(self.random.range(0..running.len() as u64)).unwrap_or(0);
-        running.get(at).map(|machine| Arc::clone(machine)).ok_or_else(|| "no broker runs".to_owned())
+        running.get(at).map(|machine| Arc::clone(machine)).ok_or_else(|| "no broker is running".to_owned())
     }
 }

@@ -23,7 +23,7 @@ impl Nemesis {
     }
 
     pub(super) fn free_network(&self) -> Result<(), String> {
-        if self.network_busy { Err("links are cut or held already".to_owned()) } else { Ok(()) }
+        if self.network_busy { Err("another network fault is already active".to_owned()) } else { Ok(()) }
     }
 
     pub(super) fn cut(&mut self, world: &World, links: Links) -> String {
@@ -51,7 +51,7 @@ impl Nemesis {
             sides[usize::from(self.coin())].push(machine.name.clone());
         }
         if sides.iter().any(Vec::is_empty) {
-            return Err("all brokers were drawn to one side".to_owned());
+            return Err("all brokers were assigned to the same side".to_owned());
         }
         for client in &world.clients {
             // In a third of the cases clients can reach both sides.
@@ -70,7 +70,7 @@ impl Nemesis {
         self.free_network()?;
         let (a, b) = (self.any(world)?, self.any(world)?);
         if a.id == b.id {
-            return Err("drew one broker twice".to_owned());
+            return Err("the same broker was picked twice".to_owned());
         }
         let detail = self.cut(world, both_ways(std::slice::from_ref(&a.name), std::slice::from_ref(&b.name)));
         Ok(Answer::installed(format!("{} {}", a.name, b.name), detail))
@@ -86,7 +86,10 @@ impl Nemesis {
         };
         let links = others.into_iter().map(link).collect();
         let detail = self.cut(world, links);
-        Ok(Answer::installed(&machine.name, format!("{} {detail}", if deaf { "deaf" } else { "mute" })))
+        Ok(Answer::installed(
+            &machine.name,
+            format!("{} {detail}", if deaf { "inbound blocked" } else { "outbound blocked" }),
+        ))
     }
 
     pub(super) fn hold(&mut self, world: &World) -> StrikeResult {
@@ -116,7 +119,7 @@ impl Nemesis {
         with_clients: fn(&Self) -> bool,
     ) -> StrikeResult {
         if self.links_slow {
-            return Err("links are slow already".to_owned());
+            return Err("a slow-link fault is already active".to_owned());
         }
         let machine = self.any(world)?;
         let latency = Duration::from_millis(self.random.range(ms));

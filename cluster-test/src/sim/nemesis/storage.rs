@@ -36,12 +36,15 @@ impl Nemesis {
         if self.random.range(0..2) == 0 {
             let nth = self.random.range(1..60);
             machine.disk.fail_sync(nth);
-            return Ok(Answer::installed(&machine.name, format!("the {nth}th from now")));
+            return Ok(Answer::installed(&machine.name, format!("fsync number {nth} from now")));
         }
         let nth = self.random.range(1..20);
         machine.disk.fail_sync_below(&layout::wal_dir(Path::new(ROOT)), nth);
         let detail = self.later(world, 300..2_000, Undo::PowerCycle(machine.id));
-        Ok(Answer::installed(&machine.name, format!("the {nth}th of the log from now, with power {detail}")))
+        Ok(Answer::installed(
+            &machine.name,
+            format!("WAL fsync number {nth} from now, power stays on {detail}"),
+        ))
     }
 
     pub(super) fn write_error(&mut self, world: &World) -> StrikeResult {
@@ -49,7 +52,7 @@ impl Nemesis {
         let nth = self.random.range(1..60);
         machine.life().broken = true;
         machine.disk.fail_write(nth);
-        Ok(Answer::installed(&machine.name, format!("the {nth}th from now")))
+        Ok(Answer::installed(&machine.name, format!("write number {nth} from now")))
     }
 
     pub(super) fn disk_full(&mut self, world: &World) -> StrikeResult {
@@ -72,12 +75,12 @@ impl Nemesis {
     /// As [`Nemesis::bit_rot`], but where it matters most: in recent parts of the write-ahead log.
     pub(super) fn wal_rot(&mut self, world: &mut World) -> StrikeResult {
         let machine = world.machine(self.plan.victim);
-        let newest = world.watch.wal_file(machine.id).ok_or("nothing was written yet")?;
+        let newest = world.watch.wal_file(machine.id).ok_or("the victim has not written anything yet")?;
         self.take_down(world, &machine)?;
         let path = layout::wal_file(Path::new(ROOT), newest);
         let Some(written) = written(&machine, &path).filter(|written| *written > WAL_HEAD) else {
             self.later(world, 50..1_000, Undo::Start(machine.id));
-            return Ok(Answer::skipped("the newest file is gone"));
+            return Ok(Answer::skipped("the newest WAL file is missing or empty"));
         };
         Ok(self.flip(world, &machine, &[(path, written)]))
     }
@@ -104,7 +107,7 @@ impl Nemesis {
         let machine = world.machine(self.plan.victim);
         // A partition that nobody else has heard of is gone with the disk.
         if world.watch.is_alone(machine.id) {
-            return Err("it alone knows a partition".to_owned());
+            return Err("the victim has the only replica of a partition".to_owned());
         }
         self.take_down(world, &machine)?;
         empty(world, &machine);
@@ -116,7 +119,7 @@ impl Nemesis {
     /// Stops the victim if all other brokers are healthy: its data may be needed for a quorum.
     pub(super) fn take_down(&self, world: &mut World, victim: &Machine) -> Result<(), String> {
         if world.machines.iter().any(|machine| machine.phase() != Phase::Running) {
-            return Err("not all brokers run".to_owned());
+            return Err("not all brokers are running".to_owned());
         }
         world.crash(victim, Crash::Kill);
         Ok(())

@@ -53,7 +53,7 @@ impl Api {
             |topic: &str, partition: PartitionIndex| names.contains(&format!("{topic}/{partition}"));
         let mut facts = ground::facts(&image, &words, self.now_ms(), is_wanted);
         if !is_confirmed {
-            let why = quorum.trouble().unwrap_or_else(|| "their leader does not answer".to_owned());
+            let why = quorum.trouble().unwrap_or_else(|| "the metadata leader is not responding".to_owned());
             facts.undecided = Some(why);
         }
         self.add_silences(&mut facts);
@@ -61,11 +61,11 @@ impl Api {
         let wanted = wanted(&groups, named, subject.kind == Kind::Cluster);
         (facts.groups, facts.queues, facts.rejected_delayed) = (groups, queues, rejected_delayed);
         if subject.kind == Kind::Group && !facts.knows(subject) {
-            facts.unknown.push(format!("{subject} could not be described"));
+            facts.unknown.push(format!("failed to describe {subject}"));
         }
         let more = self.ask_facts(&image, &words, &wanted, round()).await;
         Facts::join([facts].into_iter().chain(more)).unwrap_or_else(|error| Facts {
-            unknown: vec![format!("the brokers' answers do not fit together: {error}")],
+            unknown: vec![format!("failed to merge the facts from the brokers: {error}")],
             ..Facts::at(self.now_ms())
         })
     }
@@ -89,7 +89,7 @@ impl Api {
                 self.ask_facts_of(*broker, wanted, deadline).await.ok()
             };
             told.unwrap_or_else(|| Facts {
-                unknown: vec![format!("broker {broker} did not say how its disk and its partitions are")],
+                unknown: vec![format!("broker {broker} did not report the state of its disk and partitions")],
                 ..Facts::at(self.now_ms())
             })
         });
@@ -264,7 +264,7 @@ fn wanted(groups: &BTreeMap<String, Group>, named: Vec<TopicPartition>, busiest:
 
 fn silent(words: &Words) -> Vec<String> {
     let silent = words.iter().filter(|(_, word)| **word == StatusAnswer::Silent);
-    silent.map(|(id, _)| format!("broker {id} did not answer")).collect()
+    silent.map(|(id, _)| format!("broker {id} did not respond")).collect()
 }
 
 fn group(described: GroupDescription) -> Group {

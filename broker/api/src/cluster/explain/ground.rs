@@ -58,13 +58,13 @@ pub(super) fn facts(
 }
 
 fn of_partition(partition: &Partition, words: &Words) -> Standing {
-    use engine::partition::Standing as Told;
+    use engine::partition::Standing as ReportedHealth;
     match standing(partition, words) {
         None => Standing::Leaderless,
-        Some(Told::NoMajority) => Standing::NoMajority,
-        Some(Told::TooFew) => Standing::TooFew,
-        Some(Told::Behind) => Standing::Behind,
-        Some(Told::Whole | Told::Unknown) => Standing::Whole,
+        Some(ReportedHealth::NoMajority) => Standing::NoMajority,
+        Some(ReportedHealth::TooFew) => Standing::TooFew,
+        Some(ReportedHealth::Behind) => Standing::Behind,
+        Some(ReportedHealth::Whole | ReportedHealth::Unknown) => Standing::Whole,
     }
 }
 
@@ -158,7 +158,7 @@ mod tests {
         words.insert(other, StatusAnswer::Silent);
         let one = ask(&words);
         assert_eq!((one.causes.len(), one.causes[0].code.as_str()), (1, "broker-down"), "{one:?}");
-        assert!(one.lines.iter().any(|line| line.contains("1 partition takes no writes")), "{:?}", one.lines);
+        assert!(one.lines.iter().any(|line| line.contains("1 partition rejects writes")), "{:?}", one.lines);
         words.insert(replica.broker, StatusAnswer::Silent);
         assert_eq!(ask(&words).causes[0].code, "no-majority");
     }

@@ -107,9 +107,9 @@ impl Api {
             *last = Some((Instant::now(), facts.clone()));
             facts
         });
-        looked
-            .await
-            .map_err(|_| ApiError::new(ErrorCode::Timeout, "the brokers did not say in time how they are"))
+        looked.await.map_err(|_| {
+            ApiError::new(ErrorCode::Timeout, "timed out waiting for the brokers to report their status")
+        })
     }
 
     /// Fails if there is no such thing, or if it is not for the one who asks.
@@ -124,10 +124,7 @@ impl Api {
             Kind::Broker => {
                 self.may(context, Operation::DescribeBroker, CLUSTER)?;
                 let id = name.parse().map(BrokerId).map_err(|_| {
-                    ApiError::new(
-                        ErrorCode::InvalidRequest,
-                        format!("{name:?} is not the number of a broker"),
-                    )
+                    ApiError::new(ErrorCode::InvalidRequest, format!("{name:?} is not a valid broker id"))
                 })?;
                 image.broker(id).map(drop).ok_or_else(|| unknown_broker(id))
             }
@@ -139,8 +136,11 @@ impl Api {
                 let parts =
                     name.rsplit_once('/').and_then(|(topic, index)| Some((topic, index.parse().ok()?)));
                 let (topic, index) = parts.ok_or_else(|| {
-                    ApiError::new(ErrorCode::InvalidRequest, format!("{name:?} is not a partition"))
-                        .hint("write TOPIC/NUMBER, for example orders/3")
+                    ApiError::new(
+                        ErrorCode::InvalidRequest,
+                        format!("{name:?} is not a valid partition name"),
+                    )
+                    .hint("use the format TOPIC/NUMBER, for example orders/3")
                 })?;
                 self.may(context, Operation::DescribeTopics, topic)?;
                 let topic = route::topic(&image, topic).map_err(|error| self.in_doubt(error))?;
@@ -227,6 +227,7 @@ fn check_group(image: &MetadataImage, kind: Kind, name: &str) -> Result<(), ApiE
         Kind::Subscription => queue.is_some_and(|queue| queue.settings.push.is_some()),
         _ => queue.is_some(),
     };
-    let missing = || ApiError::new(ErrorCode::UnknownGroup, format!("there is no {} {name:?}", kind.name()));
+    let missing =
+        || ApiError::new(ErrorCode::UnknownGroup, format!("{} {name:?} does not exist", kind.name()));
     is_there.then_some(()).ok_or_else(missing)
 }

@@ -16,12 +16,12 @@ pub fn certificate_trouble(ends_ms: i64, now_ms: i64) -> Option<(Health, String)
     if left_ms <= 0 {
         return Some((
             Health::Unhealthy,
-            format!("the certificate of tls.cert ended at {day}: nobody trusts it"),
+            format!("the certificate in tls.cert expired at {day}: clients will reject it"),
         ));
     }
     let days = left_ms / DAY_MS;
     (days < TOLD_BEFORE_DAYS)
-        .then(|| (Health::Degraded, format!("the certificate of tls.cert ends at {day}, in {days} days")))
+        .then(|| (Health::Degraded, format!("the certificate in tls.cert expires at {day}, in {days} days")))
 }
 
 pub(super) fn certificate(ends_ms: i64, now_ms: i64) -> ComponentHealth {

@@ -212,15 +212,17 @@ impl Api {
         }
         self.startup()?;
         if !self.parts().metadata.is_joined() {
-            return Err("the broker is not back in its cluster yet".to_owned());
+            return Err("the broker has not rejoined its cluster yet".to_owned());
         }
         let image = self.parts().metadata.image();
         match image.broker(self.me).map(|entry| entry.state()) {
             Some(BrokerState::Alive) if !self.parts().partitions.is_ready() => {
-                Err("the replicas on this broker are being opened".to_owned())
+                Err("the broker is still opening its replicas".to_owned())
             }
             None => Err("the broker is not registered in its cluster yet".to_owned()),
-            Some(BrokerState::Fenced) => Err("the cluster believes this broker dead".to_owned()),
+            Some(BrokerState::Fenced) => {
+                Err("the broker is fenced: the cluster considers it dead".to_owned())
+            }
             Some(BrokerState::Draining) => Err("the broker is draining".to_owned()),
             Some(BrokerState::Alive) => Ok(()),
         }
@@ -286,7 +288,7 @@ impl Api {
     /// The health warning for [`Api::replicas_near_limit`].
     pub(super) fn replica_limit_warning(&self) -> Option<String> {
         let (hosted, limit) = self.replicas_near_limit()?;
-        Some(format!("{hosted} replicas are hosted here, and the limit is {limit} (limits.replicas)"))
+        Some(format!("the broker hosts {hosted} replicas, and the limit is {limit} (limits.replicas)"))
     }
 
     fn partition_logs(&self) -> ComponentHealth {
@@ -356,9 +358,9 @@ impl Api {
             "apply_lag": apply_lag,
         });
         ComponentHealth::new(details)
-            .worse(leaderless > 0, Health::Degraded, || format!("{leaderless} groups have no leader"))
+            .worse(leaderless > 0, Health::Degraded, || format!("{leaderless} Raft groups have no leader"))
             .worse(stuck > 0, Health::Unhealthy, || {
-                format!("{stuck} partitions are led here and have no majority of their replicas")
+                format!("{stuck} partitions led by this broker lack a majority of their replicas")
             })
             .worse(stopped.is_some(), Health::Unhealthy, || stopped.unwrap_or_default())
     }
@@ -402,8 +404,8 @@ impl Api {
         let mut apart = time.apart();
         match time.for_removal() {
             Err(Doubt::Divided) => {
-                let reason =
-                    "the brokers' clocks are apart and none has a majority: nothing is removed by age";
+                let reason = "the brokers' clocks disagree and no majority agrees on the time: time-based \
+                         retention is suspended";
                 return vec![reason.to_owned()];
             }
             Err(Doubt::Apart(by)) => drop(apart.insert(self.me, by)),
@@ -411,7 +413,10 @@ impl Api {
         }
         let named = apart.into_iter().map(|(broker, by)| {
             let away = away(by);
-            format!("the clock of broker {broker} is {away} the others': it removes nothing by age")
+            format!(
+                "the clock of broker {broker} is {away} the other brokers: time-based retention is \
+                 suspended on it"
+            )
         });
         named.collect()
     }
@@ -439,7 +444,7 @@ impl Api {
         ComponentHealth::new(details)
             .thresholds(json!({ "silent_ms": self.parts().config.peer.dead_ms }))
             .worse(!strangers.is_empty(), Health::Degraded, || misplaced(&strangers))
-            .worse(suspect > 0, Health::Degraded, || format!("{suspect} brokers are late"))
+            .worse(suspect > 0, Health::Degraded, || format!("{suspect} brokers have missed heartbeats"))
             .worse(!dead.is_empty(), Health::Degraded, || format!("brokers {dead:?} are down"))
             .worse(!joining.is_empty(), Health::Degraded, || {
                 joining.into_iter().map(not_joined).collect::<Vec<_>>().join("; ")
@@ -451,7 +456,10 @@ impl Api {
 fn misplaced(strangers: &BTreeSet<BrokerId>) -> String {
     let ids: Vec<String> = strangers.iter().map(BrokerId::to_string).collect();
     let ids = ids.join(", ");
-    format!("the data directory is of another cluster than the brokers that call this one ({ids})")
+    format!(
+        "this broker's data directory belongs to a different cluster than the brokers that connect to it \
+         ({ids})"
+    )
 }
 
 /// What is said of a broker that is on its way into the cluster.
@@ -467,10 +475,11 @@ fn wal(parts: &ApiParts, lately: Lately) -> ComponentHealth {
         .rates(lately.wal_rates())
         .thresholds(json!({ "outstanding_bytes": pressed }))
         .worse(pressure.outstanding > pressed, Health::Degraded, || {
-            "producers are slowed until segments are flushed".to_owned()
+            "producers are throttled until segments are flushed".to_owned()
         })
         .worse(pressure.disk_full, Health::Degraded, || {
-            "the disk has no room for another file of the log beside its reserve: writes wait for old ones"
+            "not enough disk space above the reserve for a new write-ahead log file: writes wait until \
+                 old files are freed"
                 .to_owned()
         })
         .worse(failed.is_some(), Health::Unhealthy, || failed.unwrap_or_default())

@@ -99,7 +99,10 @@ pub(super) struct Lately {
 
 impl Lately {
     /// A rate with one decimal.
-    #[expect(clippy::cast_precision_loss, reason = "a rate for people needs no more than 52 bits")]
+    #[expect(
+        clippy::cast_precision_loss,
+        reason = "a displayed rate does not need more than 52 bits of precision"
+    )]
     fn per_second(self, count: u64) -> f64 {
         (count as f64 / self.seconds * 10.0).round() / 10.0
     }
@@ -115,7 +118,10 @@ impl Lately {
     pub(super) fn writes(self, operations: u64) -> ComponentHealth {
         let Counts { records, bytes, stored, failed, .. } = self.counts;
         let tried = stored + failed;
-        #[expect(clippy::cast_precision_loss, reason = "a share for people needs no more than 52 bits")]
+        #[expect(
+            clippy::cast_precision_loss,
+            reason = "a displayed ratio does not need more than 52 bits of precision"
+        )]
         let success = if tried == 0 { 1.0 } else { stored as f64 / tried as f64 };
         ComponentHealth::new(json!({ "operation_count": operations, "success_rate": success }))
             .rates(json!({
@@ -142,7 +148,10 @@ impl Lately {
         }))
         .thresholds(json!({ "failing": many }))
         .worse(failing > many, Health::Degraded, || {
-            format!("{failing} of {endpoints} endpoints fail: can this broker reach them?")
+            format!(
+                "{failing} of {endpoints} webhook endpoints are failing: check that this broker can reach \
+                 them"
+            )
         })
     }
 
@@ -162,7 +171,7 @@ impl Lately {
             }))
             .thresholds(json!({ "newest_records_bytes": most }))
             .worse(newest_bytes > most, Health::Degraded, || {
-                "the newest records take more memory than limits.tail_cache_bytes allows".to_owned()
+                "the tail cache uses more memory than limits.tail_cache_bytes allows".to_owned()
             })
     }
 
@@ -198,7 +207,7 @@ mod tests {
         let bad = lately(90, 10).writes(1_000);
         assert_eq!(bad.health, Health::Degraded);
         assert!(bad.message.starts_with("10 of 100 records"), "{}", bad.message);
-        assert_eq!(lately(0, 3).writes(3).health, Health::Healthy, "a few records are not judged");
+        assert_eq!(lately(0, 3).writes(3).health, Health::Healthy, "too few records to evaluate");
         assert_eq!(lately(0, 0).writes(0).details["success_rate"], json!(1.0));
     }
 

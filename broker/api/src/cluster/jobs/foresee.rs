@@ -39,8 +39,10 @@ impl Api {
         if let Some(broker) = order.empties() {
             let others = image.brokers.values().any(|other| other.id != broker && other.is_eligible());
             if !others {
-                let message = format!("broker {broker} is the last one that can carry anything");
-                return Err(ApiError::new(ErrorCode::NotEnoughBrokers, message).hint("add a broker before"));
+                let message = format!("broker {broker} is the only broker that can host replicas");
+                return Err(
+                    ApiError::new(ErrorCode::NotEnoughBrokers, message).hint("add another broker first")
+                );
             }
         }
         let now_ms = self.now_ms();
@@ -85,7 +87,8 @@ impl Api {
         foreseen.warnings = warnings(image, &found.after, order);
         let lacks_room = |to: &BrokerId, bytes: u64| loads.room.get(to).is_some_and(|room| *room < bytes);
         let crowded = arriving.iter().filter(|(to, (bytes, _))| lacks_room(to, *bytes));
-        let waits = crowded.map(|(to, _)| format!("broker {to} has no room for all of it: the rest waits"));
+        let waits = crowded.map(|(to, _)| format!("broker {to} does not have enough disk space for all of its new replicas: the remaining moves \
+             will wait"));
         foreseen.warnings.extend(waits);
         Ok(foreseen)
     }
@@ -95,9 +98,12 @@ impl Api {
 fn in_the_way(image: &MetadataImage, full: &BTreeSet<BrokerId>, found: &Forecast, order: &Order) -> ApiError {
     let left: Vec<(&Topic, &Partition)> = unsettled(&found.after, order).collect();
     if left.is_empty() {
-        return ApiError::new(ErrorCode::Conflict, "what moves now is in the way")
-            .hint("try again in a moment")
-            .retry_after_ms(SOON_MS);
+        return ApiError::new(
+            ErrorCode::Conflict,
+            "the job conflicts with reassignments that are in progress",
+        )
+        .hint("retry shortly")
+        .retry_after_ms(SOON_MS);
     }
     let names = named(&left);
     let lagging = left.iter().find(|(_, partition)| partition.is_under_replicated());
@@ -108,27 +114,33 @@ fn in_the_way(image: &MetadataImage, full: &BTreeSet<BrokerId>, found: &Forecast
             .filter(|replica| !partition.isr.contains(&replica.id))
             .map(|replica| replica.broker.to_string())
             .collect();
-        return ApiError::new(ErrorCode::Conflict, "moving replicas now could cost a partition its majority")
-            .reason(format!(
-                "{}/{} has replicas that are not in sync, on broker {}",
-                topic.name,
-                partition.index,
-                down.join(" and ")
-            ))
-            .hint("wait until all replicas are in sync, or until those of dead brokers were built anew");
+        return ApiError::new(
+            ErrorCode::Conflict,
+            "moving replicas now could leave a partition without a majority",
+        )
+        .reason(format!(
+            "{}/{} has out-of-sync replicas on broker {}",
+            topic.name,
+            partition.index,
+            down.join(" and ")
+        ))
+        .hint(
+            "wait until all replicas are in sync, or until the replicas of dead brokers have been \
+                 rebuilt",
+        );
     }
     if let Some((topic, partition)) = left.iter().find(|(_, partition)| partition.leader.is_none()) {
         return ApiError::new(
             ErrorCode::Conflict,
-            format!("{}/{} has no leader, so its replicas cannot move", topic.name, partition.index),
+            format!("{}/{} has no leader, so its replicas cannot be moved", topic.name, partition.index),
         )
-        .hint("bring its brokers back, recover the partition, or delete its topic");
+        .hint("restart the partition's brokers, recover the partition, or delete its topic");
     }
     if let (Order::Move { to, .. }, Some((_, partition))) = (order, left.first()) {
         let unfit = unfit(image, full, partition, to);
         if !unfit.is_empty() {
-            return ApiError::new(ErrorCode::Conflict, format!("a replica cannot go to {unfit}"))
-                .hint("name another broker, or bring this one back into service first");
+            return ApiError::new(ErrorCode::Conflict, format!("cannot move a replica to {unfit}"))
+                .hint("choose another broker, or return this one to service first");
         }
     }
     let factor = left.iter().map(|(topic, _)| topic.replication_factor).max().unwrap_or(0);
@@ -137,14 +149,14 @@ fn in_the_way(image: &MetadataImage, full: &BTreeSet<BrokerId>, found: &Forecast
     ApiError::new(
         ErrorCode::NotEnoughBrokers,
         format!(
-            "{names} {} {factor} replica{}, and only {} brokers could take them",
+            "{names} {} {factor} replica{}, but only {} brokers are available to host them",
             has(left.len()),
             if factor == 1 { "" } else { "s" },
             others.count()
         ),
     )
-    .reason("each replica of a partition stands on a broker of its own, with room on its disk")
-    .hint("add a broker before, or let the topics have fewer replicas")
+    .reason("each replica of a partition needs a separate broker with enough disk space")
+    .hint("add a broker first, or reduce the replication factor of the topics")
 }
 
 fn has(count: usize) -> &'static str {
@@ -182,19 +194,23 @@ fn warnings(before: &MetadataImage, after: &MetadataImage, order: &Order) -> Vec
     let gone = before.topics.values().filter(|topic| !after.topics.contains_key(&topic.id));
     for topic in gone {
         warnings.push(format!(
-            "the deleted topic {:?} cannot come back any more: its data is there alone",
+            "the deleted topic {:?} can no longer be restored: its only copy is on this broker",
             topic.name
         ));
     }
     if let Order::Replicas { factor: 1 | 2, .. } = order {
-        warnings.push("the loss of one broker can then stop partitions".to_owned());
+        warnings.push(
+            "with this replication factor, the loss of one broker can make partitions unavailable".to_owned(),
+        );
     }
     if let Some(broker) = order.empties() {
         let left =
             after.brokers.values().filter(|other| other.id != broker && !other.fenced && !other.draining);
         if left.count() < 3 && before.brokers.len() >= 3 {
             warnings.push(
-                "fewer than three brokers remain: the cluster stands still when one of them dies".to_owned(),
+                "fewer than three brokers will remain: the cluster becomes unavailable if one of them \
+                     fails"
+                    .to_owned(),
             );
         }
     }
@@ -217,7 +233,7 @@ pub(super) fn describe(
             let waits =
                 !partition.is_moving() && (partition.is_under_replicated() || partition.leader.is_none());
             if waits && waits_for.is_empty() {
-                waits_for = format!("replicas of {}/{} that are not in sync", topic.name, partition.index);
+                waits_for = format!("out-of-sync replicas of {}/{}", topic.name, partition.index);
             }
             if let (true, Order::Move { to, .. }) = (waits_for.is_empty(), &job.start.order) {
                 waits_for = unfit(image, &BTreeSet::new(), partition, to);
@@ -345,7 +361,7 @@ pub(super) fn unordered(
         .collect();
     (!moving.is_empty()).then(|| JobDescription {
         number: 0,
-        what: "replicas that the cluster moves by itself".to_owned(),
+        what: "automatic replica reassignments".to_owned(),
         moves: None,
         state: JobState::Running,
         by: String::new(),
@@ -397,7 +413,7 @@ mod tests {
         }
         cluster.fine(Command::ReplaceReplica { group, old: old.id, to });
         for order in &orders {
-            assert_eq!(waits_for(&cluster, order, 99, &[]), "", "the copy has its space");
+            assert_eq!(waits_for(&cluster, order, 99, &[]), "", "space for the copy is already reserved");
             assert_eq!(waits_for(&cluster, order, 99, &[to]), disk, "the disk filled during the copy");
         }
     }

@@ -59,7 +59,8 @@ impl Api {
     ) -> BoxFuture<'_, Result<StartedJob, ApiError>> {
         let (deadline, by) = (context.deadline, context.principal.name().to_owned());
         self.serve(self.admit(context, Operation::StartJob, &[CLUSTER]), async move {
-            self.knows_level(level::MOVES, "the cluster moves no replicas yet", deadline).await?;
+            self.knows_level(level::MOVES, "the cluster does not support replica reassignment yet", deadline)
+                .await?;
             let image = self.newest_image(deadline).await;
             let order = order_of(&image, &request.order)?;
             let loads = self.ask_loads(deadline).await;
@@ -71,7 +72,10 @@ impl Api {
             let start = StartJob { id, order, by, time_ms };
             match self.change(Command::StartJob(start), deadline).await? {
                 CommandReply::JobStarted { number } => Ok(StartedJob { number: Some(number), foreseen }),
-                _ => Err(ApiError::new(ErrorCode::Internal, "an order was not answered with a job")),
+                _ => Err(ApiError::new(
+                    ErrorCode::Internal,
+                    "unexpected reply to the command that starts a job",
+                )),
             }
         })
     }
@@ -110,7 +114,7 @@ impl Api {
         let deadline = context.deadline;
         self.serve(self.admit(context, Operation::CancelJob, &[CLUSTER]), async move {
             let image = self.newest_image(deadline).await;
-            let unknown = || ApiError::new(ErrorCode::UnknownJob, format!("there is no job {number}"));
+            let unknown = || ApiError::new(ErrorCode::UnknownJob, format!("job {number} does not exist"));
             let job = image.jobs.get(&number).ok_or_else(unknown)?;
             if job.end.as_ref().is_some_and(|end| end.outcome == Outcome::Cancelled) {
                 // A retry finds what it did itself.
@@ -142,7 +146,7 @@ impl Api {
             let entry = image.broker(broker).ok_or_else(|| brokers::unknown_broker(broker))?;
             if !entry.draining {
                 return Err(ApiError::new(ErrorCode::Conflict, format!("broker {broker} is not drained"))
-                    .reason("it is given replicas like the others"));
+                    .reason("the broker is already eligible for replicas"));
             }
             if !dry_run {
                 let command = Command::SetDraining { broker, draining: false, time_ms: self.now_ms() };
@@ -177,22 +181,25 @@ fn order_of(image: &MetadataImage, order: &JobOrder) -> Result<Order, ApiError> 
             let group = route::partition(topic, of.partition)?.group;
             to.iter().try_for_each(|broker| known(*broker).map(drop))?;
             if to.iter().collect::<BTreeSet<_>>().len() != to.len() {
-                return Err(invalid("a broker is named twice", "name another broker for each replica"));
+                return Err(invalid(
+                    "the same broker is listed more than once",
+                    "specify a different broker for each replica",
+                ));
             }
             if u32::try_from(to.len()) != Ok(topic.replication_factor) {
                 let message = format!(
-                    "the request names {}, and topic {:?} has",
+                    "the request lists {}, but topic {:?} has",
                     counted(to.len() as u64, "broker"),
                     topic.name
                 );
                 return Err(ApiError::new(
                     ErrorCode::InvalidRequest,
                     format!(
-                        "{message} {} of each partition",
+                        "{message} {} per partition",
                         counted(topic.replication_factor.into(), "replica")
                     ),
                 )
-                .hint("name as many brokers, or give the topic another number of replicas"));
+                .hint("list one broker per replica, or change the topic's replication factor"));
             }
             Order::Move { group, to: to.clone() }
         }
@@ -207,12 +214,16 @@ fn may_be_taken_back(image: &MetadataImage, job: &Job) -> Result<(), ApiError> {
     let conflict = |message: String| ApiError::new(ErrorCode::Conflict, message);
     if let Some(end) = &job.end {
         let state = foresee::state(&end.outcome);
-        return Err(conflict(format!("job {} has ended: it is {}", job.number, state.name())));
+        return Err(conflict(format!("job {} has already ended with state {}", job.number, state.name())));
     }
     if let Order::Replicas { topic, .. } = &job.start.order {
         let name = image.topics.get(topic).map(|topic| topic.name.clone()).unwrap_or_default();
-        return Err(conflict("another number of replicas cannot be taken back halfway".to_owned())
-            .hint(format!("give topic {name:?} the number that it shall have; that ends this job")));
+        return Err(conflict(
+            "a replication factor change cannot be cancelled while it is in progress".to_owned(),
+        )
+        .hint(format!(
+            "set the replication factor of topic {name:?} to the desired value, which ends this job"
+        )));
     }
     Ok(())
 }

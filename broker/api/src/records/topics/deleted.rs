@@ -92,9 +92,9 @@ impl Records {
             // The topic, or the one that has its name, may have been deleted a moment ago at another broker.
             self.parts().metadata.refresh(deadline).await?;
             let (needed, lacks) = if new_name.is_some() {
-                (level::MOVES, "the cluster gives topics that come back no other names yet")
+                (level::MOVES, "the cluster does not support undeleting a topic under a new name yet")
             } else {
-                (level::UNDELETED, "the cluster brings no topics back yet")
+                (level::UNDELETED, "the cluster does not support undeleting topics yet")
             };
             self.knows_level(needed, lacks, deadline).await?;
             let image = self.parts().metadata.image();
@@ -102,9 +102,11 @@ impl Records {
             let id = topic.id.ok_or_else(|| lagging(&name))?;
             let wanted = new_name.as_ref().unwrap_or(&name);
             if image.topic(wanted).is_some() {
-                let message = format!("there is another topic {wanted:?} by now");
-                return Err(ApiError::new(ErrorCode::TopicExists, message)
-                    .hint("choose another name, or delete that topic first; it can come back as well"));
+                let message = format!("another topic named {wanted:?} already exists");
+                return Err(ApiError::new(ErrorCode::TopicExists, message).hint(
+                    "choose a different name, or delete the existing topic first (it can be undeleted \
+                         too)",
+                ));
             }
             if dry_run {
                 return Ok(TopicDescription { name: wanted.clone(), ..topic });
@@ -140,14 +142,14 @@ impl Records {
             return Ok(topic);
         }
         let reason = match id {
-            Some(id) if known > 0 => format!("{known} deleted topics had the name, none of them the id {id}"),
-            _ if image.topic(name).is_some() => {
-                "there is a topic of that name, and it is not deleted".to_owned()
+            Some(id) if known > 0 => {
+                format!("{known} deleted topics have this name, but none has the id {id}")
             }
-            _ => "its data is gone, it was never deleted, or it never was".to_owned(),
+            _ if image.topic(name).is_some() => "a topic with this name exists and is not deleted".to_owned(),
+            _ => "the topic's data was already purged, or the topic never existed".to_owned(),
         };
-        Err(ApiError::new(ErrorCode::UnknownTopic, format!("no deleted topic {name:?} can come back"))
+        Err(ApiError::new(ErrorCode::UnknownTopic, format!("there is no deleted topic {name:?} to undelete"))
             .reason(reason)
-            .hint("look at the list of deleted topics"))
+            .hint("list the deleted topics to see which can be undeleted"))
     }
 }

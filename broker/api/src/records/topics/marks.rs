@@ -10,7 +10,7 @@ use wire::error_code::ErrorCode;
 use wire::topic_label;
 
 /// What is missing where the brokers do not know marks.
-pub(super) const LACKS: &str = "the cluster keeps no labels and no protection of topics yet";
+pub(super) const LACKS: &str = "the cluster does not support topic labels and topic protection yet";
 
 /// The marks of a new topic.
 pub(super) fn of_new_topic(

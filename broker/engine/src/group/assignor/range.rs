@@ -24,7 +24,7 @@ pub(super) fn assign(input: &Input<'_>) -> BTreeMap<TopicIdPartition, MemberId> 
             }
             next = end;
         }
-        assert_eq!(next, *count, "the runs of a topic's readers are all of its partitions");
+        assert_eq!(next, *count, "the ranges must cover all partitions of the topic");
     }
     targets
 }

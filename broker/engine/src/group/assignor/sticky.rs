@@ -35,7 +35,10 @@ pub(super) fn share_out<'a>(input: &Input<'a>) -> Shares<'a> {
         }
     }
     while let Some((from, to, at)) = shares.worthwhile_move() {
-        assert!(shares.loads[to] + 2 <= shares.loads[from], "each move evens out, so they come to an end");
+        assert!(
+            shares.loads[to] + 2 <= shares.loads[from],
+            "each move must improve the balance, so that the loop terminates"
+        );
         shares.take(from, at);
         shares.give(to, at);
     }
@@ -162,7 +165,7 @@ impl<'a> Shares<'a> {
         });
         let least = |shares: &Self| shares.classes[shares.class_of[place]].first().map(|(load, _)| *load);
         let before = least(self);
-        assert!(self.loads[place] > 0, "a member gives what it has");
+        assert!(self.loads[place] > 0, "cannot remove a partition from a member that has none");
         self.set_load(place, self.loads[place] - 1);
         if least(self) < before {
             let stuck = std::mem::take(&mut self.stuck);

@@ -131,7 +131,7 @@ fn a_move_costs_the_same_however_much_there_is() {
         let moved =
             shares.targets().iter().filter(|(at, id)| holders.get(at).is_some_and(|had| had != *id)).count();
         assert!(moved > partitions as usize, "{moved} moves");
-        assert!(looks <= 2 * moved + 2 * members.len(), "{looks} looks for {moved} moves");
+        assert!(looks <= 2 * moved + 2 * members.len(), "examined {looks} topics for {moved} moves");
     }
 }
 

@@ -225,7 +225,7 @@ impl LiveGroup {
             Some(Some(old)) => self.come_back(ticket, old, call),
             None if call.takes_id_first => {
                 if self.expected.len() >= MEMBERS_MAX {
-                    return Err(limit("members of a group", MEMBERS_MAX));
+                    return Err(limit("members per group", MEMBERS_MAX));
                 }
                 let session = Duration::from_millis(u64::from(call.details.session_timeout_ms));
                 let expected =
@@ -262,10 +262,10 @@ impl LiveGroup {
     /// A member that was not there before.
     fn add(&mut self, ticket: Ticket, id: MemberId, call: JoinCall) -> Result<(), GroupError> {
         if self.members.len() >= MEMBERS_MAX {
-            return Err(limit("members of a group", MEMBERS_MAX));
+            return Err(limit("members per group", MEMBERS_MAX));
         }
         if self.bytes() + call.details.bytes() > GROUP_BYTES_MAX {
-            return Err(limit("bytes of a group's members and assignment", GROUP_BYTES_MAX));
+            return Err(limit("bytes of members and assignment per group", GROUP_BYTES_MAX));
         }
         self.expected.remove(&id);
         if self.members.is_empty() {
@@ -373,7 +373,7 @@ impl LiveGroup {
         let Some(member) = self.members.get_mut(&id) else { return Ok(()) };
         (member.heard, member.hung_up) = (now, None);
         if shared_out > GROUP_BYTES_MAX {
-            return Err(limit("bytes of a group's members and assignment", GROUP_BYTES_MAX));
+            return Err(limit("bytes of members and assignment per group", GROUP_BYTES_MAX));
         }
         member.owes_sync = false;
         let Phase::Completing { sync_until, storing } = self.phase else {
@@ -640,7 +640,7 @@ impl LiveGroup {
         self.ordered += 1;
         let number = self.ordered;
         let other = self.on_way.insert(number, waiting);
-        assert!(other.is_none(), "orders are numbered once");
+        assert!(other.is_none(), "write sequence numbers must be unique");
         self.step.orders.push(Order { number, change });
         number
     }

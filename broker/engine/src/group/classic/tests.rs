@@ -140,7 +140,7 @@ fn joined(answers: &[(Ticket, Answer)]) -> Vec<&Joined> {
 fn members_meet_and_the_leader_shares_out_the_work() {
     let mut table = Table::new();
     assert_eq!(table.join(1, false, details("a", None, &[("range", "ra"), ("sticky", "sa")])), []);
-    assert_eq!(table.pass(2), [], "others may come");
+    assert_eq!(table.pass(2), [], "the initial delay waits for more members");
     assert_eq!(table.join(2, false, details("b", None, &[("sticky", "sb"), ("range", "rb")])), []);
     assert_eq!(table.join(3, false, details("c", None, &[("sticky", "sc")])), []);
     let answers = table.pass(4);
@@ -202,9 +202,13 @@ fn a_follower_that_missed_the_answer_disturbs_nobody_and_a_leader_calls_for_a_me
     let again = table.join(2, true, details("c", None, RANGE));
     assert_eq!(joined(&again).iter().map(|one| one.generation).collect::<Vec<_>>(), [1]);
     assert_eq!(table.beat(1, 1), Ok(()));
-    assert_eq!(table.join(1, true, details("c", None, RANGE)), [], "it waits for the other");
+    assert_eq!(table.join(1, true, details("c", None, RANGE)), [], "the leader waits for the other member");
     assert_eq!(table.beat(2, 1), Err(ErrorCode::RebalanceInProgress));
-    assert_eq!(table.group.may_commit(Some((id(2), 1)), None), Ok(()), "how far it came");
+    assert_eq!(
+        table.group.may_commit(Some((id(2), 1)), None),
+        Ok(()),
+        "commits are allowed during the join phase"
+    );
     let met = table.join(2, true, details("c", None, RANGE));
     assert_eq!(joined(&met).iter().map(|one| one.generation).collect::<Vec<_>>(), [2, 2]);
     let late = table.group.may_commit(Some((id(2), 1)), None).map_err(|error| error.code());
@@ -238,7 +242,11 @@ fn a_meeting_waits_a_moment_and_no_longer_for_who_hung_up_or_got_an_id() {
     table.join(1, true, details("c", None, RANGE));
     table.join(2, true, details("c", None, RANGE));
     table.group.abandon(table.ticket);
-    assert_eq!(table.join(3, true, details("c", None, RANGE)), [], "it may come again");
+    assert_eq!(
+        table.join(3, true, details("c", None, RANGE)),
+        [],
+        "the disconnected member may still rejoin"
+    );
     assert_eq!(table.pass(1), []);
     let met = table.pass(1);
     assert_eq!(joined(&met).iter().map(|one| one.member).collect::<Vec<_>>(), [id(1), id(3)]);
@@ -253,10 +261,10 @@ fn a_meeting_waits_a_moment_and_no_longer_for_who_hung_up_or_got_an_id() {
     table.group.join(90, stranger.clone());
     assert_eq!(table.answers(), [(90, Answer::IdRequired(id(4)))]);
     table.join(1, true, details("c", None, &[("range", "more")]));
-    assert_eq!(table.join(3, true, details("c", None, RANGE)), [], "it is on its way");
+    assert_eq!(table.join(3, true, details("c", None, RANGE)), [], "the pending member may still join");
     assert_eq!(joined(&table.pass(2)).len(), 2);
     table.group.join(91, JoinCall { member: Some(id(4)), ..stranger });
-    assert_eq!(table.answers(), [], "late, and welcome");
+    assert_eq!(table.answers(), [], "a late join with the pending ID is accepted");
 }
 
 #[test]
@@ -319,7 +327,7 @@ fn members_leave_by_id_or_by_instance_and_the_last_one_leaves_an_empty_group() {
     let by_id = |n| LeaveCall { member: Some(id(n)), instance: None };
     let by_instance = LeaveCall { member: None, instance: Some("i1".into()) };
     table.group.leave(90, &[by_id(7)]);
-    assert_eq!(table.beat(1, 1), Ok(()), "a stranger disturbs nobody");
+    assert_eq!(table.beat(1, 1), Ok(()), "leaving with an unknown ID does not trigger a rebalance");
     table.answers();
     table.group.leave(91, &[by_instance.clone(), by_id(2), by_instance]);
     let answers = table.answers();

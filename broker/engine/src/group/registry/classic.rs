@@ -101,7 +101,7 @@ impl Groups {
         let before = known.and_then(|entry| entry.classic.as_ref()).map_or(0, |classic| classic.bytes());
         let after = kept.bytes();
         if after > before && after > GROUP_BYTES_MAX {
-            return Err(limit("bytes of a group's members and assignment", GROUP_BYTES_MAX));
+            return Err(limit("bytes of members and assignment per group", GROUP_BYTES_MAX));
         }
         self.check_total(after.saturating_sub(before))?;
         let group = match known {

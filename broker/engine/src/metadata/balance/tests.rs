@@ -39,9 +39,9 @@ impl World {
         self.lead();
     }
 
-    fn order(&mut self, order: Order) -> Result<u64, MetaError> {
+    fn order(&mut self, spec: Order) -> Result<u64, MetaError> {
         let id = Uuid::from_u128(u128::from(self.image().version) + 900);
-        match self.cluster.apply(Command::StartJob(StartJob { id, order, by: String::new(), time_ms: 5 }))? {
+        match self.cluster.apply(Command::StartJob(StartJob { id, spec, by: String::new(), time_ms: 5 }))? {
             CommandReply::JobStarted { number } => Ok(number),
             other => panic!("{other:?}"),
         }
@@ -125,7 +125,7 @@ impl World {
             self.settle_moves();
             self.lead();
         }
-        panic!("the plan has no end");
+        panic!("the plan does not terminate");
     }
 
     fn replicas(&self) -> BTreeMap<BrokerId, usize> {
@@ -175,7 +175,7 @@ fn a_new_broker_takes_its_share_and_no_more_than_that_moves() {
     world.topic(1, 12, 3);
     world.topic(2, 6, 1);
     world.settle();
-    assert_eq!(world.moves, 0, "an even cluster stays as it is");
+    assert_eq!(world.moves, 0, "a balanced cluster needs no moves");
     world.join(4, "");
     world.settle();
     assert!(gap(&world.replicas()) <= 2, "{:?}", world.replicas());
@@ -194,7 +194,10 @@ fn a_larger_disk_bears_more_and_large_partitions_count_as_such() {
     world.topic(1, 40, 1);
     world.settle();
     let carried = world.replicas();
-    assert!((18..=22).contains(&carried[&BrokerId(3)]), "half of all disks is broker 3's: {carried:?}");
+    assert!(
+        (18..=22).contains(&carried[&BrokerId(3)]),
+        "broker 3 has half of the total disk capacity: {carried:?}"
+    );
 
     let mut world = World::of(2);
     world.topic(1, 10, 1);
@@ -221,7 +224,10 @@ fn a_larger_disk_bears_more_and_large_partitions_count_as_such() {
         .iter()
         .filter(heavy)
         .filter(|p| groups.contains(&p.group));
-    assert!((2..=3).contains(&here.count()), "five large partitions are shared by two brokers");
+    assert!(
+        (2..=3).contains(&here.count()),
+        "the five large partitions should be split between the two brokers"
+    );
 }
 
 #[test]
@@ -282,7 +288,11 @@ fn a_drained_broker_is_empty_and_stays_so_until_it_is_taken_back() {
     let mut world = World::of(4);
     world.topic(1, 12, 3);
     let job = world.order(Order::Drain { broker: BrokerId(2) }).unwrap();
-    assert_eq!(world.order(Order::Drain { broker: BrokerId(2) }), Ok(job), "asked twice, done once");
+    assert_eq!(
+        world.order(Order::Drain { broker: BrokerId(2) }),
+        Ok(job),
+        "a repeated request returns the same job"
+    );
     world.settle();
     world.assert_whole(3);
     assert_eq!((world.replicas()[&BrokerId(2)], world.outcome(job)), (0, Some(Outcome::Done)));
@@ -327,7 +337,11 @@ fn removed_brokers_leave_and_their_directories_never_come_back() {
     assert_eq!(world.cluster.refused(back), MetaError::Removed { broker: BrokerId(4) });
     world.cluster.fine(Command::RegisterBroker { broker: registration(4, 44), time_ms: 9 });
     world.settle();
-    assert!(gap(&world.replicas()) <= 1, "a new one of the number takes its share: {:?}", world.replicas());
+    assert!(
+        gap(&world.replicas()) <= 1,
+        "a new broker with the same id receives its share: {:?}",
+        world.replicas()
+    );
 }
 
 #[test]
@@ -375,7 +389,11 @@ fn topics_get_more_and_fewer_replicas_and_partitions_go_where_they_are_sent() {
         (super::brokers_of(&partition), world.outcome(job)),
         (to.into_iter().collect(), Some(Outcome::Done))
     );
-    assert_eq!(super::weights::leads(&partition), Some(BrokerId(5)), "the first one leads");
+    assert_eq!(
+        super::weights::leads(&partition),
+        Some(BrokerId(5)),
+        "the first broker is the preferred leader"
+    );
     assert!(matches!(
         world.order(Order::Move { group, to: vec![BrokerId(1)] }),
         Err(MetaError::ReplaceConflict { .. })
@@ -498,7 +516,7 @@ fn deleted_topics_come_back_without_a_broker_that_was_removed_meanwhile() {
     world.cluster.fine(Command::UndeleteTopic { id: id(1), time_ms: 8 });
     let back = world.image().topic("t1").unwrap().partitions[0].clone();
     assert_eq!(back.replicas, [stays]);
-    assert!(world.image().barred(back.group).has(leaves.id), "one of two could elect no leader");
+    assert!(world.image().barred(back.group).has(leaves.id), "one of two voters could not elect a leader");
     world.cluster.fine(Command::UndeleteTopic { id: id(number), time_ms: 8 });
     let back = world.image().topic(&format!("t{number}")).unwrap().partitions[0].clone();
     assert!(!back.is_moving());

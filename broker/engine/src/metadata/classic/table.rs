@@ -121,10 +121,10 @@ impl Table {
     /// May one more join? What is not stored yet is bounded as what is.
     pub(crate) fn check_room(&self, id: &GroupId) -> Result<(), GroupError> {
         if !self.groups.contains_key(id) && self.groups.len() >= GROUPS_MAX {
-            return Err(GroupError::limit("groups of a cluster", GROUPS_MAX));
+            return Err(GroupError::limit("consumer groups per cluster", GROUPS_MAX));
         }
         if self.bytes > GROUPS_BYTES_MAX {
-            return Err(GroupError::limit("bytes of all groups of a cluster", GROUPS_BYTES_MAX));
+            return Err(GroupError::limit("total bytes of consumer group state", GROUPS_BYTES_MAX));
         }
         Ok(())
     }

@@ -63,7 +63,7 @@ impl Metadata {
             Ok(Ok(answer)) => Ok(answer),
             Ok(Err(_)) => Err(no_coordinator()),
             Err(_) => {
-                Err(ApiError::new(ErrorCode::Timeout, "the other members of the group did not come in time"))
+                Err(ApiError::new(ErrorCode::Timeout, "timed out waiting for the other members of the group"))
             }
         }
     }

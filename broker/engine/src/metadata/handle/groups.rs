@@ -109,7 +109,7 @@ impl Metadata {
         }
         match made.await?.reply {
             CommandReply::Group(GroupReply::Committed { refused }) => Ok(refused),
-            _ => Err(ApiError::new(ErrorCode::Internal, "a commit was answered with something else")),
+            _ => Err(ApiError::new(ErrorCode::Internal, "unexpected reply to an offset commit")),
         }
     }
 

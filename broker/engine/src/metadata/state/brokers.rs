@@ -23,7 +23,7 @@ impl MetadataState {
             return Err(MetaError::WrongCluster { actual: self.image.cluster_id, given: cluster_id });
         }
         if !self.image.is_formed() {
-            assert!(self.image.brokers.is_empty(), "nobody joins a cluster that is not there");
+            assert!(self.image.brokers.is_empty(), "no broker can register before the cluster is formed");
             self.image.cluster_id = cluster_id;
             self.image.cluster_name = name.to_owned();
             self.image.feature_level = level::FIRST;
@@ -69,9 +69,9 @@ impl MetadataState {
         let was_alive = known.is_some_and(|known| !known.fenced);
         assert!(
             known.is_none_or(|known| known.lost_below <= lost_below),
-            "a replica that went with a disk never votes again"
+            "a replica that was lost with its disk must never vote again"
         );
-        assert!(lost_below <= self.image.next_replica, "replicas to come are not lost");
+        assert!(lost_below <= self.image.next_replica, "future replicas must not be marked as lost");
         let entry = BrokerEntry {
             registration: broker.clone(),
             fenced: false,
@@ -100,7 +100,10 @@ impl MetadataState {
         let Some(newest) = starts.newest().filter(|_| known.incarnation == incarnation && !is_old) else {
             return Err(MetaError::StaleIncarnation { broker });
         };
-        assert!(last.is_none_or(|last| last.number <= newest.number), "starts of a directory are counted up");
+        assert!(
+            last.is_none_or(|last| last.number <= newest.number),
+            "start numbers of a data directory must not decrease"
+        );
         let entry = StartEntry { broker, incarnation, number: newest.number, token: newest.token };
         if self.image.starts.get(&broker) != Some(&entry) {
             Arc::make_mut(&mut self.image.starts).insert(broker, entry);
@@ -165,7 +168,7 @@ impl MetadataState {
                 }
                 partition.leader = partition.leader.filter(|leader| !here.contains(leader));
             });
-            assert!(retired.is_ok(), "each partition of a topic is found by its Raft group");
+            assert!(retired.is_ok(), "every partition must be indexed by its Raft group");
         }
     }
 }

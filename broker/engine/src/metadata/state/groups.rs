@@ -45,7 +45,7 @@ impl MetadataState {
         self.date_group(id);
         let (groups, dated) = (self.image.consumer_groups.all().len(), self.image.group_fields.len());
         let knows_beginnings = self.image.feature_level >= level::GROUP_BEGINNINGS;
-        assert!(!knows_beginnings || groups == dated, "each group knows which partitions came after it");
+        assert!(!knows_beginnings || groups == dated, "every group must have a creation marker");
         let (reply, rebalance) = applied.map_err(MetaError::Group)?;
         self.overrule_transactions(id, command, &reply);
         if matches!(command, GroupCommand::DeleteOffsets { .. }) {
@@ -184,14 +184,18 @@ mod tests {
         assert_eq!(
             group(&state).generation.0,
             2,
-            "one for the first, which brings the topic, and one for all others"
+            "one rebalance for the first member, which adds the topic, and one for all others"
         );
         let even = usize::try_from(PARTITIONS).unwrap() / joins.len();
         assert_eq!(targets(&state), (1..=MEMBERS).map(|n| (member(n), even)).collect());
         for (n, reply) in (1..).zip(replies) {
             let epoch = group(&state).members[&member(n)].epoch;
             let joined = GroupReply::Joined { epoch, generation: 2.into() };
-            assert_eq!(reply, Ok(CommandReply::Group(joined)), "member {n} is told what holds in the end");
+            assert_eq!(
+                reply,
+                Ok(CommandReply::Group(joined)),
+                "member {n} must receive the final epoch and generation"
+            );
         }
         let leave = |n| of(GroupCommand::Leave { member: member(n), keep_place: false, time_ms: 9 });
         state.apply_all(51, &(2..=MEMBERS).map(leave).collect::<Vec<_>>());
@@ -206,7 +210,7 @@ mod tests {
         let leave = of(GroupCommand::Leave { member: member(1), keep_place: false, time_ms: 9 });
         let replies =
             state.apply_all(51, &[leave, join(2, "big"), join(3, "other"), of(GroupCommand::Delete)]);
-        assert!(matches!(replies[3], Err(MetaError::Group(_))), "it has members");
+        assert!(matches!(replies[3], Err(MetaError::Group(_))), "the group still has members");
         assert_eq!(targets(&state), BTreeMap::from([(member(2), 2_000), (member(3), 4)]));
         assert!(state.owed.is_empty());
     }
@@ -222,9 +226,9 @@ mod tests {
             let at = TopicIdPartition { topic, partition: PartitionIndex(partition) };
             cluster.state.image().is_later(&GroupId("g".into()), at)
         };
-        assert!(!later(&cluster, 2, 0), "the cluster is not there yet");
+        assert!(!later(&cluster, 2, 0), "the feature level is too low");
         cluster.fine(Command::RaiseLevel { level: level::GROUP_BEGINNINGS });
-        assert!(!later(&cluster, 2, 0), "when the group began was not noted");
+        assert!(!later(&cluster, 2, 0), "the group's creation was not recorded at the time");
         cluster.fine(Command::AddPartitions { id: TopicId(Uuid::from_u128(1)), total: 2 });
         assert_eq!([0, 1].map(|partition| later(&cluster, 1, partition)), [false, true]);
         // The next group of this name begins anew.

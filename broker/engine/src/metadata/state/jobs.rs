@@ -50,7 +50,7 @@ impl MetadataState {
         let number = self.image.jobs.last_key_value().map_or(1, |(last, _)| last + 1);
         let job = Job { number, start: start.clone(), end: None };
         let other = Arc::make_mut(&mut self.image.jobs).insert(number, Arc::new(job));
-        assert!(other.is_none(), "numbers of jobs are given once");
+        assert!(other.is_none(), "job numbers must be unique");
         Ok(CommandReply::JobStarted { number })
     }
 
@@ -96,7 +96,7 @@ impl MetadataState {
     fn close_job(&mut self, number: u64, end: &JobEnd) {
         let jobs = Arc::make_mut(&mut self.image.jobs);
         if let Some(job) = jobs.get_mut(&number) {
-            assert!(job.end.is_none(), "a job ends once");
+            assert!(job.end.is_none(), "a job must end only once");
             Arc::make_mut(job).end = Some(end.clone());
         }
         // The last one stays, so that no number is given twice.
@@ -113,17 +113,17 @@ impl MetadataState {
         let (topic, partition) = self.partition(group)?;
         let conflict = |rule: String| Err(MetaError::ReplaceConflict { group, rule });
         if topic.deleted_ms.is_some() {
-            return conflict("its topic is deleted".to_owned());
+            return conflict("the partition's topic is deleted".to_owned());
         }
         if let Some(broker) = to.iter().find(|broker| !self.image.brokers.contains_key(broker)) {
             return Err(MetaError::UnknownBroker { broker: *broker });
         }
         if to.iter().collect::<BTreeSet<_>>().len() != to.len() {
-            return conflict("a broker is named twice".to_owned());
+            return conflict("a broker is listed twice".to_owned());
         }
         if u32::try_from(to.len()) != Ok(topic.replication_factor) {
             let rule = format!(
-                "{} brokers are named, and partitions of topic {:?} have {} replicas",
+                "{} brokers are listed, but partitions of topic {:?} have {} replicas",
                 to.len(),
                 topic.name,
                 topic.replication_factor
@@ -141,7 +141,7 @@ impl MetadataState {
             return Err(MetaError::InvalidReplicationFactor { factor });
         }
         if topic.deleted_ms.is_some() {
-            let rule = "it is deleted".to_owned();
+            let rule = "the topic is deleted".to_owned();
             return Err(MetaError::TopicState { name: topic.name.clone(), rule });
         }
         check_config(&topic.config, factor)?;

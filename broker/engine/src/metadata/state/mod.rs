@@ -98,13 +98,13 @@ impl MetadataState {
     /// The reason for which nothing was changed.
     pub fn apply(&mut self, index: u64, command: &Command) -> Result<CommandReply, MetaError> {
         let reply = self.apply_all(index, std::slice::from_ref(command)).pop();
-        reply.unwrap_or_else(|| unreachable!("each command has its reply"))
+        reply.unwrap_or_else(|| unreachable!("every command has a reply"))
     }
 
     /// Applies the commands of the entry at `index`, in their order. For each: its reply, or the reason for which it changed
     /// nothing.
     pub fn apply_all(&mut self, index: u64, commands: &[Command]) -> Vec<Result<CommandReply, MetaError>> {
-        assert!(self.owed.is_empty(), "the entry before has shared out what it owed");
+        assert!(self.owed.is_empty(), "the previous entry must have completed its pending rebalances");
         self.advance(index);
         let mut replies: Vec<_> = commands.iter().map(|command| self.apply_one(index, command)).collect();
         self.share_out(commands, &mut replies);
@@ -271,8 +271,12 @@ impl MetadataState {
         let partition = Arc::make_mut(topic.partitions.get_mut(at).ok_or_else(unknown)?);
         let epoch = partition.leader_epoch;
         let changed = change(partition);
-        assert_eq!((partition.group, partition.index), (group, index), "a partition keeps its place");
-        assert!(epoch <= partition.leader_epoch, "the epoch of a partition's leader never goes back");
+        assert_eq!(
+            (partition.group, partition.index),
+            (group, index),
+            "a partition's Raft group and index must not change"
+        );
+        assert!(epoch <= partition.leader_epoch, "a partition's leader epoch must not decrease");
         assert_sound(partition);
         Ok(changed)
     }
@@ -286,12 +290,21 @@ impl MetadataState {
 fn assert_sound(partition: &Partition) {
     let Partition { replicas, adding, removing, preferred, isr, .. } = partition;
     let votes = |id: ReplicaId| replicas.iter().any(|replica| replica.id == id);
-    assert!(!isr.is_empty(), "the last replica in sync stays, so that people see who has the data");
-    assert!(votes(*preferred), "the replica that should lead is one of the partition's");
-    assert!(removing.is_none_or(votes), "the replica that goes is still there");
-    assert!(adding.is_none_or(|adding| !votes(adding.id)), "a replica that is on its way in has not arrived");
+    assert!(
+        !isr.is_empty(),
+        "the ISR must keep its last replica, so that operators can see which replica has the data"
+    );
+    assert!(votes(*preferred), "the preferred leader must be a replica of the partition");
+    assert!(removing.is_none_or(votes), "the replica being removed must still be in the replica set");
+    assert!(
+        adding.is_none_or(|adding| !votes(adding.id)),
+        "the replica being added must not be in the replica set yet"
+    );
     let on = |broker: BrokerId| replicas.iter().filter(|replica| replica.broker == broker).count();
-    assert!(replicas.iter().all(|one| on(one.broker) == 1), "a broker carries one replica of a partition");
+    assert!(
+        replicas.iter().all(|one| on(one.broker) == 1),
+        "a broker must host at most one replica of a partition"
+    );
 }
 
 #[cfg(any(test, feature = "testing"))]

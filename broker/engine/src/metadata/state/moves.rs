@@ -29,13 +29,13 @@ impl MetadataState {
         }
         let conflict = |rule: String| Err(MetaError::ReplaceConflict { group, rule });
         if partition.is_moving() {
-            return conflict("another replica is on its way".to_owned());
+            return conflict("another reassignment is in progress".to_owned());
         }
         if partition.replicas.len() >= usize::try_from(REPLICATION_FACTOR_MAX).unwrap_or(usize::MAX) {
-            return conflict(format!("it has {} replicas already", partition.replicas.len()));
+            return conflict(format!("the partition already has {} replicas", partition.replicas.len()));
         }
         if let Some(other) = partition.replica_on(to) {
-            return conflict(format!("broker {to} carries replica {} already", other.id));
+            return conflict(format!("broker {to} already hosts replica {}", other.id));
         }
         let new = self.new_replica_id();
         self.change_partition(group, |partition| partition.adding = Some(Replica { id: new, broker: to }))?;
@@ -52,8 +52,8 @@ impl MetadataState {
         let (_, partition) = self.partition(group)?;
         let taken = partition.replicas.iter().find(|replica| replica.broker == to);
         let rule = match taken {
-            _ if adding != old => format!("replica {adding} is on its way in"),
-            Some(other) => format!("broker {to} carries replica {} already", other.id),
+            _ if adding != old => format!("replica {adding} is being added"),
+            Some(other) => format!("broker {to} already hosts replica {}", other.id),
             None => {
                 let new = self.new_replica_id();
                 let adding = Some(Replica { id: new, broker: to });
@@ -73,7 +73,7 @@ impl MetadataState {
     ) -> Result<CommandReply, MetaError> {
         let (_, partition) = self.partition(group)?;
         if partition.leader_epoch != epoch {
-            let rule = format!("epoch {epoch} has ended, and replica {new} may vote by now");
+            let rule = format!("leader epoch {epoch} has ended, and replica {new} may already be a voter");
             return Err(MetaError::ReplaceConflict { group, rule });
         }
         self.cancel_replace(group, new)
@@ -90,13 +90,13 @@ impl MetadataState {
         }
         let conflict = |rule: &str| Err(MetaError::ReplaceConflict { group, rule: rule.to_owned() });
         if partition.is_moving() {
-            return conflict("another replica is on its way");
+            return conflict("another reassignment is in progress");
         }
         if !partition.replicas.iter().any(|known| known.id == replica) {
             return Err(MetaError::UnknownReplica { group, replica });
         }
         if partition.replicas.len() == 1 {
-            return conflict("its only replica stays");
+            return conflict("the only replica cannot be removed");
         }
         self.change_partition(group, |partition| {
             partition.removing = Some(replica);
@@ -118,7 +118,7 @@ impl MetadataState {
             return Ok(CommandReply::Done);
         }
         if partition.adding.is_some() || partition.removing != Some(replica) {
-            let rule = "the replica was not to be taken away".to_owned();
+            let rule = "the replica is not being removed".to_owned();
             return Err(MetaError::ReplaceConflict { group, rule });
         }
         self.change_partition(group, |partition| forget(partition, replica))?;
@@ -156,14 +156,14 @@ impl MetadataState {
         }
         let carries = |partition: &&Arc<Partition>| partition.replica_on(broker).is_some();
         if let Some(partition) = self.image.live_topics().flat_map(|topic| &topic.partitions).find(carries) {
-            let rule = format!("broker {broker} carries a replica of it");
+            let rule = format!("broker {broker} still hosts a replica of this partition");
             return Err(MetaError::ReplaceConflict { group: partition.group, rule });
         }
         self.leave_deleted(broker);
         let left = self.image.brokers.remove(&broker);
         assert!(
             left.is_some_and(|left| left.incarnation == incarnation),
-            "the broker that leaves was looked up"
+            "the removed broker was looked up above"
         );
         Arc::make_mut(&mut self.image.starts).remove(&broker);
         Arc::make_mut(&mut self.image.removed).insert(incarnation, broker);

@@ -61,14 +61,14 @@ impl MetadataState {
             && let Some(cycle) =
                 find_cycle(self.image.queues.values().map(Arc::as_ref), &name.0, &queue.settings)
         {
-            let rule = format!("records would come back and go round for ever: {cycle}");
+            let rule = format!("records would loop forever through this cycle: {cycle}");
             return Err(MetaError::InvalidConfig { key: "queue".to_owned(), value: name.0.clone(), rule });
         }
         if queue.version == 1 {
             queue.settings.next_group = self.next_group;
         }
         let before = known.map_or(0, |known| known.version);
-        assert_eq!(before + 1, queue.version, "versions of a queue follow each other");
+        assert_eq!(before + 1, queue.version, "queue versions must be consecutive");
         Arc::make_mut(&mut self.image.queues).insert(name.clone(), Arc::new(queue));
         Ok(CommandReply::Done)
     }

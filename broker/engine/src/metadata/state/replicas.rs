@@ -78,7 +78,7 @@ impl MetadataState {
         match (partition.adding, partition.removing) {
             (Some(adding), None) => return self.redirect(group, (adding.id, old), to),
             (None, Some(removing)) => {
-                let rule = format!("replica {removing} is being taken away");
+                let rule = format!("replica {removing} is being removed");
                 return Err(MetaError::ReplaceConflict { group, rule });
             }
             _ => {}
@@ -91,7 +91,7 @@ impl MetadataState {
         let leaving = *leaving.ok_or(MetaError::UnknownReplica { group, replica: old })?;
         let taken = |replica: &&Replica| replica.broker == to && replica.id != leaving.id;
         if let Some(other) = partition.replicas.iter().find(taken) {
-            let rule = format!("broker {to} carries replica {} already", other.id);
+            let rule = format!("broker {to} already hosts replica {}", other.id);
             return Err(MetaError::ReplaceConflict { group, rule });
         }
         let new = self.new_replica_id();
@@ -170,7 +170,7 @@ impl MetadataState {
         let stays =
             partition.replica(survivor).ok_or(MetaError::UnknownReplica { group, replica: survivor })?;
         if !partition.all_replicas().map(|replica| replica.id).eq(known.iter().copied()) {
-            let rule = "its replicas have changed meanwhile".to_owned();
+            let rule = "the partition's replicas were changed concurrently".to_owned();
             return Err(MetaError::ReplaceConflict { group, rule });
         }
         let barred = Barred { below: self.image.next_replica, but: survivor };

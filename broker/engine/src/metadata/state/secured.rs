@@ -30,12 +30,12 @@ impl MetadataState {
             }
             let bytes = change.at.len() + change.text.as_ref().map_or(0, |text| text.0.len());
             if bytes > TEXT_BYTES_MAX {
-                return Err(too_much("the size of a user, rule or key", bytes, TEXT_BYTES_MAX));
+                return Err(too_much("the size of a user, ACL or API token", bytes, TEXT_BYTES_MAX));
             }
         }
         let grows = changes.iter().filter(|change| change.text.is_some()).count();
         if grows > 0 && self.image.secured.len() + grows > TEXTS_MAX {
-            return Err(too_much("the number of users, rules and keys", TEXTS_MAX + 1, TEXTS_MAX));
+            return Err(too_much("the number of users, ACLs and API tokens", TEXTS_MAX + 1, TEXTS_MAX));
         }
         for SecuredText { at, text, .. } in changes {
             if self.image.secured.get(at) == text.as_ref() {
@@ -82,7 +82,7 @@ mod tests {
         ];
         let refused = cluster.apply(Command::Secure(other)).unwrap_err();
         assert!(matches!(refused, MetaError::Secured { exists: true, .. }), "{refused}");
-        assert_eq!(cluster.state.image().secured.len(), 1, "all or none");
+        assert_eq!(cluster.state.image().secured.len(), 1, "the changes must be atomic");
         cluster.fine(Command::Secure(vec![change("user/a", Some("3"), Expected::Something)]));
         cluster.fine(Command::Secure(vec![change("user/a", None, Expected::Anything)]));
         cluster.fine(Command::Secure(vec![change("user/b", Some("1"), Expected::Nothing)]));

@@ -1,6 +1,6 @@
 //! A cluster's metadata for tests of whoever reads them.
 
-#![expect(clippy::unwrap_used, clippy::expect_used, reason = "tests end where something is not as they say")]
+#![expect(clippy::unwrap_used, clippy::expect_used, reason = "test helpers panic on unexpected results")]
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -70,7 +70,7 @@ impl Cluster {
     fn check(&self) {
         let (image, counters) = (self.state.image(), self.state.counters());
         for (group, (topic, index)) in &*image.groups {
-            let partition = image.partition(*topic, *index).expect("a Raft group has its partition");
+            let partition = image.partition(*topic, *index).expect("every Raft group must have a partition");
             assert_eq!((partition.group, partition.index), (*group, *index));
             assert!(group.0 < counters.next_group);
             assert!(partition.all_replicas().all(|replica| replica.id < image.next_replica));
@@ -78,10 +78,10 @@ impl Cluster {
         let replicas =
             image.topics.values().flat_map(|topic| &topic.partitions).flat_map(|one| one.all_replicas());
         let ids: Vec<ReplicaId> = replicas.map(|replica| replica.id).collect();
-        assert_eq!(ids.iter().collect::<BTreeSet<_>>().len(), ids.len(), "ids of replicas are given once");
+        assert_eq!(ids.iter().collect::<BTreeSet<_>>().len(), ids.len(), "replica ids must be unique");
         let live = image.topics.values().filter(|topic| topic.deleted_ms.is_none());
         let named: BTreeMap<String, TopicId> = live.map(|topic| (topic.name.clone(), topic.id)).collect();
-        assert_eq!(named, *image.names, "each topic that is not deleted has a name of its own");
+        assert_eq!(named, *image.names, "every live topic must have a unique name");
     }
 
     /// Applies a command that is taken.

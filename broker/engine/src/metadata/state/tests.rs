@@ -29,7 +29,7 @@ impl Cluster {
         let error = self.apply(command).unwrap_err();
         let mut after = self.state.image().clone();
         after.version = before.0.version;
-        assert_eq!((after, self.state.counters()), before, "{error}: a refusal changes nothing");
+        assert_eq!((after, self.state.counters()), before, "{error}: a rejected command must change nothing");
         error
     }
 
@@ -59,7 +59,7 @@ fn nothing_comes_before_the_cluster_is_formed_and_its_identity_stays() {
     let form = |id| Command::FormCluster { cluster_id: Uuid::from_u128(id), name: "a".into() };
     assert!(state.apply(2, &form(0)).is_err());
     assert_eq!(state.apply(3, &form(1)), Ok(CommandReply::Done));
-    assert_eq!(state.apply(4, &form(1)), Ok(CommandReply::Done), "a retry is fine");
+    assert_eq!(state.apply(4, &form(1)), Ok(CommandReply::Done), "a retry must succeed");
     assert!(matches!(state.apply(5, &form(2)), Err(MetaError::WrongCluster { .. })));
     assert_eq!(state.image().version, 5);
 }
@@ -77,7 +77,7 @@ fn topic_stands_with_different_brokers_in_each_partition() {
         assert_eq!(partition.index, PartitionIndex(u32::try_from(at).unwrap()));
         assert_eq!(partition.replicas, partition.initial_members);
         assert_eq!(partition.replicas.iter().map(|r| r.broker).collect::<BTreeSet<_>>().len(), 3);
-        assert!(partition.replicas.iter().all(|r| ids.insert(r.id)), "replica ids are used once");
+        assert!(partition.replicas.iter().all(|r| ids.insert(r.id)), "replica ids must be unique");
         assert_eq!(partition.initializer, partition.preferred);
         assert_eq!(image.group(partition.group).unwrap().1, partition);
     }
@@ -122,7 +122,7 @@ fn a_retry_of_the_same_creation_finds_its_own_topic() {
     let first = cluster.fine(Command::CreateTopic(create(1, "orders", 2, 3)));
     let counters = cluster.state.counters();
     assert_eq!(cluster.fine(Command::CreateTopic(create(1, "orders", 2, 3))), first);
-    assert_eq!(cluster.state.counters(), counters, "nothing was placed twice");
+    assert_eq!(cluster.state.counters(), counters, "the retry must not allocate new ids");
     let other = cluster.refused(Command::CreateTopic(create(2, "orders", 2, 3)));
     assert_eq!(other, MetaError::TopicExists { name: "orders".into() });
 }
@@ -174,7 +174,7 @@ fn a_topic_made_while_a_broker_is_away_has_all_its_replicas() {
     for partition in &cluster.state.image().topic("t").unwrap().partitions {
         assert_eq!(partition.replicas.len(), 3);
         let first = partition.replica(partition.initializer).unwrap();
-        assert_ne!(first.broker, BrokerId(2), "a broker that is away begins nothing");
+        assert_ne!(first.broker, BrokerId(2), "a fenced broker must not initialize a partition");
     }
     cluster.fine(fence(3, 3));
     let error = cluster.refused(Command::CreateTopic(create(2, "u", 1, 3)));
@@ -201,9 +201,12 @@ fn deleted_topic_keeps_its_data_until_purged_and_frees_its_name() {
     let image = cluster.state.image();
     assert!(image.topic_by_id(id).is_none() && image.group(group.group).is_none());
     assert!(image.may_remove(id, group.group, group.preferred));
-    assert!(image.topic("orders").is_some(), "the new topic of the same name stands");
+    assert!(image.topic("orders").is_some(), "the new topic with the same name must still exist");
     let unknown = TopicId(Uuid::from_u128(99));
-    assert!(!image.may_remove(unknown, RaftGroupId(50), ReplicaId(50)), "absence is no permission");
+    assert!(
+        !image.may_remove(unknown, RaftGroupId(50), ReplicaId(50)),
+        "an unknown topic must not allow data to be removed"
+    );
     assert_eq!(cluster.refused(Command::PurgeTopic { id: unknown }), MetaError::UnknownTopic { id: unknown });
 }
 
@@ -250,7 +253,7 @@ fn leader_reports_follow_raft_and_late_ones_are_stale() {
     let [a, b, _] = cluster.partition(1).replicas[..] else { panic!("three replicas") };
     assert_eq!(cluster.lead(1, a.id, 2), ACCEPTED);
     assert_eq!(cluster.lead(1, a.id, 2), ACCEPTED);
-    assert_eq!(cluster.lead(1, b.id, 2), STALE, "one leader an epoch");
+    assert_eq!(cluster.lead(1, b.id, 2), STALE, "only one leader per epoch");
     assert_eq!(cluster.lead(1, b.id, 5), ACCEPTED);
     assert_eq!(cluster.lead(1, a.id, 4), STALE);
     assert_eq!(cluster.lead(1, ReplicaId(999), 9), STALE);
@@ -273,7 +276,7 @@ fn only_the_present_leader_says_who_is_in_sync() {
     assert_eq!(report(a.id, 2, &[b.id, a.id, b.id]), ACCEPTED);
     assert_eq!(report(a.id, 1, &[a.id]), STALE);
     assert_eq!(report(b.id, 2, &[b.id]), STALE);
-    assert_eq!(report(a.id, 2, &[b.id, c.id]), STALE, "a leader is in sync with itself");
+    assert_eq!(report(a.id, 2, &[b.id, c.id]), STALE, "the ISR must contain the leader");
     assert_eq!(report(a.id, 2, &[a.id, ReplicaId(999)]), STALE);
     assert_eq!(report(a.id, 2, &[]), STALE);
     let mut expected = vec![a.id, b.id];
@@ -294,13 +297,13 @@ fn dead_broker_leaves_the_isr_and_leads_nothing_but_the_last_one_stays() {
     }
     let partition = cluster.partition(1);
     assert_eq!((partition.leader, partition.leader_epoch), (None, LeaderEpoch(2)));
-    assert_eq!(partition.isr, [c.id], "who died last has the data");
+    assert_eq!(partition.isr, [c.id], "the last replica to be fenced has the data");
     assert_eq!(cluster.state.image().broker(a.broker).unwrap().state(), BrokerState::Fenced);
     assert!(matches!(cluster.refused(fence(9, 9)), MetaError::UnknownBroker { .. }));
     let incarnation = Uuid::from_u128(u128::from(a.broker.0));
     cluster.fine(Command::UnfenceBroker { broker: a.broker, incarnation, time_ms: 10 });
     assert_eq!(cluster.state.image().broker(a.broker).unwrap().state(), BrokerState::Alive);
-    assert_eq!(cluster.lead(1, a.id, 2), ACCEPTED, "it may have led all the time");
+    assert_eq!(cluster.lead(1, a.id, 2), ACCEPTED, "the broker may have been the leader all along");
 }
 
 #[test]
@@ -332,9 +335,9 @@ fn second_disk_of_a_living_broker_is_refused_and_of_a_dead_one_loses_its_replica
         .filter(|r| image.is_lost(*r))
         .collect();
     assert!(!lost.is_empty() && lost.iter().all(|r| r.broker == BrokerId(2)));
-    assert!(image.local_replicas(BrokerId(2)).is_empty(), "a forgotten vote must not vote");
+    assert!(image.local_replicas(BrokerId(2)).is_empty(), "a replica that lost its vote must not vote again");
     cluster.fine(Command::CreateTopic(create(2, "u", 4, 4)));
-    assert_eq!(cluster.state.image().local_replicas(BrokerId(2)).len(), 4, "fresh replicas are fine");
+    assert_eq!(cluster.state.image().local_replicas(BrokerId(2)).len(), 4, "new replicas are not lost");
     cluster.fine(register(registration(2, 222)));
     assert_eq!(cluster.state.image().local_replicas(BrokerId(2)).len(), 4, "a restart loses nothing");
 }
@@ -353,7 +356,11 @@ fn replica_is_replaced_in_two_steps_and_its_id_is_never_used_again() {
     assert!(matches!(cluster.refused(replace(taken)), MetaError::ReplaceConflict { .. }));
     assert!(matches!(cluster.refused(replace(BrokerId(9))), MetaError::UnknownBroker { .. }));
     let CommandReply::Replacing { new } = cluster.fine(replace(free)) else { panic!("wrong reply") };
-    assert_eq!(cluster.fine(replace(free)), CommandReply::Replacing { new }, "a retry is the same");
+    assert_eq!(
+        cluster.fine(replace(free)),
+        CommandReply::Replacing { new },
+        "a retry must return the same reply"
+    );
     assert!(matches!(cluster.refused(replace(old.broker)), MetaError::ReplaceConflict { .. }));
     assert_eq!(cluster.state.image().local_replicas(free).len(), 1);
     let complete = |new| Command::CompleteReplace { group, new };
@@ -363,7 +370,7 @@ fn replica_is_replaced_in_two_steps_and_its_id_is_never_used_again() {
     let after = cluster.partition(1);
     assert_eq!(after.replicas[0].id, new);
     assert_eq!((after.preferred, after.leader, after.adding, after.removing), (new, None, None, None));
-    assert_eq!(after.initial_members, before.initial_members, "fixed for ever");
+    assert_eq!(after.initial_members, before.initial_members, "the initial members never change");
     let topic = TopicId(Uuid::from_u128(1));
     assert!(cluster.state.image().may_remove(topic, group, old.id));
     assert!(!cluster.state.image().may_remove(topic, group, new));
@@ -380,7 +387,7 @@ fn a_replica_that_is_damaged_on_its_way_in_is_replaced_by_another() {
     let CommandReply::Replacing { new: second } = cluster.fine(replace(first)) else { panic!("wrong reply") };
     assert!(
         matches!(cluster.refused(replace(first)), MetaError::ReplaceConflict { .. }),
-        "it is gone already"
+        "the replica was already replaced"
     );
     let partition = cluster.partition(1);
     assert_eq!((partition.adding.unwrap().id, partition.removing), (second, Some(old)));
@@ -443,7 +450,7 @@ fn start_of_a_broker_is_registered_only_on_the_directory_that_had_the_one_before
     cluster.fine(start(2, 1, &[10, 11, 12]));
     assert_eq!(last(&cluster), Start { number: 3, token: 12 });
     cluster.fine(start(2, 1, &[10, 11, 12]));
-    assert_eq!(last(&cluster), Start { number: 3, token: 12 }, "it is known already");
+    assert_eq!(last(&cluster), Start { number: 3, token: 12 }, "a repeated registration changes nothing");
     for old in [start(2, 1, &[10, 99]), start(2, 1, &[10, 99, 98, 97]), start(2, 1, &[]), start(7, 1, &[1])] {
         assert!(matches!(cluster.refused(old), MetaError::StaleIncarnation { .. }));
     }
@@ -478,7 +485,7 @@ fn partition_goes_on_with_one_replica_and_nobody_can_choose_another() {
     let image = cluster.state.image();
     let barred = image.barred(group);
     assert_eq!([0, 1, 2].map(|at| barred.has(ids[at])), [true, false, true]);
-    assert!(!barred.has(image.next_replica), "one that is placed later takes part");
+    assert!(!barred.has(image.next_replica), "a replica that is added later is not fenced");
     assert!(image.may_remove(TopicId(Uuid::from_u128(1)), group, ids[0]));
 }
 fn marked(id: u128, labels: &[(&str, Option<&str>)], protected: Option<bool>) -> ChangeTopic {
@@ -561,7 +568,10 @@ fn deleted_topic_comes_back_under_a_name_that_is_free_with_what_it_had() {
     assert!(matches!(cluster.refused(named("no name")), MetaError::InvalidTopicName { .. }));
     cluster.fine(named("orders-old"));
     cluster.fine(named("orders-old"));
-    assert!(matches!(cluster.refused(named("other")), MetaError::TopicState { .. }), "it is back already");
+    assert!(
+        matches!(cluster.refused(named("other")), MetaError::TopicState { .. }),
+        "the topic was already undeleted"
+    );
 
     let image = cluster.state.image();
     let back = image.topic("orders-old").unwrap();

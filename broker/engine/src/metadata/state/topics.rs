@@ -45,7 +45,7 @@ impl MetadataState {
             return Err(MetaError::TopicExists { name: topic.name.clone() });
         }
         if !(1..=PARTITIONS_MAX).contains(&topic.partitions) {
-            let rule = format!("a topic has 1 to {PARTITIONS_MAX} partitions");
+            let rule = format!("must be between 1 and {PARTITIONS_MAX}");
             return Err(MetaError::InvalidPartitionCount { count: topic.partitions, rule });
         }
         if !(1..=REPLICATION_FACTOR_MAX).contains(&topic.replication_factor) {
@@ -78,7 +78,11 @@ impl MetadataState {
             return Ok(CommandReply::Done);
         }
         if total < have || total > PARTITIONS_MAX {
-            let rule = format!("topic {:?} has {have} and can only grow, up to {PARTITIONS_MAX}", topic.name);
+            let rule = format!(
+                "topic {:?} has {have} partitions, and the count can only be increased, up to \
+                 {PARTITIONS_MAX}",
+                topic.name
+            );
             return Err(MetaError::InvalidPartitionCount { count: total, rule });
         }
         let candidates = self.candidates(&topic.name, topic.replication_factor)?;
@@ -102,7 +106,7 @@ impl MetadataState {
             topic.deleted_ms = Some(time_ms);
             let name = topic.name.clone();
             let named = Arc::make_mut(&mut self.image.names).remove(&name);
-            assert_eq!(named, Some(id), "a topic that is not deleted has its name to itself");
+            assert_eq!(named, Some(id), "a live topic must own its name");
         }
         Ok(CommandReply::Done)
     }
@@ -118,8 +122,10 @@ impl MetadataState {
         if topic.deleted_ms.is_none() {
             // The proposer's own retry, unless somebody else brought it back under another name.
             let is_so = topic.name == name;
-            let rule =
-                || MetaError::TopicState { name: topic.name.clone(), rule: "it is back already".to_owned() };
+            let rule = || MetaError::TopicState {
+                name: topic.name.clone(),
+                rule: "the topic was already undeleted".to_owned(),
+            };
             return is_so.then_some(CommandReply::Done).ok_or_else(rule);
         }
         check_name(&name)?;
@@ -139,13 +145,13 @@ impl MetadataState {
         }
         let topic = self.image.topics.get(&id).ok_or(MetaError::UnknownTopic { id })?;
         if topic.deleted_ms.is_none() {
-            let rule = "delete it before its data is purged".to_owned();
+            let rule = "the topic must be deleted before it can be purged".to_owned();
             return Err(MetaError::TopicState { name: topic.name.clone(), rule });
         }
         let groups = Arc::make_mut(&mut self.image.groups);
         for partition in &topic.partitions {
             let place = groups.remove(&partition.group);
-            assert_eq!(place, Some((id, partition.index)), "a partition has a Raft group of its own");
+            assert_eq!(place, Some((id, partition.index)), "every partition must have its own Raft group");
             if self.image.barred.contains_key(&partition.group) {
                 Arc::make_mut(&mut self.image.barred).remove(&partition.group);
             }
@@ -164,7 +170,7 @@ impl MetadataState {
 
     fn name_topic(&mut self, name: String, id: TopicId) {
         let other = Arc::make_mut(&mut self.image.names).insert(name, id);
-        assert_eq!(other, None, "two topics never have one name");
+        assert_eq!(other, None, "topic names must be unique");
     }
 
     pub(super) fn alter_topic(&mut self, change: &ChangeTopic) -> Result<CommandReply, MetaError> {
@@ -183,7 +189,7 @@ impl MetadataState {
     fn live_topic(&self, id: TopicId) -> Result<&Arc<Topic>, MetaError> {
         let topic = self.image.topics.get(&id).ok_or(MetaError::UnknownTopic { id })?;
         if topic.deleted_ms.is_some() {
-            let rule = "it is deleted".to_owned();
+            let rule = "the topic is deleted".to_owned();
             return Err(MetaError::TopicState { name: topic.name.clone(), rule });
         }
         Ok(topic)
@@ -245,13 +251,13 @@ impl MetadataState {
         counts.fit(&mut places, &eligible)?;
         assert!(
             places.iter().all(|brokers| brokers.len() == factor),
-            "each partition has all of its replicas"
+            "every partition must be assigned all of its replicas"
         );
         for (index, brokers) in (have..total).zip(places) {
             let partition = self.new_partition(PartitionIndex(index), &brokers);
             let place = (topic.id, partition.index);
             let other = Arc::make_mut(&mut self.image.groups).insert(partition.group, place);
-            assert_eq!(other, None, "Raft groups are given out once");
+            assert_eq!(other, None, "Raft group ids must be unique");
             topic.partitions.push(Arc::new(partition));
         }
         Ok(())
@@ -287,13 +293,13 @@ impl MetadataState {
 pub fn check_name(name: &str) -> Result<(), MetaError> {
     let fine = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-');
     let rule = if name.is_empty() {
-        "it is empty".to_owned()
+        "the name is empty".to_owned()
     } else if name.len() > NAME_BYTES_MAX {
-        format!("it is longer than {NAME_BYTES_MAX} bytes")
+        format!("the name is longer than {NAME_BYTES_MAX} bytes")
     } else if name == "." || name == ".." {
-        "it means a directory".to_owned()
+        "the names \".\" and \"..\" are reserved".to_owned()
     } else if let Some(bad) = name.chars().find(|c| !fine(*c)) {
-        format!("{bad:?} is none of a-z A-Z 0-9 . _ -")
+        format!("character {bad:?} is not one of a-z A-Z 0-9 . _ -")
     } else {
         return Ok(());
     };
@@ -356,6 +362,6 @@ pub fn check_labels(topic: &str, marks: &Marks) -> Result<(), MetaError> {
     Err(MetaError::InvalidConfig {
         key: "labels".to_owned(),
         value: marks.labels.len().to_string(),
-        rule: format!("topic {topic:?} can have {LABELS_MAX}"),
+        rule: format!("topic {topic:?} can have at most {LABELS_MAX} labels"),
     })
 }

@@ -22,7 +22,7 @@ impl MetadataState {
         let mut next = self.image.next_producer.0;
         let applied = self.image.transactions.apply(id, command, &refused, &mut next);
         let (reply, offsets) = applied.map_err(MetaError::Transaction)?;
-        assert!(next >= self.image.next_producer.0, "a number is given out once");
+        assert!(next >= self.image.next_producer.0, "producer ids must not be reused");
         self.image.next_producer = ProducerId(next);
         if let Some((changed_ms, one)) = decided_ms.zip(self.image.transactions.get(id)) {
             // Every marker of a transaction must carry the same time, whatever its producer sends in the meantime.

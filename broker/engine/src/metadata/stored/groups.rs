@@ -121,14 +121,14 @@ impl GroupParts {
         let part: StoredPart = codec::decode(codec::GROUPS, envelope)?;
         for (id, group) in part.groups {
             if self.groups.insert(id, group).is_some() {
-                return Err(DecodeError::Contradiction("one consumer group stands twice"));
+                return Err(DecodeError::Contradiction("duplicate consumer group"));
             }
         }
         for stored in part.offsets {
             let of_topic = self.offsets.entry(stored.group).or_default().entry(stored.topic).or_default();
             for (index, committed) in stored.offsets {
                 if of_topic.insert(index, committed).is_some() {
-                    return Err(DecodeError::Contradiction("one committed offset stands twice"));
+                    return Err(DecodeError::Contradiction("duplicate committed offset"));
                 }
             }
         }
@@ -151,12 +151,12 @@ impl GroupParts {
             entries.insert(id, GroupEntry::new(group, offsets).with_classic(classic));
         }
         if !self.classic.is_empty() {
-            return Err(DecodeError::Contradiction("members have no consumer group"));
+            return Err(DecodeError::Contradiction("members belong to an unknown consumer group"));
         }
         if self.offsets.is_empty() {
             Ok(Groups::restored(entries))
         } else {
-            Err(DecodeError::Contradiction("offsets have no consumer group"))
+            Err(DecodeError::Contradiction("offsets belong to an unknown consumer group"))
         }
     }
 }

@@ -268,7 +268,7 @@ fn labels_and_protection_stand_apart_and_a_field_of_a_later_version_stays() {
     applied.state.apply(index, &change).unwrap();
     let bytes = applied.encode_snapshot().unwrap();
     let (first, part) = raft_store::codec::split_first(&bytes).unwrap();
-    assert_eq!(first, without, "what older versions wrote is as before");
+    assert_eq!(first, without, "the part that older versions read must not change");
     let thing = [b"t", one.as_bytes().as_slice()].concat();
     let stored = codec::decode::<Vec<(Vec<u8>, Fields)>>(codec::GAINED, part).unwrap();
     assert_eq!(

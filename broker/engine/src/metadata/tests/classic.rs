@@ -61,7 +61,7 @@ fn work(answer: Result<Answer, ApiError>) -> Vec<u8> {
 /// The broker that coordinates, once there is one.
 async fn coordinator(brokers: &[Broker]) -> usize {
     let leads = |broker: &Broker| hear(broker, 99, 1) == Err(ErrorCode::UnknownMember);
-    until("somebody coordinates", || brokers.iter().any(leads)).await;
+    until("a broker is the coordinator", || brokers.iter().any(leads)).await;
     brokers.iter().position(leads).unwrap()
 }
 
@@ -69,7 +69,7 @@ async fn coordinator(brokers: &[Broker]) -> usize {
 async fn a_group_goes_on_where_its_dead_coordinator_left_it() {
     let (_dir, roots) = roots(3);
     let (mut brokers, _) = three(&roots).await;
-    until("the cluster knows such groups", || {
+    until("the feature level supports classic groups", || {
         brokers
             .iter()
             .all(|broker| broker.metadata.image().feature_level >= crate::metadata::level::KAFKA_GROUPS)
@@ -94,8 +94,10 @@ async fn a_group_goes_on_where_its_dead_coordinator_left_it() {
     // A third one waits for the others when the coordinator goes.
     let joins = call(&brokers[first], join(3, false));
     let deposed = async {
-        until("the others are asked", || hear(&brokers[first], 1, 1) == Err(ErrorCode::RebalanceInProgress))
-            .await;
+        until("the other members are told to rejoin", || {
+            hear(&brokers[first], 1, 1) == Err(ErrorCode::RebalanceInProgress)
+        })
+        .await;
         brokers[first].metadata.hand_over(PATIENCE).await;
     };
     let (joined, ()) = tokio::join!(joins, deposed);
@@ -111,10 +113,14 @@ async fn a_group_goes_on_where_its_dead_coordinator_left_it() {
     let leave = |n| ClassicCall::Leave(vec![LeaveCall { member: Some(member(n)), instance: None }]);
     for n in [1, 2] {
         let Ok(Answer::Left(results)) = call(&brokers[third], leave(n)).await else {
-            panic!("it did not leave")
+            panic!("the member failed to leave")
         };
         assert_eq!(results, [Ok(())]);
     }
     let image = brokers[third].metadata.image();
-    assert_eq!(image.consumer_groups.get(&group()).unwrap().members(), 0, "stored before they were told");
+    assert_eq!(
+        image.consumer_groups.get(&group()).unwrap().members(),
+        0,
+        "the leave must be stored before the response is sent"
+    );
 }

@@ -11,7 +11,9 @@ async fn waits(broker: &Broker) -> bool {
 }
 
 async fn stops(broker: &Broker) -> String {
-    tokio::time::timeout(PATIENCE, broker.fatal.stopped()).await.expect("it is refused, and ends")
+    tokio::time::timeout(PATIENCE, broker.fatal.stopped())
+        .await
+        .expect("the broker should be rejected and stop")
 }
 
 async fn are_one_cluster(brokers: &[Broker]) {
@@ -22,7 +24,10 @@ async fn are_one_cluster(brokers: &[Broker]) {
         brokers.iter().map(|broker| broker.metadata.image().cluster_id).collect();
     assert_eq!(clusters.len(), 1);
     for broker in brokers {
-        until("everybody knows everybody", || broker.metadata.image().brokers.len() == brokers.len()).await;
+        until("every broker knows all other brokers", || {
+            broker.metadata.image().brokers.len() == brokers.len()
+        })
+        .await;
     }
 }
 
@@ -48,7 +53,11 @@ async fn five_that_begin_together_all_vote_and_bear_the_loss_of_two() {
     let mut brokers = futures::future::join_all(starts).await;
     are_one_cluster(&brokers).await;
     for broker in &brokers {
-        assert_eq!(broker.metadata.image().metadata_voters.len(), 5, "metadata_voters is 3");
+        assert_eq!(
+            broker.metadata.image().metadata_voters.len(),
+            5,
+            "all initial brokers vote, although metadata_voters is 3"
+        );
     }
     for broker in brokers.drain(..2) {
         broker.kill().await;
@@ -83,7 +92,7 @@ async fn the_only_seed_finds_its_cluster_again_with_an_empty_disk() {
         let votes = broker.metadata.image().metadata_voters.len() == 3;
         votes && broker.metadata.core.status().is_some_and(|status| !status.changing)
     };
-    until("all vote", || brokers.iter().all(is_settled)).await;
+    until("all brokers are voters", || brokers.iter().all(is_settled)).await;
     let [one, two, three] = brokers;
     one.kill().await;
     let again = start(&roots[3], seed()).await;
@@ -103,11 +112,14 @@ async fn founder_that_dies_with_its_promise_is_waited_for() {
         brokers.push(start(root, plan(at)).await);
     }
     let promise = roots[4].join("founding");
-    until("the last one has promised", || promise.exists() || brokers[4].metadata.image().is_formed()).await;
+    until("the last broker has made a Paxos promise", || {
+        promise.exists() || brokers[4].metadata.image().is_formed()
+    })
+    .await;
     brokers.pop().unwrap().kill().await;
     brokers.push(start(&roots[4], plan(4)).await);
     are_one_cluster(&brokers).await;
-    assert!(!promise.exists(), "a broker with a cluster owes founders nothing");
+    assert!(!promise.exists(), "the promise file must be deleted once the broker has a cluster");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -152,7 +164,7 @@ async fn living_broker_keeps_its_number_its_address_and_its_place() {
         assert!(broker.fatal.reason().is_none());
         let now = broker.metadata.image().broker(BrokerId(3)).unwrap().clone();
         assert_eq!((now.incarnation, &now.peer), (holder.incarnation, &holder.peer));
-        until("it is not fenced", || {
+        until("the original broker is not fenced", || {
             let image = broker.metadata.image();
             image.broker(BrokerId(3)).unwrap().state() == BrokerState::Alive
         })
@@ -199,7 +211,7 @@ async fn broker_with_the_data_of_another_cluster_knows_who_looks_for_it() {
     let stranger = start(&roots[3], Plan { addr, ..Plan::new(3, &[], 1) }).await;
     stranger.joined().await;
     let calls = || stranger.metadata.core.groups.peers().strangers();
-    until("both others call", || calls() == [1, 2].map(BrokerId).into()).await;
+    until("both other brokers have tried to connect", || calls() == [1, 2].map(BrokerId).into()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

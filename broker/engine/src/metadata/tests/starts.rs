@@ -14,7 +14,7 @@ async fn broker_whose_disk_is_full_goes_on_and_counts_its_next_start_later() {
     let plan = Plan { disk: Arc::new(disk.clone()), ..Plan::new(1, &[], 1) };
     let broker = start(&roots[0], plan).await;
     broker.joined().await;
-    until("its start is registered", || !broker.metadata.image().starts.is_empty()).await;
+    until("the broker's start is registered", || !broker.metadata.image().starts.is_empty()).await;
     let core = &broker.metadata.core;
     let begin_another = async || {
         let now = Instant::now();

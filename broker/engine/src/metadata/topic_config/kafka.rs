@@ -58,11 +58,14 @@ const SETTINGS: [(&str, ValueType); 23] = [
     ("preallocate", ValueType::Boolean),
     ("remote.log.copy.disable", ValueType::Boolean),
     ("remote.log.delete.on.disable", ValueType::Boolean),
-    ("remote.storage.enable", ValueType::False("all records are on the brokers' own disks")),
+    ("remote.storage.enable", ValueType::False("tiered storage is not supported")),
     ("segment.index.bytes", ValueType::Int(4)),
     ("segment.jitter.ms", ValueType::Long(0)),
     ("segment.ms", ValueType::Long(1)),
-    ("unclean.leader.election.enable", ValueType::False("only a replica that has everything becomes leader")),
+    (
+        "unclean.leader.election.enable",
+        ValueType::False("only a replica with all committed records can become leader"),
+    ),
 ];
 
 impl ValueType {
@@ -84,12 +87,12 @@ impl ValueType {
     fn hint(self) -> String {
         match self {
             Self::Boolean => "true or false".to_owned(),
-            Self::Int(min) => format!("a whole number from {min} to {}", i32::MAX),
-            Self::Long(min) => format!("a whole number from {min} on"),
+            Self::Int(min) => format!("an integer from {min} to {}", i32::MAX),
+            Self::Long(min) => format!("an integer of at least {min}"),
             Self::Version => "a version such as 3.0".to_owned(),
-            Self::Replicas => "* or partitions with their brokers, such as 0:1,1:2".to_owned(),
+            Self::Replicas => "* or a list of partition:broker pairs, such as 0:1,1:2".to_owned(),
             Self::OneOf(words) => words.join(", "),
-            Self::False(reason) => format!("leave it out, or set false: {reason}"),
+            Self::False(reason) => format!("omit the setting or set it to false: {reason}"),
         }
     }
 }
@@ -118,7 +121,7 @@ pub fn label(name: &str) -> Option<String> {
 pub fn check(name: &str, value: &str) -> Result<(), ApiError> {
     match SETTINGS.iter().find(|(known, _)| *known == name) {
         Some((_, value_type)) if !value_type.accepts(value) => {
-            let message = format!("{name} cannot be {value:?}");
+            let message = format!("invalid value {value:?} for {name}");
             Err(ApiError::new(ErrorCode::InvalidConfig, message).hint(value_type.hint()))
         }
         _ => Ok(()),
@@ -156,8 +159,8 @@ mod tests {
             assert_eq!(check(name, value), Ok(()), "{name}={value}");
         }
         let bad = [
-            ("segment.ms", "soon", "from 1 on"),
-            ("segment.ms", "0", "from 1 on"),
+            ("segment.ms", "soon", "at least 1"),
+            ("segment.ms", "0", "at least 1"),
             ("segment.index.bytes", "2147483648", "to 2147483647"),
             ("preallocate", "yes", "true or false"),
             ("message.format.version", "newest", "3.0"),

@@ -8,7 +8,7 @@ async fn an_empty_partition_begins_where_it_is_told_and_one_with_records_does_no
     let broker = single_with_topic(&disk).await;
     let replica = broker.replica().unwrap();
     replica.begin(Offset(5_000), soon()).await.unwrap();
-    replica.begin(Offset(5_000), soon()).await.expect("the answer to the first attempt may have been lost");
+    replica.begin(Offset(5_000), soon()).await.expect("repeating the request should succeed");
     assert_eq!(replica.begin(Offset(6_000), soon()).await.unwrap_err().code, ErrorCode::Conflict);
     assert_eq!((replica.log_start(), replica.high_watermark()), (Offset(5_000), Offset(5_000)));
     drop(replica);
@@ -19,7 +19,7 @@ async fn an_empty_partition_begins_where_it_is_told_and_one_with_records_does_no
         let broker = single(&disk).await;
         until("the partition has a leader again", || broker.leads()).await;
         let replica = broker.replica().unwrap();
-        until("all is applied again", || replica.high_watermark() == Offset(5_000)).await;
+        until("all entries are replayed", || replica.high_watermark() == Offset(5_000)).await;
         assert_eq!(replica.log_start(), Offset(5_000));
         drop(replica);
         if flushes {

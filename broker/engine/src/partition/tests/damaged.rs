@@ -65,10 +65,13 @@ async fn a_leader_whose_records_rot_gives_way_to_a_fresh_replica_that_has_them_a
     let back = start(&plans[rotten]).await;
     back.joined().await;
     until("the preferred replica leads again", || back.leads()).await;
-    assert_eq!(back.replica().unwrap().id(), old_id, "nothing is wrong with it yet");
+    assert_eq!(back.replica().unwrap().id(), old_id, "the corruption is not detected yet");
     let good = values(&read_until_damage(&back.replica().unwrap()).await);
-    assert!(!good.is_empty() && good.len() < 20, "what stands before the damage is still served: {good:?}");
-    until("a fresh replica took its place and is in sync", || {
+    assert!(
+        !good.is_empty() && good.len() < 20,
+        "records before the corruption should still be served: {good:?}"
+    );
+    until("the replacement replica is in sync", || {
         let image = back.metadata.image();
         let partition = image.partition(TOPIC, PartitionIndex(0)).unwrap();
         let here = partition.replicas.iter().find(|replica| replica.broker == preferred).unwrap().id;
@@ -77,7 +80,7 @@ async fn a_leader_whose_records_rot_gives_way_to_a_fresh_replica_that_has_them_a
     .await;
     brokers.push(back);
     produce_all(&brokers, 20..25).await;
-    until("all have all", || {
+    until("every replica has caught up", || {
         brokers.iter().all(|b| b.replica().is_some_and(|replica| replica.high_watermark() == Offset(25)))
     })
     .await;
@@ -85,7 +88,7 @@ async fn a_leader_whose_records_rot_gives_way_to_a_fresh_replica_that_has_them_a
         assert_eq!(values(&read_all(&broker.replica().unwrap()).await), expected(0..25));
         assert!(broker.fatal.reason().is_none());
     }
-    until("the files of the damaged one are gone", || !disks[rotten].exists(log)).await;
+    until("the corrupt replica's files are deleted", || !disks[rotten].exists(log)).await;
     for broker in brokers {
         broker.stop().await;
     }
@@ -110,7 +113,7 @@ async fn a_damaged_leader_that_cannot_be_given_up_yet_lets_a_sound_one_lead() {
 
     // With one broker away, only the damaged replica and one other are in sync, so neither may be given up.
     brokers.remove(at(&brokers, absent_id)).stop().await;
-    until("two are in sync", || {
+    until("two replicas are in sync", || {
         let image = brokers[0].metadata.image();
         image.partition(TOPIC, PartitionIndex(0)).unwrap().isr.len() == 2
     })
@@ -123,18 +126,22 @@ async fn a_damaged_leader_that_cannot_be_given_up_yet_lets_a_sound_one_lead() {
     until("the preferred replica leads again", || brokers[back].leads()).await;
     read_until_damage(&brokers[back].replica().unwrap()).await;
     let sound_at = at(&brokers, sound_id);
-    until("the sound one leads", || brokers[sound_at].leads()).await;
-    assert_eq!(brokers[back].replica().unwrap().id(), old_id, "it may be the last but one copy");
+    until("the intact replica is the leader", || brokers[sound_at].leads()).await;
+    assert_eq!(
+        brokers[back].replica().unwrap().id(),
+        old_id,
+        "the corrupt replica is still needed for a majority"
+    );
 
     brokers.push(start(&plans[absent]).await);
-    until("all are in sync and none is damaged", || {
+    until("the corrupt replica is replaced and all replicas are in sync", || {
         let image = brokers[sound_at].metadata.image();
         let partition = image.partition(TOPIC, PartitionIndex(0)).unwrap();
         partition.replica(old_id).is_none() && partition.adding.is_none() && partition.isr.len() == 3
     })
     .await;
     for broker in &brokers {
-        until("it has all", || {
+        until("the replica has caught up", || {
             broker.replica().is_some_and(|replica| replica.high_watermark() == Offset(20))
         })
         .await;
@@ -176,7 +183,7 @@ async fn the_only_replica_of_a_partition_is_kept_whatever_is_wrong_with_it() {
 
     let back = start(&plans[at]).await;
     back.joined().await;
-    until("it is told", || {
+    until("the failure is reported", || {
         back.partitions.failures().get(&group).is_some_and(|why| why.contains("only replica"))
     })
     .await;
@@ -216,7 +223,7 @@ async fn a_snapshot_with_fewer_records_than_were_committed_changes_nothing() {
     let manifest = Arc::new(core.log.lock().manifest());
     produce(&replica, batch(2, 2, None), Acks::All).await.unwrap();
     let refused = install(&core.log, broker.groups.wal(), &core.io, &core.storage_wait, manifest).await;
-    assert!(refused.unwrap_err().to_string().contains("committed here"));
+    assert!(refused.unwrap_err().to_string().contains("committed locally"));
     assert_eq!(values(&read_all(&replica).await), expected(0..4));
     broker.stop().await;
 }

@@ -31,7 +31,7 @@ pub(super) const TOPIC: TopicId = TopicId(Uuid::from_u128(0x70));
 pub(super) async fn until(what: &str, mut holds: impl FnMut() -> bool) {
     let deadline = Instant::now() + PATIENCE;
     while !holds() {
-        assert!(Instant::now() < deadline, "waited in vain until {what}");
+        assert!(Instant::now() < deadline, "timed out waiting until {what}");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
@@ -294,7 +294,9 @@ pub(super) async fn produce_somewhere(brokers: &[&Broker], batch: (BatchHeader, 
             };
             match replica.produce(batches).await {
                 Ok(receipt) => return receipt,
-                Err(error) => assert!(Instant::now() < deadline, "never acknowledged: {error}"),
+                Err(error) => {
+                    assert!(Instant::now() < deadline, "batch was not acknowledged in time: {error}")
+                }
             }
         }
         tokio::time::sleep(Duration::from_millis(20)).await;

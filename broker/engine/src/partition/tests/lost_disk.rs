@@ -61,8 +61,10 @@ async fn a_broker_that_lost_its_disk_is_rebuilt_under_fresh_ids_and_then_carries
     leader(&brokers).await;
     let away = brokers.iter().position(Broker::leads).unwrap();
     let id = brokers[away].metadata.me();
-    until("three vote in the metadata group", || brokers[away].metadata.image().metadata_voters.len() == 3)
-        .await;
+    until("the metadata group has three voters", || {
+        brokers[away].metadata.image().metadata_voters.len() == 3
+    })
+    .await;
     let before = brokers[away].metadata.image();
     let old: Vec<ReplicaId> =
         partitions(&before).iter().map(|partition| replica_on(partition, id).unwrap()).collect();
@@ -73,7 +75,7 @@ async fn a_broker_that_lost_its_disk_is_rebuilt_under_fresh_ids_and_then_carries
     let back = start(&plans[away]).await;
     back.joined().await;
     brokers.push(back);
-    until("each lost replica is replaced by a fresh one and gone", || {
+    until("every lost replica is replaced", || {
         let image = brokers[0].metadata.image();
         let all = partitions(&image);
         all.len() == old.len()
@@ -82,7 +84,7 @@ async fn a_broker_that_lost_its_disk_is_rebuilt_under_fresh_ids_and_then_carries
             })
     })
     .await;
-    until("the metadata voter is replaced and gone", || {
+    until("the lost metadata voter is replaced", || {
         let image = brokers[0].metadata.image();
         let fresh = image.broker(id).map(|broker| broker.metadata_replica);
         let votes = |member: &MetadataMember| Some(member.replica) == fresh;
@@ -93,7 +95,7 @@ async fn a_broker_that_lost_its_disk_is_rebuilt_under_fresh_ids_and_then_carries
             && image.metadata_voters.iter().all(|member| member.replica != old_voter)
     })
     .await;
-    until("the fresh replica has every record", || {
+    until("the new replica has caught up", || {
         brokers[2].replica().is_some_and(|replica| replica.high_watermark() == Offset(20))
     })
     .await;
@@ -103,7 +105,7 @@ async fn a_broker_that_lost_its_disk_is_rebuilt_under_fresh_ids_and_then_carries
     // group.
     brokers.remove(0).kill().await;
     produce_all(&brokers, 20..25).await;
-    until("the two that are left have the same", || {
+    until("both remaining brokers have caught up", || {
         brokers.iter().all(|b| b.replica().is_some_and(|replica| replica.high_watermark() == Offset(25)))
     })
     .await;
@@ -142,15 +144,15 @@ async fn a_copy_that_takes_longer_than_a_lease_is_taken_in_though_nobody_writes(
         let statuses = brokers.iter().filter_map(|broker| broker.groups.status(group));
         statuses.into_iter().find(|status| status.is_leader())
     };
-    until("the copy has begun", || led().is_some_and(|status| status.members.len() == 4)).await;
-    until("the leader's lease has run out", || {
+    until("the learner is added", || led().is_some_and(|status| status.members.len() == 4)).await;
+    until("the leader lease has expired", || {
         led()
             .is_some_and(|status| status.quorum_age_ms.is_some_and(|age| age > Profile::Partition.lease_ms()))
     })
     .await;
     open.store(true, Ordering::Relaxed);
     brokers.push(back);
-    until("the fresh replica has taken the place of the lost one", || {
+    until("the new replica has replaced the lost one", || {
         let image = brokers[0].metadata.image();
         partitions(&image).first().is_some_and(|partition| is_whole(&brokers, partition))
     })
@@ -175,8 +177,10 @@ async fn a_move_ends_though_its_receiver_loses_the_disk() {
     let back = start(&plans[away]).await;
     back.joined().await;
     assert!(back.metadata.image().is_lost(adding));
-    until("the move is called off", || leads.metadata.image().group(group).unwrap().1.adding != Some(adding))
-        .await;
+    until("the reassignment is cancelled", || {
+        leads.metadata.image().group(group).unwrap().1.adding != Some(adding)
+    })
+    .await;
     back.stop().await;
     for broker in brokers {
         broker.stop().await;

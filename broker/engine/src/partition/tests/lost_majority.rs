@@ -43,7 +43,7 @@ async fn without_a_majority_every_level_of_acks_is_refused_and_no_request_keeps_
         let refused = produce(&replica, large(3), acks).await.unwrap_err();
         assert!(is_refusal(&refused), "{refused}");
     }
-    until("nothing is held for them", || replica.held_bytes() == 0).await;
+    until("all queue reservations are released", || replica.held_bytes() == 0).await;
     assert!(written > 0 && leads.fatal.reason().is_none());
     leads.kill().await;
 }

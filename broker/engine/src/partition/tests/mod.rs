@@ -120,7 +120,7 @@ async fn a_killed_broker_comes_back_with_exactly_what_it_had() {
         produce(&replica, batch(u64::from(n) * 2, 2, Some((7, n * 2))), Acks::All).await.unwrap();
         if n == 25 {
             let before = replica.core().log.durable();
-            until("a flush", || {
+            until("a flush completes", || {
                 replica
                     .core()
                     .log
@@ -136,10 +136,10 @@ async fn a_killed_broker_comes_back_with_exactly_what_it_had() {
     let broker = single(&disk).await;
     until("the partition has a leader again", || broker.leads()).await;
     let replica = broker.replica().unwrap();
-    until("all is applied again", || replica.high_watermark() == Offset(100)).await;
+    until("all entries are replayed", || replica.high_watermark() == Offset(100)).await;
     assert_eq!(read_all(&replica).await, before);
     let again = produce(&replica, batch(98, 2, Some((7, 98))), Acks::All).await.unwrap();
-    assert!(again.duplicate, "producer state came back too");
+    assert!(again.duplicate, "producer state should be recovered");
     assert_eq!(again.base_offset, Some(Offset(98)));
     broker.stop().await;
 }
@@ -163,7 +163,7 @@ async fn a_power_cut_loses_nothing_that_was_acknowledged() {
         })
         .await;
         let replica = broker.replica().unwrap();
-        until("all is applied again", || replica.high_watermark() >= Offset(40)).await;
+        until("all entries are replayed", || replica.high_watermark() >= Offset(40)).await;
         assert_eq!(values(&read_all(&replica).await), expected(0..40), "seed {seed}");
         broker.stop().await;
     }
@@ -219,14 +219,18 @@ async fn a_purged_topic_leaves_no_files() {
         .propose(Command::DeleteTopic { id: TOPIC, time_ms }, Duration::from_secs(5))
         .await
         .unwrap();
-    until("produces are refused", || replica.core().deleted.load(Ordering::Relaxed)).await;
+    until("the replica is marked as deleted", || replica.core().deleted.load(Ordering::Relaxed)).await;
     let refused = produce(&replica, batch(1, 1, None), Acks::All).await.unwrap_err();
     assert_eq!(refused.code, ErrorCode::UnknownTopic);
-    assert!(disk.exists(&dir), "the data stays until it is purged");
+    assert!(disk.exists(&dir), "data should be kept until the topic is purged");
     assert!(replica.is_leader());
-    assert_eq!(broker.partitions.hand_over(Instant::now()).await, 0, "nobody has to take that over");
+    assert_eq!(
+        broker.partitions.hand_over(Instant::now()).await,
+        0,
+        "a deleted topic needs no leadership transfer"
+    );
     broker.metadata.propose(Command::PurgeTopic { id: TOPIC }, Duration::from_secs(5)).await.unwrap();
-    until("the files are gone", || !disk.exists(&dir)).await;
+    until("the files are deleted", || !disk.exists(&dir)).await;
     broker.stop().await;
 }
 
@@ -249,12 +253,12 @@ async fn files_of_a_purged_topic_that_could_not_go_are_gone_after_a_restart() {
     for command in [Command::DeleteTopic { id: TOPIC, time_ms: 1 }, Command::PurgeTopic { id: TOPIC }] {
         broker.metadata.propose(command, Duration::from_secs(5)).await.unwrap();
     }
-    until("the write-ahead log has forgotten the replica", || was_tried.load(Ordering::Relaxed)).await;
+    until("the broker has tried to remove the files", || was_tried.load(Ordering::Relaxed)).await;
     broker.stop().await;
     disk.clear_hook();
     assert!(disk.exists(&dir));
     let broker = single(&disk).await;
-    until("nothing is left", || disk.list(dir.parent().unwrap()).unwrap().is_empty()).await;
+    until("the files are deleted", || disk.list(dir.parent().unwrap()).unwrap().is_empty()).await;
     broker.stop().await;
 }
 
@@ -266,7 +270,7 @@ async fn a_killed_leader_s_partition_goes_on_without_loss_or_duplicates() {
     for n in 0..20u32 {
         let all: Vec<&Broker> = brokers.iter().collect();
         let receipt = produce_somewhere(&all, batch(u64::from(n), 1, Some((7, n)))).await;
-        assert!(receipt.on_disk.len() >= 2, "a majority had it: {:?}", receipt.on_disk);
+        assert!(receipt.on_disk.len() >= 2, "entry should be on a majority: {:?}", receipt.on_disk);
     }
     let dead = brokers.iter().position(Broker::leads).unwrap();
     brokers.remove(dead).kill().await;
@@ -275,14 +279,14 @@ async fn a_killed_leader_s_partition_goes_on_without_loss_or_duplicates() {
         let all: Vec<&Broker> = brokers.iter().collect();
         produce_somewhere(&all, batch(u64::from(n), 1, Some((7, n)))).await;
         if n == 20 {
-            println!("writes went on after {:?}", began.elapsed());
+            println!("writes resumed after {:?}", began.elapsed());
         }
     }
     let back = start(&plans[dead]).await;
     back.joined().await;
     brokers.push(back);
     for broker in &brokers {
-        until("every replica has everything", || {
+        until("every replica has caught up", || {
             broker.replica().is_some_and(|replica| replica.high_watermark() == Offset(40))
         })
         .await;
@@ -324,7 +328,7 @@ async fn a_replica_that_missed_purged_entries_pulls_segments() {
     assert_eq!(values(&read_all(&back.replica().unwrap()).await), expected(0..total));
     back.kill().await;
     let back = start(&plans[away]).await;
-    until("what was pulled is there after a restart", || {
+    until("the pulled segments are recovered after a restart", || {
         back.replica().is_some_and(|replica| replica.high_watermark() == Offset(total))
     })
     .await;
@@ -350,7 +354,7 @@ async fn too_few_replicas_in_sync_refuse_before_the_append() {
     let refused = produce(&replica, batch(1, 1, Some((7, 1))), Acks::All).await.unwrap_err();
     assert_eq!(refused.code, ErrorCode::NotEnoughReplicas);
     assert!(refused.definite());
-    until("the image shows it", || {
+    until("the image shows the smaller ISR", || {
         led.metadata.image().group(replica.group()).is_some_and(|(_, partition)| partition.isr.len() == 2)
     })
     .await;
@@ -399,7 +403,7 @@ async fn a_replica_moves_to_another_broker_and_its_old_files_go() {
     let (old, target) = (from.replica().unwrap().id(), to.metadata.me());
     let replace = Command::ReplaceReplica { group, old, to: target };
     brokers[0].metadata.propose(replace, Duration::from_secs(10)).await.unwrap();
-    until("the new replica has everything", || {
+    until("the new replica has caught up", || {
         to.replica().is_some_and(|replica| replica.high_watermark() == Offset(30))
     })
     .await;
@@ -456,7 +460,7 @@ async fn three_brokers_that_lose_power_at_once_serve_all_that_was_acknowledged()
         brokers.push(start(plan).await);
     }
     for broker in &brokers {
-        until("every replica has everything", || {
+        until("every replica has caught up", || {
             broker.replica().is_some_and(|replica| replica.high_watermark() == Offset(50))
         })
         .await;
@@ -481,7 +485,7 @@ async fn a_replica_with_a_damaged_state_file_is_replaced_by_a_fresh_one() {
     leader(&brokers).await;
     let away = brokers.iter().position(|broker| !broker.leads()).unwrap();
     let replica = brokers[away].replica().unwrap();
-    until("its state is on disk", || replica.core().log.durable().is_some()).await;
+    until("the replica's state is flushed", || replica.core().log.durable().is_some()).await;
     let (old, dir) = (replica.id(), replica.core().log.seams.identity.dir.clone());
     drop(replica);
     brokers.remove(away).kill().await;
@@ -492,7 +496,7 @@ async fn a_replica_with_a_damaged_state_file_is_replaced_by_a_fresh_one() {
     }
     let back = start(&plans[away]).await;
     back.joined().await;
-    until("a fresh replica has everything", || {
+    until("the replacement replica has caught up", || {
         back.replica().is_some_and(|replica| replica.id() != old && replica.high_watermark() == Offset(20))
     })
     .await;

@@ -38,7 +38,7 @@ async fn an_old_copy_of_a_data_directory_never_votes_and_its_broker_begins_anew(
     copy(&old, &aside);
     brokers.insert(1, start(&plans[1]).await);
     brokers[1].joined().await;
-    until("the first knows of the second start of the second", || {
+    until("broker 1 knows that broker 2 has restarted", || {
         last_start(&brokers[0].metadata.image(), BrokerId(2)) == Some(2)
     })
     .await;
@@ -58,14 +58,17 @@ async fn an_old_copy_of_a_data_directory_never_votes_and_its_broker_begins_anew(
     let second = start(&plans[1]).await;
     let reason = tokio::time::timeout(PATIENCE, second.fatal.stopped()).await.unwrap();
     assert!(reason.contains("old copy") && second.fatal.starts_again(), "{reason}");
-    assert!(first.metadata.controller().is_none() && !first.leads(), "the two would have been a majority");
+    assert!(
+        first.metadata.controller().is_none() && !first.leads(),
+        "the stale broker must not form a majority with broker 1"
+    );
     second.kill().await;
 
     let brokers = vec![first, start(&plans[1]).await, start(&plans[2]).await];
     for broker in &brokers {
         broker.joined().await;
     }
-    until("the second is whole again", || {
+    until("broker 2 is rebuilt", || {
         let image = brokers[0].metadata.image();
         image.topic("orders").is_some_and(|topic| is_whole(&brokers, &topic.partitions[0]))
             && brokers.iter().all(|b| b.replica().is_some_and(|one| one.high_watermark() == Offset(20)))
@@ -76,7 +79,7 @@ async fn an_old_copy_of_a_data_directory_never_votes_and_its_broker_begins_anew(
         assert!(broker.fatal.reason().is_none());
     }
     let kept = OsDisk::new().list(&layout::quarantine_dir(&old)).unwrap();
-    assert_eq!(kept.len(), 1, "nothing is deleted");
+    assert_eq!(kept.len(), 1, "the stale data should be quarantined, not deleted");
 }
 
 /// Two of three machines are lost, and the copies that were made of all of them are put up elsewhere.
@@ -96,7 +99,7 @@ async fn copies_of_all_directories_are_a_cluster_beside_what_is_left_of_the_firs
     old.iter().zip(&new).for_each(|(old, new)| copy(&old.root, &new.root));
 
     let mut brokers = start_all(&old).await;
-    until("the first knows the second start of all", || {
+    until("broker 1 knows that all brokers have restarted", || {
         let image = brokers[0].metadata.image();
         (1..=3).all(|id| last_start(&image, BrokerId(id)) == Some(2))
     })
@@ -112,13 +115,17 @@ async fn copies_of_all_directories_are_a_cluster_beside_what_is_left_of_the_firs
     for broker in &copies {
         broker.joined().await;
     }
-    until("they have the records", || {
+    until("the copies have recovered the records", || {
         copies.iter().all(|copy| copy.replica().is_some_and(|one| one.high_watermark() == Offset(5)))
     })
     .await;
     produce_somewhere(&copies.iter().collect::<Vec<_>>(), batch(5, 1, Some((7, 5)))).await;
     assert!(copies.iter().chain([&left]).all(|broker| broker.fatal.reason().is_none()));
-    assert_eq!(left.replica().unwrap().high_watermark(), Offset(5), "it has nothing of the others");
+    assert_eq!(
+        left.replica().unwrap().high_watermark(),
+        Offset(5),
+        "the survivor must not replicate from the copies"
+    );
     left.kill().await;
     for copy in copies {
         copy.kill().await;

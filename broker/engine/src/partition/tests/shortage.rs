@@ -48,7 +48,7 @@ async fn a_follower_without_room_keeps_its_reserve_and_catches_up_once_there_is_
         produce(&leads, large(n), Acks::All).await.unwrap();
         assert!(free() >= MIB, "after {n} batches");
     }
-    until("it says so", || brokers[small].partitions.gate().trouble().is_some()).await;
+    until("the broker reports the full disk", || brokers[small].partitions.gate().trouble().is_some()).await;
     assert_eq!(brokers[small].fatal.reason(), None);
     brokers.remove(small).kill().await;
     disk.kill();
@@ -59,8 +59,11 @@ async fn a_follower_without_room_keeps_its_reserve_and_catches_up_once_there_is_
     assert!(again.fatal.reason().is_none() && free() >= MIB);
     assert!(again.replica().unwrap().high_watermark() < leads.high_watermark());
     disk.set_capacity(1 << 30);
-    until("it has everything", || again.replica().unwrap().high_watermark() == leads.high_watermark()).await;
-    until("all is well", || again.partitions.gate().trouble().is_none()).await;
+    until("the follower has caught up", || {
+        again.replica().unwrap().high_watermark() == leads.high_watermark()
+    })
+    .await;
+    until("the disk problem clears", || again.partitions.gate().trouble().is_none()).await;
     again.stop().await;
     for broker in brokers {
         broker.stop().await;
@@ -80,7 +83,7 @@ async fn a_leader_that_refuses_records_gives_way_to_one_that_takes_them() {
     }
     let full = brokers.iter().position(Broker::leads).unwrap();
     let disk = disks[full].clone();
-    until("another one leads", || {
+    until("another broker is the leader", || {
         // Whatever the broker gives back: it refuses records, and still has room to follow others.
         disk.set_capacity(disk.bytes_used() + 12 * MIB);
         !brokers[full].leads()
@@ -115,7 +118,7 @@ async fn a_follower_without_room_gives_up_what_its_leader_has() {
     leads.core().group.client_write(raft_store::EntryData::new(body)).await.unwrap();
     first.partitions.flush_now(true).await.unwrap();
     let follower = brokers[small].replica().unwrap();
-    until("it has what its leader has", || {
+    until("the follower's offsets match the leader's", || {
         (follower.log_start(), follower.high_watermark()) == (log_start, leads.high_watermark())
     })
     .await;
@@ -149,15 +152,15 @@ async fn an_entry_that_a_shortage_stopped_half_way_is_applied_once() {
         let batches = vec![batch(0, 3, None), batch(3, 2, None)];
         let produce_both = replica.produce(ProduceBatches { batches, acks: Acks::All, deadline: soon() });
         let waits = async {
-            until("it is refused", || refused.load(Ordering::SeqCst) > 3).await;
-            until("it says so", || broker.partitions.gate().trouble().is_some()).await;
+            until("several writes have failed", || refused.load(Ordering::SeqCst) > 3).await;
+            until("the broker reports the problem", || broker.partitions.gate().trouble().is_some()).await;
             let error = produce(&replica, batch(5, 1, None), Acks::All).await.unwrap_err();
             assert!(error.code == ErrorCode::StorageFull && error.definite(), "{error}");
             broker.partitions.flush_now(false).await.unwrap();
             disk.clear_hook();
         };
         let (receipt, ()) = tokio::join!(produce_both, waits);
-        assert_eq!(receipt.unwrap().base_offset, Some(Offset(0)), "{verdict:?} after {passed}");
+        assert_eq!(receipt.unwrap().base_offset, Some(Offset(0)), "{verdict:?} after {passed} writes");
         produce(&replica, batch(5, 1, None), Acks::All).await.unwrap();
         assert_eq!(values(&read_all(&replica).await), expected(0..6));
         assert_eq!(broker.fatal.reason(), None);
@@ -165,7 +168,7 @@ async fn an_entry_that_a_shortage_stopped_half_way_is_applied_once() {
         disk.crash();
         let broker = single(&disk).await;
         until("the partition has a leader again", || broker.leads()).await;
-        until("all is there", || broker.replica().unwrap().high_watermark() == Offset(6)).await;
+        until("all records are recovered", || broker.replica().unwrap().high_watermark() == Offset(6)).await;
         assert_eq!(values(&read_all(&broker.replica().unwrap()).await), expected(0..6));
         broker.stop().await;
     }
@@ -201,9 +204,9 @@ async fn pulled_segments_wait_for_the_room_to_take_their_places() {
         let back = start(&plans[away]).await;
         back.joined().await;
         let before = refused.load(Ordering::SeqCst);
-        until("it waits", || refused.load(Ordering::SeqCst) > before + 3).await;
+        until("the installation is stalled", || refused.load(Ordering::SeqCst) > before + 3).await;
         // After a restart, the installation is resumed from its journal while the replica is opened.
-        until("it says so", || match is_resumed {
+        until("the broker reports the problem", || match is_resumed {
             true => !back.partitions.failures().is_empty(),
             false => back.partitions.gate().trouble().is_some(),
         })
@@ -216,13 +219,13 @@ async fn pulled_segments_wait_for_the_room_to_take_their_places() {
     let back = start(&plans[away]).await;
     back.joined().await;
     let before = refused.load(Ordering::SeqCst);
-    until("it waits again", || refused.load(Ordering::SeqCst) > before + 3).await;
+    until("the installation is stalled again", || refused.load(Ordering::SeqCst) > before + 3).await;
     disk.clear_hook();
-    until("it has everything", || {
+    until("the replica has caught up", || {
         back.replica().is_some_and(|replica| replica.high_watermark() == leads.high_watermark())
     })
     .await;
-    until("all is well", || {
+    until("all problems have cleared", || {
         back.partitions.gate().trouble().is_none() && back.partitions.failures().is_empty()
     })
     .await;
@@ -247,11 +250,15 @@ async fn a_move_to_a_broker_without_room_is_taken_back() {
     disk.set_capacity(disk.bytes_used() / 4 * 5);
     let to = brokers[small].metadata.me();
     let hello = || leads.groups.peers().hello(to);
-    until("the others know it", || hello().is_some_and(|of| of.refuses_records && of.short_of_room)).await;
+    until("the leader knows that the target is full", || {
+        hello().is_some_and(|of| of.refuses_records && of.short_of_room)
+    })
+    .await;
     let replica = leads.replica().unwrap();
     let (group, old) = (replica.group(), replica.id());
     leads.metadata.propose(Command::ReplaceReplica { group, old, to }, PATIENCE).await.unwrap();
-    until("it is taken back", || !leads.metadata.image().group(group).unwrap().1.is_moving()).await;
+    until("the reassignment is cancelled", || !leads.metadata.image().group(group).unwrap().1.is_moving())
+        .await;
     let members = leads.groups.status(group).unwrap().members;
     assert_eq!(members.iter().map(|member| member.replica).collect::<Vec<_>>(), [old]);
     produce(&replica, batch(0, 1, None), Acks::All).await.unwrap();
@@ -280,7 +287,8 @@ async fn a_move_to_a_broker_that_is_too_small_for_it_is_taken_back() {
     disk.set_capacity(disk.bytes_used() + 10 * MIB);
     let to = brokers[small].metadata.me();
     leads.metadata.propose(Command::ReplaceReplica { group, old, to }, PATIENCE).await.unwrap();
-    until("it is taken back", || !leads.metadata.image().group(group).unwrap().1.is_moving()).await;
+    until("the reassignment is cancelled", || !leads.metadata.image().group(group).unwrap().1.is_moving())
+        .await;
     assert!(!brokers[small].partitions.gate().refuses());
     let members = leads.groups.status(group).unwrap().members;
     assert_eq!(members.iter().map(|member| member.replica).collect::<Vec<_>>(), [old]);
@@ -304,7 +312,7 @@ async fn replicas_that_exceed_a_disk_together_wait_for_room_and_are_copied_once(
         let here = brokers.iter().filter_map(|broker| broker.partitions.get(TOPIC, at));
         here.into_iter().find(|replica| replica.is_leader())
     };
-    until("all have leaders", || partitions().all(|at| leader_of(at).is_some())).await;
+    until("all partitions have a leader", || partitions().all(|at| leader_of(at).is_some())).await;
     for (at, n) in partitions().flat_map(|at| (0..40).map(move |n| (at, n))) {
         produce(&leader_of(at).unwrap(), large(n), Acks::All).await.unwrap();
     }
@@ -324,9 +332,9 @@ async fn replicas_that_exceed_a_disk_together_wait_for_room_and_are_copied_once(
         (replica.map(|replica| replica.id), partition.adding.is_none())
     };
     let keeps_reserve = || assert!(small.space(Path::new("/")).unwrap().free >= RESERVE);
-    until("all are on their way", || partitions().all(|at| there(at).0.is_some())).await;
+    until("all replacements have started", || partitions().all(|at| there(at).0.is_some())).await;
     let begun: Vec<_> = partitions().map(|at| there(at).0).collect();
-    until("there is no room for those that have not arrived", || {
+    until("the remaining replicas do not fit", || {
         keeps_reserve();
         let arrived = partitions().filter(|at| there(*at).1).count();
         (1..4).contains(&arrived) && back.partitions.gate().room_for_newcomers() < Some(10 * MIB)
@@ -341,12 +349,16 @@ async fn replicas_that_exceed_a_disk_together_wait_for_room_and_are_copied_once(
     for broker in &brokers {
         broker.partitions.flush_now(true).await.unwrap();
     }
-    until("the others have arrived", || {
+    until("the remaining replicas are copied", || {
         keeps_reserve();
         partitions().all(|at| there(at).1)
     })
     .await;
-    assert_eq!(partitions().map(|at| there(at).0).collect::<Vec<_>>(), begun, "none was called off");
+    assert_eq!(
+        partitions().map(|at| there(at).0).collect::<Vec<_>>(),
+        begun,
+        "no reassignment should be cancelled"
+    );
     back.stop().await;
     for broker in brokers {
         broker.stop().await;

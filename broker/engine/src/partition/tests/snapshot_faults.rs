@@ -28,7 +28,7 @@ impl LaggingCluster {
         let disks: Vec<FaultyDisk> = (1..=3).map(FaultyDisk::new).collect();
         plans.iter_mut().zip(&disks).for_each(|(plan, disk)| plan.disk = Arc::new(disk.clone()));
         let mut running = start_all(&plans).await;
-        until("the level allows journals", || {
+        until("the feature level supports installation journals", || {
             running.iter().all(|broker| broker.metadata.image().feature_level >= level::INSTALL_JOURNAL)
         })
         .await;
@@ -48,8 +48,10 @@ impl LaggingCluster {
         replica.core().group.client_write(EntryData::new(body)).await.unwrap();
         for broker in &running {
             let replica = broker.replica().unwrap();
-            until("all is applied", || (replica.log_start(), replica.high_watermark().0) == (log_start, END))
-                .await;
+            until("all entries are applied", || {
+                (replica.log_start(), replica.high_watermark().0) == (log_start, END)
+            })
+            .await;
             let deadline = soon();
             let is_flushed = || {
                 let durable = replica.core().log.durable();

@@ -114,7 +114,7 @@ async fn answers_to_what_was_sent_before_a_read_do_not_prove_it() {
     let (id, replica) = (lead.metadata.me().0, lead.replica().unwrap());
     let ends = |broker: &Broker| status(broker).last_index;
     let told = || status(lead).matched.values().all(|matched| *matched == ends(lead));
-    until("all have the same and said so", || {
+    until("all replicas have acknowledged the same last entry", || {
         brokers.iter().all(|broker| ends(broker) == ends(lead)) && told()
     })
     .await;
@@ -124,12 +124,15 @@ async fn answers_to_what_was_sent_before_a_read_do_not_prove_it() {
     let others: Vec<&String> = plans.iter().filter(|plan| plan.id != id).map(|plan| &plan.addr).collect();
     others.iter().for_each(|addr| net.hold(addr));
     let before = ends(lead);
-    #[expect(clippy::disallowed_methods, reason = "the write goes on while the test does other things")]
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "the write must run concurrently with the rest of the test"
+    )]
     let write = tokio::spawn({
         let replica = replica.clone();
         async move { produce(&replica, batch(1, 1, None), Acks::All).await }
     });
-    until("all have the next one", || brokers.iter().all(|broker| ends(broker) > before)).await;
+    until("all replicas have the new entry", || brokers.iter().all(|broker| ends(broker) > before)).await;
     net.0.lock().unwrap().mute = true;
 
     let mut read = pin!(replica.read_index(Instant::now() + Duration::from_millis(500)));
@@ -138,7 +141,10 @@ async fn answers_to_what_was_sent_before_a_read_do_not_prove_it() {
     until("the entry is committed", || status(lead).committed == ends(lead)).await;
     net.release(others[1]);
     let proven = read.await;
-    assert!(proven.is_err(), "nobody was asked after the read began, and it says {proven:?}");
+    assert!(
+        proven.is_err(),
+        "read index must fail without a quorum contacted after the read began, got {proven:?}"
+    );
     write.abort();
     for broker in brokers {
         broker.kill().await;

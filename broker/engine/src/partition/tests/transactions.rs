@@ -291,12 +291,15 @@ impl World {
         for (transaction, outcome) in &self.told {
             for seen in &seen {
                 let is_seen = seen.contains(transaction);
-                assert!(!is_seen || *outcome == Outcome::Commit, "an aborted record is read: {self:#?}");
-                assert!(is_seen || !is_over || *outcome == Outcome::Abort, "a commit is lost: {self:#?}");
+                assert!(!is_seen || *outcome == Outcome::Commit, "an aborted record is visible: {self:#?}");
+                assert!(
+                    is_seen || !is_over || *outcome == Outcome::Abort,
+                    "a committed record is missing: {self:#?}"
+                );
             }
         }
         for record in seen.iter().flatten() {
-            assert!(self.told.contains_key(record), "a record is read that nobody committed: {self:#?}");
+            assert!(self.told.contains_key(record), "an uncommitted record is visible: {self:#?}");
         }
     }
 
@@ -329,7 +332,7 @@ fn search(renews: bool) {
             break;
         }
     }
-    assert!(seen.len() > 1_500, "{} states", seen.len());
+    assert!(seen.len() > 1_500, "explored only {} states", seen.len());
 }
 
 /// Enough for all orders of what one producer does, and for many with its successor; some seconds without optimisation.
@@ -350,7 +353,11 @@ fn a_producer_that_goes_on_after_an_error_is_known_and_another_one_fences_it() {
     let identity = |epoch| Identity { id: ProducerId(1), epoch };
     assert_eq!(begin(None), Ok(TransactionReply::Begun(identity(0))));
     assert_eq!(begin(Some(identity(0))), Ok(TransactionReply::Begun(identity(1))));
-    assert_eq!(begin(Some(identity(0))), Ok(TransactionReply::Begun(identity(1))), "its answer was lost");
+    assert_eq!(
+        begin(Some(identity(0))),
+        Ok(TransactionReply::Begun(identity(1))),
+        "a retry gets the same response"
+    );
     assert_eq!(begin(None), Ok(TransactionReply::Begun(identity(2))));
     assert_eq!(begin(Some(identity(1))), Err(TransactionError::Fenced));
 }
@@ -404,14 +411,18 @@ fn a_producer_with_an_epoch_for_each_transaction_may_ask_again_how_it_ended() {
         apply(TransactionCommand::Begin { known: None, timeout_ms: 1, time_ms: 0, request: None }),
         is_now(0)
     );
-    assert_eq!(apply(end(0, 0, commit)), Err(TransactionError::NotOpen), "it wrote nothing");
+    assert_eq!(
+        apply(end(0, 0, commit)),
+        Err(TransactionError::NotOpen),
+        "an empty transaction cannot be committed"
+    );
     let join = TransactionCommand::Join { by: identity(0), after: 0, partitions: Vec::new(), time_ms: 0 };
-    let Ok(TransactionReply::Open { number }) = apply(join) else { panic!("it may begin") };
+    let Ok(TransactionReply::Open { number }) = apply(join) else { panic!("transaction should open") };
     assert_eq!(apply(end(0, 0, commit)), is_now(1));
-    assert_eq!(apply(end(0, number, commit)), is_now(1), "its answer was lost");
+    assert_eq!(apply(end(0, number, commit)), is_now(1), "a retry gets the same response");
     assert_eq!(apply(end(0, number, abort)), Err(TransactionError::Fenced));
     assert_eq!(apply(end(1, number, commit)), Err(TransactionError::NotOpen));
     // Whoever aborts need not know whether anything was written.
     assert_eq!(apply(end(1, number, abort)), is_now(2));
-    assert_eq!(apply(end(1, number, abort)), is_now(2), "its answer was lost");
+    assert_eq!(apply(end(1, number, abort)), is_now(2), "a retry gets the same response");
 }

@@ -80,8 +80,12 @@ mod tests {
         assert_eq!(told, 6);
         assert!(refusals.note(&hello, "another reason"));
         assert_eq!(refusals.strangers(other), [hello.broker_id].into());
-        assert_eq!(refusals.strangers(own), [].into(), "it may have been refused for its age");
+        assert_eq!(
+            refusals.strangers(own),
+            [].into(),
+            "a rejected member of the same cluster is not foreign"
+        );
         tokio::time::advance(COMES_WITHIN).await;
-        assert_eq!(refusals.strangers(other), [].into(), "it has given up");
+        assert_eq!(refusals.strangers(other), [].into(), "the peer has stopped connecting");
     }
 }

@@ -30,7 +30,7 @@ async fn a_fresh_group_elects_promptly_and_replicates_pipelined_entries_in_order
     let begun = Instant::now();
     form(&mut brokers, 7, Profile::Partition).await;
     let leader = leader(&brokers, 7).await;
-    println!("electing took {:?}", begun.elapsed());
+    println!("election took {:?}", begun.elapsed());
     leader.groups.ensure_warm(GROUP, Profile::Partition).await.unwrap();
     let writes = (0..1000_u32).map(|n| leader.write(7, n.to_string()));
     for written in join_all(writes).await {
@@ -44,7 +44,7 @@ async fn a_fresh_group_elects_promptly_and_replicates_pipelined_entries_in_order
     }
     let status = leader.groups.status(GROUP).unwrap();
     assert!(status.is_leader() && status.running.is_ok() && status.members.len() == 3);
-    until("the leader knows what its followers have", || {
+    until("the leader sees that all followers have caught up", || {
         let status = leader.groups.status(GROUP).unwrap();
         status.matched.values().all(|matched| *matched == status.last_index)
     })
@@ -63,9 +63,9 @@ async fn only_entries_that_contradict_a_snapshot_go_before_it_is_installed() {
     let append =
         AppendEntriesRequest { vote: vote(1), prev_log_id: None, entries, leader_commit: Some(at(1, 0)) };
     follower.raft(7).append_entries(append).await.unwrap();
-    until("the entries are there", || last() == Some(5)).await;
+    until("the entries are appended", || last() == Some(5)).await;
     remove_contradicting(follower.raft(7), vote(3), at(3, 4)).await;
-    until("those from the contradiction on are gone", || last() != Some(5)).await;
+    until("the conflicting entries are truncated", || last() != Some(5)).await;
     assert_eq!(last(), Some(3));
 
     // The following entries have a later term than the end of the next snapshot, so all of them contradict
@@ -74,9 +74,9 @@ async fn only_entries_that_contradict_a_snapshot_go_before_it_is_installed() {
     let append =
         AppendEntriesRequest { vote: vote(5), prev_log_id: Some(at(1, 3)), entries, leader_commit: None };
     follower.raft(7).append_entries(append).await.unwrap();
-    until("they are there", || last() == Some(8)).await;
+    until("the new entries are appended", || last() == Some(8)).await;
     remove_contradicting(follower.raft(7), vote(6), at(3, 7)).await;
-    until("they are gone", || last() != Some(8)).await;
+    until("the new entries are truncated", || last() != Some(8)).await;
     assert_eq!(last(), Some(3));
 }
 
@@ -92,7 +92,7 @@ async fn all_groups_of_a_killed_leader_take_writes_again() {
         write_somewhere(&brokers.iter().collect::<Vec<_>>(), group, "before").await;
     }
     let led_by_first = (1..=GROUPS).filter(|group| brokers[0].leads(*group)).count();
-    assert!(led_by_first > 0, "the first broker initialised them all");
+    assert!(led_by_first > 0, "the first broker initialized all groups");
     brokers[0].kill();
     let left: Vec<_> = brokers[1..].iter().collect();
     let begun = Instant::now();
@@ -134,11 +134,14 @@ async fn a_restarted_broker_is_told_who_leads_and_catches_up_without_a_new_elect
     write_somewhere(&left, 7, "two").await;
     let lead = brokers.iter().find(|broker| broker.leads(7)).unwrap();
     let term = lead.groups.status(GROUP).unwrap().term;
-    until("the survivors hold it for dead", || lead.groups.peers().verdict(victim_id) == Verdict::Dead).await;
+    until("the leader declares the killed broker dead", || {
+        lead.groups.peers().verdict(victim_id) == Verdict::Dead
+    })
+    .await;
     let mut back = victim.restart().await;
     introduce(&[&brokers[0], &brokers[1], &back]);
     back.open(7, replica(7, back.id), Profile::Partition).await;
-    until("it has both values", || back.values(7).len() == 2).await;
+    until("the restarted broker has both values", || back.values(7).len() == 2).await;
     let status = back.groups.status(GROUP).unwrap();
     assert_eq!((status.term, status.leader.map(|(_, broker)| broker)), (term, Some(BrokerId(lead.id))));
 }
@@ -148,7 +151,7 @@ async fn idle_leader_repeats_its_heartbeat_to_a_replica_that_opens_late() {
     let mut brokers = three().await;
     form(&mut brokers, 7, Profile::Partition).await;
     write_somewhere(&brokers.iter().collect::<Vec<_>>(), 7, "one").await;
-    until("all have the value", || brokers.iter().all(|broker| broker.values(7).len() == 1)).await;
+    until("all replicas have the value", || brokers.iter().all(|broker| broker.values(7).len() == 1)).await;
     let leader_id = leader(&brokers, 7).await.id;
     let victim = brokers.remove(brokers.iter().position(|broker| broker.id != leader_id).unwrap());
     let lead = leader(&brokers, 7).await;
@@ -165,7 +168,7 @@ async fn idle_leader_repeats_its_heartbeat_to_a_replica_that_opens_late() {
     until("the first heartbeat was sent", || port.acked_within(other, restarted.elapsed())).await;
     back.open(7, replica(7, back.id), Profile::Partition).await;
     until("the late replica responds", || port.acked_within(replica(7, back.id), restarted.elapsed())).await;
-    assert_eq!(back.groups.status(GROUP).unwrap().term, term, "there was no election");
+    assert_eq!(back.groups.status(GROUP).unwrap().term, term, "no election took place");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -186,7 +189,10 @@ async fn all_brokers_restarted_at_once_elect_and_serve_what_was_acked() {
     write_somewhere(&back.iter().collect::<Vec<_>>(), 7, "new").await;
     println!("writable after {:?}", begun.elapsed());
     for broker in &back {
-        until("all have both", || broker.values(7) == [Bytes::from("kept"), Bytes::from("new")]).await;
+        until("all replicas have both values", || {
+            broker.values(7) == [Bytes::from("kept"), Bytes::from("new")]
+        })
+        .await;
     }
 }
 
@@ -199,13 +205,13 @@ async fn leadership_is_handed_over_and_back() {
     let second = brokers.iter().find(|broker| broker.id != first.id).unwrap();
     let wait = Duration::from_secs(3);
     let to = |broker: &harness::Broker| ReplicaId(replica(7, broker.id));
-    until("the follower has it all", || {
+    until("the follower has caught up", || {
         let status = first.groups.status(GROUP).unwrap();
         status.matched.get(&to(second)).copied().flatten() == status.last_index
     })
     .await;
     first.groups.transfer(GROUP, to(second), wait).await.unwrap();
-    until("the second leads", || second.leads(7)).await;
+    until("the second broker is the leader", || second.leads(7)).await;
     let again = first.groups.transfer(GROUP, to(second), wait).await;
     assert!(matches!(again, Err(GroupError::NotLeader(GROUP))), "{again:?}");
     write_somewhere(&brokers.iter().collect::<Vec<_>>(), 7, "b").await;
@@ -223,7 +229,7 @@ async fn a_leader_whose_successor_never_stands_does_not_refuse_writes_for_ever()
     // Simulates a successor whose disk was wiped while it was being asked; nobody else is told to stand.
     first.groups.port(GROUP).unwrap().hand_over(ReplicaId(999)).await;
     write_somewhere(&all, 7, "after").await;
-    until("all have both", || {
+    until("all replicas have both values", || {
         all.iter().all(|broker| broker.values(7) == [Bytes::from("before"), Bytes::from("after")])
     })
     .await;
@@ -240,9 +246,10 @@ async fn a_new_replica_catches_up_from_a_snapshot_in_ranges() {
     let raft = leader(&brokers, 7).await.raft(7).clone();
     raft.trigger().snapshot().await.unwrap();
     let lead = leader(&brokers, 7).await;
-    until("a snapshot is there", || lead.groups.status(GROUP).unwrap().snapshot >= Some(200)).await;
+    until("the snapshot is built", || lead.groups.status(GROUP).unwrap().snapshot >= Some(200)).await;
     raft.trigger().purge_log(200).await.unwrap();
-    until("the log begins after it", || lead.groups.status(GROUP).unwrap().purged >= Some(200)).await;
+    until("the log is purged up to the snapshot", || lead.groups.status(GROUP).unwrap().purged >= Some(200))
+        .await;
     let (lead_id, lead_addr) = (lead.id, lead.machines[&7].1.clone());
 
     let mut fourth = harness::Broker::start(4).await;
@@ -265,7 +272,7 @@ async fn an_idle_leader_is_warmed_before_a_write() {
     form(&mut brokers, 7, Profile::Partition).await;
     let lead = leader(&brokers, 7).await;
     write_somewhere(&brokers.iter().collect::<Vec<_>>(), 7, "a").await;
-    until("the lease is old", || {
+    until("the leader lease has expired", || {
         lead.groups
             .status(GROUP)
             .unwrap()

@@ -102,5 +102,5 @@ async fn a_leader_that_is_heard_but_hears_nothing_connects_anew() {
     // The leader's appends and beats arrive, so nobody stands for election, but it gets no answers.
     nets.iter().zip(1..).filter(|(_, id)| *id == lead).for_each(|(net, _)| net.silence());
     write_somewhere(&all, 7, "after").await;
-    until("all have both", || all.iter().all(|broker| broker.values(7).len() >= 2)).await;
+    until("all replicas have both values", || all.iter().all(|broker| broker.values(7).len() >= 2)).await;
 }

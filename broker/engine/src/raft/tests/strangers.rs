@@ -26,7 +26,7 @@ impl PeerService for Echo {
     fn handle(&self, from: Arc<Hello>, body: Bytes) -> BoxFuture<'static, Result<Bytes, String>> {
         async move {
             if body.is_empty() {
-                return Err(format!("broker {} said nothing", from.broker_id));
+                return Err(format!("empty request from broker {}", from.broker_id));
             }
             Ok(body)
         }
@@ -41,11 +41,14 @@ async fn services_answer_refuse_and_are_missed() {
     let brokers = three().await;
     brokers[1].groups.peers().serve(1, Arc::new(Echo));
     let peers = brokers[0].groups.peers();
-    until("they are linked", || peers.health().values().filter(|health| health.connected).count() == 2).await;
+    until("both peers are connected", || {
+        peers.health().values().filter(|health| health.connected).count() == 2
+    })
+    .await;
     let large = Bytes::from(vec![7; 3 << 20]);
     assert_eq!(peers.call(BrokerId(2), 1, large.clone(), WAIT).await, Ok(large));
     let refused = peers.call(BrokerId(2), 1, Bytes::new(), WAIT).await;
-    assert_eq!(refused, Err(PeerError::Refused("broker 1 said nothing".into())));
+    assert_eq!(refused, Err(PeerError::Refused("empty request from broker 1".into())));
     assert!(matches!(peers.call(BrokerId(2), 9, Bytes::new(), WAIT).await, Err(PeerError::Refused(_))));
     let unknown = peers.call(BrokerId(77), 1, Bytes::from_static(b"x"), WAIT).await;
     assert!(matches!(unknown, Err(PeerError::Unreachable(_))), "{unknown:?}");
@@ -57,7 +60,7 @@ async fn a_seed_is_called_by_address_and_both_sides_learn_each_other() {
     two.groups.peers().serve(1, Arc::new(Echo));
     let answer = one.groups.peers().call_addr(&two.addr, 1, Bytes::from_static(b"hi"), WAIT).await;
     assert_eq!(answer, Ok(Bytes::from_static(b"hi")));
-    until("each holds a link to the other", || {
+    until("each broker has a link to the other", || {
         let linked = |broker: &Broker, to| {
             broker.groups.peers().health().get(&BrokerId(to)).is_some_and(|health| health.connected)
         };
@@ -77,7 +80,7 @@ async fn another_cluster_and_a_second_broker_of_one_number_are_refused() {
     let short = Duration::from_millis(500);
     let refused = one.groups.peers().call_addr(&two.addr, 1, Bytes::from_static(b"hi"), short).await;
     assert!(matches!(refused, Err(PeerError::Refused(_))), "{refused:?}");
-    assert_eq!(one.groups.peers().verdict(BrokerId(2)), Verdict::Dead, "it never greeted");
+    assert_eq!(one.groups.peers().verdict(BrokerId(2)), Verdict::Dead, "the handshake never completed");
 
     let twin = Broker::start(1).await;
     let mut other = identity(1, &twin.addr);
@@ -101,12 +104,16 @@ async fn an_old_copy_at_an_address_that_nobody_knows_learns_from_a_seed_what_it_
     let peers = two.groups.peers();
     let refused = peers.call_addr(&one.addr, 1, Bytes::from_static(b"hi"), short).await;
     assert!(matches!(refused, Err(PeerError::Refused(_))), "{refused:?}");
-    assert_eq!(*peers.proofs().outdated().borrow(), None, "it may be of another copy of the cluster");
+    assert_eq!(
+        *peers.proofs().outdated().borrow(),
+        None,
+        "the peer may belong to another copy of the cluster"
+    );
     peers.proofs().trust(Witnesses { seeds: [one.addr.clone()].into(), ..Witnesses::default() });
     let refused = peers.call_addr(&one.addr, 1, Bytes::from_static(b"hi"), short).await;
     assert!(matches!(refused, Err(PeerError::Refused(_))), "{refused:?}");
     assert_eq!(*peers.proofs().outdated().borrow(), Some(last));
-    assert_eq!(one.groups.peers().verdict(BrokerId(2)), Verdict::Dead, "nothing that it says counts");
+    assert_eq!(one.groups.peers().verdict(BrokerId(2)), Verdict::Dead, "the outdated broker is ignored");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -116,11 +123,11 @@ async fn a_cluster_id_that_changes_under_a_link_ends_it() {
     let connected = |health: &Broker, to| {
         health.groups.peers().health().get(&BrokerId(to)).is_some_and(|health| health.connected)
     };
-    until("they are linked", || connected(&one, 2) && connected(&two, 1)).await;
+    until("the brokers are connected", || connected(&one, 2) && connected(&two, 1)).await;
     let mut foreign = identity(2, &two.addr);
     foreign.cluster_id = Some(Uuid::from_u128(0xBAD));
     two.identity.send_replace(Arc::new(foreign));
-    until("neither holds the other for alive", || {
+    until("the brokers disconnect from each other", || {
         one.groups.peers().verdict(BrokerId(2)) != Verdict::Alive && !connected(&two, 1)
     })
     .await;
@@ -144,8 +151,8 @@ async fn what_changes_while_a_link_is_made_is_told() {
     };
     seams.tasks.spawn("link", 1, Arc::new(Link::new(Target::Broker(BrokerId(1)))).run(two, joins));
     let verdict = || one.groups.peers().verdict(BrokerId(2));
-    until("it has greeted", || verdict() == Verdict::Alive).await;
-    until("it is a stranger", || verdict() != Verdict::Alive).await;
+    until("the handshake completes", || verdict() == Verdict::Alive).await;
+    until("the peer is rejected as foreign", || verdict() != Verdict::Alive).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -163,10 +170,10 @@ async fn garbage_at_the_peer_port_closes_its_own_connection_and_nothing_else() {
         let mut sink = Vec::new();
         let closed = tokio::time::timeout(WAIT, stream.read_to_end(&mut sink)).await;
         drop(stream);
-        assert!(closed.is_ok(), "the connection stays open after garbage");
+        assert!(closed.is_ok(), "the connection was not closed after invalid input");
     }
     let peers = brokers[0].groups.peers();
-    until("the peers are still there", || {
+    until("the peers are still connected", || {
         peers.health().values().filter(|health| health.connected).count() == 2
     })
     .await;

@@ -42,15 +42,19 @@ async fn a_request_for_another_replica_is_refused_by_name_and_changes_nothing() 
     introduce(&[&one, &two]);
     two.open(7, 72, Profile::Partition).await;
     let link = one.groups.peers().0.link(BrokerId(2));
-    until("they are linked", || one.groups.peers().health().values().any(|health| health.connected)).await;
+    until("the brokers are connected", || {
+        one.groups.peers().health().values().any(|health| health.connected)
+    })
+    .await;
     for frame in requests(7, 79) {
         let (kind, flags) = (frame.kind, frame.flags);
         let answer = link.call(TrafficClass::Control, frame, WAIT).await;
-        let refusal = PeerError::Refused("this broker carries replica 72 of raft group 7, not 79".into());
+        let refusal =
+            PeerError::Refused("this broker hosts replica 72 of raft group 7, not replica 79".into());
         assert_eq!(answer, Err(refusal), "{kind:?} with flags {flags}");
     }
     let status = two.groups.status(RaftGroupId(7)).unwrap();
-    assert_eq!((status.term, status.last_index), (0, None), "nobody voted and nothing was appended");
+    assert_eq!((status.term, status.last_index), (0, None), "no vote was cast and no entry was appended");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -62,7 +66,8 @@ async fn a_fresh_replica_in_the_place_of_a_voter_neither_counts_for_it_nor_waits
     let others: Vec<usize> = (0..3).filter(|at| brokers[*at].id != lead).collect();
     let (fresh, silent) = (others[0], others[1]);
     let group = RaftGroupId(7);
-    until("both followers have it", || others.iter().all(|at| brokers[*at].values(7).len() == 1)).await;
+    until("both followers have the value", || others.iter().all(|at| brokers[*at].values(7).len() == 1))
+        .await;
 
     // The old replica leaves an idle stream behind on a link that stays open.
     let old = ReplicaId(replica(7, brokers[fresh].id));
@@ -75,7 +80,7 @@ async fn a_fresh_replica_in_the_place_of_a_voter_neither_counts_for_it_nor_waits
     // The leader can reach only the new replica: if that counted as the old one, the entry would be
     // committed.
     let alone = tokio::time::timeout(Duration::from_secs(2), brokers[at].write(7, "alone")).await;
-    assert!(!matches!(alone, Ok(Ok(_))), "a replica that is no member made a majority");
+    assert!(!matches!(alone, Ok(Ok(_))), "a non-member replica was counted towards the quorum");
     assert_eq!((status(fresh).term, status(fresh).last_index), (0, None));
 
     let silent_id = replica(7, brokers[silent].id);
@@ -86,7 +91,6 @@ async fn a_fresh_replica_in_the_place_of_a_voter_neither_counts_for_it_nor_waits
     for (id, node) in learner {
         raft.add_learner(id, node, false).await.unwrap();
     }
-    until("the fresh replica has everything under its own name", || brokers[fresh].values(7).len() >= 2)
-        .await;
+    until("the new replica has caught up under its own ID", || brokers[fresh].values(7).len() >= 2).await;
     assert!(brokers.iter().all(|broker| broker.fatal.reason().is_none()));
 }

@@ -27,7 +27,7 @@ async fn a_broker_that_greets_itself_has_one_clock() {
     peers.serve(1, Arc::new(Echo));
     introduce(&[&one, &two]);
     let knows_itself_wrong = || matches!(peers.time().for_removal(), Err(Doubt::Apart(_)));
-    until("it hears of the other clock", knows_itself_wrong).await;
+    until("broker 2 detects its clock skew", knows_itself_wrong).await;
 
     // A link to itself, with a beat followed by a call: the answer shows that the beat was processed.
     let stream = TcpNet.connect(&two.addr, PATIENCE).await.unwrap();
@@ -38,7 +38,7 @@ async fn a_broker_that_greets_itself_has_one_clock() {
     channel.send(Frame::new(Kind::Beat, 0, vec![peers.0.time.word()])).unwrap();
     let _reply = channel.call(Frame::new(Kind::Call, 1, vec![Bytes::from_static(b"heard?")])).unwrap();
     loop {
-        let mut bytes = answers.next().await.unwrap().expect("the link holds");
+        let mut bytes = answers.next().await.unwrap().expect("the connection stays open");
         let frames = std::iter::from_fn(|| Frame::decode(&mut bytes).unwrap());
         if frames.into_iter().any(|frame| frame.kind == Kind::Call) {
             break;

@@ -96,12 +96,12 @@ impl Channel {
         }
         for frame in unsent {
             if let Some(caller) = waiting.remove(&frame.call) {
-                let _ =
-                    caller.send(Err(PeerError::Unreachable("the link broke before the call left".into())));
+                let _ = caller
+                    .send(Err(PeerError::Unreachable("link closed before the request was sent".into())));
             }
         }
         for caller in waiting.into_values() {
-            let _ = caller.send(Err(PeerError::Timeout("the link broke before the answer came".into())));
+            let _ = caller.send(Err(PeerError::Timeout("link closed before the response arrived".into())));
         }
     }
 
@@ -192,10 +192,10 @@ impl Channel {
 impl State {
     fn admit(&self) -> Result<(), PeerError> {
         if !self.open {
-            return Err(PeerError::Unreachable("no link".into()));
+            return Err(PeerError::Unreachable("not connected".into()));
         }
         if self.frames >= QUEUE_FRAMES_MAX {
-            return Err(PeerError::Unreachable("the link's queue is full".into()));
+            return Err(PeerError::Unreachable("send queue is full".into()));
         }
         Ok(())
     }

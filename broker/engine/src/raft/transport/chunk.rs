@@ -77,7 +77,7 @@ impl Buf for Pieces {
     }
 
     fn advance(&mut self, mut count: usize) {
-        assert!(count <= self.len, "{count} bytes of {} were written", self.len);
+        assert!(count <= self.len, "cannot advance by {count} bytes: only {} remain", self.len);
         self.len -= count;
         while count > 0 {
             let Some(first) = self.pieces.front_mut() else { return };

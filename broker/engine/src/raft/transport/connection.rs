@@ -59,13 +59,13 @@ impl TrafficClass {
 /// Why a new connection could not be used.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum DialError {
-    #[error("the connection failed: {0}")]
+    #[error("connection failed: {0}")]
     Io(#[from] io::Error),
-    #[error("the peer refused: {0}")]
+    #[error("peer rejected the handshake: {0}")]
     Refused(String),
-    #[error("the peer's greeting is wrong: {0}")]
+    #[error("invalid handshake response: {0}")]
     Hello(String),
-    #[error("the peer did not answer the greeting in time")]
+    #[error("handshake timed out")]
     Deadline,
 }
 
@@ -76,9 +76,9 @@ pub(crate) enum IncomingError {
     Io(#[from] io::Error),
     #[error(transparent)]
     Frame(#[from] FrameError),
-    #[error("the connection ended in the middle of a frame")]
+    #[error("connection closed in the middle of a frame")]
     Cut,
-    #[error("nothing can be sent on this connection any more")]
+    #[error("the sending half of the connection has closed")]
     Mute,
 }
 
@@ -144,7 +144,7 @@ pub(crate) async fn dial(
     let theirs = match greeted.map_err(|_| DialError::Deadline)?? {
         (WELCOME, body) => Hello::decode(&body).map_err(|error| DialError::Hello(error.to_string()))?,
         (REFUSED, body) => return Err(DialError::Refused(String::from_utf8_lossy(&body).into_owned())),
-        (other, _) => return Err(DialError::Hello(format!("it begins with {other}"))),
+        (other, _) => return Err(DialError::Hello(format!("unknown message type {other}"))),
     };
     let (incoming, outlet) = halves(stream);
     tasks.spawn("peer-outlet", 0, outlet.run(outgoing, tasks.token()));
@@ -179,8 +179,8 @@ pub(crate) async fn serve(mut stream: BoxStream, acceptor: Arc<dyn PeerAcceptor>
     let (class, theirs) = match greeted {
         Ok(Ok(Some(greeted))) => greeted,
         Ok(Ok(None)) => return,
-        Ok(Err(error)) => return tracing::debug!(error = %error, "a connection did not greet"),
-        Err(_) => return tracing::debug!("a connection did not greet in time"),
+        Ok(Err(error)) => return tracing::debug!(error = %error, "inbound handshake failed"),
+        Err(_) => return tracing::debug!("inbound handshake timed out"),
     };
     let (incoming, outlet) = halves(stream);
     let answers = Arc::new(Channel::opened());
@@ -197,9 +197,9 @@ async fn receive(
 ) -> io::Result<Option<(TrafficClass, Hello)>> {
     let (class, body) = get_greeting(stream).await?;
     let theirs = TrafficClass::from_byte(class)
-        .ok_or_else(|| Refusal::Reason(format!("a greeting begins with {class}")))
+        .ok_or_else(|| Refusal::Reason(format!("unknown traffic class {class} in handshake")))
         .and_then(|class| {
-            let wrong = |error| Refusal::Reason(format!("the greeting is wrong: {error}"));
+            let wrong = |error| Refusal::Reason(format!("invalid handshake: {error}"));
             let theirs = Hello::decode(&body).map_err(wrong)?;
             let ours = acceptor.greet(&theirs)?;
             Ok((class, theirs, ours))
@@ -230,11 +230,11 @@ async fn get_greeting(stream: &mut BoxStream) -> io::Result<(u8, Vec<u8>)> {
     stream.read_exact(&mut head).await?;
     let [magic @ .., what, 0, 0, 0, a, b, c, d] = head else { return Err(wrong("reserved bytes are not 0")) };
     if magic != MAGIC {
-        return Err(wrong("these are not the first bytes of a peer"));
+        return Err(wrong("invalid magic bytes: not the peer protocol"));
     }
     let len = usize::try_from(u32::from_le_bytes([a, b, c, d])).unwrap_or(usize::MAX);
     if len > GREETING_MAX {
-        return Err(wrong("the greeting is too long"));
+        return Err(wrong("handshake is too large"));
     }
     let mut body = vec![0; len];
     stream.read_exact(&mut body).await?;
@@ -264,7 +264,7 @@ impl SendHalf {
             sent = self.send(&channel) => sent,
         };
         if let Err(error) = sent {
-            tracing::debug!(error = %error, "a connection to a peer ended");
+            tracing::debug!(error = %error, "failed to write to peer connection");
         }
         ended.cancel();
     }

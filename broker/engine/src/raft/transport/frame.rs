@@ -92,15 +92,15 @@ pub(crate) struct Frame {
 /// Why bytes could not be decoded as frames. The connection is closed then.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum FrameError {
-    #[error("a frame is cut off: {there} bytes of {wanted}")]
+    #[error("truncated frame: got {there} of {wanted} bytes")]
     Cut { there: usize, wanted: usize },
-    #[error("a frame of {len} bytes is outside {HEADER_LEN}..={FRAME_MAX}")]
+    #[error("invalid frame length {len}: must be between {HEADER_LEN} and {FRAME_MAX} bytes")]
     Length { len: usize },
-    #[error("a frame has version {0}, this broker speaks {VERSION}")]
+    #[error("unsupported frame version {0}: expected {VERSION}")]
     Version(u8),
-    #[error("a frame has the unknown kind {0}")]
+    #[error("unknown frame kind {0}")]
     Kind(u8),
-    #[error("a frame has unknown flags")]
+    #[error("unknown frame flags")]
     Flags,
 }
 
@@ -111,7 +111,10 @@ impl Frame {
 
     /// A request to one replica of a group; the replica's id comes before the body.
     pub(crate) fn to_replica(kind: Kind, group: u64, replica: u64, mut body: Vec<Bytes>) -> Self {
-        debug_assert!(kind.names_replica(), "the receiver would read the id as a part of the body");
+        debug_assert!(
+            kind.names_replica(),
+            "this frame kind has no target replica, so the ID would be read as part of the body"
+        );
         body.insert(0, Bytes::copy_from_slice(&replica.to_le_bytes()));
         Self::new(kind, group, body)
     }
@@ -138,7 +141,7 @@ impl Frame {
     /// The encoded header.
     pub(crate) fn header(&self) -> [u8; HEADER_LEN] {
         let len = self.len();
-        debug_assert!(len <= FRAME_MAX, "the sender bounds its frames");
+        debug_assert!(len <= FRAME_MAX, "the sender must limit the frame size");
         let mut header = [0; HEADER_LEN];
         let mut out = &mut header[..];
         out.put_u32_le(u32::try_from(len - 4).unwrap_or(u32::MAX));

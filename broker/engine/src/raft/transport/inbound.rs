@@ -45,14 +45,14 @@ const ANSWER_BEATS: u32 = 3;
 const LEADER_SILENT: Duration = Duration::from_secs(1);
 /// Maximum time that an append waits for space in the WAL: longer than a flush that frees some.
 const ROOM_WITHIN: Duration = Duration::from_secs(3);
-const NO_ROOM: &str = "its write-ahead log has no room";
+const NO_ROOM: &str = "the follower's write-ahead log is full";
 /// An append stream without traffic is closed after this long to free its memory.
 const IDLE_AFTER: Duration = Duration::from_secs(30);
 
 /// Why a peer's stream is closed.
 #[derive(Debug, thiserror::Error)]
 enum StreamEnd {
-    #[error("the peer closed the stream")]
+    #[error("connection closed by peer")]
     Closed,
     #[error("{0}")]
     Connection(String),
@@ -62,11 +62,11 @@ enum StreamEnd {
     Message(#[from] MessageError),
     #[error("{0}")]
     Stranger(String),
-    #[error("the peer has more appends under way than its window allows")]
+    #[error("peer exceeded its append window")]
     Window,
-    #[error("a reply came where requests are expected")]
+    #[error("received a reply where a request was expected")]
     Reply,
-    #[error("the session is older than a verdict of death")]
+    #[error("stale session: the peer was declared dead or restarted")]
     Stale,
 }
 
@@ -119,7 +119,7 @@ pub(crate) async fn serve(
         end = session.read(incoming, appends) => end,
     };
     session.answers.close();
-    tracing::debug!(broker = %session.from.broker_id, class = ?class, reason = %end, "a peer's stream ended");
+    tracing::debug!(broker = %session.from.broker_id, class = ?class, reason = %end, "inbound peer session ended");
 }
 
 impl Session {
@@ -144,7 +144,7 @@ impl Session {
                     Err(error) => Some(error.into()),
                 };
                 if let Some(end) = end {
-                    tracing::warn!(broker = %self.from.broker_id, reason = %end, "closing a peer's stream");
+                    tracing::warn!(broker = %self.from.broker_id, reason = %end, "closing inbound peer session");
                     return end;
                 }
             }
@@ -197,7 +197,7 @@ impl Session {
         let hello = Hello::decode(body).map_err(|error| StreamEnd::Stranger(error.to_string()))?;
         self.links.judge(&hello, None).map_err(StreamEnd::Stranger)?;
         if hello.broker_id != self.from.broker_id {
-            return Err(StreamEnd::Stranger("a peer changed its broker id".to_owned()));
+            return Err(StreamEnd::Stranger("peer changed its broker ID".to_owned()));
         }
         let directory = Some((hello.broker_id, hello.incarnation));
         self.links.greeted(&Arc::new(hello), None).map_err(StreamEnd::Stranger)?;
@@ -209,7 +209,7 @@ impl Session {
     fn serve_apart(self: &Arc<Self>, frame: Frame) {
         let (kind, group, call) = (frame.kind, frame.group, frame.call);
         let Ok(slot) = self.slots.clone().try_acquire_owned() else {
-            return self.answer(refusal(kind, group, call, "too many requests are being served"));
+            return self.answer(refusal(kind, group, call, "too many concurrent requests"));
         };
         let session = self.clone();
         self.links.tasks.spawn("peer-request", group, async move {
@@ -227,8 +227,11 @@ impl Session {
         if kind == Kind::Call {
             return self.links.serve_call(group, &self.from, frame.into_body()).await;
         }
-        let port =
-            self.links.ports.get(group).ok_or_else(|| format!("raft group {group} does not run here"))?;
+        let port = self
+            .links
+            .ports
+            .get(group)
+            .ok_or_else(|| format!("raft group {group} is not running on this broker"))?;
         let mut body = frame.into_body();
         let malformed = |error: MessageError| error.to_string();
         if kind.names_replica() {
@@ -279,9 +282,13 @@ impl Session {
             }
             Kind::Range => {
                 let range = port.read_range(body).await.map_err(|error| error.to_string())?;
-                if range.len() > RANGE_MAX { Err("the range is too long".to_owned()) } else { Ok(range) }
+                if range.len() > RANGE_MAX {
+                    Err("snapshot range is too large".to_owned())
+                } else {
+                    Ok(range)
+                }
             }
-            Kind::Hello | Kind::Beat | Kind::Call => Err("not a request of a group".to_owned()),
+            Kind::Hello | Kind::Beat | Kind::Call => Err("not a raft group request".to_owned()),
         }
     }
 }
@@ -296,7 +303,7 @@ struct QueuedAppend {
 }
 
 fn not_me(group: u64, me: u64, to: u64) -> String {
-    format!("this broker carries replica {me} of raft group {group}, not {to}")
+    format!("this broker hosts replica {me} of raft group {group}, not replica {to}")
 }
 
 /// Output of a group's append stream: its answers, and `None` at the end.
@@ -380,7 +387,7 @@ impl AppendLane {
             tokio::select! {
                 biased;
                 room = &mut room => return Ok(Some(room)),
-                () = &mut patience => break,
+                () = &mut timeout => break,
                 Some(answer) = self.answers.next(), if !self.answers.is_empty() => self.answered(answer),
             }
         }
@@ -408,11 +415,11 @@ impl AppendLane {
     fn stream_to(&mut self, group: u64, to: u64) -> Result<&mut GroupStream, String> {
         if self.groups.get(&group).is_none_or(|stream| stream.me != to) {
             let port = self.session.links.ports.get(group);
-            let port = port.ok_or_else(|| format!("raft group {group} does not run here"))?;
+            let port = port.ok_or_else(|| format!("raft group {group} is not running on this broker"))?;
             if port.me() != to {
                 return Err(not_me(group, port.me(), to));
             }
-            self.end_stream(group, "another replica took the place of this one");
+            self.end_stream(group, "the replica was replaced by another one");
             self.open_stream(group, &port);
         }
         self.groups.get_mut(&group).ok_or_else(|| "the append stream ended".to_owned())
@@ -538,7 +545,10 @@ mod tests {
         assert!(lane.admit(&asked(7)).await.is_err());
         for group in 8..20 {
             let next = lane.admit(&asked(group)).now_or_never();
-            assert!(next.is_some_and(|admitted| admitted.is_err()), "group {group} waits too");
+            assert!(
+                next.is_some_and(|admitted| admitted.is_err()),
+                "the append for group {group} was not rejected immediately"
+            );
         }
         give.send(()).unwrap();
         has_turn(&mut lane.starved).await;
@@ -560,8 +570,14 @@ mod tests {
         let asks =
             |id: u64, term: u64| Vote { leader_id: LeaderId { term, voted_for: id }, committed: false };
         assert!(leads_no_more(&follower(Some(2)), &asks(2, 8)));
-        assert!(!leads_no_more(&follower(Some(2)), &asks(2, 7)), "that is how it came to lead");
-        assert!(!leads_no_more(&follower(Some(2)), &asks(3, 8)), "somebody else is no news of the leader");
+        assert!(
+            !leads_no_more(&follower(Some(2)), &asks(2, 7)),
+            "this is the vote request that elected the leader"
+        );
+        assert!(
+            !leads_no_more(&follower(Some(2)), &asks(3, 8)),
+            "another candidate implies nothing about the leader"
+        );
         assert!(!leads_no_more(&follower(None), &asks(2, 8)));
     }
 }

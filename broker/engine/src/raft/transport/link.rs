@@ -77,9 +77,9 @@ impl Heard {
 /// Why a link ended.
 #[derive(Debug, thiserror::Error)]
 enum LinkEnd {
-    #[error("no address is known")]
+    #[error("peer address is unknown")]
     NoAddress,
-    #[error("connecting to {addr}: {source}")]
+    #[error("failed to connect to {addr}: {source}")]
     Connect {
         addr: String,
         #[source]
@@ -93,15 +93,15 @@ enum LinkEnd {
     },
     #[error("{0}")]
     Stranger(String),
-    #[error("the peer closed the stream")]
+    #[error("connection closed by peer")]
     Closed,
     #[error("{0}")]
     Frame(#[from] FrameError),
     #[error("{0}")]
     Connection(String),
-    #[error("the peer counts as dead")]
+    #[error("peer was declared dead")]
     Dead,
-    #[error("the peer is alive, but nothing comes through this connection any more")]
+    #[error("peer is alive, but this connection has stopped delivering data")]
     Silent,
 }
 
@@ -166,13 +166,13 @@ impl Link {
         let answer = self.begin(class, frame)?;
         match tokio::time::timeout(deadline, answer).await {
             Ok(Ok(reply)) => reply,
-            Ok(Err(_)) => Err(PeerError::Timeout("the link ended".into())),
+            Ok(Err(_)) => Err(PeerError::Timeout("link closed".into())),
             Err(_) => {
                 self.channel(class).forget(oneshot::Sender::is_closed);
                 if class == TrafficClass::Bulk && self.heard.bulk.load(Ordering::Relaxed) == heard {
                     self.bulk_silent.notify_waiters();
                 }
-                Err(PeerError::Timeout(format!("no answer within {} ms", deadline.as_millis())))
+                Err(PeerError::Timeout(format!("no response within {} ms", deadline.as_millis())))
             }
         }
     }
@@ -204,7 +204,7 @@ impl Link {
             *locked(&self.refusal) = refusal;
             let why = end.to_string();
             if said != why {
-                tracing::info!(peer = ?self.target, reason = %why, "no link to a peer");
+                tracing::info!(peer = ?self.target, reason = %why, "peer link is down");
                 said = why;
             }
             if reached {
@@ -263,7 +263,7 @@ impl Link {
         *reached = true;
         met(&theirs);
         peers.liveness.linked(theirs.broker_id);
-        tracing::info!(broker = %theirs.broker_id, addr = %addr, "linked to a peer");
+        tracing::info!(broker = %theirs.broker_id, addr = %addr, "connected to peer");
         let end = tokio::select! {
             end = self.read(peers, TrafficClass::Control, incoming, (theirs.broker_id, session)) => end,
             end = self.beat(peers, identity, (theirs.broker_id, session)) => end,
@@ -299,9 +299,10 @@ impl Link {
                 .map_err(|source| LinkEnd::Dial { addr: addr.to_owned(), source })?;
         peers.judge(&theirs, Some(addr)).map_err(LinkEnd::Stranger)?;
         match self.target {
-            Target::Broker(expected) if theirs.broker_id != expected => {
-                Err(LinkEnd::Stranger(format!("{addr} is broker {}, not {expected}", theirs.broker_id)))
-            }
+            Target::Broker(expected) if theirs.broker_id != expected => Err(LinkEnd::Stranger(format!(
+                "found broker {} at {addr}, expected broker {expected}",
+                theirs.broker_id
+            ))),
             _ => {
                 self.channel(class).greeted();
                 Ok((theirs, incoming))
@@ -321,7 +322,7 @@ impl Link {
                 Err(end) => end,
             };
             self.bulk.close();
-            tracing::debug!(broker = %peer.0, reason = %end, "no bulk stream to a peer");
+            tracing::debug!(broker = %peer.0, reason = %end, "bulk connection to peer is down");
             tokio::time::sleep(BACKOFF_MIN * 10).await;
         }
     }
@@ -361,7 +362,9 @@ impl Link {
                     }
                     Ok(Some(frame)) if frame.is(REPLY) => channel.answer(frame.call, reply_of(frame)),
                     Ok(Some(_)) => {
-                        return LinkEnd::Connection("a peer asked on the answering side".to_owned());
+                        return LinkEnd::Connection(
+                            "peer sent a request where a reply was expected".to_owned(),
+                        );
                     }
                     Ok(None) => break,
                     Err(error) => return error.into(),

@@ -34,7 +34,7 @@ use super::super::types::{SnapshotMeta, Types};
 
 /// Why a body does not match the kind of its frame.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("a message is malformed: {0}")]
+#[error("malformed message: {0}")]
 pub(crate) struct MessageError(pub(crate) &'static str);
 
 type Result<T> = std::result::Result<T, MessageError>;
@@ -84,7 +84,7 @@ pub(crate) struct Offer {
 }
 
 fn need(body: &Bytes, len: usize) -> Result<()> {
-    if body.len() < len { Err(MessageError("cut off")) } else { Ok(()) }
+    if body.len() < len { Err(MessageError("truncated body")) } else { Ok(()) }
 }
 
 /// Removes one item from the front of the body, as decoded by `read`.
@@ -93,7 +93,7 @@ fn get<T>(
     read: impl FnOnce(&mut &[u8]) -> std::result::Result<T, EntryError>,
 ) -> Result<T> {
     let mut rest = &body[..];
-    let value = read(&mut rest).map_err(|_| MessageError("a vote, log id or membership"))?;
+    let value = read(&mut rest).map_err(|_| MessageError("invalid vote, log ID or membership"))?;
     let used = body.len() - rest.len();
     body.advance(used);
     Ok(value)
@@ -115,13 +115,13 @@ pub(crate) fn take_addressee(body: &mut Bytes) -> Result<u64> {
 }
 
 fn get_piece(body: &mut Bytes, len: u32) -> Result<Bytes> {
-    let len = usize::try_from(len).map_err(|_| MessageError("too long"))?;
+    let len = usize::try_from(len).map_err(|_| MessageError("length is too large"))?;
     need(body, len)?;
     Ok(body.split_to(len))
 }
 
 fn finish<T>(body: &Bytes, message: T) -> Result<T> {
-    if body.is_empty() { Ok(message) } else { Err(MessageError("bytes after the end")) }
+    if body.is_empty() { Ok(message) } else { Err(MessageError("trailing bytes")) }
 }
 
 impl VoteAsk {
@@ -196,7 +196,7 @@ impl Append {
         let count = usize::try_from(body.get_u32_le()).unwrap_or(usize::MAX);
         // Checks that so many entries can be there before allocating for them.
         if count > body.len() / ENTRY_HEADER_LEN {
-            return Err(MessageError("more entries are declared than can be there"));
+            return Err(MessageError("entry count exceeds the body size"));
         }
         let mut entries = Vec::with_capacity(count);
         let mut before = prev;
@@ -204,7 +204,7 @@ impl Append {
             let item = get_entry(&mut body, whole)?;
             let follows = before.is_none_or(|b| b.index.checked_add(1) == Some(item.log_id.index));
             if !follows || before.is_some_and(|b| b.leader_id > item.log_id.leader_id) {
-                return Err(MessageError("entries do not follow each other"));
+                return Err(MessageError("entries are not consecutive"));
             }
             before = Some(item.log_id);
             entries.push(item);
@@ -222,7 +222,7 @@ fn get_entry(body: &mut Bytes, whole: usize) -> Result<Entry> {
     let len = body.get_u32_le();
     let slice = get_piece(body, len)?;
     let owned = if slice.len() < whole / 4 { Bytes::copy_from_slice(&slice) } else { slice };
-    let payload = entry::decode_payload(kind, owned).map_err(|_| MessageError("an entry's payload"))?;
+    let payload = entry::decode_payload(kind, owned).map_err(|_| MessageError("invalid entry payload"))?;
     Ok(Entry { log_id, payload })
 }
 
@@ -266,7 +266,7 @@ pub(crate) fn decode_append_reply(mut body: Bytes) -> Result<AppendEntriesRespon
         1 => AppendEntriesResponse::PartialSuccess(get(&mut body, entry::decode_optional_log_id)?),
         2 => AppendEntriesResponse::Conflict,
         3 => AppendEntriesResponse::HigherVote(get(&mut body, entry::decode_vote)?),
-        _ => return Err(MessageError("an append reply of unknown kind")),
+        _ => return Err(MessageError("unknown append response kind")),
     };
     finish(&body, reply)
 }
@@ -386,7 +386,7 @@ mod tests {
         ]
         .concat();
         assert_eq!(joined(&pieces), golden);
-        let EntryPayload::Normal(data) = &one.entries[1].payload else { panic!("the second is normal") };
+        let EntryPayload::Normal(data) = &one.entries[1].payload else { panic!("expected a normal entry") };
         assert!(pieces.iter().any(|piece| piece.as_ptr() == data.body.as_ptr()), "the payload was copied");
     }
 
@@ -417,7 +417,7 @@ mod tests {
         let at = bytes.len() - 4;
         bytes[at..].copy_from_slice(&u32::MAX.to_le_bytes());
         let refused = Append::decode(Bytes::from(bytes)).unwrap_err();
-        assert_eq!(refused, MessageError("more entries are declared than can be there"));
+        assert_eq!(refused, MessageError("entry count exceeds the body size"));
     }
 
     #[test]

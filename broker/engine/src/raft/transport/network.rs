@@ -368,7 +368,7 @@ where
         let answer =
             decode_append_reply(body).map_err(|error| RPCError::Network(NetworkError::new(&error)))?;
         if answer.is_conflict() && prev.is_none() {
-            let why = "a follower reports a conflict before the first entry";
+            let why = "follower reported a conflict for an append without a previous log ID";
             return Err(RPCError::Network(NetworkError::from_string(why)));
         }
         Ok(answer.into_stream_result(prev, last))
@@ -403,7 +403,7 @@ where
             Poll::Pending if mutant::on(Mutant::HighWatermarkFromAppend) => Ok(Bytes::from_static(&[0])),
             Poll::Pending => return Poll::Pending,
             Poll::Ready(Ok(reply)) => reply,
-            Poll::Ready(Err(_)) => Err(PeerError::Timeout("the link ended".into())),
+            Poll::Ready(Err(_)) => Err(PeerError::Timeout("link closed".into())),
         };
         let item = self.landed(reply);
         // After a refusal openraft starts a new stream; requests in flight are void.

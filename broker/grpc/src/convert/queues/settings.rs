@@ -100,7 +100,9 @@ pub(crate) fn seek(request: pb::SeekQueueRequest) -> Result<SeekQueueRequest, Ap
         Some(To::TimestampMs(ms)) => ResetTarget::TimestampMs(ms),
         Some(To::BeforeEnd(count)) => ResetTarget::BeforeEnd(count),
         None | Some(To::Earliest(false) | To::Latest(false)) => {
-            return Err(invalid("say where to: earliest, latest, offset, timestamp_ms or before_end"));
+            return Err(invalid(
+                "missing seek target: set one of earliest, latest, offset, timestamp_ms or before_end",
+            ));
         }
     };
     Ok(SeekQueueRequest { name: request.name, topic: request.topic, to, dry_run: request.dry_run })
@@ -129,7 +131,7 @@ mod tests {
         };
         let told = settings_out(&QueueSettings { push: Some(push), ..QueueSettings::default() });
         assert!(!format!("{told:?}").contains("planted"));
-        assert_eq!(told.push.expect("an endpoint").headers["authorization"], "");
+        assert_eq!(told.push.expect("push settings are present").headers["authorization"], "");
     }
 
     #[test]

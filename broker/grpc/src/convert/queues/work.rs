@@ -105,7 +105,7 @@ mod tests {
 
     #[test]
     fn refused_settlements_are_named_by_their_places() {
-        let lost = || Err(ApiError::new(ErrorCode::LeaseLost, "it ran out"));
+        let lost = || Err(ApiError::new(ErrorCode::LeaseLost, "the lease expired"));
         let told = refused(vec![Ok(()), lost(), Ok(()), lost()]);
         assert_eq!(told.refused.iter().map(|refused| refused.at).collect::<Vec<_>>(), [1, 3]);
     }

@@ -32,9 +32,9 @@ const PAGE: usize = 100;
 const AT_ONCE: usize = 16;
 
 pub(super) const LIST: &[Parameter] = &[
-    Parameter::text("name", "A part of the name"),
-    Parameter::number("limit", (1, 1_000), "At most so many in one answer; 100 unless told"),
-    Parameter::text("after", "Only names behind this one: `next` of the answer before"),
+    Parameter::text("name", "Return only names that contain this text"),
+    Parameter::number("limit", (1, 1_000), "Maximum number of results (default: 100)"),
+    Parameter::text("after", "Pagination cursor: the `next` value of the previous response"),
 ];
 
 operations! {
@@ -42,13 +42,13 @@ operations! {
     "POST /api/v1/queues" "Create a queue"
         => taking(|asked, new: NewQueue| create(asked, new.name.clone(), new.into())),
         succeeds_with(StatusCode::CREATED);
-    "GET /api/v1/queues/{queue}" "Describe a queue and what is open in it" => new(describe);
-    "PATCH /api/v1/queues/{queue}" "Change settings of a queue"
+    "GET /api/v1/queues/{queue}" "Describe a queue and its backlog" => new(describe);
+    "PATCH /api/v1/queues/{queue}" "Update the settings of a queue"
         => taking(|asked, change: QueueChange| update(asked, change.into()));
-    "DELETE /api/v1/queues/{queue}" "Delete a queue; its topics stay" => new(delete), parameters(DRY_RUN);
-    "POST /api/v1/queues/{queue}/pause" "Hand out nothing" => new(|asked| set_paused(asked, true));
-    "POST /api/v1/queues/{queue}/resume" "Hand out messages again" => new(|asked| set_paused(asked, false));
-    "POST /api/v1/queues/{queue}/seek" "Hand out everything from a place on, and nothing before it"
+    "DELETE /api/v1/queues/{queue}" "Delete a queue; its topics are kept" => new(delete), parameters(DRY_RUN);
+    "POST /api/v1/queues/{queue}/pause" "Pause delivery" => new(|asked| set_paused(asked, true));
+    "POST /api/v1/queues/{queue}/resume" "Resume delivery" => new(|asked| set_paused(asked, false));
+    "POST /api/v1/queues/{queue}/seek" "Reset a queue to deliver from a position, skipping everything before it"
         => taking(|asked, Seek { to, topic, dry_run }| go_on(asked, to, topic, dry_run)),
         answers(StatusCode::MULTI_STATUS, Content::json::<Sought>());
 }
@@ -64,6 +64,7 @@ struct Queues {
 
 /// Where a queue shall go on.
 #[derive(Deserialize, JsonSchema)]
+#[schemars(rename = "Seek")]
 #[serde(deny_unknown_fields)]
 struct Seek {
     /// `earliest`, `latest`, an offset, `-100` for a hundred messages before the end, `@2026-11-20T10:00Z` or `@-15m`.
@@ -158,8 +159,8 @@ async fn found(asked: &Asked) -> Result<QueueDescription, Problem> {
     let (queue, subscription) = (asked.parameter("queue"), asked.parameter("subscription"));
     let found = asked.api.describe_queue(&asked.context, queue + &subscription).await?;
     if !subscription.is_empty() && found.queue.settings.push.is_none() {
-        let message = format!("{:?} is a queue without an endpoint", found.queue.name.0);
-        let hint = "it is below /api/v1/queues";
+        let message = format!("{:?} is a queue, not a subscription: it has no endpoint", found.queue.name.0);
+        let hint = "manage it under /api/v1/queues";
         return Err(ApiError::new(ErrorCode::UnknownGroup, message).hint(hint).into());
     }
     Ok(found)

@@ -27,11 +27,11 @@ macro_rules! settings {
             /// The pause after a failure, from the first to the longest: it doubles with each. `1s..10m` unless told.
             #[serde(default, deserialize_with = "given")]
             #[schemars(with = "Option<String>", extend("examples" = ["1s..10m"]))]
-            backoff: Option<Option<Pauses>>,
+            backoff: Option<Option<BackoffRange>>,
             /// An older message is given up, for example after `1d`; never unless told.
             #[serde(default, deserialize_with = "given")]
             #[schemars(with = "Option<String>", extend("examples" = ["1d"]))]
-            ttl: Option<Option<Span>>,
+            ttl: Option<Option<HumanDuration>>,
             /// The topic for messages that are given up; it must be there.
             #[serde(default, deserialize_with = "given")]
             #[schemars(with = "Option<String>")]
@@ -46,23 +46,23 @@ macro_rules! settings {
 
         /// The name of the queue stands elsewhere.
         impl From<$name> for PutQueueRequest {
-            fn from(said: $name) -> Self {
-                let dry_run = said.dry_run.unwrap_or(false);
-                Self { name: String::new(), wishes: said.wishes(), dry_run }
+            fn from(body: $name) -> Self {
+                let dry_run = body.dry_run.unwrap_or(false);
+                Self { name: String::new(), wishes: body.into_update(), dry_run }
             }
         }
 
         impl $name {
             /// The fields that all of these have.
             fn common(&mut self) -> QueueWishes {
-                let usual = QueueSettings::default();
+                let defaults = QueueSettings::default();
                 let ms = Duration::from_millis;
-                let all = Pauses { first: Some(ms(usual.backoff.first_ms)), most: Some(ms(usual.backoff.most_ms)) };
-                let backoff = self.backoff.take().map(|pauses| pauses.unwrap_or(all));
+                let full = BackoffRange { first: Some(ms(defaults.backoff.first_ms)), max: Some(ms(defaults.backoff.most_ms)) };
+                let backoff = self.backoff.take().map(|range| range.unwrap_or(full));
                 QueueWishes {
-                    max_attempts: self.max_attempts.take().map(|most| most.unwrap_or(usual.max_attempts)),
-                    backoff_first: backoff.and_then(|pauses| pauses.first),
-                    backoff_most: backoff.and_then(|pauses| pauses.most),
+                    max_attempts: self.max_attempts.take().map(|max| max.unwrap_or(defaults.max_attempts)),
+                    backoff_first: backoff.and_then(|range| range.first),
+                    backoff_most: backoff.and_then(|range| range.max),
                     ttl: self.ttl.take().map(|ttl| ttl.unwrap_or_default().0),
                     dead_letters: self.dead_letters.take().map(Option::unwrap_or_default),
                     filter: self.filter.take().map(Option::unwrap_or_default),
@@ -271,11 +271,11 @@ mod tests {
     #[test]
     fn a_wrong_setting_is_named() {
         let refused = |json: &str| {
-            let problem = body::read::<NewQueue>(json.as_bytes()).err().expect("it is refused");
+            let problem = body::read::<NewQueue>(json.as_bytes()).err().expect("the body should be rejected");
             serde_json::to_string(&problem.document()).unwrap()
         };
         let wrong = refused(r#"{"name":"q","topics":["t"],"backoff":"soon"}"#);
-        assert!(wrong.contains("no duration") && wrong.contains(r#""pointer":"/backoff""#), "{wrong}");
+        assert!(wrong.contains("invalid duration") && wrong.contains(r#""pointer":"/backoff""#), "{wrong}");
         assert!(refused(r#"{"name":"q","topics":["t"],"leese":"1s"}"#).contains("did you mean lease?"));
     }
 }

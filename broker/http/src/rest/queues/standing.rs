@@ -123,7 +123,12 @@ impl QueueDocument {
             let topics = asked.api.describe_topics(&asked.context, &named)?;
             let missing = topics.into_iter().filter(|topic| topic.result.is_err()).map(|topic| topic.name);
             let missing: Vec<String> = missing.collect();
-            let warning = || format!("not there yet, and read once it is: {}", missing.join(", "));
+            let warning = || {
+                format!(
+                    "these topics do not exist yet and will be read once they are created: {}",
+                    missing.join(", ")
+                )
+            };
             document.warnings.extend((!missing.is_empty()).then(warning));
         }
         Ok(document)
@@ -192,14 +197,14 @@ mod tests {
     #[test]
     fn what_a_leader_does_not_say_is_not_summed_up() {
         let mut found = description(None);
-        assert_eq!(document(&found)["lag_records"], Value::Null, "nobody was asked");
+        assert_eq!(document(&found)["lag_records"], Value::Null, "no leader was queried");
         let standing = |open, oldest_ms| Ok(QueueStanding { open, oldest_ms, ..QueueStanding::default() });
         let partition =
             |number, result| QueuePartition { topic: "t".into(), partition: PartitionIndex(number), result };
         found.partitions = vec![partition(0, standing(3, 40)), partition(1, standing(4, 7))];
         let known = document(&found);
         assert_eq!((&known["lag_records"], &known["lag_ms"]), (&json!(7), &json!(40)));
-        let away = ApiError::new(ErrorCode::NoLeader, "nobody leads it");
+        let away = ApiError::new(ErrorCode::NoLeader, "the partition has no leader");
         found.partitions.push(partition(2, Err(away)));
         let partly = document(&found);
         assert_eq!(

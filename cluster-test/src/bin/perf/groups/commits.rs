@@ -24,14 +24,19 @@ const RUN: Duration = Duration::from_secs(8);
 
 pub(super) fn contest() -> Contest {
     let rows = vec![
-        Row::new("commits", "/s", "partition-commits a second, nothing else to do").at_least(WANTED),
-        Row::new("beside", "/s", "the same beside producers, asked for 50,000").at_least(WANTED * 0.95),
-        Row::new("lost", "%", "producers of 4,000 records of 1 KiB a second: what commits cost them")
+        Row::new("commits", "/s", "partition offsets committed per second, no other load").at_least(WANTED),
+        Row::new(
+            "beside",
+            "/s",
+            "partition offsets committed per second alongside producers, at a target rate of 50,000",
+        )
+        .at_least(WANTED * 0.95),
+        Row::new("lost", "%", "producer throughput lost to commits, at 4,000 records/s of 1 KiB")
             .at_most(20.0),
-        Row::new("p99_alone", "ms", "… p99 of their acks without commits"),
-        Row::new("p99_beside", "ms", "… and with them"),
+        Row::new("p99_alone", "ms", "… p99 ack latency without commits"),
+        Row::new("p99_beside", "ms", "… p99 ack latency during commits"),
     ];
-    Contest::alone("commits", "eight groups commit as fast as they can", (1, measure), rows)
+    Contest::alone("commits", "eight groups commit offsets at full speed", (1, measure), rows)
 }
 
 async fn measure() -> Result<Figures> {

@@ -19,12 +19,12 @@ const WATCHED: Duration = Duration::from_secs(30);
 const PATIENCE: Duration = Duration::from_secs(120);
 
 pub(super) fn contest() -> Contest {
-    let cost = "1,000 idle groups, heartbeats every 3 s: processor of all brokers together";
+    let cost = "1,000 idle groups, heartbeats every 3 s: total CPU of all brokers";
     let rows = vec![
         Row::new("with", "% of a core", cost).at_most(10.0),
         Row::new("without", "% of a core", "… without any group"),
     ];
-    Contest::alone("idle-groups", "a thousand groups that have nothing to do", (1, measure), rows)
+    Contest::alone("idle-groups", "1,000 idle consumer groups", (1, measure), rows)
 }
 
 async fn measure() -> Result<Figures> {
@@ -39,7 +39,7 @@ async fn measure() -> Result<Figures> {
             member(&client, &format!("idle-{number}-{group}"), &stop, &mut tasks)?;
         }
     }
-    eventually("all groups", PATIENCE, || async {
+    eventually("all groups to have one member", PATIENCE, || async {
         let groups = first.groups().list_groups(pb::ListGroupsRequest::default()).await.ok()?.groups;
         (groups.iter().filter(|group| group.members == 1).count() == GROUPS).then_some(())
     })

@@ -15,12 +15,18 @@ const PATIENCE: Duration = Duration::from_secs(60);
 
 pub(super) fn contest() -> Contest {
     let rows = vec![
-        Row::new("died", "s", "a consumer that dies is replaced, session of 6 s, worst of three")
+        Row::new(
+            "died",
+            "s",
+            "reassignment after a consumer crashes, 6 s session timeout, worst of three runs",
+        )
+        .worst()
+        .at_most(f64::from(SESSION_MS) / 1e3 + 1.0),
+        Row::new("left", "s", "reassignment after a consumer closes, worst of three runs")
             .worst()
-            .at_most(f64::from(SESSION_MS) / 1e3 + 1.0),
-        Row::new("left", "s", "a consumer that closes is replaced, worst of three").worst().at_most(1.0),
+            .at_most(1.0),
     ];
-    Contest::alone("replace", "a consumer dies, and one closes", (3, measure), rows)
+    Contest::alone("replace", "one consumer crashes and another closes cleanly", (3, measure), rows)
 }
 
 async fn measure() -> Result<Figures> {
@@ -33,11 +39,11 @@ async fn measure() -> Result<Figures> {
     }
     share(&members).await?;
     let began = Instant::now();
-    members.pop().context("a member")?.die().await;
+    members.pop().context("the group has no member left")?.die().await;
     share(&members).await?;
     let died = began.elapsed().as_secs_f64();
     let began = Instant::now();
-    members.pop().context("a member")?.close().await?;
+    members.pop().context("the group has no member left")?.close().await?;
     share(&members).await?;
     Ok(Figures::from([("died", died), ("left", began.elapsed().as_secs_f64())]))
 }
@@ -50,7 +56,7 @@ async fn join(cluster: &TestCluster) -> Result<Member> {
 /// Waits until the members share all partitions evenly.
 async fn share(members: &[Member]) -> Result<()> {
     let each = PARTITIONS as usize / members.len();
-    eventually("a settled group", PATIENCE, || async {
+    eventually("an even partition assignment", PATIENCE, || async {
         members.iter().all(|member| member.partitions() == each).then_some(())
     })
     .await

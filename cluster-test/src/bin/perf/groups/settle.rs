@@ -25,13 +25,17 @@ const PATIENCE: Duration = Duration::from_secs(120);
 
 pub(super) fn contest() -> Contest {
     let rows = vec![
-        Row::new("join", "s", "one of 50 members over 500 partitions joins: settled after").at_most(2.0),
-        Row::new("leave", "s", "one of 50 members over 500 partitions leaves: settled after").at_most(2.0),
-        Row::new("pause", "ms", "longest wait of a record in a partition that its member kept meanwhile")
-            .at_most(100.0),
-        Row::new("pause_without", "ms", "… in a like time without a change"),
+        Row::new("join", "s", "rebalance time when one of 50 members joins, 500 partitions").at_most(2.0),
+        Row::new("leave", "s", "rebalance time when one of 50 members leaves, 500 partitions").at_most(2.0),
+        Row::new(
+            "pause",
+            "ms",
+            "maximum record latency during the rebalances, on partitions that did not move",
+        )
+        .at_most(100.0),
+        Row::new("pause_without", "ms", "… over the same duration without a rebalance"),
     ];
-    Contest::alone("settle", "a member joins a group of 49, and leaves", (1, measure), rows)
+    Contest::alone("settle", "a member joins a group of 49 and leaves again", (1, measure), rows)
 }
 
 async fn measure() -> Result<Figures> {
@@ -44,7 +48,7 @@ async fn measure() -> Result<Figures> {
     }
     settled(&client, MEMBERS - 1).await?;
     let writer = Load::start(&client)?;
-    eventually("records at every member", PATIENCE, || async {
+    eventually("delivery of records to every member", PATIENCE, || async {
         members.iter().all(|member| member.notes().read.len() > 50).then_some(())
     })
     .await?;
@@ -55,7 +59,7 @@ async fn measure() -> Result<Figures> {
     settled(&client, MEMBERS).await?;
     let join_time = joined.elapsed();
     let left = Instant::now();
-    let last = members.pop().context("a member")?;
+    let last = members.pop().context("the group has no member left")?;
     // Partitions that this member had count as moved, even if they come back to the same member.
     let moved = last.notes().assigned.clone();
     kept.iter_mut().for_each(|kept| kept.retain(|at| !moved.contains(at)));
@@ -85,7 +89,7 @@ async fn join(cluster: &TestCluster) -> Result<Member> {
 
 /// Waits until the group has `members` members and no partition is moving.
 async fn settled(client: &Client, members: usize) -> Result<()> {
-    eventually("a settled group", PATIENCE, || async {
+    eventually("a stable group", PATIENCE, || async {
         let request = pb::DescribeGroupsRequest { group_ids: vec!["billing".into()], lag: false };
         let group = client.groups().describe_groups(request).await.ok()?.groups.pop()?.summary?;
         (group.members as usize == members && group.state == "stable" && group.partitions == PARTITIONS)
@@ -134,7 +138,10 @@ impl Load {
         let (stop, mut stopped) = tokio::sync::oneshot::channel();
         let sent = Arc::new(Mutex::new(vec![Vec::new(); PARTITIONS as usize]));
         let times = Arc::clone(&sent);
-        #[expect(clippy::disallowed_methods, reason = "a task of this tool, joined by stop")]
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "this task belongs to the benchmark and is joined by stop"
+        )]
         let task = tokio::spawn(async move {
             let mut ticks = tokio::time::interval(Duration::from_millis(10));
             ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);

@@ -1,6 +1,9 @@
 //! An HTTP endpoint that says yes to everything, as fast as it can.
 
-#![expect(clippy::disallowed_methods, reason = "an endpoint on real sockets lives as long as the program")]
+#![expect(
+    clippy::disallowed_methods,
+    reason = "the endpoint uses real sockets, and its tasks end with the process"
+)]
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -1,7 +1,7 @@
 //! The suite `queues`: records that workers end one by one and in batches, requests to an HTTP endpoint, how late delayed
 //! records are, and what idle subscriptions cost. Each on a fresh cluster with the topic `orders`.
 
-#![expect(clippy::disallowed_methods, reason = "figures are taken on the machine's clock")]
+#![expect(clippy::disallowed_methods, reason = "benchmarks measure real time")]
 
 mod endpoint;
 
@@ -43,36 +43,36 @@ pub(super) fn contests() -> Vec<Contest> {
     vec![
         Contest::alone(
             "work",
-            "workers that have nothing else to do",
+            "queue workers with a no-op handler",
             (1, work),
             vec![
-                rate("single", "records a second that 50 workers end one by one", 20_000.0),
-                rate("batched", "the same in batches of up to 1,000", 100_000.0),
+                rate("single", "records per second, acknowledged individually by 50 workers", 20_000.0),
+                rate("batched", "records per second, acknowledged in batches of up to 1,000", 100_000.0),
             ],
         ),
         Contest::alone(
             "push",
-            "requests to an endpoint that says yes to everything",
+            "webhook delivery to an endpoint that accepts every request",
             (1, push),
-            vec![rate("pushed", "requests a second to a fast endpoint", 3_000.0)],
+            vec![rate("pushed", "requests per second to a fast endpoint", 3_000.0)],
         ),
         Contest::alone(
             "delay",
-            "delayed records, while a million others wait for tomorrow",
+            "delivery of delayed records while a million others are due in 24 hours",
             (1, delay),
             vec![
-                Row::new("p50", "ms", "delayed records, 1,000,000 others pending: late by, p50"),
+                Row::new("p50", "ms", "lateness of delayed records with 1,000,000 others pending, p50"),
                 Row::new("p99", "ms", "… p99").at_most(100.0),
             ],
         ),
         Contest::alone(
             "idle-queues",
-            "a thousand subscriptions that have nothing to do",
+            "1,000 idle webhook subscriptions",
             (1, idle),
             vec![
-                Row::new("more", "% of a core", "1,000 idle subscriptions: what they cost all brokers")
+                Row::new("more", "% of a core", "1,000 idle subscriptions: additional CPU of all brokers")
                     .at_most(5.0),
-                Row::new("without", "% of a core", "… brokers without them"),
+                Row::new("without", "% of a core", "… CPU of all brokers without subscriptions"),
             ],
         ),
     ]
@@ -83,7 +83,7 @@ pub(super) fn keyed() -> Contest {
     let what = "keyed queue, 4 keys, 20 workers";
     Contest::alone(
         "keyed-queue",
-        "workers that end records of a few keys, each key in its order",
+        "workers acknowledge records with few distinct keys, in FIFO order per key",
         (1, work_by_key),
         vec![Row::new("records", "/s", what).at_least(5_000.0)],
     )
@@ -192,7 +192,10 @@ pub(super) async fn push_all(client: &Client, count: u64) -> Result<()> {
     let endpoint = Endpoint::start().await?;
     let queue = NewQueue::new("push").topic("orders").from_earliest().endpoint(endpoint.url());
     client.queues().create_queue(queue).await?;
-    eventually("all requests", PATIENCE, || async { (endpoint.answered() >= count).then_some(()) }).await
+    eventually("delivery of all webhook requests", PATIENCE, || async {
+        (endpoint.answered() >= count).then_some(())
+    })
+    .await
 }
 
 async fn delay() -> Result<Figures> {

@@ -22,7 +22,7 @@ use super::{Ability, End, LinkState, Links, Network};
 /// Time limit for connecting to a target on this machine; more means that its accept queue is full.
 const DIAL: Duration = Duration::from_secs(2);
 /// Why nothing can be unplugged here.
-const NO_CABLES: &str = "brokers on loopback have no cables";
+const NO_CABLES: &str = "brokers on loopback have no network interface to take down";
 
 /// The broker of each process, also of those that have ended.
 type Pids = Arc<Mutex<BTreeMap<u32, u32>>>;
@@ -41,7 +41,7 @@ struct Proxies {
 pub(super) async fn open(brokers: u32, seed: u64) -> Result<(Box<dyn Network>, BTreeMap<u32, BrokerSpec>)> {
     let (links, pids, mut doors) = (watch::Sender::default(), Pids::default(), JoinSet::new());
     let (mut own, mut peers, mut grpc) = (BTreeMap::new(), Vec::new(), BTreeMap::new());
-    let free = free_addresses(brokers as usize * 4).context("finding free ports")?;
+    let free = free_addresses(brokers as usize * 4).context("failed to find free ports")?;
     for (id, at) in (1..=brokers).zip(free.as_chunks().0) {
         let [to_clients, http, kafka, to_peers] = *at;
         let mut door = Door { broker: id, target: to_clients, callers: None, links: links.subscribe(), seed };
@@ -65,7 +65,9 @@ pub(super) async fn open(brokers: u32, seed: u64) -> Result<(Box<dyn Network>, B
 impl Network for Proxies {
     fn can(&self, ability: Ability) -> Result<(), String> {
         match ability {
-            Ability::Loss => Err("proxies carry streams, of which no packet can get lost".to_owned()),
+            Ability::Loss => {
+                Err("proxies forward byte streams and cannot drop individual packets".to_owned())
+            }
             Ability::Unplug => Err(NO_CABLES.to_owned()),
             _ => Ok(()),
         }
@@ -105,7 +107,8 @@ struct Door {
 impl Door {
     /// Opens it on a free loopback port, and returns its address.
     async fn open(self, doors: &mut JoinSet<()>) -> Result<SocketAddr> {
-        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.context("opening a proxy's port")?;
+        let listener =
+            TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.context("failed to bind the proxy's port")?;
         let address = listener.local_addr()?;
         doors.spawn(self.serve(listener));
         Ok(address)
@@ -119,7 +122,7 @@ impl Door {
                     Ok((stream, from)) => _ = open.spawn(self.clone().admit(stream, from)),
                     // No descriptors left, or the connection ended in the accept queue: continue with the
                     // next one.
-                    Err(error) => tracing::warn!(error = %error, "a proxy could not accept a connection"),
+                    Err(error) => tracing::warn!(error = %error, "proxy failed to accept a connection"),
                 },
                 Some(_) = open.join_next() => {}
             }

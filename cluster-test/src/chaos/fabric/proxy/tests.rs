@@ -72,31 +72,32 @@ impl World {
     }
 
     async fn hears(&mut self, want: &[u8]) {
-        let heard = timeout(DEADLINE, self.heard.recv()).await.expect("nothing was heard").unwrap();
+        let heard = timeout(DEADLINE, self.heard.recv()).await.expect("the server received nothing").unwrap();
         assert_eq!(String::from_utf8_lossy(&heard), String::from_utf8_lossy(want));
     }
 
     async fn hears_nothing(&mut self) {
         let heard = timeout(NOTHING_COMES, self.heard.recv()).await;
-        assert!(heard.is_err(), "heard {heard:?}");
+        assert!(heard.is_err(), "the server unexpectedly received {heard:?}");
     }
 }
 
 async fn reads(stream: &mut TcpStream, want: &[u8]) {
     let mut got = vec![0; want.len()];
-    timeout(DEADLINE, stream.read_exact(&mut got)).await.expect("nothing came back").unwrap();
+    timeout(DEADLINE, stream.read_exact(&mut got)).await.expect("the client received nothing").unwrap();
     assert_eq!(String::from_utf8_lossy(&got), String::from_utf8_lossy(want));
 }
 
 async fn reads_nothing(stream: &mut TcpStream) {
     let mut one = [0];
     let read = timeout(NOTHING_COMES, stream.read(&mut one)).await;
-    assert!(read.is_err(), "read {read:?}");
+    assert!(read.is_err(), "the client unexpectedly read {read:?}");
 }
 
 async fn is_reset(stream: &mut TcpStream) {
     let mut rest = Vec::new();
-    let read = timeout(DEADLINE, stream.read_to_end(&mut rest)).await.expect("the connection hangs");
+    let read =
+        timeout(DEADLINE, stream.read_to_end(&mut rest)).await.expect("the connection was not reset in time");
     assert_eq!(read.unwrap_err().kind(), std::io::ErrorKind::ConnectionReset);
 }
 

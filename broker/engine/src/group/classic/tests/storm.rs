@@ -214,12 +214,12 @@ impl Storm {
                         let holder = self.group.picture().members.contains_key(&first);
                         assert!(
                             first == member || !holder,
-                            "{work} is done twice in generation {generation}"
+                            "partition {work} is assigned twice in generation {generation}"
                         );
                     }
                 }
                 Answer::Refused(error) => client.refused(error.code),
-                Answer::Left(_) => unreachable!("nobody waits for it"),
+                Answer::Left(_) => unreachable!("no client waits for a leave response"),
             }
         }
     }
@@ -250,6 +250,6 @@ fn after_any_storm_everybody_has_work_and_nobody_waits() {
         assert!(alive.iter().all(|client| client.does == Does::Works), "seed {seed}: {:?}", storm.group);
         assert!(storm.open.is_empty() && generations.len() <= 1, "seed {seed}: {generations:?}");
         assert_eq!(work, all, "seed {seed}: {:?}", storm.group);
-        assert_eq!(storm.kept.members.len(), alive.len(), "seed {seed}: what is stored");
+        assert_eq!(storm.kept.members.len(), alive.len(), "seed {seed}: number of stored members");
     }
 }

@@ -156,7 +156,11 @@ fn a_snapshot_from_before_there_were_groups_opens_without_any() {
     let (first, rest) = raft_store::codec::split_first(&groups).unwrap();
     assert!(!rest.is_empty());
     let read = Applied::decode_snapshot(first).unwrap();
-    assert_eq!(read.state.image().topics, lived().state.image().topics, "the first envelope is what it was");
+    assert_eq!(
+        read.state.image().topics,
+        lived().state.image().topics,
+        "the format of the first envelope must not change"
+    );
 }
 
 #[test]
@@ -202,10 +206,10 @@ fn many_groups_become_several_parts_and_contradictions_are_refused() {
     let largest = parts.iter().map(Vec::len).max().unwrap();
     assert!(largest < 6 << 20 && bytes.len() < GROUPS_BYTES_MAX, "{largest} of {}", bytes.len());
     let twice = [first, &parts[0], &parts[0]].concat();
-    assert!(Applied::decode_snapshot(&twice).is_err(), "a part stands twice");
+    assert!(Applied::decode_snapshot(&twice).is_err(), "duplicate part");
     let without = [first, &parts[parts.len() - 1]].concat();
     assert!(Applied::decode_snapshot(&without).is_err(), "offsets without their group");
-    assert!(Applied::decode_snapshot(&bytes[..bytes.len() - 1]).is_err(), "cut short");
+    assert!(Applied::decode_snapshot(&bytes[..bytes.len() - 1]).is_err(), "truncated snapshot");
 }
 
 /// Order of the variants is the format: each number stands for its name for ever.
@@ -257,7 +261,7 @@ fn members_of_the_classic_protocol_are_stored_and_share_the_offsets_with_all_oth
     assert_eq!(code(&mut cluster, as_kafka(Committer::Nobody, 3)), Some(ErrorCode::NotOwner));
     assert_eq!(code(&mut cluster, as_kafka(by(3, 1), 3)), Some(ErrorCode::UnknownMember));
     assert_eq!(code(&mut cluster, as_kafka(by(2, 0), 3)), Some(ErrorCode::IllegalGeneration));
-    assert_eq!(code(&mut cluster, as_kafka(by(2, 1), 3)), None, "it goes back, and means it");
+    assert_eq!(code(&mut cluster, as_kafka(by(2, 1), 3)), None, "a Kafka client may commit a lower offset");
     let entry =
         |cluster: &Cluster| cluster.state.image().consumer_groups.get(&GroupId("kafka".into())).cloned();
     let before = entry(&cluster).unwrap();
@@ -272,11 +276,14 @@ fn members_of_the_classic_protocol_are_stored_and_share_the_offsets_with_all_oth
     assert_eq!((rest.len(), crc32c::crc32c(rest)), GOLDEN_CLASSIC);
 
     cluster.fine(of(GroupCommand::RemoveClassic { members: vec![member(1)], time_ms: 10 }));
-    assert!(!entry(&cluster).unwrap().classic.as_ref().unwrap().settled, "the others have to meet");
+    assert!(
+        !entry(&cluster).unwrap().classic.as_ref().unwrap().settled,
+        "the remaining members must rebalance"
+    );
     cluster.fine(of(GroupCommand::RemoveClassic { members: vec![member(2)], time_ms: 11 }));
     assert_eq!(entry(&cluster).unwrap().idle_since_ms(), Some(11));
     assert_eq!(code(&mut cluster, reset), None);
-    assert_eq!(code(&mut cluster, GroupCommand::Join(join(3))), None, "nobody is there who would mind");
+    assert_eq!(code(&mut cluster, GroupCommand::Join(join(3))), None, "an empty group can switch protocols");
     let keep = GroupCommand::KeepClassic { group: classic(2, &[1]), time_ms: 12 };
     assert_eq!(code(&mut cluster, keep), Some(ErrorCode::OtherGroupProtocol));
 }
