@@ -1,4 +1,5 @@
-//! Gives the simulator its clock.
+//! Compiles `clock.c`, which replaces the system clock with the simulated clock, and links it into the `sim`
+//! binary.
 
 fn main() {
     println!("cargo::rerun-if-changed=src/bin/sim/clock.c");

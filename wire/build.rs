@@ -1,9 +1,10 @@
-//! Generates the gRPC code from `proto/` with a compiler written in Rust: no protoc on the machine is needed.
+//! Generates the gRPC code from `proto/` with the pure-Rust `protox` compiler, so `protoc` need not be
+//! installed.
 
 use std::error::Error;
 use std::path::{Path, PathBuf};
 
-/// The public schema; also what reflection serves.
+/// The files of the public schema, which gRPC reflection also serves.
 const PUBLIC: [&str; 8] = [
     "altair/v1/common.proto",
     "altair/v1/broker.proto",
@@ -14,7 +15,7 @@ const PUBLIC: [&str; 8] = [
     "altair/v1/backup.proto",
     "altair/v1/transaction.proto",
 ];
-/// Between brokers; never part of reflection.
+/// The files of the inter-broker schema, which gRPC reflection never exposes.
 const INTERNAL: [&str; 1] = ["altair/internal/v1/query.proto"];
 
 fn main() -> Result<(), Box<dyn Error>> {
@@ -36,9 +37,9 @@ fn main() -> Result<(), Box<dyn Error>> {
 
 fn generate(files: prost_types::FileDescriptorSet, out: &Path) -> Result<(), Box<dyn Error>> {
     tonic_prost_build::configure()
-        // Record batches stay slices of the received message instead of being copied out of it.
+        // Use `Bytes` so that record batches are zero-copy slices of the received message.
         .bytes(".")
-        // Iteration order must not differ between runs.
+        // Use `BTreeMap` so that iteration order is deterministic.
         .btree_map(".")
         .codec_path("crate::codec::GrpcCodec")
         .out_dir(out)
@@ -46,7 +47,8 @@ fn generate(files: prost_types::FileDescriptorSet, out: &Path) -> Result<(), Box
     Ok(())
 }
 
-/// Comments are half of the descriptor set and no client of reflection shows them.
+/// Encodes the descriptor set without source comments, which make up half of its size and which reflection
+/// clients do not show.
 fn encode_without_comments(mut files: prost_types::FileDescriptorSet) -> Vec<u8> {
     for file in &mut files.file {
         file.source_code_info = None;

@@ -1,8 +1,9 @@
-//! Which files of a partition the next run can use again.
+//! Incremental backups: decides which record files of a partition the next run can reuse.
 //!
-//! Files go on where the one before ends. What a broken-off run left goes on from the newest run like its own files would. A partition
-//! whose end went back since, as after old data directories were put back, has other records at the same offsets: the last batch of a
-//! file tells, and the chain is cut back to where both agree.
+//! The files form a chain, in which each file starts at the end offset of the previous one. Files left by an
+//! interrupted run extend the chain of the latest run. If the partition was rolled back since (for example,
+//! to old data directories), it has different records at the same offsets. The checksum of each file's last
+//! batch detects this, and the chain is truncated to where it matches the partition.
 
 use bytes::Bytes;
 use wire::api_error::ApiError;
@@ -12,13 +13,13 @@ use wire::record::split_batches;
 use crate::manifest::{Compaction, FileCopy, PartitionCopy};
 use crate::partition::Partition;
 
-/// Enough for the batch that is looked at: the first comes whatever its size.
+/// Fetch size that returns a single batch. The broker always returns the first batch, whatever its size.
 const ONE_BATCH: u32 = 1;
 
-/// The files of the newest run, up to the first that is missing or damaged, and behind them those that a broken-off one left. `there`:
-/// the files that are at the place.
+/// Builds the chain of reusable files: the files of the latest run (`previous`) up to the first missing or
+/// corrupt one, followed by the files that an interrupted run left. `existing` lists the files in the store.
 pub(crate) fn joined(known: &[FileCopy], there: &[FileCopy]) -> Vec<FileCopy> {
-    // Another size under the same name: it was cut short, and is copied again.
+    // A file with the same name but a different size was truncated and must be copied again.
     let is_cut = |file: &FileCopy| known.iter().any(|known| *known != *file && has_its_name(known, file));
     let left: Vec<FileCopy> =
         there.iter().filter(|file| !file.is_provisional() && !is_cut(file)).copied().collect();
@@ -34,14 +35,16 @@ pub(crate) fn joined(known: &[FileCopy], there: &[FileCopy]) -> Vec<FileCopy> {
     if !known.is_empty() {
         return follow(known);
     }
-    // Where there is no run yet, what was left may begin anywhere, and at several places if retention went on between two attempts.
+    // Without a previous run, leftover files can start at any offset. They form several chains if retention
+    // deleted records between two attempts.
     let begins = left.iter().filter(|file| left.iter().all(|before| before.end != file.first));
     let chains = begins.map(|first| follow(vec![*first]));
     chains.max_by_key(|chain| chain.last().map(|file| file.end)).unwrap_or_default()
 }
 
-/// Cuts a chain at the first file that compaction may have changed since it was written. Such a file can hold a key whose tombstone is
-/// gone. `known` is the partition in the newest run, and `start` its log start now.
+/// Truncates a chain at the first file that compaction may have invalidated. Such a file can hold a key whose
+/// tombstone has been removed. `previous` is the partition in the latest run, and `start` is its current log
+/// start offset.
 pub(crate) fn uncompacted(
     mut chain: Vec<FileCopy>,
     known: &PartitionCopy,
@@ -60,7 +63,7 @@ fn has_its_name(one: &FileCopy, other: &FileCopy) -> bool {
     (one.first, one.end, one.crc, one.tail) == (other.first, other.end, other.crc, other.tail)
 }
 
-/// Cuts a chain to what the partition still has, between its start and its end.
+/// Trims a chain to the files that still match the partition between its log start offset and its end offset.
 pub(crate) async fn confirmed(
     mut chain: Vec<FileCopy>,
     partition: &mut Partition,
@@ -68,10 +71,10 @@ pub(crate) async fn confirmed(
 ) -> Result<Vec<FileCopy>, ApiError> {
     while let Some(last) = chain.last() {
         if last.end < start {
-            // Retention was faster than the backup: what lies between is gone.
+            // Retention deleted records that were never backed up, so the chain cannot be continued.
             return Ok(Vec::new());
         }
-        // Of records that are gone nobody can say any more what they were.
+        // A file that ends at the log start cannot be compared with the partition, so it is accepted.
         if last.end == start || (last.end <= end && is_tail(partition, last).await?) {
             break;
         }
@@ -81,11 +84,11 @@ pub(crate) async fn confirmed(
     Ok(chain)
 }
 
-/// True if the partition has the last batch of a file where the file has it.
+/// Returns true if the partition still has the file's last batch at the same offset.
 async fn is_tail(partition: &mut Partition, file: &FileCopy) -> Result<bool, ApiError> {
     match partition.fetch(file.end - 1, ONE_BATCH).await {
         Ok(fetched) => Ok(first_batch(fetched.batches) == Some((file.end, file.tail))),
-        // Retention went on meanwhile.
+        // Retention deleted the batch in the meantime.
         Err(error) if error.code == ErrorCode::OffsetOutOfRange => Ok(false),
         Err(error) => Err(error),
     }

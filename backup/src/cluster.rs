@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use client::{Client, ClientConfig, ClientError};
 
-/// Clients of a cluster, and the timeout of each wait without progress.
+/// The clients for one cluster, and the timeout for operations that make no progress.
 #[derive(Debug, Clone)]
 pub struct Cluster {
     /// For requests that any broker serves. The SDK retries them.

@@ -1,4 +1,4 @@
-//! Copies the records of one partition into files.
+//! Backs up the records of one partition into record files.
 
 use bytes::{Bytes, BytesMut};
 use tokio::time::Instant;
@@ -14,26 +14,27 @@ use crate::partition::Partition;
 use crate::progress::Progress;
 use crate::store::Store;
 
-/// A file is full from this size on. It is in memory while it is made, once for each partition that is copied at the same time.
+/// A record file is closed once it reaches this size. Each partition that is being copied buffers one file in
+/// memory.
 const FILE_BYTES: usize = 32 << 20;
-/// Asked for at a time.
+/// Maximum size of one fetch.
 pub(crate) const FETCH_BYTES: u32 = 4 << 20;
 
-/// Where the files go.
+/// Destination and options for the backup of one partition.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Target<'a> {
     pub(crate) store: &'a dyn Store,
-    /// The folder of the topic.
+    /// The topic's directory in the store.
     pub(crate) folder: &'a str,
     pub(crate) topic_id: &'a str,
     pub(crate) index: u32,
     pub(crate) progress: &'a Progress,
-    /// Files from this offset on are provisional.
+    /// The last stable offset. Files from this offset on are provisional.
     pub(crate) stable: u64,
     pub(crate) exclusions: &'a Exclusions,
 }
 
-/// Copies what lies between a chain of files and the end of a partition.
+/// Copies the records between the end of `chain` and the partition's end offset into new files.
 pub(crate) async fn copy(
     target: Target<'_>,
     partition: &mut Partition,
@@ -53,7 +54,8 @@ pub(crate) async fn copy(
         let fetched = match partition.fetch(at, FETCH_BYTES).await {
             Ok(fetched) => fetched,
             Err(error) if error.code == ErrorCode::OffsetOutOfRange => {
-                // Retention removed what was to come next, and so all that lies before it.
+                // Retention deleted the next records, and therefore all earlier ones. Restart at the new log
+                // start offset.
                 let now = partition.start().await?;
                 if now <= at {
                     return Err(error);
@@ -75,8 +77,9 @@ pub(crate) async fn copy(
         for batch in split_batches(fetched.batches) {
             let (header, batch) = batch?;
             validate_batch(&batch)?;
-            // The leader skips only offsets without a record to copy: compacted ones, and in a committed read markers and aborted
-            // records. It reports corruption as an error. Fillers keep the offsets contiguous.
+            // The leader skips only offsets that have no record to copy: compacted records and, in a
+            // read-committed fetch, transaction markers and aborted records. It reports corruption as an
+            // error. Empty filler batches keep the offsets contiguous.
             let before = at;
             let is_empty = header.record_count == 0 || target.exclusions.contains(&header);
             let gap_end = if is_empty { header.next_offset().0 } else { header.base_offset }.min(limit);
@@ -112,7 +115,7 @@ fn gap(partition: &Partition, at: u64, found: &BatchHeader) -> ApiError {
     ApiError::new(ErrorCode::Internal, message)
 }
 
-/// A file that is being made.
+/// Buffers the batches of the record file that is being built.
 #[derive(Debug, Default)]
 struct Open {
     content: BytesMut,
@@ -121,10 +124,11 @@ struct Open {
 }
 
 impl Open {
-    /// Adds a batch; the offset behind it, or `None` if it does not belong here.
+    /// Appends a batch and returns the offset after it, or `None` if the batch does not continue the file at
+    /// `offset`.
     fn add(&mut self, header: &BatchHeader, batch: &Bytes, at: u64) -> Option<u64> {
         let next = header.next_offset().0;
-        // Only the first batch of a log may begin before what is asked for.
+        // Only the first batch may start before the requested offset.
         let fits = if self.range.is_none() { header.base_offset <= at } else { header.base_offset == at };
         if !fits || next <= at {
             return None;

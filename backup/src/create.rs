@@ -1,4 +1,4 @@
-//! Makes a run of a backup.
+//! Creates a backup run: copies new records and writes the manifest.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,39 +25,41 @@ use crate::runs::{self, KeptRun};
 use crate::snapshot::{self, Snapshot};
 use crate::store::Store;
 
-/// Partitions that are copied at the same time: bounds the memory, and what the brokers are asked beside their other work.
+/// Number of partitions that are copied concurrently. Limits memory use and the extra load on the brokers.
 const AT_ONCE: usize = 4;
-/// Attempts at a run that compaction overtakes. Each reuses the files that are still current.
+/// Maximum attempts if compaction changes a partition during the copy. Each attempt reuses the files that are
+/// still valid.
 const ATTEMPTS: u32 = 3;
 const NOT_ATOMIC: &str =
     "the cluster was below feature level 12, so this backup may contain only a part of a transaction";
 
-/// What is wanted of a backup.
+/// Options for creating a backup.
 #[derive(Debug, Clone, Default)]
 pub struct CreateWish {
-    /// Its name.
+    /// Name of the backup.
     pub name: String,
-    /// Topics by name or pattern; empty = all.
+    /// Topic names or patterns. Empty means all topics.
     pub topics: Vec<String>,
-    /// Runs that are older go, once this one is made; `None` = none. Unit: ms.
+    /// Retention in milliseconds: older runs are deleted after this run completes. `None` keeps all runs.
     pub keep_ms: Option<u64>,
-    /// Say what would be in the run, and write nothing.
+    /// Report what the run would contain without writing anything.
     pub dry_run: bool,
 }
 
-/// A run that was made.
+/// The result of a completed backup run.
 #[derive(Debug, Clone)]
 pub struct Created {
-    /// The run.
+    /// The new run.
     pub kept: KeptRun,
-    /// Old runs that went.
+    /// Number of expired runs that were deleted.
     pub removed: usize,
 }
 
-/// Copies topics as they are now. Whoever drops the future, or fails, has no new run; the next one uses what was copied.
+/// Backs up the current state of the selected topics. If the call fails or is cancelled, no run is added, and
+/// the next call reuses the files that were already copied.
 ///
 /// # Errors
-/// `UnknownTopic`, `BackupStore`, and whatever the cluster says.
+/// `UnknownTopic`, `BackupStore`, or any error from the cluster.
 pub async fn create(
     cluster: &Cluster,
     store: &dyn Store,
@@ -92,7 +94,8 @@ pub async fn create(
     Ok(Created { kept, removed })
 }
 
-/// Copies the files of a run. Also returns the partitions from which compaction may have removed records that the run needs.
+/// Copies the record files of a run. Also returns the partitions from which compaction may have removed
+/// records that the run needs.
 async fn copy_run(
     cluster: &Cluster,
     store: &dyn Store,
@@ -102,7 +105,7 @@ async fn copy_run(
 ) -> Result<(Run, Vec<String>), ApiError> {
     let topics = resolve_topics(&cluster.client, &wish.topics).await?;
     let snapshot = snapshot::take(cluster, &topics).await?;
-    // Taken behind the ends: every record below them is older.
+    // The cluster time is read after the end offsets, so every copied record is older than it.
     let status = cluster
         .client
         .admin()
@@ -161,16 +164,16 @@ struct TopicCopier<'a> {
     progress: &'a Progress,
     snapshot: &'a Snapshot<'a>,
     topic: &'a pb::TopicInfo,
-    /// The topic in the newest run.
+    /// The topic as recorded in the latest run.
     known: Option<&'a TopicCopy>,
     folder: String,
-    /// The files in `folder`, by partition.
+    /// The existing record files in `topic_dir`, by partition.
     files: BTreeMap<u32, Vec<FileCopy>>,
     dry_run: bool,
 }
 
 impl TopicCopier<'_> {
-    /// Returns the copy, and the name of the partition if compaction overtook the copy.
+    /// Returns the partition's backup, and also its name if compaction changed the partition during the copy.
     async fn copy_partition(&self, index: u32) -> Result<(PartitionCopy, Option<String>), ApiError> {
         let Self { store, progress, topic, .. } = *self;
         let mut partition = Partition::new(self.cluster, &topic.name, index);
@@ -196,7 +199,8 @@ impl TopicCopier<'_> {
         let Some(before) = before else { return Ok((copied, None)) };
         let state = partition.state().await?;
         let after = state.compaction;
-        // A record outside of the run may have superseded one in it, or a tombstone may be gone whose old value was copied.
+        // A record after the end of the run may have superseded one in it, or compaction may have removed a
+        // tombstone whose old value was copied.
         let is_overtaken = after.offset > stable || after.tombstones != before.tombstones;
         let compaction = Some(Compaction { running: before.running || before != after, ..after });
         let copied = PartitionCopy { transactional: state.transactional, compaction, ..copied };
@@ -234,7 +238,7 @@ fn described(topic: pb::TopicInfo, partitions: Vec<PartitionCopy>) -> TopicCopy 
     }
 }
 
-/// The topics that are meant, by name.
+/// Resolves topic names and patterns to topic descriptions, sorted by name.
 async fn resolve_topics(client: &Client, wanted: &[String]) -> Result<Vec<pb::TopicInfo>, ApiError> {
     let (patterns, names): (Vec<_>, Vec<_>) =
         wanted.iter().cloned().partition(|name| TopicPattern::is_pattern(name));

@@ -1,4 +1,5 @@
-//! Cuts stored batches: to a range of offsets, and off at a moment.
+//! Slices stored record batches by offset range or timestamp, and rewrites their producer fields for a
+//! restore.
 
 use std::ops::Range;
 
@@ -10,9 +11,9 @@ use wire::record::{
     split_batches, stamp,
 };
 
-/// Sequences of producers have 31 bits.
+/// Producer sequence numbers have 31 bits and wrap around at this value.
 const SEQUENCES: u64 = 1 << 31;
-/// Maximum number of offsets in one filler.
+/// Maximum number of offsets that one filler (an empty batch) covers.
 const FILLER_MAX: u64 = 1 << 31;
 
 /// Batches with their headers, each starting where the previous one ends.
@@ -30,7 +31,8 @@ pub(crate) fn fillers(offsets: Range<u64>) -> Result<Batches, RecordError> {
     Ok(batches)
 }
 
-/// Batches that cover exactly the offsets which `batch` has within `meant`. Records keep their offsets, also across gaps.
+/// Returns batches that cover exactly the offsets of `batch` that lie within `offsets`. Records keep their
+/// offsets, and fillers cover the gaps.
 pub(crate) fn part(batch: Bytes, header: &BatchHeader, meant: Range<u64>) -> Result<Batches, RecordError> {
     let covered = header.base_offset..header.next_offset().0;
     let meant = meant.start.max(covered.start)..meant.end.min(covered.end);
@@ -61,10 +63,10 @@ pub(crate) fn part(batch: Bytes, header: &BatchHeader, meant: Range<u64>) -> Res
     Ok(batches)
 }
 
-/// Offset of the first record among these batches that has this time or a later one.
+/// Returns the offset of the first record at or after offset `from` whose timestamp is at least `time_ms`.
 ///
 /// # Errors
-/// A batch cannot be read.
+/// Fails if a batch cannot be decoded.
 pub(crate) fn first_since(batches: Bytes, from: u64, time_ms: i64) -> Result<Option<u64>, RecordError> {
     for batch in split_batches(batches) {
         let (header, batch) = batch?;
@@ -80,9 +82,10 @@ pub(crate) fn first_since(batches: Bytes, from: u64, time_ms: i64) -> Result<Opt
     Ok(None)
 }
 
-/// Makes a batch that of another producer, whose sequence counts offsets from `since` on.
+/// Rewrites a batch to belong to `producer`, with sequence numbers that count offsets from `first_offset`.
 ///
-/// The producers of the cluster that it is from must not reach this one: their ids belong to others here.
+/// Producer IDs from the source cluster must not be restored, because the target cluster assigns the same IDs
+/// to other producers.
 pub(crate) fn adopt(batch: Bytes, base: u64, (producer, since): (ProducerId, u64)) -> Bytes {
     let mut batch = batch.try_into_mut().unwrap_or_else(|shared| BytesMut::from(shared.as_ref()));
     let sequence = u32::try_from((base - since) % SEQUENCES).unwrap_or_default();
@@ -96,7 +99,7 @@ mod tests {
 
     use super::*;
 
-    /// Ten records from offset 100 on, a second apart.
+    /// Builds a batch of ten records that start at offset 100, with timestamps one second apart.
     fn batch(compression: Compression) -> Bytes {
         let mut builder = RecordBatchBuilder::new(compression).producer(ProducerId(77), 3, 500);
         for n in 0..10 {

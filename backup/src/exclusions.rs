@@ -1,4 +1,4 @@
-//! The batches of a partition that a backup or a restore leaves out.
+//! Tracks the batches of a partition that a backup or restore must exclude.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -10,11 +10,13 @@ use wire::record::BatchHeader;
 /// A transaction is excluded until a marker includes it. Consecutive excluded transactions of a producer share one entry.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Exclusions {
-    /// By producer: from its first batch after its last included marker, to its last excluded marker.
+    /// For each producer, the range from its first batch after its last included marker to its last excluded
+    /// marker.
     pending: BTreeMap<i64, Range<u64>>,
-    /// The end of each excluded range that an included transaction follows, by producer and first offset.
+    /// The end offset of each excluded range that is followed by an included transaction, keyed by producer
+    /// and first offset.
     closed: BTreeMap<(i64, u64), u64>,
-    /// Records outside of transactions are excluded from this offset on.
+    /// Non-transactional records are excluded from this offset on.
     pub(crate) plain_end: Option<u64>,
 }
 
@@ -33,7 +35,7 @@ impl Exclusions {
         }
     }
 
-    /// True for a batch of an excluded transaction; false for its marker.
+    /// Returns true for a data batch of an excluded transaction, and false for its marker.
     pub(crate) fn contains(&self, batch: &BatchHeader) -> bool {
         if !batch.is_transactional() || batch.is_control() {
             return false;

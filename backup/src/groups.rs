@@ -1,6 +1,6 @@
-//! Where consumer groups and queues are in the topics of a backup.
+//! Reads the offsets of consumer groups and the progress of queues for the topics of a backup.
 //!
-//! Their places are read before the ends of the partitions, so that none lies behind the records that are copied.
+//! Positions are read before the partitions' end offsets, so that no position lies beyond the copied records.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +13,7 @@ use wire::topic_pattern::TopicPattern;
 
 use crate::manifest::{GroupCopy, OffsetCopy, ProgressCopy, PushCopy, QueueCopy, QueueSettingsCopy};
 
-/// All groups that have an offset in one of these topics.
+/// Fetches all consumer groups that have a committed offset in one of `topics`.
 pub(crate) async fn groups(client: &Client, topics: &BTreeSet<&str>) -> Result<Vec<GroupCopy>, ApiError> {
     let admin = client.groups();
     let listed = admin.list_groups(pb::ListGroupsRequest::default()).await.map_err(ClientError::into_api)?;
@@ -30,7 +30,7 @@ pub(crate) async fn groups(client: &Client, topics: &BTreeSet<&str>) -> Result<V
         };
         let found = match admin.fetch_offsets(request).await {
             Ok(found) => found,
-            // It was deleted meanwhile, or it is a queue.
+            // The group was deleted in the meantime, or it is a queue.
             Err(error) if [ErrorCode::UnknownGroup, ErrorCode::GroupModeDiffers].contains(&error.code()) => {
                 continue;
             }
@@ -55,7 +55,7 @@ pub(crate) fn offset_in(committed: pb::CommittedOffset) -> Option<OffsetCopy> {
     Some(OffsetCopy { topic, partition, offset: offset?, metadata, committed_ms: time_ms })
 }
 
-/// All queues that read one of these topics.
+/// Fetches all queues that consume one of `topics`.
 pub(crate) async fn queues(client: &Client, topics: &BTreeSet<&str>) -> Result<Vec<QueueCopy>, ApiError> {
     let admin = client.queues();
     let listed = admin.list_queues(pb::ListQueuesRequest::default()).await.map_err(ClientError::into_api)?;
@@ -82,7 +82,7 @@ pub(crate) async fn queues(client: &Client, topics: &BTreeSet<&str>) -> Result<V
     Ok(copies)
 }
 
-/// True if a queue with these topics and patterns reads a topic.
+/// Returns true if a queue with these topic names and patterns consumes `topic`.
 pub(crate) fn reads(wanted: &[String], topic: &str) -> bool {
     wanted.iter().any(|text| match TopicPattern::is_pattern(text) {
         true => TopicPattern::parse(text).is_ok_and(|pattern| pattern.matches(topic)),
@@ -99,7 +99,7 @@ fn progress_in(progress: pb::PartitionProgress) -> ProgressCopy {
 fn settings_in(settings: pb::QueueSettings) -> QueueSettingsCopy {
     let push = settings.push.map(|push| PushCopy {
         url: push.url.unwrap_or_default(),
-        // Their values may be secrets, and nobody tells them.
+        // Only the header names are saved. The values may be secrets, and the broker does not return them.
         headers: push.headers.into_keys().collect(),
         batch: push.batch,
         rate: push.rate,
@@ -138,7 +138,8 @@ pub(crate) fn settings_out(copy: &QueueSettingsCopy) -> pb::QueueSettings {
     pb::QueueSettings {
         topics: copy.topics,
         mode: copy.mode,
-        // Where it goes on is said for each partition; other topics that it reads it begins like a new one.
+        // Progress is restored separately for each partition. In its other topics, the queue starts like a
+        // new queue.
         start: None,
         lease_ms: copy.lease_ms,
         max_attempts: copy.max_attempts,

@@ -1,4 +1,4 @@
-//! How the files of a backup are called.
+//! File and directory names within a backup.
 
 use std::fmt;
 
@@ -10,13 +10,13 @@ use crate::manifest::FileCopy;
 
 const RECORDS_END: &str = ".batches";
 const RUN_END: &str = ".json";
-/// Longest name of a backup. Unit: bytes.
+/// Maximum length of a backup name, in bytes.
 const NAME_MAX: usize = 100;
 
-/// Checks the name of a backup: it becomes a folder.
+/// Validates a backup name, which is used as a directory name.
 ///
 /// # Errors
-/// `InvalidRequest` with what is wrong.
+/// `InvalidRequest` if the name is invalid.
 pub(crate) fn check_name(name: &str) -> Result<(), ApiError> {
     let fine = |letter: char| letter.is_ascii_alphanumeric() || matches!(letter, '.' | '_' | '-');
     if (1..=NAME_MAX).contains(&name.len()) && !name.starts_with(['.', '-']) && name.chars().all(fine) {
@@ -31,28 +31,28 @@ pub(crate) fn check_name(name: &str) -> Result<(), ApiError> {
         .hint("use a name such as nightly"))
 }
 
-/// The folder with the runs of a backup.
+/// The directory that holds the run manifests of a backup.
 pub(crate) fn runs(backup: &str) -> String {
     format!("{backup}/runs")
 }
 
-/// The folder with the records of all topics.
+/// The directory that holds the record files of all topics.
 pub(crate) fn all_records(backup: &str) -> String {
     format!("{backup}/records")
 }
 
-/// The folder with the records of a topic.
+/// The directory that holds the record files of one topic.
 pub(crate) fn topic(backup: &str, topic_id: &str) -> String {
     format!("{}/{topic_id}", all_records(backup))
 }
 
-/// A file with records of a partition, from the topic's folder.
+/// The path of a record file, relative to its topic's directory.
 pub(crate) fn records(partition: u32, file: &FileCopy) -> String {
     let FileCopy { first, end, crc, tail, .. } = file;
     format!("{partition}/{first:020}-{end:020}-{crc:08x}-{tail:08x}{RECORDS_END}")
 }
 
-/// Reads such a name; `None` if it is another file.
+/// Parses the path of a record file into its partition and metadata. Returns `None` for any other file.
 pub(crate) fn read_records(name: &str, bytes: u64) -> Option<(u32, FileCopy)> {
     let (partition, name) = name.split_once('/')?;
     let mut parts = name.strip_suffix(RECORDS_END)?.split('-');
@@ -63,7 +63,8 @@ pub(crate) fn read_records(name: &str, bytes: u64) -> Option<(u32, FileCopy)> {
     is_whole.then_some((partition.parse().ok()?, FileCopy { first, end, bytes, crc, tail }))
 }
 
-/// Name of a run: its moment, and the checksum of its file. Runs in the order of their names are in the order of time.
+/// File name of a run's manifest: the time of the run and the checksum of the file. Names sort
+/// chronologically.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct RunName {
     moment: String,
@@ -75,14 +76,14 @@ impl RunName {
         Self { moment: time_text(moment_ms).replace(':', "-"), crc: crc32c::crc32c(content) }
     }
 
-    /// Reads a name; `None` if it is another file.
+    /// Parses a manifest file name. Returns `None` for any other file.
     pub(crate) fn read(name: &str) -> Option<Self> {
         let (moment, crc) = name.strip_suffix(RUN_END)?.rsplit_once('-')?;
         let crc = u32::from_str_radix(crc, 16).ok()?;
         (!moment.contains('/')).then(|| Self { moment: moment.to_owned(), crc })
     }
 
-    /// True if the run was made behind this moment.
+    /// Returns true if the run was taken after `time_ms`.
     pub(crate) fn is_after(&self, moment_ms: i64) -> bool {
         self.moment > Self::new(moment_ms, &[]).moment
     }

@@ -1,17 +1,20 @@
-//! Backups of topics: their records as they are stored, their settings, and where consumer groups and queues are in them.
+//! Backup and restore of topics: their record batches as stored, their settings, and the positions of
+//! consumer groups and queues.
 //!
-//! A backup is a name at a [`Store`], a folder or a bucket. It has a *run* for each time that it was made, and each run is a
-//! moment that can be restored. Files of records are shared by runs, so a further run only adds what is new.
+//! A backup is a named set of files in a [`BackupStore`], which is a directory or an S3 bucket. Each time the
+//! backup is taken, it gains a *run*: a manifest that defines one restore point. Runs share record files, so
+//! backups are incremental.
 //!
 //! ```text
 //! nightly/runs/2026-12-21T02-00-00.000Z-9ab3c2d1.json                      manifest of one run: its topics and their files
 //! nightly/records/<topic id>/<partition>/<first>-<end>-<crc>-<tail>.batches   concatenated record batches
 //! ```
 //!
-//! **Invariants:** a file is never changed, and appears whole or not at all. A run is written last: one that was broken off is none,
-//! and what it had copied is used by the next. Names carry checksums, so that every flipped bit is found.
+//! **Invariants:** files are immutable and are written atomically. The manifest is written last, so an
+//! interrupted run creates no restore point, and the next run reuses the files that it copied. File names
+//! contain checksums, so corruption is detected.
 //!
-//! Everything goes through the public protocol: it needs no access to the brokers' disks.
+//! Backup and restore use only the public protocol and need no access to the brokers' disks.
 
 mod chain;
 mod cluster;

@@ -1,31 +1,34 @@
-//! What a run says of itself. Fields are only added, each with a default: older and newer programs read each other's runs.
+//! The JSON manifest of a backup run. Fields may only be added, each with a default, so that older and newer
+//! versions can read each other's manifests.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-/// Raised when older programs would restore something wrong. Files of format 2 may contain transactional batches and markers.
+/// Current manifest format. Increment it when older versions would restore a run incorrectly. Record files of
+/// format 2 may contain transactional batches and markers.
 pub(crate) const FORMAT: u32 = 2;
-/// The format of a run without transactions, which older programs can restore.
+/// The format of a run without transactions, which older versions can restore.
 pub(crate) const FORMAT_WITHOUT_TRANSACTIONS: u32 = 1;
 
-/// One run of a backup: everything as it was at one moment.
+/// The manifest of one backup run: the state of all its topics at one point in time.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Run {
-    /// Version of what is written here.
+    /// Format version of the manifest and its record files.
     pub format: u32,
-    /// All records that were acknowledged before are in it, by the brokers' time. Unit: ms since 1970.
+    /// Cluster time of the run, in Unix milliseconds. The run contains all records that were acknowledged
+    /// before it.
     pub moment_ms: i64,
-    /// Where it is from.
+    /// ID of the source cluster.
     pub cluster_id: String,
-    /// What that cluster is called.
+    /// Name of the source cluster.
     pub cluster_name: String,
-    /// The topics.
+    /// The topics in the run.
     pub topics: Vec<TopicCopy>,
-    /// Consumer groups that have offsets in them.
+    /// Consumer groups that have committed offsets in these topics.
     pub groups: Vec<GroupCopy>,
-    /// Queues that read them, those with an endpoint included.
+    /// Queues and subscriptions that consume these topics.
     pub queues: Vec<QueueCopy>,
     /// The transactions whose records and offsets are in the run; `None` if the cluster could not report them.
     pub transactions: Option<DecidedTransactions>,
@@ -49,15 +52,15 @@ impl DecidedTransactions {
     }
 }
 
-/// A consumer group whose members share partitions.
+/// The saved state of a consumer group.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct GroupCopy {
-    /// Its name.
+    /// The group ID.
     pub name: String,
-    /// Its members read nothing.
+    /// True if consumption was paused.
     pub paused: bool,
-    /// Where it is in the topics of the run.
+    /// Committed offsets in the topics of the run.
     pub offsets: Vec<OffsetCopy>,
 }
 
@@ -65,144 +68,144 @@ pub struct GroupCopy {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct OffsetCopy {
-    /// The topic.
+    /// Topic name.
     pub topic: String,
-    /// The partition.
+    /// Partition index.
     pub partition: u32,
-    /// The next record to read.
+    /// Offset of the next record to consume.
     pub offset: u64,
-    /// The consumer's own text.
+    /// The metadata string that the consumer committed with the offset.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub metadata: String,
     /// When it was committed, in Unix milliseconds; 0 in older backups.
     pub committed_ms: i64,
 }
 
-/// A queue, without its secrets.
+/// The saved state of a queue. Secrets are not included.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct QueueCopy {
-    /// Its name.
+    /// Queue name.
     pub name: String,
-    /// It hands out nothing.
+    /// True if delivery was paused.
     pub paused: bool,
-    /// What its owner says.
+    /// The queue's configuration.
     pub settings: QueueSettingsCopy,
-    /// What is done in the topics of the run.
+    /// Delivery progress in each partition of the run's topics.
     pub progress: Vec<ProgressCopy>,
 }
 
-/// Settings of a queue, as in `QueueSettings` of the protocol.
+/// The saved settings of a queue. Mirrors `QueueSettings` in the protocol.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct QueueSettingsCopy {
-    /// Topics by name or pattern.
+    /// Topic names or patterns.
     pub topics: Vec<String>,
     /// `queue` or `keyed-queue`.
     pub mode: Option<String>,
-    /// How long a worker has for a record.
+    /// Lease duration (visibility timeout), in milliseconds.
     pub lease_ms: Option<u32>,
-    /// A record that failed this often is given up.
+    /// A record is dead-lettered after this many failed attempts.
     pub max_attempts: Option<u32>,
-    /// The pause after the first failure.
+    /// Retry backoff after the first failure, in milliseconds.
     pub backoff_first_ms: Option<u64>,
-    /// The longest pause.
+    /// Maximum retry backoff, in milliseconds.
     pub backoff_most_ms: Option<u64>,
-    /// A record that is older is given up.
+    /// Time to live in milliseconds. Older records are dead-lettered.
     pub ttl_ms: Option<u64>,
-    /// Topic for records that were given up.
+    /// Name of the dead-letter topic.
     pub dead_letters: Option<String>,
-    /// Only records that pass are handed out.
+    /// Only records that match this filter are delivered.
     pub filter: Option<String>,
-    /// The HTTP endpoint that the records go to.
+    /// The webhook that receives the records, if the queue is a subscription.
     pub push: Option<PushCopy>,
 }
 
-/// An HTTP endpoint, without its secrets.
+/// The saved settings of a webhook. Secrets are not included.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct PushCopy {
-    /// Where requests go.
+    /// URL of the endpoint.
     pub url: String,
-    /// Names of the headers that they carried.
+    /// Names of the custom request headers. Their values are not saved.
     pub headers: Vec<String>,
-    /// Records in one request.
+    /// Maximum number of records per request.
     pub batch: Option<u32>,
-    /// Requests a second.
+    /// Rate limit, in requests per second.
     pub rate: Option<u32>,
-    /// Time for an answer.
+    /// Response timeout, in milliseconds.
     pub timeout_ms: Option<u32>,
-    /// Requests that wait for an answer at a time.
+    /// Maximum number of concurrent requests.
     pub max_in_flight: Option<u32>,
-    /// Time for a connection.
+    /// Connect timeout, in milliseconds.
     pub connect_timeout_ms: Option<u32>,
-    /// How often the endpoint was connected to while it got no records.
+    /// Interval between connection probes while the endpoint receives no records, in milliseconds.
     pub probe_every_ms: Option<u32>,
 }
 
-/// What is done of a partition for a queue.
+/// The delivery progress of a queue in one partition.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ProgressCopy {
-    /// The topic.
+    /// Topic name.
     pub topic: String,
-    /// The partition.
+    /// Partition index.
     pub partition: u32,
-    /// All records below are done.
+    /// All records below this offset are settled.
     pub floor: u64,
-    /// Records above the floor that are done, as ranges.
+    /// Half-open ranges of settled offsets above `floor`.
     pub done: Vec<(u64, u64)>,
 }
 
-/// A topic at that moment.
+/// The saved state of a topic at the time of the run.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct TopicCopy {
-    /// Its name.
+    /// Topic name.
     pub name: String,
-    /// Its id: another topic of the name has another one.
+    /// Topic ID, which distinguishes a recreated topic from an earlier one with the same name.
     pub id: String,
-    /// Replicas of each partition.
+    /// Number of replicas per partition.
     pub replication_factor: u32,
-    /// The value of every setting.
+    /// The effective value of every setting.
     pub config: BTreeMap<String, String>,
-    /// Settings that were no defaults.
+    /// Keys of the settings that were set explicitly.
     pub overridden: Vec<String>,
-    /// What people say of it.
+    /// User-defined labels.
     pub labels: BTreeMap<String, String>,
-    /// It could not be deleted.
+    /// True if the topic was protected from deletion.
     pub protected: bool,
-    /// Its partitions, by number.
+    /// The partitions, ordered by index.
     pub partitions: Vec<PartitionCopy>,
 }
 
 impl TopicCopy {
-    /// Records in it.
+    /// Number of offsets between start and end, summed over all partitions.
     #[must_use]
     pub fn records(&self) -> u64 {
         self.partitions.iter().map(|partition| partition.end.saturating_sub(partition.start)).sum()
     }
 
-    /// Bytes of the files that it needs.
+    /// Total size of the topic's record files, in bytes.
     #[must_use]
     pub fn bytes(&self) -> u64 {
         self.partitions.iter().flat_map(|partition| &partition.files).map(|file| file.bytes).sum()
     }
 }
 
-/// A partition at that moment.
+/// The saved state of a partition at the time of the run.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct PartitionCopy {
-    /// Offset of its first record.
+    /// Offset of the first record.
     pub start: u64,
-    /// Offset behind its last record.
+    /// Offset after the last record.
     pub end: u64,
-    /// Where its records stand; each file goes on where the one before ends.
+    /// The record files, in offset order. Each starts at the end offset of the previous one.
     pub files: Vec<FileCopy>,
     /// True if a transaction has ever used the partition.
     pub transactional: bool,
-    /// How far it was compacted when the copy finished; `None` if the cluster could not report it.
+    /// Compaction state when the copy finished; `None` if the cluster could not report it.
     pub compaction: Option<Compaction>,
 }
 
@@ -213,15 +216,15 @@ impl PartitionCopy {
     }
 }
 
-/// How far a partition is compacted.
+/// The compaction progress of a partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Compaction {
-    /// Superseded records below this offset may be gone.
+    /// Superseded records below this offset may have been removed.
     pub offset: u64,
-    /// Tombstones below this offset may be gone.
+    /// Tombstones below this offset may have been removed.
     pub tombstones: u64,
-    /// True if a round was running, so that a copy may still contain records which the round removes.
+    /// True if compaction was running, so the backup may still contain records that it removes.
     pub running: bool,
 }
 
@@ -230,23 +233,24 @@ pub(crate) fn is_compacted(config: &BTreeMap<String, String>) -> bool {
     config.get("cleanup_policy").is_some_and(|policy| policy.contains("compact"))
 }
 
-/// A file of record batches as the brokers store them.
+/// Metadata of a record file, which holds batches in the brokers' storage format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FileCopy {
-    /// Offset of its first record.
+    /// Offset of the first record.
     pub first: u64,
-    /// Offset behind its last record.
+    /// Offset after the last record.
     pub end: u64,
-    /// Its size.
+    /// File size in bytes.
     pub bytes: u64,
-    /// CRC-32C of it.
+    /// CRC-32C of the file's content.
     pub crc: u32,
-    /// Checksum in the header of its last batch: tells whether a partition still has these records.
+    /// Checksum from the header of the last batch. Used to check that the partition still has the same
+    /// records.
     pub tail: u32,
 }
 
 impl FileCopy {
-    /// The `tail` of a provisional file. It matches no batch, so older programs do not reuse the file either.
+    /// The `tail` of a provisional file. It matches no batch, so older versions do not reuse the file either.
     pub(crate) const PROVISIONAL: u32 = 0;
 
     /// True if the file may lack transactions that committed after its run. Later runs must not reuse it.

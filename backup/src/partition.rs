@@ -1,4 +1,4 @@
-//! One partition of the cluster, asked at its leader wherever that is.
+//! A client for one partition that sends requests to the current leader and retries them.
 
 use std::time::Duration;
 
@@ -14,19 +14,20 @@ use wire::pb::partition_offset_query::At;
 use crate::cluster::Cluster;
 use crate::manifest::Compaction;
 
-/// How long a broker waits for records that are not committed yet.
+/// How long a fetch waits on the broker for records that are not committed yet.
 const WAIT_MS: u32 = 500;
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 
-/// A partition, and where its leader was last.
+/// A client for one partition. Caches the address of the leader.
 #[derive(Debug)]
 pub(crate) struct Partition {
     cluster: Cluster,
     topic: String,
     index: u32,
     leader: Option<String>,
-    /// True if [`Partition::fetch`] returns the log as stored, with markers and open transactions. Needs feature level 12.
+    /// True if [`PartitionClient::fetch`] returns the log as stored, with markers and open transactions.
+    /// Requires feature level 12.
     pub(crate) reads_stored: bool,
 }
 
@@ -39,7 +40,7 @@ pub(crate) struct PartitionState {
     pub(crate) compaction: Compaction,
 }
 
-/// Records as they are stored.
+/// Fetched record batches, in storage format.
 #[derive(Debug)]
 pub(crate) struct Fetched {
     pub(crate) batches: Bytes,
@@ -51,20 +52,20 @@ impl Partition {
         Self { cluster: cluster.clone(), topic: topic.to_owned(), index, leader: None, reads_stored: false }
     }
 
-    /// Its name for people.
+    /// The name used in messages: `topic/index`.
     pub(crate) fn name(&self) -> String {
         format!("{}/{}", self.topic, self.index)
     }
 
-    /// The limit of each wait without progress.
+    /// The maximum time to wait without progress.
     pub(crate) fn timeout(&self) -> Duration {
         self.cluster.timeout
     }
 
-    /// Whole batches from the one with this offset on.
+    /// Fetches complete batches, starting with the one that contains `offset`.
     ///
     /// # Errors
-    /// `OffsetOutOfRange` if the log begins later, or ends before.
+    /// `OffsetOutOfRange` if `offset` is before the log start or after the log end.
     pub(crate) async fn fetch(&mut self, offset: u64, max_bytes: u32) -> Result<Fetched, ApiError> {
         if self.reads_stored {
             let response = self.read_stored(offset, max_bytes).await?;
@@ -88,7 +89,7 @@ impl Partition {
         .await
     }
 
-    /// Needs feature level 12.
+    /// Fetches the partition's log end, transaction flag and compaction state. Requires feature level 12.
     pub(crate) async fn state(&mut self) -> Result<PartitionState, ApiError> {
         let response = self.read_stored(0, 0).await?;
         let compaction = Compaction {
@@ -110,12 +111,12 @@ impl Partition {
         .await
     }
 
-    /// Offset of the first record that is there.
+    /// Fetches the log start offset.
     pub(crate) async fn start(&mut self) -> Result<u64, ApiError> {
         self.offset(At::Earliest(true)).await
     }
 
-    /// Offset behind the last record that was acknowledged before this call.
+    /// Fetches the offset after the last record that was acknowledged before this call.
     pub(crate) async fn end(&mut self) -> Result<u64, ApiError> {
         self.offset(At::Latest(true)).await
     }
@@ -130,7 +131,7 @@ impl Partition {
         .await
     }
 
-    /// Lets it begin at this offset, if it never had a record.
+    /// Sets the start offset of a partition that has never had a record.
     pub(crate) async fn begin(&mut self, offset: u64) -> Result<(), ApiError> {
         self.patiently(async |broker, topic, partition| {
             broker.begin_partition(pb::BeginPartitionRequest { topic, partition, offset }).await.map(drop)
@@ -138,7 +139,7 @@ impl Partition {
         .await
     }
 
-    /// An id for an idempotent producer, which nobody else has.
+    /// Allocates a new ID for an idempotent producer.
     pub(crate) async fn producer(&mut self) -> Result<ProducerId, ApiError> {
         let answer = self
             .patiently(async |broker, _, _| broker.init_producer(pb::InitProducerRequest::default()).await)
@@ -146,10 +147,10 @@ impl Partition {
         Ok(ProducerId(answer.producer_id))
     }
 
-    /// Appends batches, once. The offset of the first record.
+    /// Appends batches without retrying, and returns the offset of the first record.
     ///
     /// # Errors
-    /// Whatever a single attempt says; the next one goes where the leader is then.
+    /// The error of the single attempt. The next call looks up the leader again.
     pub(crate) async fn append(&mut self, batches: Bytes) -> Result<u64, ApiError> {
         let broker = self.broker().await?;
         let request = pb::RestoreRecordsRequest { topic: self.topic.clone(), partition: self.index, batches };
@@ -157,7 +158,7 @@ impl Partition {
         written.map(|written| written.base_offset).map_err(|error| self.moved(error.into_api()))
     }
 
-    /// Repeats what does no harm twice until it succeeds, or fails in a way that lasts.
+    /// Retries an idempotent request until it succeeds, fails permanently or times out.
     async fn patiently<T>(
         &mut self,
         ask: impl AsyncFn(PinnedBroker, String, u32) -> Result<T, ClientError>,
@@ -176,7 +177,7 @@ impl Partition {
             };
             let backoff = pause.max(Duration::from_millis(u64::from(error.retry_after_ms)));
             if error.code == ErrorCode::QuotaExceeded {
-                // Throttling is not an outage.
+                // Throttling is not an outage, so it does not count towards the timeout.
                 deadline += backoff;
             }
             if !error.retriable() || Instant::now() + backoff >= deadline {
@@ -187,14 +188,14 @@ impl Partition {
         }
     }
 
-    /// The error after [`Partition::timeout`] without progress.
+    /// The error for a partition that made no progress within [`PartitionClient::timeout`].
     pub(crate) fn stalled(&self) -> ApiError {
         let timeout = humantime::format_duration(self.timeout());
         ApiError::new(ErrorCode::Timeout, format!("{} made no progress for {timeout}", self.name()))
             .hint("run the command again to resume, or increase --timeout")
     }
 
-    /// The broker that leads the partition, as far as it is known.
+    /// Returns a client for the last known leader of the partition.
     async fn broker(&mut self) -> Result<PinnedBroker, ApiError> {
         let address = match &self.leader {
             Some(address) => address.clone(),
@@ -219,7 +220,8 @@ impl Partition {
         })
     }
 
-    /// After an error the leader may be elsewhere: where the error says, or where metadata will say.
+    /// Updates the cached leader from the error's leader hint. Without a hint, clears it so that the next
+    /// request fetches metadata.
     fn moved(&mut self, error: ApiError) -> ApiError {
         self.leader = error.leader.as_ref().map(|leader| leader.address.clone());
         error

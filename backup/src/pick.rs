@@ -1,4 +1,4 @@
-//! Finds what a topic was at a moment, in the runs of a backup.
+//! Searches the runs of a backup for the state of each topic at a requested time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,8 +13,8 @@ use crate::point_in_time::{Interval, Picked};
 use crate::runs;
 use crate::store::Store;
 
-/// Topics by name as they were at a moment; without names all that there were then. Without a moment, as they are in the newest run that
-/// has them.
+/// Returns the state of `topics` at `until_ms`. If `topics` is empty, returns all topics that existed then.
+/// Without a time, each topic comes from the latest run that contains it.
 ///
 /// # Errors
 /// `UnknownBackup`, `DamagedBackup`, `BackupStore`.
@@ -37,7 +37,7 @@ struct Search<'a> {
     store: &'a dyn Store,
     backup: &'a str,
     names: Vec<RunName>,
-    /// Runs that were made at the moment or before.
+    /// Number of runs that were taken at or before the requested time.
     before: usize,
     until_ms: Option<i64>,
 }
@@ -58,11 +58,12 @@ impl Search<'_> {
         self.unknown(&format!("no run contains topic {name:?} at that time"))
     }
 
-    /// Goes back from the newest run of the time until all topics are found. A run may be large, and is read once for all of them.
+    /// Searches backwards from the last run before the requested time until all topics are found. Manifests
+    /// can be large, so each is read once for all topics.
     async fn find(&self, topics: &[String]) -> Result<Vec<Picked>, ApiError> {
         let mut at = self.before - 1;
         let previous = self.run(at).await?;
-        // The run behind a moment has what was written between the two.
+        // The first run after the requested time has the records that were written since the previous run.
         let next = match self.until_ms {
             Some(until_ms) if self.before < self.names.len() => {
                 Some((self.run(self.before).await?, until_ms))
@@ -107,7 +108,7 @@ impl Search<'_> {
         Ok(names.iter().filter_map(|name| found.remove(name)).collect())
     }
 
-    /// A topic exactly as a run has it, because no later run continues it.
+    /// Returns a topic exactly as `run` recorded it, for when no later run continues it.
     fn as_copied(&self, topic: &TopicCopy, run: &Arc<Run>) -> Picked {
         let mut warnings = run.warnings.clone();
         if self.until_ms.is_some_and(|until_ms| until_ms > run.moment_ms) {
@@ -123,7 +124,7 @@ impl Search<'_> {
         }
     }
 
-    /// A moment before the first run: the topics as far as they had records by then.
+    /// Handles a time before the first run by truncating the topics of that run to the records they had then.
     async fn find_before_all(&self, topics: &[String]) -> Result<Vec<Picked>, ApiError> {
         let (nothing, run) = (Run { moment_ms: i64::MIN, ..Run::default() }, self.run(0).await?);
         let interval =
@@ -150,7 +151,7 @@ impl Search<'_> {
     }
 }
 
-/// The topics that are meant, each once; without any, all of a run.
+/// Returns `topics` without duplicates, or all topics of `run` if `topics` is empty.
 fn names_of(topics: &[String], run: &Run) -> Vec<String> {
     let mut names = match topics.is_empty() {
         true => run.topics.iter().map(|topic| topic.name.clone()).collect(),

@@ -1,4 +1,4 @@
-//! Folders and buckets: how a command line names them, and the store that each is.
+//! Backup locations: parses a directory or S3 URL from the command line and opens its store.
 
 mod bucket;
 mod credentials;
@@ -20,26 +20,27 @@ use crate::store::Store;
 use bucket::Bucket;
 use folder::Folder;
 
-/// Where backups are kept, as it stands on a command line.
+/// The location of backups, as given on the command line.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Place {
-    /// A folder of this machine, or one that is mounted here.
+    /// A local or mounted directory.
     Folder(PathBuf),
-    /// A bucket of S3 or of another server with its protocol.
+    /// A bucket in Amazon S3 or an S3-compatible server.
     Bucket {
-        /// Its name.
+        /// Bucket name.
         bucket: String,
-        /// The folder in it; empty = the whole bucket.
+        /// Key prefix within the bucket. Empty means the bucket's root.
         folder: String,
     },
 }
 
 impl Place {
-    /// The store there. `endpoint` is the address of a server for buckets that is not Amazon's; without it the environment may name
-    /// one, which has the credentials as well. `timeout` limits each wait for a server that does not respond.
+    /// Opens the store at this location. `endpoint` is the URL of an S3-compatible server; if it is `None`,
+    /// the environment may set one. Credentials come from the environment. `timeout` limits each wait for an
+    /// unresponsive server.
     ///
     /// # Errors
-    /// `InvalidRequest` if the place makes no sense.
+    /// `InvalidRequest` if the location or the endpoint is invalid.
     pub fn open(&self, endpoint: Option<&str>, timeout: Duration) -> Result<Arc<dyn Store>, ApiError> {
         match self {
             Self::Folder(_) if endpoint.is_some() => {

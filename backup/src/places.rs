@@ -1,6 +1,7 @@
-//! Brings consumer groups and queues back to where they were in a restored topic.
+//! Restores the offsets of consumer groups and the progress of queues in a restored topic.
 //!
-//! Nobody reads the topic yet: whoever consumes it because the group outlived it begins at the right place once the topic is whole.
+//! This happens while the topic is still closed to clients, so a group that outlived the topic resumes at the
+//! right offset once the restore completes.
 
 use std::collections::BTreeSet;
 
@@ -11,24 +12,25 @@ use wire::pb;
 use crate::groups::{reads, settings_out};
 use crate::manifest::{GroupCopy, PartitionCopy, ProgressCopy, QueueCopy, Run};
 
-/// Records above the floor that one request names as done.
+/// Maximum number of settled records above the floor that one request reports.
 const DONE_AT_ONCE: u64 = 100_000;
 
-/// A restored topic, for whoever consumes it.
+/// Restores the positions of the groups and queues that consume one restored topic.
 pub(crate) struct Places<'a> {
     pub(crate) client: &'a Client,
-    /// What there was at the moment.
+    /// The manifest that holds the saved groups and queues.
     pub(crate) run: &'a Run,
-    /// The topic in the backup, and its name now.
+    /// The topic's name in the backup. `target_topic` is its name in the cluster.
     pub(crate) was: &'a str,
     pub(crate) is: &'a str,
     pub(crate) partitions: &'a [PartitionCopy],
-    /// Consumer groups are meant, too. Who reads a topic under its old name would be late in another one for good.
+    /// Whether to restore consumer groups too. A group that reads the topic under its original name would lag
+    /// forever in a renamed copy.
     pub(crate) has_groups: bool,
 }
 
 impl Places<'_> {
-    /// Puts all of them where they were. Returns what their owners should know.
+    /// Restores all groups and queues, and returns notes for the operator.
     pub(crate) async fn put_back(&self) -> Result<Vec<String>, ApiError> {
         let mut notes = Vec::new();
         for (group, offsets) in self.groups() {
@@ -63,7 +65,8 @@ impl Places<'_> {
                 self.set_progress(&queue.name, progress).await?;
             }
             match &queue.settings.push {
-                // It may have written there what was read after the backup.
+                // The route may already have written records that it read after the backup to its target
+                // topic.
                 Some(push) if is_new && push.url.starts_with("topic:") => notes.push(format!(
                     "subscription {0}, which writes to another topic, is paused. To resume it: \
                      altair-cli sub resume {0}",
@@ -90,7 +93,7 @@ impl Places<'_> {
         Ok(notes)
     }
 
-    /// Groups that had an offset in the topic, with these offsets.
+    /// Returns the groups that had committed offsets in the topic, with those offsets.
     fn groups(&self) -> impl Iterator<Item = (&GroupCopy, Vec<(u32, u64, &str)>)> {
         self.run.groups.iter().filter_map(|group| {
             let offsets = group.offsets.iter().filter(|offset| offset.topic == self.was);
@@ -111,7 +114,7 @@ impl Places<'_> {
         self.partitions.get(usize::try_from(partition).ok()?)
     }
 
-    /// Queues that are in the cluster and read the topic.
+    /// Lists the queues in the cluster that consume the target topic.
     async fn live_queues(&self) -> Result<Vec<pb::QueueDescription>, ApiError> {
         let listed = self.client.queues().list_queues(pb::ListQueuesRequest::default()).await;
         let mut queues = listed.map_err(ClientError::into_api)?.queues;
@@ -125,7 +128,7 @@ impl Places<'_> {
             topic: self.is.to_owned(),
             partition: *partition,
             offset: *offset,
-            // Of another cluster's leaders.
+            // The saved offsets belong to another cluster's leader epochs.
             leader_epoch: 0,
             metadata: (*metadata).to_owned(),
         };
@@ -143,7 +146,7 @@ impl Places<'_> {
         if !is_refused {
             return Ok(());
         }
-        // It has members, who may commit for it, while everybody may move it.
+        // The group has active members, and only they may commit. An offset reset is still allowed.
         for (partition, offset, _) in offsets {
             let scope = pb::ResetScope { topic: self.is.to_owned(), partitions: vec![partition] };
             let request = pb::ResetOffsetsRequest {
@@ -157,7 +160,7 @@ impl Places<'_> {
         Ok(())
     }
 
-    /// Creates a queue that hands out nothing yet.
+    /// Creates a queue in the paused state.
     async fn create(&self, queue: &QueueCopy) -> Result<(), ApiError> {
         let settings = Some(settings_out(&queue.settings));
         let request = pb::CreateQueueRequest { name: queue.name.clone(), settings, dry_run: false };
@@ -184,7 +187,8 @@ impl Places<'_> {
     }
 }
 
-/// Ranges that lie within these bounds, in pieces of at most [`DONE_AT_ONCE`] records; at least one piece.
+/// Clips `ranges` to the bounds and splits them into chunks of at most [`MAX_SETTLED_PER_REQUEST`] records.
+/// Always returns at least one chunk.
 fn pieces(ranges: &[(u64, u64)], (floor, limit): (u64, u64)) -> Vec<Vec<(u64, u64)>> {
     let (mut pieces, mut left) = (vec![Vec::new()], DONE_AT_ONCE);
     for &(first, end) in ranges {

@@ -1,10 +1,11 @@
-//! Reconstructs topics at a time between two runs.
+//! Point-in-time restore: reconstructs topics at a time between two runs.
 //!
-//! Records outside of transactions are cut at the first one with a later timestamp. Transactions are cut by the decision time in their
-//! commit markers, which is the same in all partitions.
+//! Non-transactional records are truncated at the first one with a later timestamp. Transactions are selected
+//! by the decision time in their commit markers, which is the same in all partitions.
 //!
-//! Transactions after the earlier run are restored only if all their records and offsets can be. That depends on the two manifests
-//! alone, so that topics which are restored by separate commands agree. Otherwise a topic goes back to before the first of them.
+//! Transactions after the earlier run are restored only if all their records and offsets can be. That depends
+//! only on the two manifests, so topics that are restored by separate commands stay consistent. Otherwise a
+//! topic is restored to before the first such transaction.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -28,22 +29,22 @@ const OFFSETS_UNKNOWN: &str = "later transactions may have committed group offse
 const RECORDS_MISSING: &str =
     "later transactions may have records that were compacted or deleted before the next backup";
 
-/// A topic as it is to be restored.
+/// The state of a topic that was selected for a restore.
 #[derive(Debug, Clone)]
 pub(crate) struct Picked {
-    /// The topic, truncated at `moment_ms`.
+    /// The topic, truncated at `time_ms`.
     pub(crate) topic: TopicCopy,
-    /// The run that has its settings.
+    /// The manifest that holds the groups and queues to restore with the topic.
     pub(crate) run: Arc<Run>,
     /// The time up to which the topic is complete, in Unix milliseconds.
     pub(crate) moment_ms: i64,
     /// The batches in its files that are not restored, by partition.
     pub(crate) exclusions: BTreeMap<u32, Exclusions>,
-    /// Why it is not complete up to the requested time.
+    /// Reasons why the topic is not complete up to the requested time.
     pub(crate) warnings: Vec<String>,
 }
 
-/// A time before the requested one, and why nothing later can be restored.
+/// The latest time that can be restored, if it is before the requested time, and the reason.
 type Shortfall = (i64, &'static str);
 
 /// Two consecutive runs, and the requested time between them.
@@ -82,7 +83,8 @@ impl<'a> Interval<'a> {
         self.cut_topic(topic, next).await.map(Some)
     }
 
-    /// Cuts a topic that only the next run has; `None` if it had no record at the requested time.
+    /// Truncates a topic that only the next run has. Returns `None` if it had no records at the requested
+    /// time.
     pub(crate) async fn cut_new(&self, next: &TopicCopy) -> Result<Option<Picked>, ApiError> {
         let empty = TopicCopy { partitions: next.partitions.iter().map(empty).collect(), ..next.clone() };
         let picked = self.cut_topic(&empty, next).await?;
@@ -92,7 +94,7 @@ impl<'a> Interval<'a> {
     async fn cut_topic(&self, previous: &TopicCopy, next: &TopicCopy) -> Result<Picked, ApiError> {
         let (mut picked, shortfall) = self.cut_partitions(previous, next, self.until_ms).await?;
         if let Some((reached_ms, reason)) = shortfall {
-            // The other partitions go back to the same time.
+            // Truncate the other partitions at the same time.
             (picked, _) = self.cut_partitions(previous, next, reached_ms).await?;
             let (reached, until) = (time_text(reached_ms.max(0)), time_text(self.until_ms));
             picked
@@ -102,7 +104,7 @@ impl<'a> Interval<'a> {
         Ok(picked)
     }
 
-    /// Cuts records outside of transactions at `moment_ms`, and transactions at the requested time.
+    /// Truncates non-transactional records at `time_ms`, and transactions at the requested time.
     async fn cut_partitions(
         &self,
         previous: &TopicCopy,
@@ -131,7 +133,8 @@ impl<'a> Interval<'a> {
             shortfalls.extend(scan.shortfall);
             exclusions.insert(index, scan.exclusions);
         }
-        // A partition that was added after the previous run existed by then only if it has a record.
+        // A partition that was added after the previous run is known to have existed at the requested time
+        // only if it has a record.
         while partitions.len() > previous.partitions.len()
             && partitions.last().is_some_and(|last| last.start == last.end)
         {
@@ -146,7 +149,7 @@ impl<'a> Interval<'a> {
     }
 }
 
-/// Reads what the next run adds to a partition, and finds where to cut it.
+/// Scans the batches that the next run adds to a partition, and finds the truncation point.
 struct Scan<'a> {
     interval: &'a Interval<'a>,
     /// The partition in the previous run.
@@ -158,7 +161,7 @@ struct Scan<'a> {
     end: u64,
     /// The largest timestamp so far.
     newest_ms: i64,
-    /// `end`, and the time reached, at the first offset that compaction may have emptied.
+    /// The values of `end` and `newest_ms` at the first offset whose record compaction may have removed.
     hole: Option<(u64, i64)>,
     shortfall: Option<Shortfall>,
     exclusions: Exclusions,
@@ -185,7 +188,8 @@ impl Scan<'_> {
         }
         let is_compacted_before = self.compacted <= self.exclusions.plain_end.unwrap_or(later.end);
         match self.hole {
-            // Whatever superseded the missing records is restored too. The previous run may have keys that were deleted since.
+            // The records that superseded the missing ones are restored too. Use only the next run, because
+            // the previous run may have keys that were deleted since.
             Some(_) if is_compacted_before && !later.transactional => copy = later.clone(),
             hole => {
                 if let Some((end, reached_ms)) = hole {
@@ -217,7 +221,7 @@ impl Scan<'_> {
                 self.exclusions.add_batch(header);
             }
         } else if is_before_cut && is_new && header.record_count > 0 {
-            // Timestamps need not ascend, so the cut is at the first record at or after `moment_ms`.
+            // Timestamps need not be monotonic, so truncate at the first record at or after `time_ms`.
             self.exclusions.plain_end = first_since(batch, self.earlier.end, self.moment_ms)?;
             if self.exclusions.plain_end != Some(header.base_offset) {
                 self.end = self.exclusions.plain_end.unwrap_or(header.next_offset().0);
@@ -230,7 +234,7 @@ impl Scan<'_> {
     }
 
     fn add_marker(&mut self, header: &BatchHeader, batch: &[u8]) -> Result<(), ApiError> {
-        // The files have no aborted batches.
+        // Record files contain no aborted batches, so abort markers can be ignored.
         let Marker::Commit(stamp) = read_marker(batch)? else { return Ok(()) };
         let Interval { previous, until_ms, obstacle, .. } = *self.interval;
         let is_in_previous = previous
@@ -258,7 +262,7 @@ impl Scan<'_> {
     }
 }
 
-/// A partition before its first record.
+/// Returns the state of the partition before its first record.
 fn empty(copy: &PartitionCopy) -> PartitionCopy {
     PartitionCopy { start: copy.start, end: copy.start, ..PartitionCopy::default() }
 }

@@ -1,8 +1,8 @@
-//! How far the work is, for whoever shows it.
+//! Progress counters that the caller of a backup or restore can display.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Counts of a running backup or restore.
+/// Progress counters of a running backup, restore or verification.
 #[derive(Debug, Default)]
 pub struct Progress {
     wanted: AtomicU64,
@@ -11,17 +11,17 @@ pub struct Progress {
 }
 
 impl Progress {
-    /// Records that are to be copied, as far as it is known.
+    /// Number of records to copy, as far as it is known yet.
     pub fn wanted(&self) -> u64 {
         self.wanted.load(Ordering::Relaxed)
     }
 
-    /// Records that were copied.
+    /// Number of records copied so far.
     pub fn records(&self) -> u64 {
         self.records.load(Ordering::Relaxed)
     }
 
-    /// Bytes that were copied.
+    /// Number of bytes copied so far.
     pub fn bytes(&self) -> u64 {
         self.bytes.load(Ordering::Relaxed)
     }

@@ -1,4 +1,4 @@
-//! Removes old runs, and the files that no other run needs.
+//! Deletes expired runs and the record files that no remaining run references.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,14 +9,16 @@ use crate::manifest::Run;
 use crate::runs::{self, KeptRun};
 use crate::store::Store;
 
-/// Removes runs that are older than `keep_ms` by the time of the newest one, which stays. Returns how many.
+/// Deletes the runs that are at least `retention_ms` older than `newest`, which is always kept. Returns the
+/// number of deleted runs.
 ///
-/// Runs go before their files, so that none is ever without one. Files behind the end of the newest run stay: they may be of a run that
-/// is being made.
+/// Manifests are deleted before their record files, so no manifest references a missing file. Files beyond
+/// the end of the newest run are kept, because they may belong to a run in progress.
 ///
 /// # Errors
-/// `BackupStore`; `Conflict` if a run that was made meanwhile needs what was removed. It looks for its files once it is kept, and this
-/// looks for such runs once the files are gone, so that one of the two finds out.
+/// `BackupStore`, or `Conflict` if a concurrent run needs a deleted file. That run checks its files after
+/// writing its manifest, and this function checks for new runs after deleting files, so at least one of them
+/// detects the conflict.
 pub(crate) async fn prune(
     store: &dyn Store,
     backup: &str,

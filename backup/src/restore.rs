@@ -1,8 +1,9 @@
-//! Puts topics back from a backup.
+//! Restores topics from a backup.
 //!
-//! Until all of a topic is there, the brokers let nobody else write or read it, and its description says which backup it is from: who
-//! restores that again goes on where the first attempt ended. Its settings come last, in the one change that opens it: retention must
-//! not remove what has just been written, and an old batch may be larger than the topic takes today.
+//! Until a topic is complete, the brokers reject reads and writes from other clients, and the topic's
+//! description names the backup. Repeating the same restore resumes where the previous attempt stopped. The
+//! topic's settings are applied last, in the same update that opens it: retention must not delete the records
+//! just written, and an old batch may exceed the topic's current size limit.
 
 use std::collections::BTreeMap;
 
@@ -28,54 +29,56 @@ use crate::runs;
 use crate::store::Store;
 use crate::write::{Source, write};
 
-/// Partitions that are written at the same time: bounds the memory.
+/// Number of partitions that are restored concurrently. Limits memory use.
 const AT_ONCE: usize = 4;
-/// The setting of a topic that nobody but a restore may write to or read.
+/// The topic setting that closes a topic to all clients except a restore.
 const RESTORING: &str = "restoring";
-/// Time for the leaders of a new topic. Unit: ms.
+/// How long to wait for the partitions of a new topic to elect leaders, in milliseconds.
 const LED_WITHIN_MS: u32 = 30_000;
 
 const EARLIER: &str = "restore to an earlier time, or recover the file from another copy of the backup";
 
-/// What is wanted back.
+/// Options for a restore.
 #[derive(Debug, Clone, Default)]
 pub struct RestoreWish {
     /// Name of the backup.
     pub name: String,
-    /// Topics by name; empty = all.
+    /// Topic names. Empty means all topics.
     pub topics: Vec<String>,
-    /// Another name for the topic, if it is a single one.
+    /// A new name for the topic. Valid only if a single topic is restored.
     pub rename: Option<String>,
-    /// Consumer groups get their places in a topic with another name as well. They always do in one that keeps its name.
+    /// Also restore consumer group offsets in a renamed topic. They are always restored if the topic keeps
+    /// its name.
     pub groups: bool,
-    /// As it was then. Unit: ms since 1970.
+    /// The point in time to restore to, in Unix milliseconds. `None` means the latest run.
     pub until_ms: Option<i64>,
-    /// Replicas of each partition; `None` = as before.
+    /// Number of replicas per partition. `None` keeps the value from the backup.
     pub replication_factor: Option<u32>,
-    /// Say what would come back, and change nothing.
+    /// Report what would be restored without changing anything.
     pub dry_run: bool,
 }
 
-/// A topic that was restored.
+/// The result of restoring one topic.
 #[derive(Debug, Clone)]
 pub struct Restored {
-    /// Its name now.
+    /// The topic's name in the cluster.
     pub name: String,
-    /// What it was in the backup.
+    /// The topic as recorded in the backup.
     pub from: TopicCopy,
-    /// The moment that it is from. Unit: ms since 1970.
+    /// The point in time that was restored, in Unix milliseconds.
     pub moment_ms: i64,
-    /// What its owner should know.
+    /// Notes for the operator, such as follow-up steps.
     pub notes: Vec<String>,
-    /// Why it may be incomplete, or older than requested.
+    /// Reasons why the topic may be incomplete, or older than requested.
     pub warnings: Vec<String>,
 }
 
-/// Creates topics anew, with the records, offsets and settings that they had. Whoever drops the future, or fails, restores again with the
-/// same wish, and it goes on.
+/// Recreates topics with their original records, offsets and settings. If the call fails or is cancelled,
+/// calling it again with the same options resumes the restore.
 ///
 /// # Errors
-/// `UnknownBackup`, `DamagedBackup`, `BackupStore`; `TopicExists` before anything was changed, and whatever else the cluster says.
+/// `UnknownBackup`, `DamagedBackup`, `BackupStore`, `TopicExists` (before anything is changed), or any other
+/// error from the cluster.
 pub async fn restore(
     cluster: &Cluster,
     store: &dyn Store,
@@ -117,7 +120,8 @@ pub async fn restore(
         for (topic, begun) in &topics {
             topic.fill(*begun).await?;
         }
-        // A queue may give records up to a topic that is restored with its own.
+        // Restore queues after all topics exist, because a queue's dead-letter topic may be part of the same
+        // restore.
         for ((topic, _), notes) in topics.iter().zip(&mut notes) {
             notes.extend(topic.places().put_back().await?);
         }
@@ -137,18 +141,18 @@ struct Topic<'a> {
     store: &'a dyn Store,
     wish: &'a RestoreWish,
     progress: &'a Progress,
-    /// Its name from now on.
+    /// The name of the topic in the target cluster.
     name: String,
-    /// Its description until it is whole.
+    /// The topic's description while the restore is incomplete. Identifies the restore when it is resumed.
     mark: String,
     picked: Picked,
 }
 
 impl Topic<'_> {
-    /// True if an earlier attempt has begun it.
+    /// Checks that the topic can be restored. Returns true if an earlier attempt has already created it.
     ///
     /// # Errors
-    /// `TopicExists` if the name belongs to another topic; whatever is wrong with a new one.
+    /// `TopicExists` if the name belongs to another topic, or the error of a dry-run creation.
     async fn find(&self) -> Result<bool, ApiError> {
         let Some(known) = self.describe().await? else {
             let own = |key: &str| Some((key.to_owned(), self.picked.topic.config.get(key)?.clone()));
@@ -172,7 +176,7 @@ impl Topic<'_> {
         })
     }
 
-    /// The topic that has the name now.
+    /// Describes the existing topic with the target name, if there is one.
     async fn describe(&self) -> Result<Option<pb::TopicInfo>, ApiError> {
         let request = pb::DescribeTopicsRequest { names: vec![self.name.clone()] };
         let known =
@@ -207,7 +211,7 @@ impl Topic<'_> {
         Ok(created.topic.unwrap_or_default())
     }
 
-    /// Writes all records.
+    /// Creates the topic, unless the restore is being resumed, and writes all records.
     async fn fill(&self, begun: bool) -> Result<(), ApiError> {
         let copy = &self.picked.topic;
         if !begun {
@@ -240,13 +244,13 @@ impl Topic<'_> {
         Places { client: &self.cluster.client, run, was: name, is: &self.name, partitions, has_groups }
     }
 
-    /// Gives the topic its own settings, and lets everybody in.
+    /// Applies the topic's saved settings and opens it to clients. Returns notes for the operator.
     async fn open(&self, defaults: &BTreeMap<String, String>) -> Result<Vec<String>, ApiError> {
         let copy = &self.picked.topic;
         let mut notes = Vec::new();
         let pb::TopicInfo { config: known, overridden, .. } = self.describe().await?.unwrap_or_default();
         let (mut set, mut reset) = (BTreeMap::new(), vec![RESTORING.to_owned()]);
-        // A newer version may have had settings that nobody knows here.
+        // Skip settings from a newer version that this cluster does not support.
         for (key, wanted) in copy.config.iter().filter(|(key, _)| known.contains_key(*key)) {
             let inherited = known.get(key).filter(|_| !overridden.contains(key));
             if defaults.get(key).or(inherited) == Some(wanted) && !copy.overridden.contains(key) {
@@ -255,7 +259,8 @@ impl Topic<'_> {
                 set.insert(key.clone(), wanted.clone());
             }
         }
-        // Files of a restored partition are cut in other places, so that its oldest could be above the limit now.
+        // A restored partition has different segment boundaries, so size-based retention could delete its
+        // oldest records immediately.
         let largest =
             copy.partitions.iter().map(|one| one.files.iter().map(|file| file.bytes).sum::<u64>()).max();
         if let Some(limit) = copy.config.get("retention_bytes").and_then(|limit| limit.parse::<u64>().ok())
@@ -285,7 +290,7 @@ impl Topic<'_> {
     /// The default settings of a new topic. Empty if the user may not read them, or if the brokers are at their replica limit.
     async fn defaults(&self) -> Result<BTreeMap<String, String>, ApiError> {
         let request = pb::CreateTopicRequest {
-            // No topic is made, and a name that is taken would be refused.
+            // A dry run creates no topic, but it still rejects a name that is in use.
             name: format!(
                 "{}.defaults-{}",
                 self.name.chars().take(200).collect::<String>(),

@@ -1,4 +1,4 @@
-//! The runs of a backup: found, read and written.
+//! Lists, reads and writes the run manifests of a backup.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,32 +13,32 @@ use crate::layout::{self, RunName};
 use crate::manifest::{FORMAT, Run, TopicCopy};
 use crate::store::{Store, StoreError};
 
-/// Runs that are read at the same time.
+/// Maximum number of concurrent requests to the store.
 const AT_ONCE: usize = 8;
 
-/// A run as it is kept.
+/// A run manifest together with its path in the store.
 #[derive(Debug, Clone)]
 pub struct KeptRun {
-    /// Its file, from the place on.
+    /// Path of the manifest, relative to the store's root.
     pub file: String,
-    /// What it says.
+    /// The parsed manifest.
     pub run: Arc<Run>,
 }
 
-/// A backup as it is listed.
+/// Summary of one backup in a store.
 #[derive(Debug, Clone)]
 pub struct Listed {
-    /// Its name.
+    /// Name of the backup.
     pub name: String,
-    /// How many runs it has.
+    /// Number of runs.
     pub runs: usize,
-    /// The moment of the first. Unit: ms since 1970.
+    /// Time of the first run, in Unix milliseconds.
     pub first_ms: i64,
-    /// The last one.
+    /// The manifest of the latest readable run.
     pub last: Arc<Run>,
 }
 
-/// The backups at a place that have a run.
+/// Lists the backups in a store that have at least one readable run.
 ///
 /// # Errors
 /// `BackupStore`.
@@ -50,17 +50,17 @@ pub async fn list(store: &dyn Store) -> Result<Vec<Listed>, ApiError> {
         let names = names(store, &name).await?;
         let (Some(first), Some(last)) = (names.first(), newest(store, &name).await?) else { continue };
         let first = read(store, &name, first.clone()).await;
-        // Where that one is damaged, the last one is what counts.
+        // If the first manifest is corrupt, use the time of the latest run.
         let first_ms = if is_damaged(&first) { last.run.moment_ms } else { first?.run.moment_ms };
         listed.push(Listed { name, runs: names.len(), first_ms, last: last.run });
     }
     Ok(listed)
 }
 
-/// The finished runs of a backup that can be read, oldest first.
+/// Returns the completed, readable runs of a backup, oldest first.
 ///
 /// # Errors
-/// `UnknownBackup` if there is none at all; `BackupStore`.
+/// `UnknownBackup` if the backup has no runs; `BackupStore`.
 pub async fn runs(store: &dyn Store, backup: &str) -> Result<Vec<KeptRun>, ApiError> {
     let names = names(store, backup).await?;
     if names.is_empty() {
@@ -70,12 +70,13 @@ pub async fn runs(store: &dyn Store, backup: &str) -> Result<Vec<KeptRun>, ApiEr
     read.filter(|read| std::future::ready(!is_damaged(read))).try_collect().await
 }
 
-/// `verify` names those that are damaged; the others are as good as before.
+/// Returns true if a read failed because of a corrupt manifest. Callers skip such runs, and `verify` reports
+/// them.
 pub(crate) fn is_damaged<T>(read: &Result<T, ApiError>) -> bool {
     read.as_ref().is_err_and(|error| error.code == ErrorCode::DamagedBackup)
 }
 
-/// The first file of a topic that is missing, or has another size than it was written with.
+/// Returns the name of the topic's first record file that is missing or has the wrong size.
 pub(crate) async fn unfit(
     store: &dyn Store,
     backup: &str,
@@ -89,7 +90,7 @@ pub(crate) async fn unfit(
     Ok(needed.into_iter().find(|(name, bytes)| there.get(name) != Some(bytes)).map(|(name, _)| name))
 }
 
-/// Fails if a run lacks one of its files, which another run that was made at the same time may have removed.
+/// Fails if a record file of the run is missing or has the wrong size. A concurrent run may have pruned it.
 pub(crate) async fn all_there(store: &dyn Store, backup: &str, run: &Run) -> Result<(), ApiError> {
     let each = run.topics.iter().map(|topic| async move {
         let Some(gone) = unfit(store, backup, topic).await? else { return Ok(()) };
@@ -105,7 +106,7 @@ pub(crate) async fn all_there(store: &dyn Store, backup: &str, run: &Run) -> Res
     stream::iter(each).buffer_unordered(AT_ONCE).try_collect().await
 }
 
-/// The newest run that can be read; `None` if there is none.
+/// Returns the latest readable run, or `None` if there is none.
 pub(crate) async fn newest(store: &dyn Store, backup: &str) -> Result<Option<KeptRun>, ApiError> {
     for name in names(store, backup).await?.into_iter().rev() {
         let read = read(store, backup, name).await;
@@ -116,7 +117,8 @@ pub(crate) async fn newest(store: &dyn Store, backup: &str) -> Result<Option<Kep
     Ok(None)
 }
 
-/// Writes a run, if all of its files are there. From then on it can be restored, and no other run removes them.
+/// Writes the manifest if all its record files exist. From then on the run can be restored, and other runs do
+/// not prune its files.
 pub(crate) async fn keep(store: &dyn Store, backup: &str, run: Run) -> Result<KeptRun, ApiError> {
     all_there(store, backup, &run).await?;
     let content = serde_json::to_vec(&run).map_err(|error| {
@@ -124,7 +126,7 @@ pub(crate) async fn keep(store: &dyn Store, backup: &str, run: Run) -> Result<Ke
     })?;
     let file = format!("{}/{}", layout::runs(backup), RunName::new(run.moment_ms, &content));
     store.put(file.clone(), Bytes::from(content)).await?;
-    // Whoever looked for old files before the run was there may have removed some since.
+    // A concurrent prune that started before the manifest was written may have deleted some of its files.
     if let Err(error) = all_there(store, backup, &run).await {
         if error.code == ErrorCode::Conflict {
             store.remove(file).await?;
@@ -161,7 +163,7 @@ pub(crate) async fn read(store: &dyn Store, backup: &str, name: RunName) -> Resu
     Ok(KeptRun { file, run: Arc::new(run) })
 }
 
-/// There is no run under the name.
+/// The error for a backup name that has no runs.
 pub(crate) fn unknown(store: &dyn Store, backup: &str) -> ApiError {
     let message = format!("backup {backup:?} does not exist at {}", store.place());
     ApiError::new(ErrorCode::UnknownBackup, message)
@@ -178,7 +180,7 @@ mod tests {
     use crate::prune::prune;
     use crate::store::tests::Memory;
 
-    /// A run of one topic with one record, whose file is written.
+    /// Writes one record file and returns the manifest of a run with a single topic that references it.
     async fn run(store: &Memory, topic: &str, moment_ms: i64) -> Run {
         let file = FileCopy { first: 0, end: 1, bytes: 4, crc: 0, tail: 0 };
         let name = format!("{}/{}", layout::topic("nightly", topic), layout::records(0, &file));
@@ -189,8 +191,8 @@ mod tests {
         Run { moment_ms, topics, ..Run::default() }
     }
 
-    /// Goal: of two runs at the same time one finds out that files were removed. Method: the other run does its part in the middle of
-    /// the first one's.
+    /// Goal: when two runs are concurrent, one of them detects that files were pruned. Method: inject the
+    /// other run's operation in the middle of the first run.
     #[tokio::test]
     async fn a_run_without_its_files_is_not_kept() {
         let store = Memory::default();

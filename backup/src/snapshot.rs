@@ -1,4 +1,4 @@
-//! Chooses what a run contains, so that it has each transaction completely or not at all.
+//! Takes a consistent snapshot of offsets, so that a run contains each transaction completely or not at all.
 //!
 //! 1. Read the last stable offset of each partition. Every transaction with a record below it is decided.
 //! 2. Read the decided transactions and the group offsets from one metadata image. This defines the run.
@@ -24,7 +24,7 @@ use crate::groups;
 use crate::manifest::{DecidedTransactions, GroupCopy, QueueCopy};
 use crate::partition::Partition;
 
-/// Partitions whose offsets are requested at the same time.
+/// Number of partitions whose offsets are requested concurrently.
 const CONCURRENT_REQUESTS: usize = 32;
 
 /// The state of the cluster that a run copies.
@@ -33,7 +33,7 @@ pub(crate) struct Snapshot<'a> {
     pub(crate) transactions: Option<DecidedTransactions>,
     pub(crate) groups: Vec<GroupCopy>,
     pub(crate) queues: Vec<QueueCopy>,
-    /// The offsets of steps 1 and 3, by topic and partition.
+    /// The last stable offset and the log end offset (steps 1 and 3), by topic and partition.
     pub(crate) ends: BTreeMap<(&'a str, u32), (u64, u64)>,
 }
 
@@ -43,7 +43,7 @@ pub(crate) async fn take<'a>(
 ) -> Result<Snapshot<'a>, ApiError> {
     let client = &cluster.client;
     let names: BTreeSet<&str> = topics.iter().map(|topic| topic.name.as_str()).collect();
-    // Positions are read before the ends, so that none is beyond the copied records.
+    // Queue positions are read before the end offsets, so that no position is beyond the copied records.
     let queues = groups::queues(client, &names).await?;
     let stable = each_partition(cluster, topics, async |mut partition| partition.end().await).await?;
     let request =
@@ -105,7 +105,8 @@ pub(crate) async fn find_exclusions(
                 for batch in split_batches(fetched.batches) {
                     let (header, batch) = batch?;
                     if header.is_control() {
-                        // A marker without a stamp predates the feature level, and so the snapshot.
+                        // A marker without a stamp was written before feature level 12, and therefore before
+                        // the snapshot.
                         let is_included = matches!(read_marker(&batch)?, Marker::Commit(stamp)
                             if stamp.is_none_or(|stamp| decided.contains(stamp.number)));
                         exclusions.add_marker(&header, is_included);

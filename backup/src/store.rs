@@ -1,4 +1,4 @@
-//! Where backups are kept: files by name, each of which is whole or not there.
+//! The storage interface for backups: named files that are written atomically.
 
 use std::fmt::Debug;
 
@@ -7,48 +7,50 @@ use futures::future::BoxFuture;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
-/// A place for files. Names are relative, with `/` between their parts.
+/// Storage for backup files. File names are relative paths separated by `/`.
 pub trait Store: Debug + Send + Sync {
-    /// The place as its user wrote it.
+    /// The store's location, as the user specified it.
     fn place(&self) -> String;
 
-    /// Writes a file. It is there, whole and durable, once this returns; before that it is not there, or as it was.
+    /// Writes a file atomically. Once the future completes, the file is durable. Until then, it is absent or
+    /// unchanged.
     fn put(&self, name: String, content: Bytes) -> BoxFuture<'_, Result<(), StoreError>>;
 
     /// Reads a whole file.
     fn get(&self, name: String) -> BoxFuture<'_, Result<Bytes, StoreError>>;
 
-    /// Files in a folder and in those below, by their names from there. A folder that is not there has none.
+    /// Lists the files under `dir` recursively, with paths relative to `dir`. A missing directory is treated
+    /// as empty.
     fn files(&self, below: String) -> BoxFuture<'_, Result<Vec<Stored>, StoreError>>;
 
-    /// Names of the folders in a folder; an empty name is the place itself.
+    /// Lists the subdirectories of `dir`. An empty `dir` means the store's root.
     fn folders(&self, below: String) -> BoxFuture<'_, Result<Vec<String>, StoreError>>;
 
-    /// Removes a file; one that is not there is no error.
+    /// Deletes a file. Deleting a missing file is not an error.
     fn remove(&self, name: String) -> BoxFuture<'_, Result<(), StoreError>>;
 }
 
-/// A file at a store.
+/// One file in a listing of a store.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Stored {
-    /// Its name from the folder that was asked for.
+    /// Path relative to the listed directory.
     pub name: String,
-    /// Its size. Unit: bytes.
+    /// File size in bytes.
     pub bytes: u64,
 }
 
-/// Why a store did not do what it was asked.
+/// An error from a backup store.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum StoreError {
-    /// There is no such file.
+    /// The file does not exist.
     #[error("{0} does not exist")]
     Missing(String),
-    /// The place cannot be reached, or refuses.
+    /// The store is unreachable or rejected the operation.
     #[error("{what}: {reason}")]
     Failed {
-        /// What was tried.
+        /// Describes the operation that failed.
         what: String,
-        /// What went wrong, in the place's own words.
+        /// The error that the store reported.
         reason: String,
     },
 }
@@ -74,7 +76,7 @@ pub(crate) mod tests {
 
     use super::*;
 
-    /// A store in memory that remembers what was asked of it, such as `get nightly/runs/…`.
+    /// An in-memory store that logs its operations, such as `get nightly/runs/…`.
     #[derive(Debug, Default)]
     pub(crate) struct Memory {
         files: Mutex<BTreeMap<String, Bytes>>,
@@ -83,12 +85,13 @@ pub(crate) mod tests {
     }
 
     impl Memory {
-        /// Once something that begins so was done, somebody else does this: `remove FOLDER` or `put FILE CONTENT`.
+        /// Injects a concurrent operation (`remove DIR` or `put FILE CONTENT`), which runs once after the
+        /// first operation that starts with `prefix`.
         pub(crate) fn when(&self, asked: &str, then: &str) {
             *self.then.lock().unwrap() = Some((asked.to_owned(), then.to_owned()));
         }
 
-        /// How often something that begins so was asked.
+        /// Counts the operations that start with `prefix`.
         pub(crate) fn count(&self, asked: &str) -> usize {
             self.asked.lock().unwrap().iter().filter(|known| known.starts_with(asked)).count()
         }
@@ -107,7 +110,7 @@ pub(crate) mod tests {
             self.asked.lock().unwrap().push(asked);
         }
 
-        /// Names below a folder, from there on.
+        /// Lists the files under `dir`, with paths relative to it.
         fn below(&self, folder: &str) -> Vec<Stored> {
             let folder = if folder.is_empty() { String::new() } else { format!("{folder}/") };
             let files = self.files.lock().unwrap();

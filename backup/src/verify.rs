@@ -1,4 +1,4 @@
-//! Reads everything of a backup, and names each file that is not as it was written.
+//! Verifies a backup by reading all its files, and reports each one that is missing or corrupt.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,38 +13,39 @@ use crate::runs;
 use crate::store::Store;
 use crate::write::Source;
 
-/// Files that are read at the same time: bounds the memory.
+/// Number of files that are read concurrently. Limits memory use.
 const AT_ONCE: usize = 4;
 
-/// What was found in a backup.
+/// The result of verifying a backup.
 #[derive(Debug, Clone, Default)]
 pub struct Verified {
-    /// Runs that can be read.
+    /// Number of readable runs.
     pub runs: usize,
-    /// Files of records that these need.
+    /// Number of record files that these runs reference.
     pub files: usize,
-    /// Size of these files.
+    /// Total size of these files, in bytes.
     pub bytes: u64,
-    /// What is wrong; empty = every run can be restored.
+    /// The problems found. If empty, every run can be restored.
     pub faults: Vec<Fault>,
 }
 
-/// A file that is not as it was written.
+/// A backup file that is missing, corrupt or unsupported.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Fault {
-    /// Its name, from the place on.
+    /// Path of the file, relative to the store's root.
     pub file: String,
-    /// What is wrong with it.
+    /// Description of the problem.
     pub reason: String,
 }
 
-/// Files of records by the folder of their topic and the number of their partition.
+/// Record files by topic directory and partition index.
 type Needed = BTreeMap<(String, u32), BTreeMap<String, FileCopy>>;
 
-/// Checks all runs of a backup, and every file that one of them needs.
+/// Verifies all run manifests of a backup and every record file that they reference.
 ///
 /// # Errors
-/// `UnknownBackup`; `BackupStore` if the place cannot be read. What is wrong with files is no error here.
+/// `UnknownBackup`, or `BackupStore` if the store cannot be read. Corrupt files are reported in the result,
+/// not as errors.
 pub async fn verify(store: &dyn Store, backup: &str, progress: &Progress) -> Result<Verified, ApiError> {
     let names = runs::names(store, backup).await?;
     if names.is_empty() {
@@ -81,7 +82,7 @@ pub async fn verify(store: &dyn Store, backup: &str, progress: &Progress) -> Res
     Ok(verified)
 }
 
-/// Notes the files that a run needs. Returns what it says of itself that cannot be.
+/// Adds the record files of a run to `referenced`, and returns the inconsistencies in its manifest.
 fn collect(backup: &str, name: &str, run: &Run, needed: &mut Needed) -> Vec<Fault> {
     let mut faults = BTreeSet::new();
     for topic in &run.topics {
@@ -98,7 +99,7 @@ fn collect(backup: &str, name: &str, run: &Run, needed: &mut Needed) -> Vec<Faul
     faults.into_iter().map(|reason| Fault { file: name.to_owned(), reason }).collect()
 }
 
-/// True if the files of a partition have all of its records.
+/// Returns true if the partition's files are contiguous and cover its whole offset range.
 fn is_whole(partition: &PartitionCopy) -> bool {
     let goes_on = |pair: &[FileCopy]| matches!(pair, [one, next] if one.end == next.first);
     let ends = partition.files.first().zip(partition.files.last());
@@ -108,7 +109,7 @@ fn is_whole(partition: &PartitionCopy) -> bool {
     covers && partition.files.windows(2).all(goes_on)
 }
 
-/// A file that is damaged is a finding; anything else ends the work.
+/// Converts a corruption or version error into a finding. Any other error aborts the verification.
 fn fault(file: &str, error: ApiError) -> Result<Fault, ApiError> {
     match error.code {
         ErrorCode::DamagedBackup | ErrorCode::UnsupportedVersion => {

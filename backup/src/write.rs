@@ -1,4 +1,4 @@
-//! Writes the records of one partition into the cluster, at the offsets that they had.
+//! Restores the records of one partition at their original offsets.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -19,25 +19,25 @@ use crate::progress::Progress;
 use crate::runs::damaged;
 use crate::store::{Store, StoreError};
 
-/// Sent at a time, unless a single batch is larger.
+/// Maximum size of one append request, unless a single batch is larger.
 const SEND_BYTES: usize = 4 << 20;
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// Where records come from.
+/// Reads the record files of one partition from a store.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Source<'a> {
     pub(crate) store: &'a dyn Store,
-    /// The folder of the topic.
+    /// The topic's directory in the store.
     pub(crate) folder: &'a str,
     pub(crate) index: u32,
     pub(crate) progress: &'a Progress,
 }
 
 impl Source<'_> {
-    /// Reads a file, and proves that it is as it was written.
+    /// Reads a record file and verifies its size and checksum.
     ///
     /// # Errors
-    /// `DamagedBackup` names it.
+    /// `DamagedBackup` if the file is missing or corrupt.
     pub(crate) async fn read(&self, file: &FileCopy) -> Result<Bytes, ApiError> {
         let name = format!("{}/{}", self.folder, layout::records(self.index, file));
         let content = self.store.get(name.clone()).await.map_err(|error| match error {
@@ -55,7 +55,8 @@ impl Source<'_> {
     }
 }
 
-/// Fills a partition up to the end of its copy. One that has a part of it goes on from there.
+/// Restores a partition up to the end offset of its backup. A partially restored partition resumes at its
+/// current end.
 pub(crate) async fn write(
     source: Source<'_>,
     partition: &mut Partition,
@@ -80,7 +81,8 @@ pub(crate) async fn write(
         let mut batches = Vec::new();
         for batch in split_batches(content) {
             let (header, batch) = batch?;
-            // The partition may have begun within its first batch, and what lies before that was deleted.
+            // The log start offset can lie within the first batch. The records before it were deleted and are
+            // not restored.
             let parts = restorable(batch, &header, at..copy.end, exclusions)?.into_iter();
             batches.extend(parts.map(|(header, batch)| (header.base_offset, header.next_offset().0, batch)));
         }
@@ -90,7 +92,8 @@ pub(crate) async fn write(
     if at == copy.end && end == copy.end { Ok(()) } else { Err(changed(partition, end)) }
 }
 
-/// The part of a batch within `offsets`, as plain batches. Fillers replace markers and excluded records.
+/// Returns the part of a batch within `offsets` as non-transactional batches. Fillers replace markers and
+/// excluded records.
 fn restorable(
     batch: Bytes,
     header: &BatchHeader,
@@ -110,22 +113,23 @@ fn restorable(
     Ok(batches)
 }
 
-/// Batches with the offsets of their first record and of the one behind their last.
+/// Batches as tuples of base offset, next offset and content.
 type Batches = Vec<(u64, u64, Bytes)>;
 
 struct Writer<'a> {
     partition: &'a mut Partition,
-    /// The producer, and the offset of its first record.
+    /// The producer ID, and the offset that corresponds to sequence number 0.
     producer: (ProducerId, u64),
-    /// When the partition last took something.
+    /// When the partition last accepted an append.
     heard: Instant,
 }
 
 impl Writer<'_> {
-    /// Appends batches from offset `at` on; the offset behind them.
+    /// Appends batches starting at offset `position`, and returns the offset after them.
     ///
-    /// An attempt whose outcome nobody knows may still come to be written. So each goes on from the partition's end, and sequences
-    /// follow from offsets: whatever comes twice is recognised.
+    /// An append with an unknown outcome may still be committed later. Each retry therefore resumes at the
+    /// partition's end offset, and sequence numbers are derived from offsets, so the broker detects
+    /// duplicates.
     async fn write(&mut self, batches: Batches, mut at: u64, progress: &Progress) -> Result<u64, ApiError> {
         let end = batches.last().map_or(at, |(_, next, _)| *next);
         self.heard = Instant::now();
@@ -145,7 +149,7 @@ impl Writer<'_> {
                 Err(error) => {
                     let backoff = PAUSE.max(Duration::from_millis(u64::from(error.retry_after_ms)));
                     if error.code == ErrorCode::QuotaExceeded {
-                        // Throttling is not an outage.
+                        // Throttling is not an outage, so it does not count towards the timeout.
                         self.heard = Instant::now() + backoff;
                     }
                     let may_help = error.retriable() || error.code == ErrorCode::OutOfOrderSequence;
@@ -165,7 +169,8 @@ impl Writer<'_> {
         Ok(at)
     }
 
-    /// The first of these batches, as many as are sent at a time; with the offset behind them.
+    /// Concatenates as many of `batches` as fit in one request. Returns the offset after them and their
+    /// bytes.
     fn pack(&self, batches: &[(u64, u64, Bytes)]) -> (u64, Bytes) {
         let mut packed = BytesMut::new();
         let mut end = 0;

@@ -1,7 +1,9 @@
-//! Lists the console's files below `assets`, so that a new one needs no line of code, each also gzipped.
+//! Build script that embeds every file in `assets`, plain and gzipped, so that adding a console file needs no
+//! code change.
 //!
-//! The page asks for them in a folder that is named by the hash of all, so browsers keep them until one changes. It names the modules
-//! that are needed at once: found one by one, each would wait for the one before.
+//! The page loads the files from a directory named after the hash of all of them, so browsers can cache them
+//! until one changes. The page also preloads the modules that it needs at startup; otherwise each import
+//! would be discovered only after the previous one had loaded.
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -15,7 +17,7 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 
 const PAGE: &str = "index.html";
-/// What begins everything, and the page that most people see first.
+/// The entry point and the view that most users open first.
 const FIRST: [&str; 2] = ["main.js", "overview.js"];
 
 fn main() -> Result<(), Box<dyn Error>> {
@@ -64,7 +66,8 @@ fn hash(what: &impl Hash) -> String {
     format!("{:016x}", hasher.finish())
 }
 
-/// The modules that the first one imports, and those that these do. What is fetched later by `import()` is none of them.
+/// Returns the entry modules and their transitive static imports. Modules loaded later with `import()` are
+/// not included.
 fn first_modules(files: &BTreeMap<String, Vec<u8>>) -> Vec<String> {
     let mut found = FIRST.map(str::to_owned).to_vec();
     let mut at = 0;
@@ -72,7 +75,7 @@ fn first_modules(files: &BTreeMap<String, Vec<u8>>) -> Vec<String> {
         let text = files.get(name).map(|bytes| String::from_utf8_lossy(bytes)).unwrap_or_default();
         let imported: Vec<String> = text
             .lines()
-            // Types are imported in comments.
+            // Skip comments, which contain type-only imports.
             .filter(|line| !line.trim_start().starts_with(['/', '*']))
             .filter_map(|line| Some(line.split_once(" from \"./")?.1.split_once('"')?.0.to_owned()))
             .collect();

@@ -1,4 +1,4 @@
-//! The broker's certificates: read from the files that the settings name, and again when these change.
+//! Loads the broker's TLS certificates from the configured files, and reloads them when the files change.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use api::{Api, certificate_trouble};
 use engine::config::TlsConfig;
 use engine::runtime::{Tasks, Tls, TlsFiles, TlsMode, lets_in};
 
-/// How often the files are looked at.
+/// Interval between checks for changed certificate files.
 const LOOK_EVERY: Duration = Duration::from_secs(5);
 
 fn read(config: &TlsConfig) -> Result<TlsFiles> {
@@ -29,15 +29,16 @@ fn read(config: &TlsConfig) -> Result<TlsFiles> {
     })
 }
 
-/// True if the certificate of the settings opens no connection to another broker. A file that is not here says nothing.
+/// Returns true if the configured certificate does not permit client authentication, and so cannot be used to
+/// connect to other brokers. Returns false if the file cannot be read.
 pub(crate) fn is_for_servers_only(config: &TlsConfig) -> bool {
     config.mode != TlsMode::Off && std::fs::read(&config.cert).is_ok_and(|pem| !lets_in(&pem))
 }
 
-/// TLS as the settings say; `None` if no connection uses it.
+/// Loads the TLS configuration. Returns `None` if TLS is off.
 ///
 /// # Errors
-/// If a file cannot be read, or they cannot be used.
+/// Fails if a file cannot be read, or if the certificates and keys are invalid.
 pub fn load(config: &TlsConfig) -> Result<Option<Arc<Tls>>> {
     if config.mode == TlsMode::Off {
         return Ok(None);
@@ -45,14 +46,15 @@ pub fn load(config: &TlsConfig) -> Result<Option<Arc<Tls>>> {
     Ok(Some(Arc::new(Tls::new(config.mode, config.user_from, &read(config)?)?)))
 }
 
-/// Looks at the files until the scope ends. Open connections go on as they are.
+/// Spawns a task that reloads changed certificate files and warns about expiry, until `tasks` is cancelled.
+/// Existing connections are not affected by a reload.
 pub(crate) fn watch(config: &TlsConfig, (tls, api): (&Arc<Tls>, &Api), tasks: &Tasks) {
     let (config, tls, api, stop) = (config.clone(), tls.clone(), api.clone(), tasks.token());
     tasks.spawn("certificates", 0, async move {
         let (mut known, mut told, mut warned) = (read(&config).ok(), String::new(), None);
         loop {
             let trouble = certificate_trouble(tls.ends_ms(), api.now_ms());
-            // Once when its end is near, and once when it has come.
+            // Warn once when the certificate is about to expire, and once when it has expired.
             if warned != trouble.as_ref().map(|(health, _)| *health) {
                 if let Some((_, message)) = &trouble {
                     tracing::warn!(
@@ -66,7 +68,7 @@ pub(crate) fn watch(config: &TlsConfig, (tls, api): (&Arc<Tls>, &Api), tasks: &T
                 () = stop.cancelled() => return,
                 () = tokio::time::sleep(LOOK_EVERY) => {}
             }
-            // Small files, that the system keeps in memory.
+            // Blocking reads are acceptable here: the files are small and stay in the page cache.
             let renewed = read(&config).and_then(|files| {
                 if known.as_ref() != Some(&files) {
                     tls.renew(&files)?;
@@ -75,7 +77,8 @@ pub(crate) fn watch(config: &TlsConfig, (tls, api): (&Arc<Tls>, &Api), tasks: &T
                 }
                 Ok(())
             });
-            // Halfway through a change the files may not fit together.
+            // While the files are being replaced, they may not match each other. Log a repeated error only
+            // once.
             let error = renewed.err().map(|error| error.to_string()).unwrap_or_default();
             if !error.is_empty() && error != told {
                 tracing::warn!(%error, "failed to reload TLS certificates; keeping the previous ones");

@@ -1,16 +1,17 @@
-//! The doors of this broker, a line each.
+//! Builds the broker's protocol frontends (gRPC, HTTP and Kafka) from its configuration.
 
 use api::Door;
 
 use crate::config::BrokerConfig;
 
-/// Every door that the settings open. Another one is a crate over `api`, its line here, and one in [`BrokerConfig::listeners`].
+/// Returns a frontend for each configured client listener. To add a protocol, write a crate on top of `api`,
+/// and add an entry both here and in [`BrokerConfig::listeners`].
 pub fn doors(config: &BrokerConfig) -> Vec<Door> {
     let doors = config.listeners().into_iter().filter_map(|of| match of.name {
         "grpc" => Some(grpc_server::door(&config.grpc, &config.limits)),
         "http" => Some(http_server::door(&config.http, &config.limits)),
         "peer" => None,
-        // One or two for Kafka's clients.
+        // The Kafka listener, and the internal Kafka listener if one is configured.
         name => {
             let listener = (name, of.address, of.advertise);
             Some(kafka_server::door(listener, &config.kafka, &config.limits).optional(of.is_optional))

@@ -1,5 +1,5 @@
-//! The keys of the OpenID Connect issuer whose tokens are taken: fetched at the start, from time to time, and when a token names one
-//! that is not known.
+//! Fetches the signing keys (JWKS) of the configured OpenID Connect issuer: at startup, periodically, and
+//! whenever a token refers to an unknown key.
 
 use std::time::Duration;
 
@@ -11,12 +11,13 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::web::{NoAnswer, Web, redact};
 
-/// Issuers show new keys long before they sign with them.
+/// Interval between JWKS refreshes. Issuers publish new keys long before they sign with them.
 const FETCH_EVERY: Duration = Duration::from_secs(15 * 60);
-/// Time between two attempts, also because of unknown keys: anybody can send a token that names one.
+/// Minimum time between two fetches. This also limits fetches triggered by unknown keys, because any client
+/// can send a token with an unknown key ID.
 const AGAIN_AFTER: Duration = Duration::from_secs(5);
 
-/// Why there are no keys.
+/// An error from fetching the issuer's JWKS.
 #[derive(Debug, thiserror::Error)]
 enum NoKeys {
     #[error(transparent)]
@@ -30,14 +31,14 @@ enum NoKeys {
     OtherName(String),
 }
 
-/// What an issuer says of itself.
+/// The required fields of the issuer's OpenID Connect discovery document.
 #[derive(Deserialize)]
 struct Discovery {
     issuer: String,
     jwks_uri: String,
 }
 
-/// Fetches keys until the scope ends.
+/// Spawns a task that refreshes the JWKS until `tasks` is cancelled. Does nothing if no issuer is configured.
 pub(crate) fn watch(config: &OidcConfig, api: &Api, tasks: &Tasks) {
     if config.issuer.is_empty() {
         return;

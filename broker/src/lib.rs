@@ -1,6 +1,7 @@
-//! One broker put together: its configuration, and the engine with its doors as one [`node`].
+//! Assembles a broker: its configuration, and the engine together with its protocol frontends as a [`node`].
 //!
-//! What a broker does stands in the crate `engine`; each door, gRPC and HTTP, is a crate over its `api`.
+//! The broker's logic is in the `engine` crate. Each frontend (gRPC, HTTP, Kafka) is a separate crate built
+//! on the `api` crate.
 
 pub mod certificates;
 pub mod config;

@@ -1,4 +1,5 @@
-//! The server binary `altair`: flags in, exit code out. What each command does stands in `commands`.
+//! Entry point of the `altair` server binary. Parses the command line and runs the subcommand, which is
+//! implemented in `commands`.
 
 mod commands;
 

@@ -1,7 +1,8 @@
-//! One broker, put together: the only file that knows every part.
+//! Assembles and runs one broker. This is the only module that knows all components.
 //!
-//! Start: directory lock → identity → WAL with recovery → listeners → Raft groups and peers → metadata → partitions →
-//! api → deliveries → doors. Stop is the reverse, with one deadline over all; before it the leaderships are handed over.
+//! Startup order: directory lock → identity → WAL recovery → listeners → Raft groups and peers → metadata →
+//! partitions → API → webhook delivery → frontends. Shutdown first transfers the broker's leaderships and
+//! then runs in reverse order, under a single overall deadline.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -31,43 +32,45 @@ use engine::runtime::{
     Listener, Net, PeerNet, Probe, Seams, Tasks, Tls, WalDriver, check_open_files, memory_limit,
 };
 
-/// Share of the shutdown's time in which leaderships are handed over.
+/// Leadership transfer may use at most the shutdown timeout divided by this number.
 const HAND_OVER_SHARE: u32 = 4;
-/// The longest that handing over may take.
+/// Upper bound on the time spent transferring leaderships during shutdown.
 const HAND_OVER_WITHIN: Duration = Duration::from_secs(5);
-/// What the metadata leadership gets of it in any case.
+/// Minimum time allowed for transferring the metadata leadership, even if the partitions used up the transfer
+/// timeout.
 const METADATA_HAND_OVER_AT_LEAST: Duration = Duration::from_millis(500);
-/// The longest that clients' calls in progress are waited for.
+/// Maximum time to wait for in-flight client requests during shutdown.
 const DRAIN_WITHIN: Duration = Duration::from_secs(3);
-/// The longest that a broker which starts again writes the audit trail.
+/// Maximum time to spend flushing the audit log before the broker restarts itself.
 const AUDITED_WITHIN: Duration = Duration::from_secs(3);
-/// Share of the shutdown's time, and the longest, in which endpoints may answer what was sent to them. It comes first, since only the
-/// leader of a partition knows who has its records.
+/// Shutdown waits for in-flight webhook requests for the shutdown timeout divided by this number, but at most
+/// `PUSH_DRAIN_TIMEOUT`. This happens before leaderships are transferred, because only a partition's leader
+/// knows which of its records are in flight.
 const ANSWERED_SHARE: u32 = 8;
 const ANSWERED_WITHIN: Duration = Duration::from_secs(2);
-/// WAL files are memory with `storage.mode: memory`: fewer and smaller.
+/// With `storage.mode: memory`, WAL files occupy RAM, so the broker uses fewer and smaller files.
 const MEMORY_WAL_FILE_BYTES: u64 = 32 << 20;
 const MEMORY_WAL_POOL_FILES: usize = 1;
-/// Bytes of the WAL that only votes and internal entries may use.
+/// WAL capacity reserved for votes and internal entries.
 const WAL_RESERVE_BYTES: u64 = 64 << 20;
 
-/// Why a broker did not start.
+/// An error that prevented the broker from starting.
 #[derive(Debug, thiserror::Error)]
 #[error("{what}")]
 pub struct StartError {
-    /// The row of the error table that explains it; none for what concerns this machine only.
+    /// The error code, or `None` for a local failure that has no entry in the error table.
     pub code: Option<ErrorCode>,
     what: String,
     source: Option<Box<dyn std::error::Error + Send + Sync>>,
 }
 
 impl StartError {
-    /// An error without a cause.
+    /// Creates an error without a source.
     pub fn new(code: Option<ErrorCode>, what: impl Into<String>) -> Self {
         Self { code, what: what.into(), source: None }
     }
 
-    /// The same for an error with a cause.
+    /// Returns a closure for `map_err` that wraps its argument as the source of a new error.
     fn because<E: Into<Box<dyn std::error::Error + Send + Sync>>>(
         code: Option<ErrorCode>,
         what: impl Into<String>,
@@ -93,16 +96,16 @@ impl From<IdentityError> for StartError {
     }
 }
 
-/// Where a broker listens.
+/// The addresses that a running broker is bound to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Addresses {
-    /// Clients and tools.
+    /// The gRPC listener for clients and tools.
     pub grpc: SocketAddr,
-    /// Health, metrics, REST.
+    /// The HTTP listener for health checks, metrics and REST.
     pub http: SocketAddr,
-    /// Kafka's clients; `None` if another process had the port.
+    /// The listener for Kafka clients. `None` if its port was in use by another process.
     pub kafka: Option<SocketAddr>,
-    /// Other brokers.
+    /// The listener for other brokers.
     pub peer: SocketAddr,
 }
 
@@ -112,15 +115,15 @@ pub struct Node {
     addresses: Addresses,
     seams: Seams,
     doors: Vec<OpenDoor>,
-    /// What writes the audit trail.
+    /// The security tasks, which include the audit log writer.
     security: Tasks,
     push: Push,
     partitions: Partitions,
     metadata: Metadata,
     groups: Groups,
-    /// `None` where a task drives the log.
+    /// The WAL writer thread. `None` if the writer runs as a task.
     wal: Option<WalThread>,
-    /// Held to the very end.
+    /// The data directory lock, held until shutdown is complete.
     lock: Box<dyn DiskLock>,
 }
 
@@ -130,46 +133,48 @@ impl std::fmt::Debug for Node {
     }
 }
 
-/// All listeners, bound.
+/// The broker's bound listeners.
 struct Listeners {
     doors: Vec<BoundDoor>,
     peer: Box<dyn Listener>,
     addresses: Addresses,
 }
 
-/// What stands on the disk, opened.
+/// The opened data directory: its lock, identity and recovered WAL.
 struct Storage {
     lock: Box<dyn DiskLock>,
     identity: NodeIdentity,
     wal: Wal,
-    /// None where a task drives the log.
+    /// The WAL writer thread. `None` if the writer runs as a task.
     thread: Option<WalThread>,
     recovery: Recovery,
-    /// When a broker was last sure of the time on this disk; `None` if nothing stands there.
+    /// The last cluster time persisted in this data directory. `None` if the directory holds no Raft groups.
     last_time: Option<i64>,
 }
 
 impl Node {
-    /// Starts a broker with all its doors; it listens when this returns, and joins its cluster in the background.
+    /// Starts a broker with all configured frontends. When this returns, the broker is listening and joins
+    /// its cluster in the background.
     ///
     /// # Errors
-    /// [`StartError`]; nothing is left running then.
+    /// Returns a [`StartError`], in which case no task is left running.
     pub fn start(config: BrokerConfig, seams: Seams) -> BoxFuture<'static, Result<Self, StartError>> {
         let doors = doors(&config);
         Self::start_with(doors, config, seams)
     }
 
-    /// As [`Node::start`], with these doors. The others are told where each of them is.
+    /// Like [`Node::start`], but with the given frontends. Their addresses are advertised to the other
+    /// brokers.
     ///
     /// # Errors
-    /// [`StartError`]; nothing is left running then.
+    /// Returns a [`StartError`], in which case no task is left running.
     pub fn start_with(
         doors: Vec<Door>,
         config: BrokerConfig,
         seams: Seams,
     ) -> BoxFuture<'static, Result<Self, StartError>> {
-        // Boxed, here and in `shutdown`, so that the whole broker is compiled once, in this crate, and not again in each
-        // program that starts one.
+        // The future is boxed, here and in `shutdown`, so that the broker is compiled once in this crate
+        // instead of in every binary that starts one.
         async move {
             let tasks = seams.tasks.clone();
             let started = Self::build(doors, config, seams).await;
@@ -253,17 +258,17 @@ impl Node {
         })
     }
 
-    /// Where this broker listens.
+    /// Returns the addresses that this broker is bound to.
     pub fn addresses(&self) -> Addresses {
         self.addresses
     }
 
-    /// Where the door of this name listens.
+    /// Returns the address of the frontend with the given name.
     pub fn address_of(&self, door: &str) -> Option<SocketAddr> {
         self.doors.iter().find(|open| open.name() == door).map(OpenDoor::address)
     }
 
-    /// The core, for what runs in the same process.
+    /// Returns the broker's API, for callers in the same process.
     pub fn api(&self) -> &Api {
         &self.api
     }
@@ -271,7 +276,7 @@ impl Node {
     /// Waits until the broker can serve clients.
     ///
     /// # Cancel safety
-    /// Safe.
+    /// This method is cancel safe.
     pub async fn ready(&self) {
         let mut images = self.metadata.watch_topology();
         let mut peers = self.groups.peers().subscribe();
@@ -288,27 +293,29 @@ impl Node {
                 changed = peers.changed() => changed.is_ok(),
             };
             if !goes_on {
-                // The metadata group has ended: there is nothing to wait for.
+                // The metadata group has stopped, so the broker will never become ready.
                 std::future::pending::<()>().await;
             }
         }
     }
 
-    /// Stops the broker: hands leaderships over, lets calls in progress end, flushes, and closes. True if everything
-    /// ended within the deadline.
+    /// Shuts the broker down gracefully: transfers leaderships, drains in-flight requests, flushes and closes
+    /// storage. Returns true if everything finished within `timeout`.
     ///
     /// # Cancel safety
-    /// A shutdown that is dropped midway leaves a broker that must be ended with its process; no acknowledged record
-    /// is lost by it.
+    /// If the future is dropped before it completes, the broker is left partly stopped and the process must
+    /// exit. No acknowledged record is lost.
     pub fn shutdown(self, within: Duration) -> BoxFuture<'static, bool> {
         self.stop(within).boxed()
     }
 
-    /// Takes no more requests, and lets those end that are being served: for a broker that starts again.
+    /// Stops accepting requests and waits for in-flight ones to complete. Used before the broker restarts
+    /// itself.
     pub async fn answer(&self) {
         self.api.begin_shutdown();
         self.close_doors(DRAIN_WITHIN).await;
-        // Who asked for that stands in the audit trail, if need be after the next start.
+        // Flush the audit log so that it records who requested the restart. Entries that cannot be written
+        // yet are written after the next start.
         self.security.shutdown(AUDITED_WITHIN).await;
     }
 
@@ -323,7 +330,8 @@ impl Node {
         self.push.shutdown(ANSWERED_WITHIN.min(within / ANSWERED_SHARE)).await;
         self.hand_over(HAND_OVER_WITHIN.min(within / HAND_OVER_SHARE)).await;
         self.close_doors(DRAIN_WITHIN.min(left() / 2)).await;
-        // Nothing more can be refused or changed, and what was is written while partitions still take it.
+        // With the frontends closed, no new denials or changes can occur. Flush the audit log while the
+        // partitions still accept writes.
         let mut clean = self.security.shutdown(left() / 4).await;
         if let Err(error) = self.partitions.shutdown(left() / 2).await {
             tracing::warn!(%error, "failed to close partitions cleanly");
@@ -331,7 +339,7 @@ impl Node {
         }
         self.groups.shutdown(left() / 2).await;
         if self.seams.wal == WalDriver::Task {
-            // A thread is closed and joined below; a task ends once nothing more can come.
+            // A writer thread is closed and joined below. A writer task ends only when the WAL is closed.
             self.groups.wal().close();
         }
         clean &= self.seams.tasks.shutdown(left()).await;
@@ -340,18 +348,19 @@ impl Node {
             if let Some(thread) = thread {
                 thread.close();
             }
-            // The next broker may have the directory once nothing is written to it any more.
+            // Release the directory lock only after all writes have finished.
             drop(lock);
         });
         clean & tokio::time::timeout(left().max(Duration::from_secs(1)), closed).await.is_ok()
     }
 
-    /// Ends every task at once, as a crash does. For tests and simulations.
+    /// Aborts all tasks immediately, like a crash. For tests and simulations.
     pub fn kill(self) {
         self.seams.tasks.kill();
     }
 
-    /// Gives the leaderships of this broker to others, so that nobody waits for an election.
+    /// Transfers this broker's leaderships to other brokers, so that clients do not have to wait for an
+    /// election.
     async fn hand_over(&self, within: Duration) {
         let deadline = Instant::now() + within;
         let kept = self.partitions.hand_over(deadline).await;
@@ -427,7 +436,7 @@ fn beats(config: &BrokerConfig) -> PeerConfig {
     }
 }
 
-/// Starts what the core does by itself; returns the tasks that keep the cluster's security.
+/// Starts the API's background tasks. Returns the scope of the security tasks, which is shut down separately.
 fn serve(api: &Api, config: &BrokerConfig, tasks: &Tasks) -> Tasks {
     api.serve_writes(&tasks.child("writes"));
     api.serve_queues(&tasks.child("queues"));
@@ -476,7 +485,7 @@ fn tell_of_start(config: &BrokerConfig, addresses: &Addresses, began: Instant) {
     );
 }
 
-/// True if a write-ahead log was begun in the data directory.
+/// Returns true if the data directory contains any WAL files.
 fn has_log(disk: &dyn Disk, root: &Path) -> Result<bool, DiskError> {
     match disk.list(&layout::wal_dir(root)) {
         Ok(files) => Ok(!files.is_empty()),
@@ -485,7 +494,7 @@ fn has_log(disk: &dyn Disk, root: &Path) -> Result<bool, DiskError> {
     }
 }
 
-/// Lets the writer of the WAL work, in a thread or in a task.
+/// Starts the WAL writer on a dedicated thread or as a task.
 fn drive(tasks: &Tasks, driver: WalDriver, writer: WalWriter) -> Result<Option<WalThread>, StartError> {
     match driver {
         WalDriver::Thread => {
@@ -558,7 +567,8 @@ fn metadata_config(config: &BrokerConfig) -> MetadataConfig {
     }
 }
 
-/// The world as the part sees it that speaks to other brokers.
+/// Returns the environment for broker-to-broker communication, whose network is wrapped in TLS if TLS is
+/// enabled.
 fn among_brokers(seams: &Seams, tls: Option<&Arc<Tls>>) -> Seams {
     let net: Arc<dyn Net> = match tls {
         Some(tls) => Arc::new(PeerNet::new(seams.net.clone(), tls.clone())),
@@ -593,11 +603,12 @@ async fn listen(
         StartError::because(None, format!("cannot listen on {address} ({setting})"))
     };
     let mut bound = Vec::new();
-    // A port that somebody chose is not for one that nobody asked for.
+    // Bind explicitly configured listeners first, so that an optional listener on a default port cannot take
+    // one of their ports.
     doors.sort_by_key(Door::is_optional);
     for door in doors {
         let (listener, address, is_optional) = (door.name(), door.address(), door.is_optional());
-        // Doors that no setting opens are known by their names.
+        // In messages, a frontend without an address setting is identified by its name.
         let setting =
             config.listeners().iter().find(|of| of.name == listener).map_or(listener, |of| of.addr_key);
         match door.bind(seams.net.as_ref()).await {
@@ -621,7 +632,7 @@ async fn listen(
     Ok(Listeners { doors: bound, peer, addresses })
 }
 
-/// What this broker says of itself to the others.
+/// Builds the identity that this broker announces to its peers.
 fn introduce(config: &BrokerConfig, identity: &NodeIdentity, bound: &Listeners) -> LocalIdentity {
     let doors = bound.doors.iter().map(|door| (door.name(), door.advertised(), door.address()));
     let Advertised { listeners, peer } = config.advertised(doors, bound.addresses.peer);
@@ -638,7 +649,7 @@ fn introduce(config: &BrokerConfig, identity: &NodeIdentity, bound: &Listeners) 
         cluster_name: config.cluster.name.clone(),
         starts: identity.starts.clone(),
         short_of_room: false,
-        // Until it has looked at its disk.
+        // Reject writes until the first check of free disk space.
         refuses_records: true,
         era: identity.era,
     }

@@ -1,5 +1,5 @@
-//! Logs: one subscriber for the process, as text for people or JSON for machines. The last lines stay in memory for whoever asks the
-//! broker what happened.
+//! Logging setup: one process-wide `tracing` subscriber that writes text or JSON. The most recent events are
+//! also kept in memory for diagnostics.
 
 use std::borrow::Cow;
 use std::collections::VecDeque;
@@ -13,13 +13,15 @@ use tracing_subscriber::filter::LevelFilter;
 
 pub use crate::config::LogFormat;
 
-/// Bytes of log lines that are kept: some thousand events, about an hour of a busy broker.
+/// Capacity of the in-memory log buffer, in bytes. It holds a few thousand events, or about an hour of a busy
+/// broker's log.
 const KEPT_MAX: usize = 256 << 10;
 
-/// The last events. The subscriber is one for the process, and so are they.
+/// The most recent log events. The buffer is global because the subscriber is.
 static KEPT: Mutex<Kept> = Mutex::new(Kept { events: VecDeque::new(), bytes: 0 });
 
-/// Crates whose own name is a filter. Any other word without a level would silence all that is not named.
+/// Crate names that are accepted as a log filter on their own. Any other bare word is rejected, because it
+/// would be taken as a target and silence all other targets.
 const CRATES: [&str; 25] = [
     "altair",
     "api",
@@ -48,10 +50,10 @@ const CRATES: [&str; 25] = [
     "wire",
 ];
 
-/// Whether a text is a level or a filter under which something is logged.
+/// Checks that `level` is a log level or a filter under which something can be logged.
 ///
 /// # Errors
-/// What is wrong, with what is allowed.
+/// Returns a message that names the invalid part and lists the allowed values.
 pub fn check(level: &str) -> Result<(), String> {
     let wrong = |what: &str| {
         let allowed = "error, warn, info, debug or off, optionally per module: info,engine::raft=debug";
@@ -59,7 +61,7 @@ pub fn check(level: &str) -> Result<(), String> {
     };
     let parts: Vec<&str> = level.split(',').map(str::trim).filter(|part| !part.is_empty()).collect();
     let is_module = |word: &str| word.contains("::") || CRATES.contains(&word);
-    // The fields of a span, in brackets, have commas of their own.
+    // Filters with span fields are not checked part by part, because the brackets can contain commas.
     let stray = parts
         .iter()
         .filter(|_| !level.contains('['))
@@ -71,7 +73,8 @@ pub fn check(level: &str) -> Result<(), String> {
     }
 }
 
-/// What a filter asks for in vain in a program that has nothing more detailed than `most`.
+/// Returns a warning if the filter requests a level more verbose than `max_level`, the most verbose level
+/// compiled into the binary.
 pub fn missing(level: &str, most: LevelFilter) -> Option<String> {
     let levels =
         level.split(',').filter_map(|part| part.rsplit('=').next()?.trim().parse::<LevelFilter>().ok());
@@ -82,7 +85,8 @@ pub fn missing(level: &str, most: LevelFilter) -> Option<String> {
     )
 }
 
-/// A filter may name a module by where it stood before its crate was parted.
+/// Adds directives for the current paths of modules that the filter names by an old path, so that existing
+/// filters keep working.
 fn with_new_names(level: &str) -> String {
     const MOVED: [(&str, &str); 9] = [
         ("broker::grpc", "grpc_server"),
@@ -118,11 +122,13 @@ fn with_new_names(level: &str) -> String {
     filter
 }
 
-/// The filter with what libraries shall say that it does not speak of.
+/// Prepends default levels for noisy libraries to the filter. The user's own directives take precedence.
 fn quieted(level: &str) -> String {
-    // openraft narrates every step of every group; its errors are enough unless someone asks. Those of its callers' side also
-    // reach the caller, and come whenever a message of a peer meets a group that is being stopped, as in each restart. The core of a
-    // group and its writes tell of its end, and health does so if nobody asked for it.
+    // openraft logs every step of every group, so only its errors are shown by default. Unless the filter
+    // mentions openraft, some of its modules are silenced completely. Errors in `openraft::raft` are also
+    // returned to the caller, and occur whenever a peer's message reaches a group that is stopping, as in
+    // every restart. The core and the storage callbacks log when a group stops, which the health check
+    // reports if the stop was unexpected.
     let told = if level.contains("openraft") {
         ""
     } else {
@@ -134,7 +140,7 @@ fn quieted(level: &str) -> String {
 /// Starts logging to standard error. `level` is a level or a `tracing` filter such as `info,engine::raft=debug`.
 ///
 /// # Errors
-/// If the level is no filter, or logging was started before.
+/// Fails if `level` is not a valid filter, or if logging is already initialized.
 pub fn init(format: LogFormat, level: &str) -> anyhow::Result<()> {
     let filter = EnvFilter::try_new(quieted(level))
         .with_context(|| format!("invalid log level or filter {level:?}"))?;
@@ -150,7 +156,8 @@ pub fn init(format: LogFormat, level: &str) -> anyhow::Result<()> {
     installed.map_err(|_| anyhow::anyhow!("logging is already initialized"))
 }
 
-/// The last events of this process, the newest last; those that were logged, in the form in which they were.
+/// Returns this process's most recent log events, oldest first, formatted as they were logged but without
+/// colours.
 pub fn recent() -> String {
     locked(&KEPT).events.iter().map(|event| without_colours(event)).collect()
 }
@@ -171,7 +178,7 @@ impl Kept {
     }
 }
 
-/// An event without the sequences that colour it on a terminal: an escape, a bracket, numbers, and the letter m.
+/// Removes the ANSI colour sequences (`ESC [ … m`) from a log event.
 fn without_colours(event: &str) -> Cow<'_, str> {
     if !event.contains('\u{1b}') {
         return Cow::Borrowed(event);
@@ -182,8 +189,8 @@ fn without_colours(event: &str) -> Cow<'_, str> {
     Cow::Owned(rest.fold(first, |text, part| text + part))
 }
 
-/// Standard error as the place of log events, which the subscriber writes one by one. What others wrote may be in them, and must neither
-/// look like an event of its own nor control a terminal.
+/// Writes log events to standard error and to the in-memory buffer. The subscriber writes one event per call.
+/// Events can contain untrusted text, which must not be able to forge an event or control the terminal.
 struct Events(Stderr);
 
 impl Write for Events {
@@ -200,8 +207,8 @@ impl Write for Events {
     }
 }
 
-/// An event in which only the first line begins at the left, and control characters are shown. The subscriber colours by escape
-/// sequences, and has replaced all others itself.
+/// Indents an event's continuation lines and escapes its control characters. Tabs and escape characters are
+/// kept, because the subscriber uses escape sequences for colours and has already replaced all others.
 fn set_apart(event: &str) -> Cow<'_, str> {
     let line = event.strip_suffix('\n').unwrap_or(event);
     let is_odd = |c: char| c.is_control() && !matches!(c, '\t' | '\u{1b}');

@@ -1,4 +1,5 @@
-//! Sends what the broker did for traced records to a collector of OpenTelemetry: OTLP over HTTP, as protobuf.
+//! Exports the broker's spans for traced records to an OpenTelemetry collector, using OTLP over HTTP with
+//! protobuf encoding.
 
 mod names;
 mod otlp;
@@ -19,15 +20,16 @@ use tokio::time::{sleep, timeout};
 use crate::config::TelemetryConfig;
 use crate::web::{ANSWERED_WITHIN, NoAnswer, Web, redact};
 
-/// Spans that wait for the collector: a second of a busy broker, and some MiB.
+/// Maximum number of spans queued for export. This is about one second of a busy broker's spans, or a few
+/// MiB.
 const WAITING_MAX: usize = 10_000;
-/// Spans in one request.
+/// Maximum number of spans in one export request.
 const TOGETHER_MAX: usize = 1_000;
-/// Those of a moment go together.
+/// Time to wait for more spans before a batch is sent.
 const GATHER_FOR: Duration = Duration::from_millis(500);
-/// Pauses while the collector does not answer.
+/// Backoff between retries of a failed export.
 const PAUSE: Backoff = Backoff { first_ms: 1_000, most_ms: 30_000 };
-/// Time for the last spans of a broker that stops.
+/// Timeout for the final export when the broker shuts down.
 const LAST_WITHIN: Duration = Duration::from_secs(1);
 
 /// Maximum length of a message from the collector in the log.
@@ -43,11 +45,11 @@ const FIXED_OPTIONS: [(&str, &str); 5] = [
     ("CLIENT_KEY", ""),
 ];
 
-/// Who gets the spans.
+/// The collector's endpoint and the options for exporting to it.
 #[derive(Debug, PartialEq, Eq)]
 struct Collector {
     address: String,
-    /// What it wants to see, such as a key.
+    /// Headers sent with each request, such as an API key.
     headers: HeaderMap,
     /// Resource attributes from the environment.
     resource: BTreeMap<String, String>,
@@ -57,20 +59,21 @@ struct Collector {
     ignored: Vec<String>,
 }
 
-/// How many spans there were. Handles are cheap to clone.
+/// Counters of exported and dropped spans. Cheap to clone.
 #[derive(Debug, Clone, Default)]
 struct TraceMetrics {
     sent: Counter,
     dropped: Counter,
 }
 
-/// True if spans can be sent to this address.
+/// Returns true if `text` is an HTTP or HTTPS URL with a host.
 pub(crate) fn is_address(text: &str) -> bool {
     let uri = text.parse::<Uri>();
     uri.is_ok_and(|uri| matches!(uri.scheme_str(), Some("http" | "https")) && uri.authority().is_some())
 }
 
-/// Takes spans, and sends them until the scope ends, if the configuration or the environment names a collector.
+/// Starts the span exporter if the configuration or the environment specifies a collector, and returns the
+/// handle for recording spans. The exporter runs until its task scope is cancelled.
 pub(crate) fn start(config: &TelemetryConfig, broker: u32, seams: &Seams, registry: &mut Registry) -> Spans {
     let metrics = TraceMetrics::default();
     registry.register("altair_spans_sent", "Trace spans accepted by the collector", metrics.sent.clone());
@@ -110,7 +113,8 @@ pub(crate) fn start(config: &TelemetryConfig, broker: u32, seams: &Seams, regist
 }
 
 impl Collector {
-    /// The one that is set, or that the environment names as for every other program.
+    /// Resolves the collector from the configuration, falling back to the standard `OTEL_*` environment
+    /// variables. Returns `None` if there is no valid endpoint or export is disabled.
     fn named(config: &TelemetryConfig, variable: impl Fn(&str) -> Option<String>) -> Option<Self> {
         let set =
             |name: &str| variable(name).map(|text| text.trim().to_owned()).filter(|text| !text.is_empty());
@@ -176,9 +180,9 @@ struct Exporter {
     web: Web,
     metrics: TraceMetrics,
     told: mpsc::Receiver<Span>,
-    /// Those of the next request.
+    /// The spans for the next request.
     batch: Vec<Span>,
-    /// What was wrong the last time; empty = nothing.
+    /// The error of the previous export, used to avoid logging it repeatedly. Empty if there was none.
     trouble: String,
 }
 
@@ -187,7 +191,7 @@ impl Exporter {
         while self.told.recv_many(&mut self.batch, TOGETHER_MAX).await > 0 {
             sleep(GATHER_FOR).await;
             let mut tries = 0;
-            // Meanwhile others wait, and are dropped where they have no room.
+            // During retries, new spans accumulate in the queue and are dropped when it is full.
             while let Some(delay) = self.send().await {
                 tries += 1;
                 sleep(delay.max(Duration::from_millis(PAUSE.pause_ms(tries, u64::from(self.broker))))).await;
@@ -195,7 +199,7 @@ impl Exporter {
         }
     }
 
-    /// Sends what is there; if the batch has to be retried, returns the minimum delay before that.
+    /// Exports the pending spans. If the batch must be retried, returns the minimum delay before the retry.
     async fn send(&mut self) -> Option<Duration> {
         while self.batch.len() < TOGETHER_MAX
             && let Ok(span) = self.told.try_recv()

@@ -1,4 +1,5 @@
-//! Documents of other programs, over http and https, and through the proxy that the environment names.
+//! A small HTTP and HTTPS client for the broker's own outgoing requests (JWKS and trace export). It uses the
+//! proxy configured in the environment.
 
 use std::io;
 use std::pin::Pin;
@@ -25,12 +26,12 @@ use tokio_rustls::rustls::crypto::aws_lc_rs::default_provider;
 use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 use tower::{Service, ServiceExt as _};
 
-/// Time for an answer.
+/// Default timeout of a request, including reading the response.
 pub(crate) const ANSWERED_WITHIN: Duration = Duration::from_secs(10);
-/// Largest answer. Unit: bytes.
+/// Maximum size of a response body, in bytes.
 const ANSWER_BYTES_MAX: usize = 1 << 20;
 
-/// Why a document cannot be had.
+/// An error from an outgoing HTTP request.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum NoAnswer {
     #[error("no root CA certificates found on this machine, so server certificates cannot be verified")]
@@ -47,18 +48,20 @@ pub(crate) enum NoAnswer {
     Broken { uri: Uri },
 }
 
-/// Fetches documents, and sends some.
+/// An HTTP client for GET and POST requests with small bodies.
 pub(crate) struct Web {
     http: Client<HttpsConnector<Connector>, Full<Bytes>>,
 }
 
 impl Web {
-    /// Trusts the system's root certificates, and goes the way that the environment names.
+    /// Creates a client that trusts the system's root certificates and uses the proxy configured in the
+    /// environment.
     pub(crate) fn new() -> Result<Self, NoAnswer> {
         Self::through(Proxy::named(|name| std::env::var(name).ok()), true)
     }
 
-    /// The same for one address. Without https it needs no root certificates, which many containers do not have.
+    /// Like [`Self::new`], but for a single URL. Root certificates, which many containers lack, are loaded
+    /// only if the URL uses HTTPS.
     pub(crate) fn to(address: &str) -> Result<Self, NoAnswer> {
         Self::through(Proxy::named(|name| std::env::var(name).ok()), is_https(address))
     }
@@ -81,12 +84,12 @@ impl Web {
         Ok(Self { http: Client::builder(TokioExecutor::new()).build(connector) })
     }
 
-    /// Fetches a document.
+    /// Sends a GET request and returns the response body.
     pub(crate) async fn get(&self, address: &str) -> Result<Bytes, NoAnswer> {
         self.ask(build_request(Method::GET, address, HeaderMap::new(), Bytes::new())?, ANSWERED_WITHIN).await
     }
 
-    /// Sends a document, and returns the body of the response.
+    /// Sends a POST request and returns the response body.
     pub(crate) async fn post(
         &self,
         address: &str,
@@ -135,7 +138,8 @@ pub(crate) fn redact(url: &str) -> String {
     split_credentials(url).map_or_else(|| url.to_owned(), |(scheme, _, rest)| format!("{scheme}***@{rest}"))
 }
 
-/// Builds a request. Credentials in the URL become basic authentication, unless `headers` has its own, and so appear in no error.
+/// Builds a request. Credentials in the URL are removed from it, so that they never appear in an error, and
+/// are sent as basic authentication unless `headers` already has an `Authorization` header.
 fn build_request(
     method: Method,
     address: &str,
@@ -158,13 +162,14 @@ fn build_request(
     Ok(request)
 }
 
-/// An error with its causes: the first one of a client says only that it could not connect.
+/// Formats an error with all its sources. The top-level error of the HTTP client says only that it could not
+/// connect.
 fn in_full(error: &(dyn std::error::Error + 'static)) -> String {
     let causes = std::iter::successors(Some(error), |error| error.source());
     causes.map(ToString::to_string).collect::<Vec<_>>().join(": ")
 }
 
-/// Connects to whoever is asked, or has the proxy do so.
+/// Opens connections either directly or through a proxy tunnel.
 #[derive(Clone)]
 struct Connector {
     proxy: Option<Arc<Proxy>>,
@@ -197,7 +202,7 @@ impl Service<Uri> for Connector {
     }
 }
 
-/// A connection, whoever made it.
+/// A direct or tunnelled connection, wrapped so that it can implement hyper's `Connection`.
 struct Way(BoxStream);
 
 impl Connection for Way {

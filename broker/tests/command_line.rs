@@ -1,4 +1,5 @@
-//! `altair cli` against a broker: what becomes of records and memberships when a command ends otherwise than planned.
+//! Tests `altair cli` against a broker: what happens to records and group memberships when a command fails or
+//! is interrupted.
 
 #![expect(
     clippy::unwrap_used,
@@ -19,7 +20,8 @@ use tokio::time::Instant;
 use wire::pb;
 use wire::pb::groups_client::GroupsClient;
 
-/// A session outlives this: who gets partitions sooner has them from a member that left.
+/// Shorter than the session timeout, so getting partitions within this time proves that their previous owner
+/// left the group.
 const SOON: Duration = Duration::from_secs(8);
 
 fn cli(broker: &TestBroker, args: &[&str]) -> Command {
@@ -29,17 +31,17 @@ fn cli(broker: &TestBroker, args: &[&str]) -> Command {
     command
 }
 
-/// Runs a command to its end beside the broker, which lives in this process.
+/// Runs a command to completion on a blocking thread, because the broker runs in this process.
 async fn run(mut command: Command) -> Output {
     let ended = tokio::task::spawn_blocking(move || command.output().expect("altair should start"));
     tokio::time::timeout(PATIENCE * 2, ended).await.expect("command should exit").unwrap()
 }
 
-/// Runs it with this on its standard input.
+/// Runs a command to completion with `input` on its standard input.
 async fn fed(mut command: Command, input: Vec<u8>) -> Output {
     let mut child = command.stdin(Stdio::piped()).spawn().expect("altair should start");
     let mut stdin = child.stdin.take().unwrap();
-    // It may end before it has read everything.
+    // The command may exit before it has read all of its input.
     std::thread::spawn(move || drop(stdin.write_all(&input)));
     tokio::task::spawn_blocking(move || child.wait_with_output().unwrap()).await.unwrap()
 }
@@ -56,7 +58,7 @@ fn numbers(count: u32) -> Vec<u8> {
     (1..=count).flat_map(|n| format!("{n}\n").into_bytes()).collect()
 }
 
-/// Starts a reader and waits for its first line.
+/// Starts a consume command and waits for its first line of output.
 async fn reading(mut command: Command) -> (Child, BufReader<std::process::ChildStdout>, String) {
     tokio::task::spawn_blocking(move || {
         let mut child = command.spawn().expect("altair should start");
@@ -80,7 +82,7 @@ async fn members(broker: &TestBroker, group: &str) -> usize {
 async fn nothing_is_written_behind_a_record_that_the_topic_cannot_take_and_its_number_is_told() {
     let broker = start().await;
     broker.topic("gap", 1).await;
-    // The second line is empty, and no record.
+    // The second line is empty and does not produce a record.
     let input = [&b"before\n\n"[..], &[b'x'; 1_100_000], b"\n", &numbers(50_000)].concat();
     let output = fed(cli(&broker, &["produce", "gap", "-o", "json"]), input).await;
     assert!(said(&output).starts_with("error[ALT-3003]: record 3: "), "{}", said(&output));
@@ -103,7 +105,7 @@ async fn an_input_that_is_atomic_is_written_whole_or_not_at_all() {
         "{}",
         said(&refused)
     );
-    // More than one batch may have.
+    // This input is too large for a single batch.
     let long = "x".repeat(500);
     let input = (0..5_000).map(|number| format!("{number} {long}\n")).collect::<String>();
     let output = fed(cli(&broker, &atomic), input.into()).await;
@@ -133,7 +135,8 @@ async fn a_reader_that_is_ended_by_sigterm_commits_and_gives_its_place_back() {
     broker.stop().await;
 }
 
-/// Goal: a deletion that is undone costs a reader nothing. Method: it is undone once the reader has noticed it.
+/// Deleting and undeleting a topic must not make a consumer skip or repeat records. The topic is undeleted
+/// after the consumer has noticed the deletion.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_reader_that_follows_goes_on_where_it_was_once_its_topic_is_back() {
     let broker = start().await;
@@ -161,7 +164,7 @@ async fn a_reader_that_follows_goes_on_where_it_was_once_its_topic_is_back() {
     broker.stop().await;
 }
 
-/// Method: the whole input is read ahead, and at this pace it would take a day.
+/// The command buffers the whole input, which would take hours to produce at one record per second.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_slow_writer_that_is_interrupted_ends_and_names_the_first_record_that_it_did_not_write() {
     let broker = start().await;
@@ -184,8 +187,8 @@ async fn a_slow_writer_that_is_interrupted_ends_and_names_the_first_record_that_
     broker.stop().await;
 }
 
-/// Goal: who reads no further gives its partitions back, and the next one begins where nothing was confirmed. Method: the
-/// pipe is closed while the command has nothing to write.
+/// A consumer whose output is no longer read must release its partitions, so that the next one resumes from
+/// the committed offset. The pipe is closed while the command has nothing to print.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_reader_whose_pipe_is_closed_leaves_without_a_new_record() {
     let broker = start().await;
@@ -200,7 +203,7 @@ async fn a_reader_whose_pipe_is_closed_leaves_without_a_new_record() {
     broker.stop().await;
 }
 
-/// Method: a benchmark is ended as soon as its topic is there.
+/// The benchmark is terminated as soon as its topic exists.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_benchmark_that_is_ended_takes_its_topic_with_it() {
     let broker = start().await;
@@ -221,7 +224,7 @@ async fn a_benchmark_that_is_ended_takes_its_topic_with_it() {
     broker.stop().await;
 }
 
-/// What a reader sees of a record, but for where it stands.
+/// Parses the printed JSON records, removes the fields that depend on the topic, and sorts them by timestamp.
 fn contents(output: &Output) -> Vec<serde_json::Value> {
     let record = |line: String| {
         let mut record: serde_json::Value = serde_json::from_str(&line).unwrap();
@@ -235,7 +238,8 @@ fn contents(output: &Output) -> Vec<serde_json::Value> {
     all
 }
 
-/// Method: records that only JSON can say, into a topic, from there into one with as many partitions, and into one with more.
+/// Produces records that only the JSON format can express, then copies them to a topic with the same number
+/// of partitions and to one with more.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_topic_is_copied_with_keys_headers_times_nulls_and_bytes() {
     let broker = start().await;
@@ -267,7 +271,7 @@ async fn a_topic_is_copied_with_keys_headers_times_nulls_and_bytes() {
         assert!(copy.status.success(), "{}", said(&copy));
     }
     assert_eq!(contents(&run(cli(&broker, &["consume", "b", "-o", "json"])).await), copied);
-    // As others export them: a list over several lines, with values of any kind.
+    // Other tools export records as a multi-line JSON array with values of any type.
     let list = r#"[
       { "key": "k", "value": { "total": 1.50 } },
       { "value": [1, 2] }, { "value": "text" }
@@ -280,7 +284,7 @@ async fn a_topic_is_copied_with_keys_headers_times_nulls_and_bytes() {
         .collect();
     values.sort_unstable();
     assert_eq!(values, ["[1, 2]", "text", "{ \"total\": 1.50 }"]);
-    // Where a key belongs there, a new record of it goes too.
+    // Copied records are repartitioned by key, so a new record with the same key lands in the same partition.
     assert!(run(cli(&broker, &["produce", "wide", "--key", "k", "new"])).await.status.success());
     let wide = contents(&run(cli(&broker, &["consume", "wide", "-o", "json"])).await);
     let homes: Vec<_> =
@@ -289,7 +293,7 @@ async fn a_topic_is_copied_with_keys_headers_times_nulls_and_bytes() {
     broker.stop().await;
 }
 
-/// Method: the same table and the same lines, as three systems save them.
+/// Uses the same table with three combinations of separator and encoding, as different systems save it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_file_gives_the_same_records_whoever_saved_it() {
     let broker = start().await;
@@ -309,7 +313,8 @@ async fn a_file_gives_the_same_records_whoever_saved_it() {
         assert!(output.status.success(), "{}", said(&output));
     }
     assert_eq!(lines(&run(cli(&broker, &["consume", "t"])).await), ["Ada", "Grace", "\"Hopper\""].repeat(3));
-    // A fault names its place; what stands before it is written, and the rest can go on.
+    // A parse error reports its line. Earlier rows are written, and `--start-at` resumes with the remaining
+    // ones.
     std::fs::write(&file, "id,name\n3,Alan\n4,Kurt,x\n5,Emmy\n").unwrap();
     let output = run(cli(&broker, &[&csv[..], &["-o", "json"]].concat())).await;
     assert!(
@@ -319,7 +324,8 @@ async fn a_file_gives_the_same_records_whoever_saved_it() {
     );
     assert_eq!(serde_json::from_slice::<serde_json::Value>(&output.stdout).unwrap()["first_unwritten"], 3);
     assert!(run(cli(&broker, &[&csv[..], &["--start-at", "4"]].concat())).await.status.success());
-    // The whole file is one record, also by an empty delimiter; lines keep every byte, and a note says so.
+    // `--format whole` and an empty delimiter both produce the file as one record. Splitting into lines keeps
+    // every byte and prints a note about it.
     let bytes = b"a\r\n\xff\0b\r\n";
     std::fs::write(&file, bytes).unwrap();
     for whole in [&["--delimiter", ""][..], &["--format", "whole"]] {
@@ -331,7 +337,7 @@ async fn a_file_gives_the_same_records_whoever_saved_it() {
     assert!(output.status.success() && said(&output).contains("--format text"), "{}", said(&output));
     let read = run(cli(&broker, &["consume", "t", "--from", "-6", "--delimiter", "|"])).await;
     assert_eq!(read.stdout, [&b"Alan|Emmy|"[..], bytes, b"|", bytes, b"|a\r|\xff\0b\r|"].concat());
-    // Lines of UTF-16 cannot be found as bytes: without a format they are read as text.
+    // UTF-16 cannot be split into lines byte by byte, so it is decoded as text when no format is given.
     std::fs::write(&file, wide("\u{feff}Jürgen\r\n".to_owned())).unwrap();
     assert!(run(cli(&broker, &["produce", "t", "--file", path])).await.status.success());
     assert_eq!(lines(&run(cli(&broker, &["consume", "t", "--from", "-1"])).await), ["Jürgen"]);

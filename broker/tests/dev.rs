@@ -1,4 +1,5 @@
-//! `altair dev` and the commands that people run beside it, and every `altair …` that the product or its documents propose.
+//! Tests `altair dev` and its subcommands, and checks every `altair …` command that the product or its
+//! documentation suggests.
 
 #![expect(clippy::expect_used, reason = "test helpers panic on unexpected results")]
 
@@ -12,7 +13,7 @@ use std::process::{Command, Output, Stdio};
 
 use rustix::process::{Pid, Signal, kill_process};
 
-/// Runs in a folder of its own, as a user whose home is `home`.
+/// Builds an `altair` command with `home` as the home directory and an unrelated working directory.
 fn altair(home: &Path, args: &[&str]) -> Command {
     let folder = home.join("elsewhere");
     std::fs::create_dir_all(&folder).expect("directory should be created");
@@ -28,8 +29,9 @@ fn said(output: &Output) -> String {
     String::from_utf8_lossy(&output.stderr).into_owned()
 }
 
-/// Goal: nobody who kills a broker has to name the others, or to remember where the console runs. Method: the ports are free ones, so the
-/// environment says which is the first broker's; it is 7400 otherwise.
+/// After killing a broker, the user must not need to know the other brokers' addresses or the directory that
+/// `altair dev` runs in. The test uses free ports, so an environment variable gives the first broker's
+/// address (port 7400 by default).
 #[test]
 fn what_altair_dev_runs_is_found_from_any_folder_while_one_broker_lives() {
     let home = tempfile::tempdir().expect("temp dir should be created");
@@ -79,7 +81,7 @@ fn ends_with_flag(words: &[&str]) -> bool {
     words.last().is_some_and(|word| word.starts_with("--"))
 }
 
-/// What is said to the console behind `altair dev`: flags there have values.
+/// Returns the subcommand words that follow `altair dev`, skipping each flag and its value.
 fn console_words<'w>(rest: &[&'w str]) -> Vec<&'w str> {
     let (mut rest, mut words) = (rest.iter(), Vec::new());
     while let Some(word) = rest.next() {
@@ -103,11 +105,11 @@ fn every_command_that_is_proposed_is_understood() {
         let words: Vec<&str> = words.iter().map(String::as_str).collect();
         let (told, rest) = match words.as_slice() {
             ["dev", rest @ ..] if !console_words(rest).is_empty() => {
-                // They are understood before the console is looked for.
+                // The subcommand is parsed before the running `altair dev` process is looked up.
                 (run(&[&["dev"], console_words(rest).as_slice()].concat()), rest)
             }
             [command @ ("serve" | "dev" | "demo" | "health" | "check-config"), rest @ ..] => {
-                // A sentence may end with a flag that wants a value.
+                // A command quoted in a sentence may end with a flag whose value is omitted.
                 let whole =
                     rest.strip_suffix(&[*rest.last().unwrap_or(&"")]).filter(|_| ends_with_flag(rest));
                 let known = said(&run(&[&[*command], whole.unwrap_or(rest), &["--help"]].concat()));

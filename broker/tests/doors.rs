@@ -1,4 +1,5 @@
-//! Doors as a list: a broker with one more, which speaks lines of text, and the bound on connections that all of them share.
+//! Tests pluggable protocol frontends: a broker with an additional line-based text frontend, and the
+//! connection limit that all frontends share.
 
 #![expect(
     clippy::unwrap_used,
@@ -18,7 +19,7 @@ use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, Buf
 use tokio::net::TcpStream;
 use tokio::time::Instant;
 
-/// Asks in lines.
+/// A client for the line-based text protocol.
 struct Lines(BufReader<TcpStream>);
 
 impl Lines {
@@ -82,7 +83,8 @@ async fn a_door_is_a_crate_and_a_line() {
     broker.stop().await;
 }
 
-/// Goal: one address cannot take the places of all, whichever door it knocks at, and everybody can see that it happened.
+/// A single client address cannot use up all connection slots, whichever frontend it connects to, and
+/// rejections appear in the metrics.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn connections_of_one_address_are_bounded_over_all_doors() {
     let mut config = support::config();

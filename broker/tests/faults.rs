@@ -1,4 +1,4 @@
-//! One broker whose disk fills up or breaks.
+//! Tests a single broker whose disk fills up or fails.
 
 #![expect(
     clippy::unwrap_used,
@@ -51,7 +51,8 @@ async fn read(broker: &TestBroker) -> usize {
     fetched.records.len()
 }
 
-/// Produces until the answer is `name` (empty = stored), and tells how many were stored on the way.
+/// Produces until the result has the given error name (empty means success). Returns the number of records
+/// stored along the way.
 async fn produce_until(broker: &TestBroker, name: &str) -> usize {
     let deadline = tokio::time::Instant::now() + PATIENCE;
     let mut stored = 0;
@@ -74,7 +75,7 @@ async fn a_full_disk_refuses_produces_serves_reads_and_recovers_with_space() {
     let broker = start_on(config(), Arc::new(disk.clone())).await.expect("broker should start");
     broker.topic("t", 1).await;
     let mut stored = produce_until(&broker, "").await;
-    // 2.5 % are free, below the 5 % that are the smaller of the two marks on so small a disk.
+    // Leaves 2.5% free. On a disk this small, the lower of the two free-space watermarks is 5%.
     disk.set_capacity(disk.bytes_used() + disk.bytes_used() / 40);
     stored += produce_until(&broker, "storage_full").await;
     assert_eq!(read(&broker).await, stored);
@@ -102,7 +103,8 @@ async fn a_failed_fsync_stops_the_broker_and_acknowledges_nothing_after() {
     let broker = start_on(config(), Arc::new(disk.clone())).await.expect("broker should start");
     broker.topic("t", 1).await;
     assert_eq!(produce(&broker, "before").await.error, None);
-    // Else the next sync may be that of a spare file of the write-ahead log, which holds nothing and is thrown away.
+    // Wait until the WAL file pool is full. Otherwise the next fsync may be for a spare WAL file, which is
+    // empty and would just be discarded.
     let deadline = tokio::time::Instant::now() + PATIENCE;
     while !broker.get("/metrics").await.1.lines().any(|line| line == "altair_wal_pool_files 2") {
         assert!(tokio::time::Instant::now() < deadline, "timed out waiting for the spare WAL files");

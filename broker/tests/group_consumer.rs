@@ -1,4 +1,5 @@
-//! The SDK's members of consumer groups against one broker: sharing, what each guarantee loses or repeats, bad input.
+//! Tests the SDK's group consumer against a single broker: partition assignment, delivery guarantees and
+//! invalid input.
 
 #![expect(
     clippy::unwrap_used,
@@ -25,7 +26,7 @@ use wire::error_code::ErrorCode;
 use wire::ids::PartitionIndex;
 use wire::pb;
 
-/// Long enough for a record that is there, short enough to wait for one that must not come.
+/// Long enough to fetch an available record, and short enough to wait out when no record is expected.
 const SOON: Duration = Duration::from_millis(300);
 
 async fn client(broker: &TestBroker) -> Client {
@@ -34,7 +35,7 @@ async fn client(broker: &TestBroker) -> Client {
         .expect("should connect")
 }
 
-/// Quick to commit and quick to be missed.
+/// A group configuration with a short auto-commit interval and a short session timeout.
 fn config(group: &str) -> GroupConfig {
     GroupConfig { session_timeout_ms: 2_000, auto_commit_interval_ms: 50, ..GroupConfig::new(group) }
 }
@@ -49,7 +50,7 @@ async fn produce(client: &Client, partitions: u32, from: u64, to: u64) {
     for partition in 0..partitions {
         for value in from..to {
             let record = ProducerRecord::new("t", value.to_string()).partition(partition);
-            // Its outcome is that of the flush.
+            // The flush below reports the outcome.
             drop(producer.send(record).await.unwrap());
         }
     }
@@ -63,7 +64,7 @@ async fn member(client: &Client, config: GroupConfig) -> GroupConsumer {
     consumer
 }
 
-/// Polls until `count` records have come.
+/// Polls until at least `count` records have been received.
 async fn read(consumer: &mut GroupConsumer, count: usize) -> Vec<ConsumedRecord> {
     let until = Instant::now() + PATIENCE;
     let mut out = Vec::new();
@@ -78,7 +79,8 @@ async fn nothing_comes(consumer: &mut GroupConsumer) {
     assert_eq!(consumer.poll(SOON).await.unwrap(), []);
 }
 
-/// Polls several members until each has this many partitions; what comes meanwhile is returned.
+/// Polls all members until each has its expected number of partitions. Returns the records received in the
+/// meantime.
 async fn settle(members: &mut [&mut GroupConsumer], wanted: &[usize]) -> Vec<ConsumedRecord> {
     let until = Instant::now() + PATIENCE;
     let mut out = Vec::new();
@@ -110,7 +112,7 @@ async fn describe(client: &Client, group: &str) -> pb::GroupDescription {
     client.groups().describe_groups(request).await.unwrap().groups.remove(0)
 }
 
-/// Waits until a condition of the group holds.
+/// Waits until the group's committed offsets equal the expected `(partition, offset)` pairs.
 async fn until_committed(client: &Client, group: &str, wanted: &[(u32, u64)]) {
     let wanted: BTreeMap<u32, u64> = wanted.iter().copied().collect();
     let until = Instant::now() + PATIENCE;
@@ -124,7 +126,7 @@ async fn until_committed(client: &Client, group: &str, wanted: &[(u32, u64)]) {
     }
 }
 
-/// Notes every change.
+/// Registers a callback that records every rebalance event.
 fn listen(consumer: &mut GroupConsumer) -> Arc<Mutex<Vec<Rebalance>>> {
     let heard = Arc::new(Mutex::new(Vec::new()));
     let notes = Arc::clone(&heard);
@@ -145,7 +147,8 @@ async fn members_share_the_partitions_and_every_record_is_read_once() {
     broker.topic("t", 4).await;
     let client = client(&broker).await;
     produce(&client, 4, 0, 100).await;
-    // Longer than anything is waited for: whoever leaves is not missed, but says so.
+    // The session timeout exceeds every wait in this test, so only an explicit leave can trigger the
+    // rebalance.
     let patient = || GroupConfig { session_timeout_ms: 45_000, ..config("g") };
     let mut one = client.group_consumer(patient()).unwrap();
     let heard = listen(&mut one);
@@ -180,10 +183,10 @@ async fn members_share_the_partitions_and_every_record_is_read_once() {
     broker.stop().await;
 }
 
-/// Polls a member that gets nothing until its group has passed over everything in the first partition.
+/// Polls a member that receives no records until its group has committed offset `end` for partition 0.
 async fn until_passed(member: &mut GroupConsumer, (client, group): (&Client, &str), end: u64) {
     let until = Instant::now() + PATIENCE;
-    // The group comes to be with its first member.
+    // The group is created when its first member joins.
     nothing_comes(member).await;
     while committed(client, group).await != BTreeMap::from([(0, end)]) {
         assert!(Instant::now() < until, "{:?}", committed(client, group).await);
@@ -191,7 +194,8 @@ async fn until_passed(member: &mut GroupConsumer, (client, group): (&Client, &st
     }
 }
 
-/// Goal: a filter changes what a member gets, and nothing else: offsets stay, and the group goes on behind what was left out.
+/// A filter only changes which records a member receives. Offsets are unchanged, and the group commits past
+/// the filtered records.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_with_a_filter_gets_what_passes_and_has_no_lag() {
     let broker = start().await;
@@ -246,7 +250,8 @@ async fn at_least_once_repeats_what_was_not_committed_and_loses_nothing() {
     let mut one = member(&client, GroupConfig { consumer: ten.clone(), ..config("g") }).await;
     assert_eq!(offsets(&read(&mut one, 10).await, 0).last(), Some(&9));
     assert_eq!(offsets(&read(&mut one, 10).await, 0).last(), Some(&19));
-    // The second ten are being processed; the first ten are done and are committed by themselves.
+    // The second ten records are still being processed. The first ten are complete and are committed
+    // automatically.
     until_committed(&client, "g", &[(0, 10)]).await;
     let died = Instant::now();
     drop(one);
@@ -309,7 +314,7 @@ async fn manual_commits_are_the_applications_own_and_a_reset_fences_what_was_rea
     let again = read(&mut one, 13).await;
     assert_eq!(offsets(&again, 0), (7..20).collect::<Vec<_>>());
     assert_eq!(*heard.lock().unwrap(), [Rebalance::Assigned(vec![at(0)])]);
-    // A commit whose receipt is dropped is made all the same.
+    // A commit completes even if its future is dropped.
     drop(one.commit());
     until_committed(&client, "g", &[(0, 20), (1, 20)]).await;
     one.close().await.unwrap();
@@ -328,7 +333,7 @@ async fn a_partition_without_a_committed_offset_follows_the_policy() {
     };
     let mut latest = member(&client, with("latest", OffsetReset::Latest)).await;
     settle(&mut [&mut latest], &[1]).await;
-    // The end at which it began is committed: a successor does not jump over what comes now.
+    // The initial position is committed, so a successor does not skip the records produced in between.
     while committed(&client, "latest").await.is_empty() {
         nothing_comes(&mut latest).await;
     }
@@ -356,7 +361,7 @@ async fn a_partition_or_the_whole_group_can_be_paused() {
     let client = client(&broker).await;
     produce(&client, 2, 0, 20).await;
     let mut one = member(&client, config("g")).await;
-    // One by one, so that there is something at hand when the pause comes.
+    // Take a single record, so that others are still buffered when the partition is paused.
     let first = one.next(PATIENCE).await.unwrap().unwrap();
     assert!(one.pause("t", first.partition) && !one.pause("t", 9));
     let other = 1 - first.partition;
@@ -387,7 +392,7 @@ async fn a_handler_that_fails_is_tried_again_skipped_or_stopped() {
     produce(&client, 1, 0, 10).await;
     let mut one = member(&client, config("g")).await;
     let seen = Mutex::new(Vec::new());
-    // 2 fails twice, 4 always, 7 for good.
+    // Offset 2 fails twice, offset 4 always fails, and offset 7 fails fatally.
     let handler = |record: ConsumedRecord| {
         let mut seen = seen.lock().unwrap();
         seen.push(record.offset);
@@ -415,7 +420,7 @@ async fn a_handler_that_fails_is_tried_again_skipped_or_stopped() {
         "failed record must not be committed"
     );
 
-    // A handler that ends in the middle of its records leaves the rest to the next one.
+    // A handler that is stopped in the middle of a batch leaves the remaining records for the next consumer.
     let mut two = member(&client, config("g")).await;
     let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
     let mut stop = Some(stop);
@@ -473,12 +478,12 @@ async fn an_application_that_is_stuck_loses_its_partitions_and_hears_of_it() {
     let heard = listen(&mut stuck);
     read(&mut stuck, 10).await;
     let mut other = member(&client, config("g")).await;
-    // It does not poll any more, although its session lives.
+    // The stuck consumer stops polling, although its session stays alive.
     let records = read(&mut other, 10).await;
     assert_eq!(records.len(), 10, "the stuck consumer committed nothing");
     settle(&mut [&mut stuck, &mut other], &[1, 1]).await;
     let heard = heard.lock().unwrap().clone();
-    // The other one may have been promised one of them before the time was up.
+    // One partition may have been revoked for the other member before the poll interval expired.
     let (had, since) = match heard.as_slice() {
         [had, Rebalance::Lost(both), since @ ..] if *both == [at(0), at(1)] => (had, since),
         [had, Rebalance::Revoked(promised), Rebalance::Lost(rest), since @ ..]
@@ -526,7 +531,7 @@ async fn a_topic_that_is_made_again_is_read_from_its_beginning_by_everybody() {
 
     client.admin().delete_topic(pb::DeleteTopicRequest { name: "t".into(), dry_run: false }).await.unwrap();
     broker.topic("t", 2).await;
-    // The former topic's producers know it as it was.
+    // Use a new client, because the existing one has cached the metadata of the deleted topic.
     produce(&self::client(&broker).await, 2, 100, 112).await;
     let records = read(&mut one, 24).await;
     let mut others = Vec::new();
@@ -541,7 +546,8 @@ async fn a_topic_that_is_made_again_is_read_from_its_beginning_by_everybody() {
     broker.stop().await;
 }
 
-/// Goal: a deletion that is undone costs readers nothing, also if another topic had the name meanwhile and they read that.
+/// Consumers neither skip nor repeat records when a topic is undeleted, even if they read another topic with
+/// the same name in the meantime.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn readers_of_a_topic_that_comes_back_go_on_where_they_were() {
     let broker = start().await;
@@ -605,7 +611,8 @@ async fn what_cannot_work_is_named() {
     broker.stop().await;
 }
 
-/// Goal: whoever has read everything has no lag, though the end of a transaction takes an offset that no application gets.
+/// A consumer that has read everything has no lag, although a transaction marker occupies an offset that is
+/// never delivered.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_end_of_a_transaction_is_passed_and_committed() {
     let broker = start().await;

@@ -1,4 +1,5 @@
-//! Consumer groups through the gRPC door of one broker: members, assignments, commits, resets, lag, and bad input.
+//! Tests consumer groups through the gRPC frontend of a single broker: members, assignments, commits, offset
+//! resets, lag and invalid input.
 
 #![expect(
     clippy::unwrap_used,
@@ -23,7 +24,7 @@ use wire::ids::{Offset, PartitionIndex, TopicPartition};
 use wire::pb;
 use wire::pb::groups_client::GroupsClient;
 
-/// A member as a careful client would be one.
+/// A group member that follows the protocol as a well-behaved client would.
 struct Member {
     groups: GroupsClient<Channel>,
     group: String,
@@ -66,7 +67,7 @@ impl Member {
         }
     }
 
-    /// One heartbeat; true if there was news.
+    /// Sends one heartbeat. Returns true if the response contained a new assignment.
     async fn beat(&mut self, wait_ms: u32, released: Vec<pb::PartitionRef>) -> bool {
         let request = pb::HeartbeatRequest { released, ..self.heartbeat(wait_ms) };
         let answer = self.groups.heartbeat(request).await.expect("heartbeat should succeed").into_inner();
@@ -76,7 +77,7 @@ impl Member {
         news
     }
 
-    /// Lets go of what it is asked to until nothing changes any more.
+    /// Releases revoked partitions until the assignment is stable.
     async fn settle(&mut self) {
         loop {
             let revoked = std::mem::take(&mut self.assignment.revoked);
@@ -105,7 +106,7 @@ impl Member {
         }
     }
 
-    /// Names of the errors of the partitions that were refused.
+    /// Commits the offsets and returns the error name of each rejected partition.
     async fn commit(&mut self, offsets: &[(&str, u32, u64)]) -> Vec<String> {
         let request = self.commit_of(offsets);
         refusals(self.groups.commit_offsets(request).await.expect("commit should succeed"))
@@ -146,7 +147,7 @@ async fn describe(broker: &TestBroker, group: &str) -> pb::GroupDescription {
     answer.into_inner().groups.remove(0)
 }
 
-/// Name of the error that a call ended with.
+/// Returns the error name of a failed call.
 fn name_of<T: std::fmt::Debug>(result: Result<Response<T>, Status>) -> String {
     ApiError::from_status(&result.expect_err("should be rejected")).code.name().to_owned()
 }
@@ -165,7 +166,7 @@ async fn two_members_share_and_a_waiting_heartbeat_hears_of_it_at_once() {
         tokio::join!(groups.heartbeat(waiting), Member::join(&broker, join("billing", &["orders"])));
     assert_eq!(two.reads(), [], "the first member has not released any partition yet");
     let news = news.expect("heartbeat should succeed").into_inner();
-    // It may wait for a third of the session.
+    // Without an assignment change, the heartbeat may wait for a third of the session timeout.
     assert!(asked.elapsed() < Duration::from_secs(15), "heartbeat returned late: {:?}", asked.elapsed());
     let assignment = news.assignment.expect("assignment should be set");
     assert_eq!((assignment.partitions.len(), assignment.revoked.len()), (2, 2));
@@ -208,7 +209,7 @@ async fn commits_are_fenced_and_survive_a_restart_with_their_group() {
     let broker = start_on(config(), disk).await.expect("broker should restart");
     let kept = [("orders".to_owned(), 0, Some(5)), ("orders".to_owned(), 1, Some(8))];
     assert_eq!(committed(&broker, "billing").await, kept);
-    // The member is still one: its session began anew with the coordinator.
+    // The membership survives: its session timer was reset when the coordinator restarted.
     let mut groups = GroupsClient::new(broker.channel().await);
     let answer = groups.heartbeat(one.heartbeat(0)).await.expect("membership should survive").into_inner();
     assert_eq!((answer.member_epoch, answer.assignment), (one.epoch, None));
@@ -262,7 +263,8 @@ async fn a_static_member_keeps_its_place_and_its_id_is_guarded() {
     assert!(describe(&broker, "billing").await.members[0].away);
     let second = Member::join(&broker, named()).await;
     assert_eq!(second.reads().len(), 2);
-    // It crashes: once it was silent for half of its session, another process may take its place.
+    // Simulate a crash: after half a session timeout without a heartbeat, another process may take over the
+    // instance ID.
     let began = Instant::now();
     let third = loop {
         match first.groups.join_group(named()).await {
@@ -334,7 +336,7 @@ async fn lag_counts_partitions_without_a_commit_while_no_member_runs() {
     let metrics = broker.get("/metrics").await.1;
     assert!(metrics.contains("altair_group_lag_messages{group=\"g\",topic=\"orders\"} 1000"), "{metrics}");
 
-    // Records that go before the group has read them are lost, and do not just disappear.
+    // Records that are deleted before the group has read them are reported as lost.
     let context = || RequestContext::anonymous("test", Instant::now() + PATIENCE);
     let api = broker.node.api();
     let orders = |partition: u32| TopicPartition { topic: "orders".into(), partition: partition.into() };
@@ -361,7 +363,7 @@ async fn lag_counts_partitions_without_a_commit_while_no_member_runs() {
     let metrics = broker.get("/metrics").await.1;
     assert!(metrics.contains("altair_group_lost_messages{group=\"g\",topic=\"orders\"} 550"), "{metrics}");
 
-    // Whoever reads the topic by its name begins at the beginning of the one that has it now.
+    // After the topic is recreated, a group that subscribes by name starts at the beginning of the new topic.
     let delete = pb::DeleteTopicRequest { name: "orders".into(), dry_run: false };
     broker.admin().await.delete_topic(delete).await.expect("delete should succeed");
     broker.topic("orders", 1).await;
@@ -445,7 +447,7 @@ async fn markers_and_aborted_records_are_no_lag_time_but_an_open_transaction_is_
 async fn resets_show_where_they_go_and_owners_begin_again_there() {
     let broker = start().await;
     broker.topic("orders", 1).await;
-    // An hour old: retention leaves them alone.
+    // The records are only one hour old, so retention does not delete them.
     let then = engine::runtime::Clock::system().now_ms() - 3_600_000;
     for n in 0..10 {
         let item = pb::PartitionProduce {
@@ -497,7 +499,7 @@ async fn resets_show_where_they_go_and_owners_begin_again_there() {
     assert_eq!(one.assignment.partitions[0].committed_offset, Some(3));
     assert_eq!(one.commit(&[("orders", 0, 4)]).await, [""; 0]);
 
-    // Without members: deletion of offsets and of the group.
+    // Offsets and the group itself can be deleted once the group is empty.
     let offsets = pb::DeleteOffsetsRequest {
         group_id: "billing".into(),
         partitions: vec![pb::PartitionRef { topic: "orders".into(), partition: 0 }],
@@ -639,7 +641,8 @@ async fn what_a_member_may_not_say_is_named_and_changes_nothing() {
     broker.stop().await;
 }
 
-/// Goal: members that decide themselves where to begin, as those of Kafka do, are told where partitions begin that came later.
+/// Members that choose their own start position, as Kafka consumers do, can request the start offset of
+/// partitions that were created after the group.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_partition_that_came_after_the_group_has_an_offset_for_members_that_ask() {
     let broker = start().await;

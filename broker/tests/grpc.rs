@@ -1,4 +1,4 @@
-//! The gRPC door of one broker, through the generated client and real sockets.
+//! Tests the gRPC frontend of a single broker, using the generated client and real sockets.
 
 #![expect(
     clippy::unwrap_used,
@@ -34,7 +34,8 @@ fn produce(topic: &str, partition: Option<u32>, batches: bytes::Bytes) -> pb::Pr
     pb::ProduceRequest { partitions: vec![item], ..Default::default() }
 }
 
-/// A batch of zeros whose compressed block is replaced; length and checksum are right.
+/// Builds a batch of zeros and replaces its compressed payload with the result of `block`. The length and
+/// checksum stay valid.
 fn packed(compression: Compression, block: impl Fn(&[u8]) -> Vec<u8>) -> bytes::Bytes {
     let mut builder = RecordBatchBuilder::new(compression);
     builder.push(1_700_000_000_000, None, Some(&[0; 1_000 << 10]), &[]);
@@ -110,7 +111,8 @@ async fn write_keys(broker: &TestBroker, keys: &[&str]) {
     broker.broker().await.produce(request).await.expect("produce should succeed");
 }
 
-/// Goal: what does not pass wakes no reader, and a reader that got nothing knows where to go on.
+/// Records that do not match the filter do not wake a long poll, and an empty response still reports the next
+/// offset.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_reader_with_a_filter_waits_for_what_passes() {
     let broker = start().await;
@@ -259,7 +261,7 @@ async fn each_mistake_of_a_producer_has_its_name() {
             produce("t", Some(0), batch(&[std::str::from_utf8(&large).expect("should be UTF-8")])),
             "record_too_large",
         ),
-        // Nobody could read these.
+        // No consumer could decode these batches.
         (
             produce("t", Some(0), packed(Compression::Gzip, |_| b"says gzip and is none".to_vec())),
             "corrupt_batch",
@@ -354,7 +356,8 @@ async fn what_a_producer_may_not_send_is_named_and_nothing_moves() {
         .expect("ID should be issued")
         .into_inner()
         .producer_id;
-    // Incarnation, sequence, and how it ends: the newer incarnation fences the older, gaps are refused, forged ids too.
+    // Each step is (producer ID, epoch, sequence, expected error). A newer epoch fences older ones; sequence
+    // gaps and IDs that were never issued are rejected.
     let steps = [
         (id, 1, 0, ""),
         (id, 1, 2, "out_of_order_sequence"),
@@ -638,8 +641,9 @@ async fn too_many_requests_on_one_connection_are_refused_with_advice() {
     broker.stop().await;
 }
 
-/// Goal: clients that were told nothing can read every default answer. Method: ours refuses messages above 4 MiB as well, unless the
-/// SDK tells it otherwise. Plain records inflate: ten batches of a few bytes would make ten MiB of them.
+/// Clients with default settings must be able to read every default response. The generated client used here
+/// also rejects messages above 4 MiB unless the SDK raises the limit. Plain records are decompressed, so ten
+/// tiny batches would expand to 10 MiB.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_default_answer_is_not_larger_than_clients_take() {
     let broker = start().await;
@@ -670,8 +674,8 @@ async fn a_default_answer_is_not_larger_than_clients_take() {
     broker.stop().await;
 }
 
-/// Goal: no partition waits for ever behind others of the same stream. Method: an answer has room for four batches, each partition has
-/// two of them.
+/// No partition is starved by others on the same stream. A response holds four batches, and each partition
+/// has two.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_partition_of_a_stream_has_its_turn() {
     let broker = start().await;
@@ -692,7 +696,7 @@ async fn every_partition_of_a_stream_has_its_turn() {
     broker.stop().await;
 }
 
-/// Sends one call as bytes and returns the flags of the frame of headers that answers it.
+/// Sends one gRPC call as raw HTTP/2 frames and returns the flags of the response's first HEADERS frame.
 async fn headers_of_answer(address: std::net::SocketAddr, path: &str, message: &[u8]) -> u8 {
     let text =
         |text: &str| [&[u8::try_from(text.len()).expect("length should fit")], text.as_bytes()].concat();
@@ -700,7 +704,7 @@ async fn headers_of_answer(address: std::net::SocketAddr, path: &str, message: &
         let length = u32::try_from(payload.len()).expect("length should fit").to_be_bytes();
         [&length[1..], &[kind, flags, 0, 0, 0, stream], payload].concat()
     };
-    // HPACK without its table of past headers: POST, http, then names by number or as text.
+    // HPACK without the dynamic table: POST, http, then header names as static table indexes or literals.
     let fields: [&[u8]; 6] = [
         &[0x83, 0x86, 0x04],
         &text(path),
@@ -729,8 +733,8 @@ async fn headers_of_answer(address: std::net::SocketAddr, path: &str, message: &
     }
 }
 
-/// Goal: an error is what the protocol of gRPC calls Trailers-Only. The libraries for C, Python, Ruby and PHP lose every other one,
-/// while ours does not care, so the test looks at the frames.
+/// Errors must be sent as gRPC Trailers-Only responses. The C, Python, Ruby and PHP libraries lose errors in
+/// any other form, whereas the Rust client accepts both, so the test inspects the frames.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_error_is_one_frame_that_ends_the_stream() {
     const END_STREAM: u8 = 1;
@@ -828,7 +832,7 @@ async fn a_killed_broker_breaks_the_calls_and_connections_that_are_open() {
     assert!(ended.is_err(), "{ended:?}");
     let mut rest = Vec::new();
     let closed = tokio::io::AsyncReadExt::read_to_end(&mut idle, &mut rest);
-    // Closed or reset, but not left to dangle.
+    // The connection may be closed or reset, but must not stay open.
     let _ = tokio::time::timeout(PATIENCE, closed).await.expect("connection should close");
     assert!(tokio::net::TcpStream::connect(address).await.is_err(), "the listener should be closed");
 }

@@ -1,4 +1,5 @@
-//! The HTTP door of one broker: what it says, and what it does with garbage.
+//! Tests the HTTP frontend of a single broker: health checks, metrics, error responses and malformed
+//! requests.
 
 #![expect(
     clippy::unwrap_used,
@@ -152,13 +153,14 @@ async fn what_is_not_there_is_a_problem_document() {
     assert_eq!(parse(&broker.raw(broker.node.addresses().http, nameless).await).0, 400);
     let head = b"HEAD /health/live HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n";
     assert_eq!(parse(&broker.raw(broker.node.addresses().http, head).await), (200, String::new()));
-    // What a load balancer asks that is told nothing else.
+    // This is the default health check of a load balancer.
     let probe = broker.raw(broker.node.addresses().http, b"OPTIONS / HTTP/1.0\r\n\r\n").await;
     assert!(parse(&probe).0 == 204 && String::from_utf8_lossy(&probe).contains("allow: GET, HEAD\r\n"));
     broker.stop().await;
 }
 
-/// Goal: a page whose name is pointed at the broker gets nothing, and everybody else gets what they ask for.
+/// DNS rebinding protection: browser requests for an unknown host name are rejected, while other clients may
+/// use any host name.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_browser_must_use_a_name_of_the_broker_and_others_any() {
     let mut config = support::config();
@@ -225,7 +227,8 @@ async fn a_client_that_never_finishes_its_head_is_cut_off() {
     broker.stop().await;
 }
 
-/// Goal: probes that only look whether somebody listens, and scrapers that keep their connection, are no errors.
+/// TCP probes that only connect, and scrapers that keep an idle connection, do not count as connection
+/// errors.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_connection_that_says_nothing_is_no_error() {
     let broker = start().await;
@@ -233,7 +236,7 @@ async fn a_connection_that_says_nothing_is_no_error() {
     for address in [addresses.http, addresses.grpc] {
         let mut probe = TcpStream::connect(address).await.expect("should connect");
         probe.shutdown().await.expect("should end cleanly");
-        // The broker has seen the end when it ends its side.
+        // The broker closes its side once it has observed the shutdown.
         let mut rest = Vec::new();
         let _ =
             tokio::time::timeout(PATIENCE, probe.read_to_end(&mut rest)).await.expect("broker should close");

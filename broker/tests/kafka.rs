@@ -1,4 +1,5 @@
-//! The door for Kafka's clients, byte by byte: what no library would send, and what all of them count on.
+//! Tests the Kafka frontend with hand-encoded requests: input that no client library would send, and
+//! behaviour that all of them rely on.
 
 #![expect(
     clippy::unwrap_used,
@@ -24,12 +25,12 @@ use wire::record::{Compression, seal, set_producer};
 async fn a_client_that_is_too_new_hears_which_versions_there_are() {
     let broker = start_with(support::config()).await;
     let mut client = Client::of(&broker).await;
-    // As a real Kafka answers: the error, and the range of this very request.
+    // Like Kafka, the broker responds with the error and the supported version range of ApiVersions itself.
     let answer = client.ask(API_VERSIONS, 77, &[]).await;
     assert_eq!(answer.as_ref(), [0, 35, 0, 0, 0, 1, 0, 18, 0, 0, 0, 4]);
     let mut answer = client.ask(API_VERSIONS, 0, &[]).await;
     assert_eq!((answer.get_i16(), answer.get_i32() > 20), (0, true));
-    // Clients of librdkafka compress only if Produce begins at 0.
+    // librdkafka clients compress only if the version range of Produce starts at 0.
     assert_eq!((answer.get_i16(), answer.get_i16()), (PRODUCE, 0));
 }
 
@@ -63,7 +64,7 @@ async fn what_nobody_can_read_closes_its_connection_and_disturbs_no_other() {
             "after {what}"
         );
     }
-    // Half a request is none, and the other half makes it whole.
+    // A partial request is not processed until the rest of it arrives.
     assert_eq!(other.fetch("orders", 9).await.1.len(), 0);
     silent.say(&half[half.len() / 2..]).await;
     assert!(silent.hear().await.is_some());
@@ -78,7 +79,7 @@ async fn answers_come_in_the_order_of_the_requests_and_records_too() {
     let produced = |(at, value): (usize, &String)| {
         let records = batch(&[value.as_str()], Compression::None);
         let correlation = i32::try_from(at).unwrap();
-        // Something else comes between: it waits for those before it, and those behind it wait.
+        // Interleave another request type. It waits for earlier requests, and later requests wait for it.
         match at % 7 {
             6 => request(API_VERSIONS, 0, correlation, &[]),
             _ => request(PRODUCE, 3, correlation, &produce("orders", 0, -1, &records)),
@@ -157,7 +158,7 @@ async fn a_topic_that_nobody_can_make_is_named_as_such() {
     for (name, may_create, error) in [("a b", 1, 17), ("__audit", 1, 17), ("a b", 0, 3), ("__audit", 0, 3)] {
         let body = [&1_i32.to_be_bytes()[..], &text(name), &[may_create]].concat();
         let mut answer = client.ask(METADATA, 4, &body).await;
-        // The one broker is all that stands before the topics.
+        // Skip the broker list: the only topic entry is at the end of the response.
         answer.advance(answer.len() - 2 - 2 - name.len() - 1 - 4);
         assert_eq!(answer.get_i16(), error, "{name:?} {may_create}");
     }
@@ -186,7 +187,7 @@ async fn a_producer_goes_on_in_a_topic_that_was_made_again() {
     assert_eq!(client.produce("orders", 0, -1, &numbered(3)).await.0, 3, "the topic was deleted");
     broker.topic("orders", 1).await;
     assert_eq!(client.produce("orders", 0, -1, &numbered(4)).await.0, 6, "sequence 3 must be written first");
-    // Several are on their way before the first is answered.
+    // Pipeline several requests before reading the first response.
     let rest = (3..9).flat_map(|at| {
         let records = numbered(u32::try_from(at).unwrap());
         request(PRODUCE, 3, at, &produce("orders", 0, -1, &records))
@@ -212,13 +213,13 @@ async fn who_wants_no_answer_hears_of_a_loss_by_the_end_of_the_connection() {
     let mut client = Client::of(&broker).await;
     let records = batch(&["a"], Compression::None);
     client.say(&request(PRODUCE, 3, 1, &produce("orders", 0, 0, &records))).await;
-    // The next answer is that of the next request.
+    // An acks=0 request gets no response, so the next response belongs to the next request.
     assert_eq!(client.produce("orders", 0, -1, &records).await, (0, 1));
     client.say(&request(PRODUCE, 3, 1, &produce("elsewhere", 0, 0, &records))).await;
     assert_eq!(client.hear().await, None);
 }
 
-/// Goal: no consumer takes its own place for one that is gone, and begins elsewhere.
+/// A consumer must not conclude that the log was truncated below its position and reset its offset.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_records_of_a_leader_that_wrote_none_end_where_the_log_starts() {
     let broker = start_with(support::config()).await;
@@ -248,7 +249,7 @@ async fn nobody_waits_for_more_than_an_answer_takes_or_for_himself() {
     let broker = start_with(config).await;
     broker.topic("orders", 1).await;
     let mut client = Client::of(&broker).await;
-    // Its place among the requests in progress grows with it.
+    // The request's in-flight permit grows with its size, which must not make the request wait for itself.
     let large = "x".repeat(300_000);
     for offset in 0..3 {
         let records = batch(&[large.as_str()], Compression::None);
@@ -276,7 +277,7 @@ async fn nobody_waits_for_more_than_an_answer_takes_or_for_himself() {
     assert!(began.elapsed() < wait / 2, "the fetch should not wait for a third batch that cannot fit");
 }
 
-/// Kafka's tools know no other way to change the number of replicas.
+/// Reassigning every partition is the only way for Kafka tools to change the replication factor.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_topic_gets_as_many_replicas_as_all_its_partitions_are_given() {
     let brokers = support::rest::cluster(3).await;
@@ -311,7 +312,8 @@ async fn a_topic_gets_as_many_replicas_as_all_its_partitions_are_given() {
     }
 }
 
-/// The body of a Fetch request in version 7 for partition 0 of `orders`. It waits longer than any test does.
+/// Builds the body of a Fetch v7 request for partition 0 of `orders`. Its maximum wait is longer than any
+/// test runs.
 fn fetch_v7((session_id, epoch): (i32, i32), min_bytes: i32, max_bytes: [i32; 2]) -> Vec<u8> {
     let numbers =
         |numbers: &[i32]| numbers.iter().flat_map(|number| number.to_be_bytes()).collect::<Vec<u8>>();

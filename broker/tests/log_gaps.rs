@@ -1,4 +1,5 @@
-//! Compaction and transactions leave gaps between offsets: the settings that control it, and seeking and deleting in such logs.
+//! Tests logs in which compaction and transactions leave offset gaps: the related topic settings, seeking,
+//! and record deletion.
 
 #![expect(
     clippy::unwrap_used,
@@ -36,7 +37,7 @@ async fn run_cli(broker: &TestBroker, line: &str) -> Output {
     tokio::task::spawn_blocking(move || command.output().expect("altair should start")).await.unwrap()
 }
 
-/// Standard output and standard error of a command that must succeed.
+/// Runs a command that must succeed and returns its standard output and standard error.
 async fn cli(broker: &TestBroker, line: &str) -> (String, String) {
     let output = run_cli(broker, line).await;
     let errors = String::from_utf8(output.stderr).unwrap();
@@ -52,7 +53,8 @@ async fn rest_values(broker: &TestBroker, query: &str) -> String {
     values.collect::<Vec<_>>().join(" ")
 }
 
-/// Writes a transaction to a partition of topic `t`, with one record for each timestamp; it stays open without an outcome.
+/// Writes a transaction with one record per timestamp to a partition of topic `t`. The transaction stays open
+/// if `outcome` is `None`.
 async fn transact(broker: &TestBroker, partition: u16, times: &[i64], outcome: Option<TransactionOutcome>) {
     let api: &Api = broker.node.api();
     let id = format!("writer-{}", times[0]);
@@ -86,10 +88,10 @@ async fn transact(broker: &TestBroker, partition: u16, times: &[i64], outcome: O
     }
 }
 
-/// Bytes that [`put_partition`] writes.
+/// Number of bytes that [`put_partition`] writes.
 const PARTITION_LEN: usize = 15;
 
-/// Starts a list with one partition of topic `t`.
+/// Encodes the start of a topic array that contains one partition of topic `t`.
 fn put_partition(body: &mut Vec<u8>, partition: u16) {
     body.put_i32(1);
     body.extend(text("t"));
@@ -110,7 +112,7 @@ async fn list_offset(broker: &TestBroker, partition: u16, is_committed: bool, ti
     response.get_i64()
 }
 
-/// The new log start, and the error code.
+/// Sends DeleteRecords and returns the new log start offset and the error code.
 async fn delete_records(broker: &TestBroker, before: i64) -> (i64, i16) {
     let mut body = Vec::new();
     put_partition(&mut body, 0);
@@ -178,7 +180,7 @@ async fn lookups_by_time_and_deletion_reach_into_an_open_transaction() {
     assert_eq!(delete_records(&broker, 5).await, (-1, 1), "OFFSET_OUT_OF_RANGE");
     assert_eq!(delete_records(&broker, 3).await, (3, 0));
     assert_eq!(rest_values(&broker, "from=earliest").await, "", "the transaction is still open");
-    // A new producer with the same id aborts it.
+    // A new producer with the same transactional ID aborts the open transaction.
     let request = BeginProducerRequest { id: "writer-2000".to_owned(), known: None, timeout_ms: 600_000 };
     broker.node.api().begin_producer(&context(), request).await.unwrap();
     transact(&broker, 0, &[4_000], Some(TransactionOutcome::Commit)).await;
@@ -194,7 +196,7 @@ async fn the_max_lag_compacts_a_small_partition_and_only_a_delete_policy_allows_
         cli(&broker, line).await;
     }
     assert_eq!(delete_records(&broker, 1).await, (-1, 44), "POLICY_VIOLATION");
-    // After a first round, the dirty ratio of 1 is never reached again.
+    // After the first compaction, a dirty ratio of 1 is never reached again.
     cli(&broker, "topic compact t").await;
     cli(&broker, "produce t --key anna gone").await;
     let settings = [

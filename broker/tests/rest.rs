@@ -1,4 +1,5 @@
-//! REST, streams and sockets, at one broker and at brokers that lead nothing of what they are asked for.
+//! Tests the REST API, server-sent events (SSE) and WebSockets, on a single broker and through brokers that
+//! do not lead the requested partitions.
 
 #![expect(
     clippy::unwrap_used,
@@ -33,7 +34,8 @@ fn values(page: &Value) -> Vec<&str> {
     page["messages"].as_array().unwrap().iter().map(|message| message["value"].as_str().unwrap()).collect()
 }
 
-/// Goal: what the page on HTTP says is so. Method: each command of it runs as it stands there, at a broker of three.
+/// Checks the HTTP documentation by running each of its commands, as written, against one broker of a
+/// three-broker cluster.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_command_of_the_documentation_works_as_typed() {
     let brokers = cluster(3).await;
@@ -43,7 +45,8 @@ async fn every_command_of_the_documentation_works_as_typed() {
     assert!(commands.len() > 25, "{commands:?}");
     let endpoint = endpoint().await.to_string();
     for command in commands {
-        // Only the addresses are others, and a failure fails. A partition may have no leader for a moment: then curl tries again.
+        // Only the addresses are replaced, and any failure fails the script. curl retries, because a
+        // partition may briefly have no leader.
         let typed = command.replace("localhost:8080", &http(&brokers[1]).to_string());
         let typed = typed.replace("localhost:9000", &endpoint);
         let script = format!(
@@ -59,7 +62,7 @@ async fn every_command_of_the_documentation_works_as_typed() {
     join_all(brokers.into_iter().map(TestBroker::stop)).await;
 }
 
-/// Goal: replicas are moved over HTTP as by command line, and orders that make no sense are refused.
+/// Replicas can be reassigned over HTTP as they can with the CLI, and invalid job requests are rejected.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn brokers_are_emptied_and_taken_back() {
     let brokers = cluster(3).await;
@@ -125,7 +128,7 @@ async fn concurrent_single_messages_each_get_their_own_offset() {
             );
             stream.write_all(format!("{head}{body}").as_bytes()).await.unwrap();
         }
-        // A machine that is busy with other tests may refuse some for a moment.
+        // On a machine that is busy with other tests, some requests may fail with a retriable error.
         loop {
             let (status, said) = send(one, "POST /api/v1/messages", message(number)).await;
             if said["retriable"] != json!(true) {
@@ -150,7 +153,8 @@ async fn concurrent_single_messages_each_get_their_own_offset() {
     join_all(brokers.into_iter().map(TestBroker::stop)).await;
 }
 
-/// Goal: any broker answers for all. Method: a partition that only one of three brokers has, asked for at another one.
+/// Any broker can serve any partition. The test accesses a single-replica partition through the two brokers
+/// that do not host it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_broker_that_leads_nothing_writes_and_reads_all_the_same() {
     let mut brokers = cluster(3).await;
@@ -201,7 +205,7 @@ async fn a_broker_that_leads_nothing_writes_and_reads_all_the_same() {
         assert!(health["components"]["wal"]["history"][0]["status"].is_string(), "{health}");
     }
     assert_eq!(get(one, "/api/v1/brokers/9/health").await.0, 404);
-    // Acknowledgements that come while more is read do not make the leader read everything again.
+    // Acknowledgements that arrive during a fetch do not make the leader read everything again.
     let (count, value) = (400, "x".repeat(4_000));
     let messages = json!({"topic": "t", "messages": vec![json!({"value": value}); count]});
     assert_eq!(send(one, "POST /api/v1/messages/batch", messages).await.0, 200);
@@ -243,12 +247,14 @@ async fn a_key_stands_for_what_came_with_it_first(one: SocketAddr, other: Socket
     );
 }
 
-/// Method: the broker with this place leads some partitions of a topic, and is stopped.
+/// Stops `brokers[leader]`, which leads some partitions of a topic, and checks that an SSE stream for that
+/// topic still starts.
 async fn live_events_begin_without_a_leader(
     brokers: &mut Vec<TestBroker>,
     (one, leader): (SocketAddr, usize),
 ) {
-    // A browser would never come back after another status than 200, and what has a leader is read.
+    // Browsers never reconnect after a status other than 200, so the stream must start and serve the
+    // partitions that have a leader.
     let new = json!({"name": "u", "partitions": 3, "replication_factor": 1});
     let (_, topic) = send(one, "POST /api/v1/topics", new).await;
     let partitions = topic["partitions"].as_array().unwrap();
@@ -273,8 +279,8 @@ async fn live_events_begin_without_a_leader(
     assert!(said.starts_with("HTTP/1.0 200"), "{said}");
 }
 
-/// Goal: a client that got no answer sends its request again, whoever leads by then. Method: the leader goes away between two
-/// requests under the same key, and the second one comes to each broker that is left.
+/// A client that received no response can retry safely after a leader change. The leader stops between two
+/// requests with the same idempotency key, and the retry is sent to each remaining broker.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_idempotency_key_holds_when_the_leader_is_gone() {
     let mut brokers = cluster(3).await;
@@ -351,7 +357,8 @@ async fn messages_are_found_by_place_time_and_what_they_hold() {
         let (status, page) = get(address, &format!("/api/v1/topics/t/messages?{query}")).await;
         assert_eq!((status, values(&page).concat().as_str()), (200, wanted), "{query}: {page}");
     }
-    // Of partition 0 a stream did not know more than the time when it ended: 1004 ms behind 2⁶².
+    // For partition 0 the cursor holds only a timestamp, as left by a stream that had not resolved an offset
+    // yet. It is encoded as 2⁶² + 1004 ms.
     let (_, page) =
         get(address, &format!("/api/v1/topics/t/messages?from=t:0-{}.1-2.2-3", (1_u64 << 62) + 1_004)).await;
     assert_eq!(values(&page).concat(), "67", "{page}");
@@ -387,7 +394,8 @@ async fn messages_are_found_by_place_time_and_what_they_hold() {
     broker.stop().await;
 }
 
-/// Goal: topics are found by their labels, a protected one stays, and a deleted one comes back under a name that is free.
+/// Topics can be filtered by label, a protected topic cannot be deleted, and a deleted topic can be restored
+/// under an unused name.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn topics_are_labelled_protected_and_brought_back() {
     let broker = start().await;
@@ -531,7 +539,7 @@ async fn a_request_without_end_is_cut_off() {
     broker.stop().await;
 }
 
-/// The head of the answer to a body that does not end.
+/// Sends a chunked request body that never ends and returns the response head.
 async fn endless(address: SocketAddr) -> String {
     let (mut answer, mut request) = TcpStream::connect(address).await.unwrap().into_split();
     let sending = async {
@@ -556,8 +564,8 @@ async fn endless(address: SocketAddr) -> String {
     }
 }
 
-/// Goal: a body that comes too slowly is the client's fault, and nothing was done. Method: one byte after the other, where a body is
-/// wanted and where none is.
+/// A request body that arrives too slowly is a client error (408) and has no effect. The test sends one byte
+/// at a time, to an endpoint that expects a body and to one that does not.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_body_that_comes_too_slowly_is_refused_as_such() {
     let broker = start().await;
@@ -585,8 +593,8 @@ async fn a_body_that_comes_too_slowly_is_refused_as_such() {
     broker.stop().await;
 }
 
-/// Goal: whoever does not take what was asked for waits alone, and misses nothing. Method: an event stream and a socket over more
-/// than all buffers hold are read only after others have written and read.
+/// A slow consumer blocks only itself and misses nothing. An SSE stream and a WebSocket each request more
+/// data than all buffers can hold, and are read only after other clients have produced and consumed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_stream_that_nobody_reads_holds_up_nobody_else() {
     const MESSAGES: usize = 32;
@@ -624,7 +632,8 @@ async fn a_stream_that_nobody_reads_holds_up_nobody_else() {
     broker.stop().await;
 }
 
-/// Goal: what a client has not taken is not made into text for it. Method: each piece of a stream comes as a chunk.
+/// The broker serializes a stream incrementally instead of far ahead of the client. Each serialized buffer
+/// arrives as one HTTP chunk.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_stream_of_much_comes_in_small_pieces() {
     const PARTITIONS: usize = 16;
@@ -652,8 +661,8 @@ async fn a_stream_of_much_comes_in_small_pieces() {
     broker.stop().await;
 }
 
-/// Goal: messages come about in the order of their times, however many partitions they are spread over. Method: more of them than
-/// fits into one answer, written in turn.
+/// Messages are returned in approximate timestamp order across any number of partitions. The test writes more
+/// than fits in one response, round-robin.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_oldest_messages_of_all_partitions_come_first() {
     const PARTITIONS: i64 = 40;
@@ -674,7 +683,7 @@ async fn the_oldest_messages_of_all_partitions_come_first() {
     broker.stop().await;
 }
 
-/// Bytes that a broker has read for clients.
+/// Returns the total number of bytes that the broker has fetched for clients.
 async fn fetched_bytes(broker: &TestBroker) -> usize {
     let metrics = broker.get("/metrics").await.1;
     let fetched = metrics.lines().find_map(|line| line.strip_prefix("altair_fetched_bytes_total "));
@@ -683,7 +692,7 @@ async fn fetched_bytes(broker: &TestBroker) -> usize {
 
 type Socket = WebSocketStream<TcpStream>;
 
-/// Broker and client agree that no frame is large, however large a message is.
+/// Opens a WebSocket with a 64 KiB frame limit, so the broker must fragment large messages.
 async fn socket(address: SocketAddr, query: &str) -> Socket {
     let stream = TcpStream::connect(address).await.unwrap();
     let url = format!("ws://{address}/ws/v1/consume?{query}");
@@ -694,7 +703,7 @@ async fn socket(address: SocketAddr, query: &str) -> Socket {
         .0
 }
 
-/// The next frame.
+/// Returns the next text frame, parsed as JSON.
 async fn frame(socket: &mut Socket) -> Value {
     let looking = async {
         loop {
@@ -708,7 +717,7 @@ async fn frame(socket: &mut Socket) -> Value {
     tokio::time::timeout(PATIENCE, looking).await.expect("frame should arrive in time")
 }
 
-/// The next frame that has a field.
+/// Returns the next frame that contains `field`. Panics on an unexpected error frame.
 async fn heard(socket: &mut Socket, field: &str) -> Value {
     let looking = async {
         loop {
@@ -726,7 +735,7 @@ async fn say(socket: &mut Socket, what: Value) {
     socket.send(Message::text(what.to_string())).await.unwrap();
 }
 
-/// Goal: a member that begins with the latest message misses none of a topic that comes later.
+/// A group member that starts at `latest` still receives every message of a topic that is created later.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_socket_of_a_group_reads_topics_that_come_later_from_their_first_message() {
     let broker = start().await;
@@ -743,7 +752,8 @@ async fn a_socket_of_a_group_reads_topics_that_come_later_from_their_first_messa
     broker.stop().await;
 }
 
-/// Goal: a member of a group reads, acknowledges and leaves, and the next one goes on behind what was acknowledged.
+/// A group member consumes, acknowledges and leaves. The next member resumes after the last acknowledged
+/// message.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_socket_reads_writes_and_remembers_for_its_group() {
     let broker = start().await;
@@ -793,7 +803,8 @@ async fn a_socket_reads_writes_and_remembers_for_its_group() {
     broker.stop().await;
 }
 
-/// Goal: a group passes over what the filter of a socket leaves out, but never over a message that its client works on.
+/// The group commits past messages that the WebSocket's filter skips, but never past an unacknowledged
+/// message.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_the_filter_of_a_socket_leaves_out_is_committed() {
     let broker = start().await;
@@ -823,7 +834,8 @@ async fn what_the_filter_of_a_socket_leaves_out_is_committed() {
     broker.stop().await;
 }
 
-/// Goal: a client that breaks the rules of WebSocket learns which. Method: frames as no library sends them.
+/// The close frame identifies the WebSocket protocol violation. The test sends raw frames that no library
+/// would produce.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_socket_that_breaks_the_protocol_is_told_how() {
     let broker = start().await;
@@ -831,7 +843,7 @@ async fn a_socket_that_breaks_the_protocol_is_told_how() {
     let unmasked: &[u8] = &[0x81, 0x02, b'{', b'}'];
     let reserved: &[u8] = &[0x83, 0x80, 0, 0, 0, 0];
     let no_text: &[u8] = &[0x81, 0x81, 0, 0, 0, 0, 0xff];
-    // Its beginning is all that comes of it.
+    // Declares a 4 GiB frame but sends only its beginning.
     let endless = &[&[0x81, 0xff, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 0], [b' '; 100_000].as_slice()].concat();
     for (bytes, code, said) in [
         (unmasked, 1002, "unmasked"),
@@ -856,7 +868,8 @@ async fn a_socket_that_breaks_the_protocol_is_told_how() {
     broker.stop().await;
 }
 
-/// Goal: a broker that hands its leaderships over before it ends hears its sockets meanwhile: acknowledgements still count.
+/// While a broker transfers its leaderships before shutdown, it keeps processing WebSocket frames such as
+/// acknowledgements.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_socket_is_heard_while_its_broker_stops() {
     let broker = start().await;
@@ -864,7 +877,7 @@ async fn a_socket_is_heard_while_its_broker_stops() {
     let mut frames = socket(http(&broker), "topic=t").await;
     heard(&mut frames, "caught_up").await;
     broker.node.api().begin_shutdown();
-    // It has noticed by the last one.
+    // By the last iteration, the connection has observed the shutdown.
     for id in 1..=100 {
         say(&mut frames, json!({"ack": "t/0@0", "id": id})).await;
         assert_eq!(frame(&mut frames).await["id"], id);
@@ -872,8 +885,8 @@ async fn a_socket_is_heard_while_its_broker_stops() {
     broker.stop().await;
 }
 
-/// Goal: nobody waits for a member that is gone. Method: sockets that are closed before they can have joined, and sessions that would
-/// outlast the test.
+/// A group must not wait for members that have disconnected. The sockets close before they can finish
+/// joining, and the session timeout is longer than the test.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_socket_that_closes_at_once_leaves_nobody_in_its_group() {
     let mut config = support::config();
@@ -890,8 +903,8 @@ async fn a_socket_that_closes_at_once_leaves_nobody_in_its_group() {
     broker.stop().await;
 }
 
-/// Goal: whoever reads a topic hears at once that it is deleted, and not when a leader next answers. Method: all kinds of readers, which
-/// have read everything and wait.
+/// Consumers are notified as soon as their topic is deleted, not when their pending fetch returns. The test
+/// uses each kind of consumer, caught up and idle.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn readers_hear_at_once_that_their_topic_is_deleted() {
     const AT_ONCE: std::time::Duration = std::time::Duration::from_secs(8);
@@ -928,7 +941,8 @@ async fn readers_hear_at_once_that_their_topic_is_deleted() {
     broker.stop().await;
 }
 
-/// Goal: nobody puts a group behind the end of a partition by mistake, and released programs commit as before.
+/// The REST API rejects a commit past the end of a partition, which is most likely a mistake. Commits from
+/// released clients are unaffected.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_offset_beyond_the_end_is_not_committed() {
     let broker = start().await;
@@ -949,8 +963,8 @@ async fn an_offset_beyond_the_end_is_not_committed() {
     broker.stop().await;
 }
 
-/// Goal: messages keep the order in which a socket sent them. Method: many at once, at a broker that does not lead their partition,
-/// which takes small batches only.
+/// Messages keep the order in which a WebSocket sent them. The test pipelines many messages through a
+/// non-leader, to a topic that accepts only small batches.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_a_socket_writes_keeps_its_order() {
     let brokers = cluster(3).await;
@@ -976,8 +990,8 @@ async fn what_a_socket_writes_keeps_its_order() {
     join_all(brokers.into_iter().map(TestBroker::stop)).await;
 }
 
-/// Goal: a message that a topic refuses takes no others along. Method: one without a key among several with keys, sent at once to a compacted
-/// topic.
+/// A rejected message does not fail the messages sent with it. The test pipelines one keyless message among
+/// keyed ones to a compacted topic.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_socket_is_refused_only_the_message_that_is_wrong() {
     let broker = start().await;
@@ -1002,7 +1016,7 @@ async fn a_socket_is_refused_only_the_message_that_is_wrong() {
     broker.stop().await;
 }
 
-/// Goal: a repeated request is told the time that its message has, also where the topic gives it.
+/// A retried request returns the stored message's timestamp, even if the topic uses append time.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_repeated_request_is_told_the_time_that_the_topic_gave() {
     let broker = start().await;
@@ -1020,7 +1034,7 @@ async fn a_repeated_request_is_told_the_time_that_the_topic_gave() {
     broker.stop().await;
 }
 
-/// Goal: a partition that goes over to another member begins behind everything that was acknowledged.
+/// When a partition moves to another member, that member starts after all acknowledged messages.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_was_acknowledged_does_not_come_again_at_another_member() {
     const MESSAGES: usize = 200;
@@ -1035,7 +1049,7 @@ async fn what_was_acknowledged_does_not_come_again_at_another_member() {
         let delivery = heard(&mut first, "message").await;
         say(&mut first, json!({"ack": delivery["ack"]})).await;
     }
-    // The answer to this says that the broker has heard what was said before it.
+    // The response to this frame proves that the broker has processed all earlier frames.
     say(&mut first, json!({"produce": {"topic": "other", "value": 1}})).await;
     heard(&mut first, "produced").await;
     let mut second = socket(address, "topic=t&group=g").await;
@@ -1047,7 +1061,7 @@ async fn what_was_acknowledged_does_not_come_again_at_another_member() {
     broker.stop().await;
 }
 
-/// Goal: a socket reads topics that are made later, also while the others are never quiet.
+/// A pattern subscription discovers new topics even if its existing topics are never idle.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_socket_finds_a_new_topic_while_another_is_busy() {
     let broker = start().await;
@@ -1068,7 +1082,7 @@ async fn a_socket_finds_a_new_topic_while_another_is_busy() {
     broker.stop().await;
 }
 
-/// Goal: a key or header that is empty is not one that is missing, neither when it is read nor when it is written again.
+/// An empty key or header value is distinct from a null one, on both produce and consume.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nothing_and_empty_are_two_things() {
     let broker = start().await;
@@ -1099,7 +1113,8 @@ async fn nothing_and_empty_are_two_things() {
     broker.stop().await;
 }
 
-/// Goal: whoever comes back too late learns what was removed meanwhile. Method: each kind of reader goes on behind the first message.
+/// A consumer that resumes too late is told which offsets were deleted in the meantime. Each kind of consumer
+/// resumes after the first message.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn readers_learn_what_they_have_missed() {
     let broker = start().await;
@@ -1135,7 +1150,7 @@ async fn readers_learn_what_they_have_missed() {
     broker.stop().await;
 }
 
-/// Goal: whoever comes back to a topic that was made again with fewer messages goes on at its first one.
+/// A consumer that resumes on a topic that was recreated with fewer messages restarts at the first message.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_stream_from_behind_the_end_begins_at_the_first_message() {
     let broker = start().await;
@@ -1150,7 +1165,7 @@ async fn a_stream_from_behind_the_end_begins_at_the_first_message() {
     broker.stop().await;
 }
 
-/// Goal: a stream shows what is written after it began, and does not hold up the broker's end.
+/// An SSE stream delivers messages produced after it started, and does not delay broker shutdown.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn events_come_live_and_end_with_the_broker() {
     let broker = start().await;

@@ -1,4 +1,4 @@
-//! What the SDK offers beside reading and writing, against one broker: administration in its own words, and its counters.
+//! Tests the SDK's typed admin API and its client metrics against a single broker.
 
 #![expect(
     clippy::unwrap_used,
@@ -27,12 +27,12 @@ async fn client(broker: &TestBroker) -> Client {
     Client::connect(ClientConfig::new([broker.node.addresses().grpc.to_string()])).await.unwrap()
 }
 
-/// Writes so many records to partition 0 of "orders".
+/// Produces `count` records to partition 0 of "orders" and checks the producer's metrics.
 async fn produce(client: &Client, count: u64) {
     let producer = client.producer(ProducerConfig::default()).unwrap();
     for number in 0..count {
         let record = ProducerRecord::new("orders", number.to_string()).partition(0);
-        // Its outcome is that of closing the producer.
+        // Closing the producer reports the outcome.
         drop(producer.send(record).await.unwrap());
     }
     producer.close().await.unwrap();
@@ -84,7 +84,7 @@ async fn topics_are_administered_without_a_word_of_the_protocol() {
     admin.delete_topic("orders").await.unwrap();
     assert_eq!(code(admin.delete_topic("orders").await), ErrorCode::UnknownTopic);
 
-    // The same calls take the protocol's messages, and answer with them.
+    // The same methods also accept and return the protobuf messages.
     let request = pb::CreateTopicRequest { name: "orders".into(), wait_ms: 10_000, ..Default::default() };
     assert!(admin.create_topic(request).await.unwrap().ready_ms > 0);
     let request = pb::DeleteTopicRequest { name: "orders".into(), dry_run: true };
@@ -219,7 +219,7 @@ async fn a_deleted_topic_comes_back_with_its_records_and_the_offsets_of_groups()
     let listed = admin.list_deleted_topics(pb::ListDeletedTopicsRequest {}).await.unwrap().topics;
     assert_eq!(listed.len(), 1);
     assert!(listed[0].removed_ms > listed[0].deleted_ms);
-    // The name was taken meanwhile.
+    // A new topic has taken the name in the meantime.
     admin.create_topic(wanted()).await.unwrap();
     let request = || pb::UndeleteTopicRequest { name: "orders".into(), ..Default::default() };
     assert_eq!(code(admin.undelete_topic(request()).await), ErrorCode::TopicExists);
@@ -247,7 +247,8 @@ async fn a_deleted_topic_comes_back_with_its_records_and_the_offsets_of_groups()
     assert_eq!(code(admin.undelete_topic(unknown).await), ErrorCode::UnknownTopic);
 }
 
-/// Batches from the beginning of "prices", for a client that knows gaps in them, and for one that does not.
+/// Fetches "prices" from the beginning and returns the batch headers. `gaps` says whether the client supports
+/// offset gaps within a batch.
 async fn fetched(broker: &TestBroker, gaps: bool) -> Vec<BatchHeader> {
     let item = pb::PartitionFetch { topic: "prices".into(), ..Default::default() };
     let request = pb::FetchRequest { partitions: vec![item], gaps, ..Default::default() };

@@ -1,4 +1,4 @@
-//! The binary `altair` as an operator meets it: exit codes, signals, last lines.
+//! Tests the `altair` binary as an operator runs it: exit codes, signals and error output.
 
 #![expect(clippy::expect_used, reason = "test helpers panic on unexpected results")]
 
@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 
-/// Half a minute of looks.
+/// Together with `POLL_INTERVAL`, this gives a timeout of 30 seconds.
 const LOOKS: u32 = 3_000;
 const BETWEEN_LOOKS: Duration = Duration::from_millis(10);
 
@@ -27,7 +27,8 @@ fn said(output: &Output) -> String {
     String::from_utf8_lossy(&output.stderr).into_owned()
 }
 
-/// A broker on free ports that has said that it started, and what is left to read of its log.
+/// Starts a broker on free ports and waits for its startup log line. Returns the process, a reader for the
+/// rest of the log, and that line.
 fn serve(dir: &Path) -> (Child, BufReader<std::process::ChildStderr>, String) {
     let mut child = serve_command(dir).stderr(Stdio::piped()).spawn().expect("altair should start");
     let mut log = BufReader::new(child.stderr.take().expect("stderr should be piped"));
@@ -63,7 +64,7 @@ fn signal(child: &Child, signal: Signal) {
     kill_process(pid, signal).expect("signal should be sent");
 }
 
-/// Looks until there is something to see.
+/// Calls `poll` until it returns a value. Panics on timeout.
 fn wait_for<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
     for _ in 0..LOOKS {
         if let Some(seen) = look() {
@@ -152,7 +153,7 @@ fn a_taken_port_is_said_with_its_key() {
     let dir = tempfile::tempdir().unwrap();
     let refused =
         serve_command(dir.path()).args(["--grpc-addr", &address]).output().expect("altair should start");
-    // The flag stands twice: clap refuses that, so the environment says it.
+    // clap rejects the repeated flag, so the next attempt sets the address through the environment.
     assert_eq!(refused.status.code(), Some(2));
     let refused = altair(&["serve", "--http-addr", "127.0.0.1:0", "--peer-addr", "127.0.0.1:0"])
         .arg("--data-dir")
@@ -168,7 +169,7 @@ fn a_taken_port_is_said_with_its_key() {
     );
 }
 
-/// What the doctor says of a check, each with its state.
+/// Returns the state and the observation of each `altair doctor` result for the given check.
 fn found(document: &serde_json::Value, check: &str) -> Vec<(String, String)> {
     let text = |value: &serde_json::Value| value.as_str().unwrap_or_default().to_owned();
     let checks = document["checks"].as_array().expect("checks should be an array").iter();

@@ -1,4 +1,4 @@
-//! Neither a record's own time nor one clock removes anything.
+//! Tests that neither record timestamps nor a single wrong clock make retention delete data early.
 
 #![expect(
     clippy::unwrap_used,
@@ -53,8 +53,8 @@ async fn log_start(broker: &TestBroker, topic: &str) -> u64 {
     answer.partitions[0].offset
 }
 
-/// Waits until retention has removed something of a topic. It looks at topics in the order in which they were created, so
-/// that by then it has decided about those before.
+/// Waits until retention has deleted records from `topic`. Retention checks topics in creation order, so by
+/// then it has also checked all older topics.
 async fn removed(broker: &TestBroker, topic: &str) {
     let deadline = tokio::time::Instant::now() + 2 * PATIENCE;
     while log_start(broker, topic).await == 0 {
@@ -86,7 +86,7 @@ async fn records_and_groups_outlive_wrong_times() {
     assert_eq!(log_start(&broker, "import").await, 0, "the record was appended just now");
     broker.stop().await;
 
-    // The machine boots with a clock that is eight days ahead. Bounds by size hold all the same.
+    // The machine restarts with a clock that is eight days ahead. Size-based retention still applies.
     let ahead = Clock::simulated(|| Clock::system().now_ms() + 8 * DAY_MS);
     let broker = start_at(config(), disk, ahead).await.expect("broker should restart");
     create(&broker, "large", &[("retention_bytes", "1MiB"), ("segment_bytes", "1MiB")]).await;

@@ -1,4 +1,5 @@
-//! Transactions of producers through a broker's own interface: what readers see, and what a restart leaves.
+//! Tests producer transactions through the broker's internal API: visibility to consumers, and recovery after
+//! a restart.
 
 #![expect(
     clippy::unwrap_used,
@@ -44,7 +45,7 @@ async fn join(api: &Api, id: &str, by: Identity, topic: &str) {
     assert!(refused.is_empty(), "{refused:?}");
 }
 
-/// As [`write`], once the partition has a leader again.
+/// Like [`write`], but retries until the partition has a leader.
 async fn write_when_led(api: &Api, by: Identity, topic: &str, value: &str, sequence: u32) {
     let until = Instant::now() + PATIENCE;
     while let Err(error) = write(api, by, topic, value, sequence).await {
@@ -57,7 +58,7 @@ async fn end(api: &Api, id: &str, by: Identity, outcome: TransactionOutcome) -> 
     api.end_transaction(&context(), (id.to_owned(), by), (outcome, false)).await.map(drop)
 }
 
-/// Writes a record as a client of Kafka does, whose batches say that they belong to a transaction.
+/// Writes one record the way a Kafka client does, in a batch that is flagged as transactional.
 async fn write(api: &Api, by: Identity, topic: &str, value: &str, sequence: u32) -> Result<(), ApiError> {
     let mut builder = RecordBatchBuilder::new(Compression::None);
     builder.push(1, Some(value.as_bytes()), Some(value.as_bytes()), &[]);
@@ -75,7 +76,7 @@ fn plain(topic: &str, value: &str) -> ProduceItem {
     ProduceItem { topic: topic.to_owned(), partition: Some(PartitionIndex(0)), payload }
 }
 
-/// What a reader gets from the beginning, and where it goes on.
+/// Reads partition 0 from the beginning. Returns the values and the next offset to fetch.
 async fn read(api: &Api, topic: &str, isolation: Isolation) -> (Vec<String>, u64) {
     let (mut values, mut offset) = (Vec::new(), 0);
     loop {

@@ -1,4 +1,5 @@
-//! The command that helps with an error. The table of errors says which; for which topic or group, the user's own command line does.
+//! Suggests a follow-up command for an error. The error catalog provides the template, and the user's command
+//! line provides the topic or group name.
 
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
@@ -10,23 +11,24 @@ use crate::command::queue::args::Queue;
 use crate::command::sub::args::Sub;
 use crate::convert::partition_name;
 
-/// What the user named.
+/// The parts of the user's command line that are needed to suggest a follow-up command.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Named {
     topics: Vec<String>,
     groups: Vec<String>,
-    /// Addresses of brokers, on the command line or in the environment.
+    /// True if broker addresses were given on the command line or in the environment.
     has_address: bool,
-    /// What tells whether a change took effect; for a new subscription, what shows a secret once more.
+    /// The command to suggest if the outcome is unknown. It shows whether the change took effect or, for a
+    /// subscription, issues a new secret.
     after_doubt: Option<&'static str>,
-    /// The right to its topic that the command needs once it may see it.
+    /// The permission that the command needs on its topic, in addition to `describe`.
     topic_right: Option<&'static str>,
-    /// The deleted topics that are to come back.
+    /// The arguments of `topic undelete`, if that is the command.
     undelete: Option<TopicUndelete>,
 }
 
 impl Named {
-    /// What a command line names.
+    /// Extracts the context from a parsed command line.
     pub(crate) fn by(cli: &Cli) -> Self {
         let command = &cli.command;
         let topics = match command {
@@ -45,7 +47,7 @@ impl Named {
             }
             Command::Produce(args) => vec![args.topic.clone()],
             Command::Consume(args) => vec![args.topic.clone()],
-            // Their errors speak of the topic for dead letters, which may have to be created.
+            // The topic in these commands' errors is the dead-letter topic, which may need to be created.
             Command::Group(Group::Create(args)) => args.rules.dlq.iter().cloned().collect(),
             Command::Group(Group::Update(args)) => args.rules.dlq.iter().cloned().collect(),
             Command::Sub(Sub::Create(args)) => args.rules.dlq.iter().cloned().collect(),
@@ -91,9 +93,10 @@ impl Named {
         Self { topics, groups, has_address: !cli.global.addr.is_empty(), after_doubt, topic_right, undelete }
     }
 
-    /// The command that helps with an error, if there is one and everything in it is known.
+    /// Returns the command to suggest for an error, if there is one and all its placeholders can be filled
+    /// in.
     pub(crate) fn command_for(&self, error: &ApiError) -> Option<String> {
-        // The advice names one already; that of an older broker always does.
+        // The hint already contains a command. Hints from older brokers always do.
         if error.next_step().contains("altair-cli ") {
             return None;
         }
@@ -120,7 +123,7 @@ impl Named {
 }
 
 impl Named {
-    /// What helps if a deleted topic cannot come back.
+    /// Returns the command to suggest if `topic undelete` fails with `code`.
     fn of_undelete(&self, code: ErrorCode) -> Option<String> {
         let undelete = self.undelete.as_ref()?;
         match code {
@@ -159,11 +162,11 @@ fn subscriptions_of(command: &Sub) -> Vec<String> {
     }
 }
 
-/// The command with which an administrator allows something: a right to a thing of some kind.
+/// Returns the `acl add` command that grants `user` a permission on a resource.
 pub(crate) fn grant(user: &str, right: &str, (kind, name): (&str, &str)) -> Option<String> {
     let thing = match name.split_once(['*', '>']) {
         _ if kind == "cluster" => String::new(),
-        // Rules know no patterns.
+        // ACLs do not support topic patterns, so use a wildcard or a prefix.
         Some(("", _)) if kind == "topic" => " '*'".to_owned(),
         Some((begin, _)) if kind == "topic" => format!(" {} --prefix", word(begin)?),
         _ => format!(" {}", word(name)?),
@@ -174,7 +177,8 @@ pub(crate) fn grant(user: &str, right: &str, (kind, name): (&str, &str)) -> Opti
     )
 }
 
-/// The same for what a broker refused, in its words: `user "alice" may not read topic "orders"`.
+/// Parses a broker's denial message, such as `user "alice" may not read topic "orders"`, and returns the
+/// command that grants the missing permission.
 fn missing_right(message: &str, topic_right: Option<&str>) -> Option<String> {
     let (user, rest) = quoted(message.strip_prefix("user ")?)?;
     let (right, thing) = rest.strip_prefix(" may not ")?.split_once(' ')?;
@@ -187,12 +191,12 @@ fn missing_right(message: &str, topic_right: Option<&str>) -> Option<String> {
     grant(user, right, (kind, name))
 }
 
-/// A text in quotes, and what stands behind it; `None` if it has characters that were escaped.
+/// Splits off a leading quoted string and returns it with the rest. Returns `None` if it contains escapes.
 fn quoted(text: &str) -> Option<(&str, &str)> {
     text.strip_prefix('"')?.split_once('"').filter(|(inner, _)| !inner.contains('\\'))
 }
 
-/// Of several names the one that the error speaks of.
+/// Returns the name that the error refers to: the only one, or the first one that `message` quotes.
 fn concerned<'n>(names: &'n [String], message: &str) -> Option<&'n str> {
     match names {
         [only] => Some(only),
@@ -200,7 +204,7 @@ fn concerned<'n>(names: &'n [String], message: &str) -> Option<&'n str> {
     }
 }
 
-/// A name as a shell takes it; `None` if it would be taken for a flag, or is too strange to be typed.
+/// Quotes a name for a shell. Returns `None` if it looks like a flag or contains control characters.
 pub(crate) fn word(name: &str) -> Option<String> {
     if name.starts_with('-') || name.chars().any(char::is_control) {
         return None;

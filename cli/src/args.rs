@@ -1,4 +1,4 @@
-//! The command tree. A noun, a verb, then names and flags.
+//! The clap definition of the command line. Commands have the form noun, verb, then names and flags.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -34,7 +34,7 @@ use crate::escape;
 use crate::output::Format;
 use crate::watch::Watch;
 
-/// Command-line client of the message broker Altair
+/// Command-line client for the Altair message broker
 #[derive(Debug, Parser)]
 #[command(
     name = "altair-cli",
@@ -55,12 +55,12 @@ pub(crate) struct Cli {
     pub(crate) command: Command,
 }
 
-/// Flags of every command.
+/// Flags that every command accepts.
 #[derive(Debug, Clone, Args)]
 #[command(next_help_heading = "Global options")]
 pub(crate) struct Global {
-    /// Addresses of brokers, separated by commas; one reachable broker is enough [default: 127.0.0.1:7400, and the other
-    /// brokers of `altair dev`]
+    /// Comma-separated bootstrap broker addresses; one reachable broker is enough [default: 127.0.0.1:7400,
+    /// and the other brokers of `altair dev`]
     #[arg(
         long,
         global = true,
@@ -70,7 +70,8 @@ pub(crate) struct Global {
         hide_env_values = true
     )]
     pub(crate) addr: Vec<String>,
-    /// User to log in as, with the password from ALTAIR_PASSWORD. Programs may have a token in ALTAIR_TOKEN instead
+    /// User name for authentication; the password is read from ALTAIR_PASSWORD. Applications can set an API
+    /// token in ALTAIR_TOKEN instead
     #[arg(
         id = "login",
         long = "user",
@@ -80,10 +81,10 @@ pub(crate) struct Global {
         hide_env_values = true
     )]
     pub(crate) user: Option<String>,
-    /// Use TLS, and trust the certificate authorities in this file
+    /// Use TLS and trust the certificate authorities (CAs) in this file
     #[arg(long, global = true, env = "ALTAIR_CA", value_name = "FILE", hide_env_values = true)]
     pub(crate) ca: Option<String>,
-    /// Use TLS, and trust the certificate authorities of this machine if no others are named
+    /// Use TLS and trust the system's certificate authorities, unless --ca is given
     #[arg(long, global = true, env = "ALTAIR_TLS")]
     pub(crate) tls: bool,
     /// Output format; `-o help` lists the JSON fields of a command [default: table]
@@ -103,39 +104,39 @@ pub(crate) struct Global {
     /// Show the requests that are sent to brokers
     #[arg(short, long, global = true)]
     pub(crate) verbose: bool,
-    /// How long to wait for an answer; `consume` waits as long for the next record
+    /// Request timeout; `consume` also uses it as the maximum wait for the next record
     #[arg(long, global = true, value_parser = convert::duration, value_name = "DURATION", default_value = "10s")]
     pub(crate) timeout: Duration,
 }
 
-/// The variable with the addresses of brokers.
+/// The environment variable that holds the broker addresses.
 const ADDRESSES: &str = "ALTAIR_ADDR";
 
 impl Global {
-    /// The brokers to ask.
+    /// The bootstrap addresses, trimmed and without empty entries.
     pub(crate) fn addresses(&self) -> Vec<String> {
         let given = self.addr.iter().map(|address| address.trim());
         given.filter(|address| !address.is_empty()).map(str::to_owned).collect()
     }
 
-    /// Settings of a client with the login and the certificates that the flags and the environment name.
+    /// Adds the credentials and TLS settings from the flags and the environment to a client configuration.
     ///
     /// # Errors
-    /// A file cannot be read.
+    /// Fails if a referenced file cannot be read.
     pub(crate) fn secured(&self, config: ClientConfig) -> Result<ClientConfig, ConfigProblems> {
         let user = self.user.clone().filter(|user| !user.is_empty());
         config.secured_by(&|name| match name {
             "ALTAIR_USER" => user.clone().map(Into::into),
             "ALTAIR_CA" => self.ca.clone().map(Into::into),
             "ALTAIR_TLS" => self.tls.then(|| "true".into()),
-            // Who names a user wants to be that one.
+            // An explicit user takes precedence over a token in the environment.
             "ALTAIR_TOKEN" if user.is_some() => None,
             other => std::env::var_os(other),
         })
     }
 
-    /// The flags that another command needs to reach the same cluster as the same user, each with a leading space. Values that are in
-    /// the environment are left out.
+    /// Returns the flags that a suggested command needs to reach the same cluster as the same user, each with
+    /// a leading space. Values that come from the environment are omitted.
     pub(crate) fn connection_flags(&self, env: impl Fn(&str) -> Option<String>) -> String {
         self.flags_for(self.user.as_deref(), env)
     }
@@ -169,67 +170,68 @@ impl Global {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Create, list, describe, change and delete topics
+    /// Create, list, describe, update and delete topics
     #[command(subcommand)]
     Topic(Topic),
-    /// List partitions, and move them and their leaders
+    /// List partitions, transfer leadership, reassign replicas and recover partitions
     #[command(subcommand)]
     Partition(Partition),
-    /// Write records: one from the command line, or many from a file or standard input
+    /// Produce records: one from the command line, or many from a file or standard input
     Produce(Box<Produce>),
-    /// Read records
+    /// Consume records from a topic
     Consume(Consume),
-    /// Create groups of consumers or workers, show how far they are behind, and move or delete them
+    /// Manage consumer groups and queues: create, show lag, reset offsets, pause and delete
     #[command(subcommand)]
     Group(Group),
-    /// Work on the records of a queue: take them, and say what became of each
+    /// Receive records from a queue, then ack, nack or extend their lease (visibility timeout)
     #[command(subcommand)]
     Queue(Queue),
-    /// Send records to HTTP endpoints (subscriptions)
+    /// Manage webhook subscriptions and topic-to-topic routes
     #[command(subcommand)]
     Sub(Sub),
-    /// Look at records that queues and subscriptions gave up (dead letters), and try them again or drop them
+    /// Inspect, redrive or drop the records in a dead-letter queue (DLQ)
     #[command(subcommand)]
     Dlq(Dlq),
-    /// List and cancel records that appear in their topics later
+    /// List and cancel scheduled (delayed) records
     #[command(subcommand)]
     Schedule(Schedule),
-    /// Transactions of producers: list, describe, abort
+    /// List, describe and abort producer transactions (exactly-once)
     #[command(subcommand)]
     Transaction(Transaction),
-    /// Show what became of a single record
+    /// Trace the delivery history of a single record
     #[command(subcommand)]
     Message(Message),
-    /// List and describe brokers, empty them, and take them out of the cluster
+    /// List, describe, drain and decommission brokers
     #[command(subcommand)]
     Broker(Broker),
-    /// Say what is wrong with the cluster, a broker, topic, group, queue or subscription, why, and what to do next
+    /// Diagnose the cluster, a broker, topic, group, queue or subscription: show the problem, its cause and
+    /// the fix
     Explain(Explain),
-    /// Show whether the cluster is healthy, spread its load, and finish upgrades
+    /// Check cluster health, rebalance, finalize a rolling upgrade, or recover from quorum loss
     #[command(subcommand)]
     Cluster(Cluster),
-    /// Copy topics to a folder or bucket, and put them back
+    /// Back up topics to a directory or S3 bucket and restore them (disaster recovery)
     #[command(subcommand)]
     Backup(Backup),
-    /// Look at what the brokers move, and take orders back
+    /// List, watch and cancel replica reassignments
     #[command(subcommand)]
     Job(Job),
-    /// Make users, and say who may log in
+    /// Manage users and their passwords (authentication, SASL)
     #[command(subcommand)]
     User(User),
-    /// Say who may do what: rules for topics, groups and the cluster
+    /// Manage ACLs (authorization: permissions on topics, groups and the cluster)
     #[command(subcommand)]
     Acl(Acl),
-    /// Make tokens with which programs act for a user
+    /// Manage API tokens, with which applications authenticate as a user
     #[command(subcommand)]
     Token(Token),
-    /// Limit how much users, clients and topics may use
+    /// Manage quotas (rate limits) for users, clients and topics
     #[command(subcommand)]
     Quota(Quota),
-    /// See who logged in, who was refused, and who changed what
+    /// Query the audit log: logins, denied requests and changes
     #[command(subcommand)]
     Audit(Audit),
-    /// Measure how many records per second the cluster can handle, and how long each takes
+    /// Benchmark the throughput and latency of the cluster
     #[command(
         subcommand,
         after_help = "The benchmark uses the same SDK as applications. Record values are random bytes, so compression \
@@ -241,23 +243,24 @@ pub(crate) enum Command {
         CPU time and memory cover every `altair serve` process on this machine, and are 0 for remote brokers."
     )]
     Bench(Bench),
-    /// Test a running cluster: write and read records, and check that none is lost, duplicated or reordered
+    /// Test a running cluster: produce and consume records, and check that none is lost, duplicated or
+    /// reordered
     #[command(subcommand)]
     Verify(Verify),
-    /// Collect what support needs to know
+    /// Collect diagnostic information for support
     #[command(subcommand)]
     Debug(Debug),
-    /// Show what is in the data directory of a stopped broker
+    /// Inspect the data directory of a stopped broker
     #[command(subcommand)]
     Log(Log),
     /// Explain an error code, or list all of them
     Error {
-        /// The code, for example ALT-2107 or 2107
+        /// The error code, for example ALT-2107 or 2107
         code: Option<String>,
     },
     /// Print a completion script for your shell; to use it: source <(altair-cli completion bash)
     Completion {
-        /// The shell
+        /// The shell to generate the script for
         #[arg(value_parser = ["bash", "zsh", "fish", "powershell", "elvish"])]
         shell: String,
     },
@@ -265,27 +268,29 @@ pub(crate) enum Command {
     Version,
 }
 
-/// Settings of a topic, as flags.
+/// Flags that set the configuration of a topic.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct TopicSettings {
-    /// How long records are kept, for example 7d, or none for no limit; a number without a unit means milliseconds
+    /// How long records are retained, for example 7d, or none for no limit; a number without a unit is in
+    /// milliseconds
     #[arg(long, value_name = "DURATION")]
     pub(crate) retention: Option<String>,
-    /// How much data each partition keeps, for example 10GiB, or none for no limit
+    /// Maximum size that each partition retains, for example 10GiB, or none for no limit
     #[arg(long, value_name = "SIZE")]
     pub(crate) retention_bytes: Option<String>,
-    /// How many replicas must be in sync for a partition to accept records
+    /// Minimum number of in-sync replicas (ISR) that a partition needs to accept writes
     #[arg(long, value_name = "N")]
     pub(crate) min_insync_replicas: Option<u32>,
-    /// What becomes of old records: delete them, compact the topic to the newest record of each key, or do both
+    /// Cleanup policy: delete old records, compact to the latest record per key (a tombstone deletes its
+    /// key), or both
     #[arg(long, value_name = "POLICY", value_parser = ["delete", "compact", "compact,delete"])]
     pub(crate) cleanup: Option<String>,
-    /// What the topic is for: a line of text
+    /// One-line description of the topic
     #[arg(long, value_name = "TEXT")]
     pub(crate) description: Option<String>,
-    /// Set one of retention_ms, retention_bytes, segment_bytes, max_batch_bytes, min_insync_replicas, timestamp_type, cleanup_policy,
-    /// min_cleanable_dirty_ratio, delete_retention_ms, min_compaction_lag_ms, max_compaction_lag_ms and description; can be
-    /// repeated
+    /// Set a topic setting: retention_ms, retention_bytes, segment_bytes, max_batch_bytes,
+    /// min_insync_replicas, timestamp_type, cleanup_policy, min_cleanable_dirty_ratio, delete_retention_ms,
+    /// min_compaction_lag_ms, max_compaction_lag_ms or description; can be repeated
     #[arg(long = "config", short = 'c', value_name = "KEY=VALUE", value_parser = convert::topic_setting)]
     pub(crate) config: Vec<(String, String)>,
 }
@@ -302,12 +307,12 @@ pub(crate) enum Topic {
         altair-cli topic list --label team=shop -o wide\n  \
         altair-cli topic list --deleted")]
     List {
-        /// Only topics whose name contains this
+        /// List only topics whose name contains this text
         filter: Option<String>,
-        /// Only topics with this label, or with this value of it; can be repeated, and then all must hold
+        /// List only topics that have this label, or this label value; if repeated, all must match
         #[arg(long = "label", short = 'l', value_name = "KEY[=VALUE]", value_parser = convert::label_selector)]
         labels: Vec<Selector>,
-        /// Those that were deleted and can come back
+        /// List deleted topics that can still be undeleted
         #[arg(long)]
         deleted: bool,
         #[command(flatten)]
@@ -315,37 +320,37 @@ pub(crate) enum Topic {
     },
     /// Show topics with their partitions and settings
     Describe {
-        /// Names of topics
+        /// Topic names
         #[arg(required = true, add = ArgValueCompleter::new(candidates::topics))]
         names: Vec<String>,
         #[command(flatten)]
         watch: Watch,
     },
-    /// Change the settings of a topic, its labels and its protection, or add partitions
+    /// Update the settings, labels or deletion protection of a topic, or add partitions
     #[command(after_help = "Examples:\n  \
         altair-cli topic update orders --retention 30d --label team=billing --label old-\n  \
         altair-cli topic update orders --unprotect")]
     Update(TopicUpdate),
-    /// Compact topics at once: of each key only the newest record stays
+    /// Compact topics now, keeping only the latest record for each key
     Compact {
-        /// Names of topics
+        /// Topic names
         #[arg(required = true, add = ArgValueCompleter::new(candidates::topics))]
         names: Vec<String>,
     },
-    /// Bring deleted topics back, with their records and the offsets of groups, while their data is there
+    /// Recover deleted topics with their records and group offsets, if their data has not been purged yet
     #[command(after_help = "Examples:\n  \
         altair-cli topic undelete orders\n  \
         altair-cli topic undelete orders --as orders-old")]
     Undelete(TopicUndelete),
     /// Delete topics with all their records
     Delete {
-        /// Names of topics
+        /// Topic names
         #[arg(required = true, add = ArgValueCompleter::new(candidates::topics))]
         names: Vec<String>,
         /// Do not ask for confirmation
         #[arg(long, short = 'y')]
         yes: bool,
-        /// Only check whether it would work; change nothing
+        /// Validate the request without changing anything
         #[arg(long)]
         dry_run: bool,
     },
@@ -359,7 +364,7 @@ pub(crate) struct TopicCreate {
     /// Number of partitions [default: the broker's topics.default_partitions]
     #[arg(long, short, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=10_000))]
     pub(crate) partitions: Option<u32>,
-    /// Replicas of each partition [default: the broker's topics.default_rf]
+    /// Replication factor: the number of replicas per partition [default: the broker's topics.default_rf]
     #[arg(
         long = "rf",
         visible_alias = "replication-factor",
@@ -369,13 +374,13 @@ pub(crate) struct TopicCreate {
     pub(crate) rf: Option<u32>,
     #[command(flatten)]
     pub(crate) settings: TopicSettings,
-    /// Add a label by which people find the topic; can be repeated
+    /// Add a label, which `topic list` can filter by; can be repeated
     #[arg(long = "label", short = 'l', value_name = "KEY=VALUE", value_parser = convert::label)]
     pub(crate) labels: Vec<(String, String)>,
-    /// Protect it: it can neither be deleted nor told to keep less until `topic update --unprotect`
+    /// Protect the topic from deletion and from reduced retention, until `topic update --unprotect`
     #[arg(long)]
     pub(crate) protect: bool,
-    /// Only check whether it would work; create nothing
+    /// Validate the request without creating anything
     #[arg(long)]
     pub(crate) dry_run: bool,
     /// Do not wait until every partition has a leader
@@ -385,16 +390,16 @@ pub(crate) struct TopicCreate {
 
 #[derive(Debug, Clone, Args)]
 pub(crate) struct TopicUndelete {
-    /// Names of topics
+    /// Topic names
     #[arg(required = true, add = ArgValueCompleter::new(candidates::deleted_topics))]
     pub(crate) names: Vec<String>,
-    /// Which of those that had the name [default: the one that was deleted last]
+    /// ID of the topic, if several deleted topics had this name [default: the most recently deleted one]
     #[arg(long, value_name = "TOPIC_ID")]
     pub(crate) id: Option<String>,
-    /// Give the topic another name, for example because a new one has the old name
+    /// Recover the topic under a different name, for example because the old name is in use again
     #[arg(long = "as", value_name = "NAME")]
     pub(crate) new_name: Option<String>,
-    /// Only check whether it would work; change nothing
+    /// Validate the request without changing anything
     #[arg(long)]
     pub(crate) dry_run: bool,
 }
@@ -404,10 +409,10 @@ pub(crate) struct TopicUpdate {
     /// Name of the topic
     #[arg(add = ArgValueCompleter::new(candidates::topics))]
     pub(crate) name: String,
-    /// New number of partitions; it can only grow
+    /// New number of partitions; it can only be increased
     #[arg(long, short, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=10_000))]
     pub(crate) partitions: Option<u32>,
-    /// New number of replicas of each partition
+    /// New replication factor: the number of replicas per partition
     #[arg(
         long = "rf",
         visible_alias = "replication-factor",
@@ -415,27 +420,28 @@ pub(crate) struct TopicUpdate {
         value_parser = clap::value_parser!(u32).range(1..)
     )]
     pub(crate) replicas: Option<u32>,
-    /// With --rf: wait until all partitions have their replicas; Ctrl-C leaves the job running
+    /// With --rf: wait until the reassignment completes; Ctrl-C leaves the job running
     #[arg(long, requires = "replicas", conflicts_with = "dry_run")]
     pub(crate) wait: bool,
     #[command(flatten)]
     pub(crate) settings: TopicSettings,
-    /// Settings to reset to their defaults, separated by commas
+    /// Comma-separated settings to reset to their defaults
     #[arg(long, value_name = "KEY", value_delimiter = ',')]
     pub(crate) reset: Vec<String>,
     /// Set a label, or remove it with KEY-; can be repeated
     #[arg(long = "label", short = 'l', value_name = "KEY=VALUE|KEY-", value_parser = convert::label_change)]
     pub(crate) labels: Vec<(String, Option<String>)>,
-    /// Protect it: it can neither be deleted nor told to keep less
+    /// Protect the topic from deletion and from reduced retention
     #[arg(long)]
     pub(crate) protect: bool,
-    /// Lift the protection
+    /// Remove the protection
     #[arg(long, conflicts_with = "protect")]
     pub(crate) unprotect: bool,
-    /// Do not ask for confirmation if the new settings delete existing records; only a terminal is asked
+    /// Do not ask for confirmation if the new settings delete existing records; the prompt appears only in a
+    /// terminal
     #[arg(long, short = 'y')]
     pub(crate) yes: bool,
-    /// Only check whether it would work; change nothing
+    /// Validate the request without changing anything
     #[arg(long)]
     pub(crate) dry_run: bool,
 }
@@ -444,48 +450,48 @@ pub(crate) struct TopicUpdate {
 pub(crate) enum Partition {
     /// List partitions with leader, replicas, offsets and size
     List {
-        /// Only partitions of this topic
+        /// List only the partitions of this topic
         #[arg(add = ArgValueCompleter::new(candidates::topics))]
         topic: Option<String>,
         #[command(flatten)]
         watch: Watch,
     },
-    /// Move the leadership of a partition to another replica
+    /// Transfer the leadership of a partition to another replica
     TransferLeader {
         /// The partition, for example orders/3
         partition: String,
-        /// Id of the broker that becomes the leader [default: the preferred leader]
+        /// ID of the broker that becomes the leader [default: the preferred leader]
         #[arg(long, value_name = "BROKER")]
         to: Option<u32>,
     },
-    /// Let a partition go on after most of its replicas were lost for good
+    /// Recover a partition that has permanently lost a majority of its replicas (unclean recovery)
     ///
-    /// The living replica that has most goes on alone, and the others are given up, even if they come back.
-    /// Records that were acknowledged may be missing then; --dry-run says how many.
+    /// The most up-to-date surviving replica continues alone. The other replicas are fenced, even if they
+    /// come back. Acknowledged records may be lost; --dry-run shows how many.
     #[command(after_help = "Examples:\n  \
         altair-cli partition recover orders/0 --dry-run\n  \
         altair-cli partition recover orders/0 --unsafe\n  \
         altair-cli partition recover --all --unsafe")]
     Recover {
-        /// Partitions, for example orders/3; of a topic, all that have no majority
+        /// Partitions, for example orders/3; a topic name selects all its partitions that have no quorum
         #[arg(required_unless_present = "all")]
         names: Vec<String>,
-        /// All partitions of the cluster that have no majority
+        /// Recover all partitions in the cluster that have no quorum
         #[arg(long, conflicts_with = "names")]
         all: bool,
-        /// The lost brokers are gone for good, and records may be missing
+        /// Confirm that the lost brokers are gone permanently and that records may be lost
         #[arg(long = "unsafe")]
         accepts_loss: bool,
-        /// Only say what would go on and what may be missing; change nothing
+        /// Show which replica would survive and what may be lost, without changing anything
         #[arg(long)]
         dry_run: bool,
     },
-    /// Move the replicas of a partition to other brokers
+    /// Reassign the replicas of a partition to other brokers
     #[command(after_help = "Example: altair-cli partition move orders/3 --to 1,2,4")]
     Move {
         /// The partition, for example orders/3
         partition: String,
-        /// Ids of all brokers that shall have it, the leader first
+        /// IDs of all brokers that should host a replica, with the leader first
         #[arg(long, value_name = "BROKER", value_delimiter = ',', required = true)]
         to: Vec<u32>,
         #[command(flatten)]
@@ -520,7 +526,7 @@ pub(crate) struct Produce {
     /// Topic to write to
     #[arg(add = ArgValueCompleter::new(candidates::topics))]
     pub(crate) topic: String,
-    /// The value of one record; without it, records are read from --file or standard input
+    /// Value of a single record; if omitted, records are read from --file or standard input
     #[arg(conflicts_with_all = ["file", "delimiter", "key_separator", "key_field", "format"])]
     pub(crate) value: Option<String>,
     /// Read records from this file; - is standard input
@@ -530,7 +536,8 @@ pub(crate) struct Produce {
     pub(crate) input: InputArgs,
     #[command(flatten)]
     pub(crate) time: TimeArgs,
-    /// Text between two records; it may contain \n \t \r \0 \\ \xNN, and '' makes the whole input one record [default: \n]
+    /// Record delimiter; supports the escapes \n \t \r \0 \\ \xNN, and '' makes the whole input one record
+    /// [default: \n]
     #[arg(long, short, value_parser = escape::unescape, value_name = "TEXT")]
     pub(crate) delimiter: Option<std::vec::Vec<u8>>,
     /// Also write empty records, instead of skipping them
@@ -539,7 +546,7 @@ pub(crate) struct Produce {
     /// Key for all records
     #[arg(long, short, conflicts_with_all = ["key_separator", "key_field"])]
     pub(crate) key: Option<String>,
-    /// Text between the key and the value in each record, for example :
+    /// Separator between the key and the value in each record, for example :
     #[arg(long, value_parser = escape::separator, value_name = "TEXT", conflicts_with = "key_field")]
     pub(crate) key_separator: Option<std::vec::Vec<u8>>,
     /// Take the key from the line of the record that starts with `NAME:`, for example Package; the value is still the
@@ -552,20 +559,21 @@ pub(crate) struct Produce {
     /// Write to this partition, instead of choosing one by key
     #[arg(long, short, value_name = "N")]
     pub(crate) partition: Option<u32>,
-    /// When a record counts as written: all (on disk on a majority of its replicas), leader (on the leader's disk), or none
-    /// (as soon as it is sent)
+    /// Acknowledgement level: all (on disk on a majority of replicas), leader (on the leader's disk), or none
+    /// (as soon as the record is sent)
     #[arg(long, default_value = "all", value_parser = ["all", "leader", "none", "-1", "1", "0"])]
     pub(crate) acks: String,
     /// Compression: none, gzip, snappy, lz4 or zstd
     #[arg(long, short = 'z', default_value = "none", value_parser = clap::value_parser!(wire::record::Compression))]
     pub(crate) compression: wire::record::Compression,
-    /// Write at most this many records per second
+    /// Rate limit, in records per second
     #[arg(long, value_name = "N", default_value_t = 0, hide_default_value = true)]
     pub(crate) rate: u32,
-    /// Give up on a record after this time, including retries
+    /// Fail a record that is not delivered within this time, including retries
     #[arg(long, value_name = "DURATION", default_value = "2m", value_parser = convert::duration)]
     pub(crate) delivery_timeout: Duration,
-    /// Write all records of the input or none: readers see them at once. It may have 12 MiB, and each record counts 32 bytes more
+    /// Write all records or none; consumers see them all at once. The input is limited to 12 MiB, counting 32
+    /// bytes of overhead per record
     #[arg(long, conflicts_with_all = ["value", "delay", "at", "ttl", "rate", "acks", "compression"])]
     pub(crate) atomic: bool,
     /// Do not show a progress bar
@@ -597,10 +605,11 @@ pub(crate) struct Consume {
     /// Topic to read
     #[arg(add = ArgValueCompleter::new(candidates::topics))]
     pub(crate) topic: String,
-    /// Where to start, or a range such as 100..200 [default: earliest, or latest with --follow; of a group: where it stands]
+    /// Start position, or a range such as 100..200 [default: earliest; latest with --follow; the committed
+    /// offsets with --group]
     #[arg(long, value_name = "POSITION", allow_hyphen_values = true)]
     pub(crate) from: Option<Range>,
-    /// Where to stop; the record at this place is not read [default: the end of the log when reading started]
+    /// End position, exclusive [default: the log end offset when the command started]
     #[arg(long, value_name = "POSITION", allow_hyphen_values = true, conflicts_with = "follow")]
     pub(crate) to: Option<Place>,
     /// Wait for new records until Ctrl-C
@@ -612,13 +621,14 @@ pub(crate) struct Consume {
     /// Stop after this many records
     #[arg(short = 'n', long = "count", value_name = "N")]
     pub(crate) count: Option<u64>,
-    /// Only these partitions, separated by commas
+    /// Read only these partitions (comma-separated)
     #[arg(long, short, value_name = "N", value_delimiter = ',')]
     pub(crate) partition: Vec<u32>,
-    /// Only records that pass, such as 'header.type ~ "order-*" and key != 7'; a group counts the others as read
+    /// Print only records that match, such as 'header.type ~ "order-*" and key != 7'; a group commits the
+    /// others as consumed
     #[arg(long, value_name = "FILTER")]
     pub(crate) filter: Option<String>,
-    /// Text after each value with -o value; it may contain \n \t \r \0 \\ \xNN
+    /// Delimiter after each value with -o value; supports the escapes \n \t \r \0 \\ \xNN
     #[arg(long, short, default_value = "\\n", value_parser = escape::unescape, value_name = "TEXT")]
     pub(crate) delimiter: std::vec::Vec<u8>,
     /// Read as a member of this consumer group, from its committed offsets; the topic may then be a pattern (orders.*,
@@ -636,31 +646,32 @@ pub(crate) enum Broker {
     },
     /// Show one broker and the partitions it leads and follows
     Describe {
-        /// Id of the broker
+        /// Broker ID
         id: u32,
         #[command(flatten)]
         watch: Watch,
     },
-    /// Move everything off a broker; it stays in the cluster and is given nothing until `undrain`
+    /// Move all replicas off a broker; it stays in the cluster but gets no new replicas until `undrain`
     #[command(after_help = "Example: altair-cli broker drain 3 --dry-run")]
     Drain {
-        /// Id of the broker
+        /// Broker ID
         id: u32,
         #[command(flatten)]
         manner: Manner,
     },
-    /// Take a drained broker back into service
+    /// Return a drained broker to service
     Undrain {
-        /// Id of the broker
+        /// Broker ID
         id: u32,
-        /// Only check whether it would work; change nothing
+        /// Validate the request without changing anything
         #[arg(long)]
         dry_run: bool,
     },
-    /// Move everything off a broker, and take it out of the cluster for good; also one that is dead
+    /// Decommission a broker: move all its replicas and remove it from the cluster permanently; also works if
+    /// it is down
     #[command(after_help = "Example: altair-cli broker remove 3 --yes --wait")]
     Remove {
-        /// Id of the broker
+        /// Broker ID
         id: u32,
         /// Do not ask for confirmation
         #[arg(long, short = 'y')]
@@ -672,7 +683,7 @@ pub(crate) enum Broker {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Cluster {
-    /// Show brokers, the number of topics, and everything that is wrong
+    /// Show the brokers, the number of topics and all current problems
     Status {
         #[command(flatten)]
         watch: Watch,
@@ -682,38 +693,41 @@ pub(crate) enum Cluster {
         /// Wait until the cluster is healthy, but no longer than --timeout
         #[arg(long)]
         wait: bool,
-        /// Not healthy with fewer brokers: one that has just been started may be unknown to the others
+        /// Require at least this many brokers; a broker that has just started may not be known to the others
+        /// yet
         #[arg(long, value_name = "N", default_value_t = 0, hide_default_value = true)]
         brokers: usize,
     },
-    /// Spread replicas and leaderships as evenly as they can be
+    /// Distribute replicas and leaders across the brokers as evenly as possible
     ///
-    /// The cluster keeps itself even to a tenth; this brings it the rest of the way.
+    /// The cluster automatically keeps the imbalance within 10%; this command removes the rest.
     Rebalance {
         #[command(flatten)]
         manner: Manner,
     },
-    /// Follow a rolling upgrade, and finish it
+    /// Monitor and finalize a rolling upgrade
     #[command(subcommand)]
     Upgrade(Upgrade),
-    /// Let the cluster go on after most of the brokers that vote were lost for good
+    /// Recover the cluster after it has permanently lost a majority of its metadata voters (disaster
+    /// recovery)
     ///
-    /// The living broker that knows most goes on, and the others follow it. Partitions that lost most of their replicas
-    /// are recovered after that, with partition recover.
+    /// The most up-to-date surviving broker becomes the source of the metadata, and the others follow it.
+    /// Afterwards, use partition recover for partitions that lost a majority of their replicas.
     #[command(after_help = "Examples:\n  \
         altair-cli cluster recover --dry-run\n  \
         altair-cli cluster recover --unsafe --gone 2,3")]
     Recover {
-        /// The lost brokers do not come back, and changes of topics, groups and offsets may be missing
+        /// Confirm that the lost brokers will not return and that changes to topics, groups and offsets may
+        /// be lost
         #[arg(long = "unsafe")]
         accepts_loss: bool,
-        /// Ids of the brokers that are gone for good, separated by commas
+        /// Comma-separated IDs of the brokers that are permanently lost
         #[arg(long, value_name = "BROKER", value_delimiter = ',')]
         gone: Vec<u32>,
-        /// All brokers that vote and do not answer are gone for good: do not ask
+        /// Treat all unreachable voters as permanently lost, without asking for confirmation
         #[arg(long, conflicts_with = "gone")]
         yes: bool,
-        /// Only say who would go on and what may be missing; change nothing
+        /// Show which broker would take over and what may be lost, without changing anything
         #[arg(long)]
         dry_run: bool,
     },
@@ -721,16 +735,17 @@ pub(crate) enum Cluster {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Upgrade {
-    /// Show how far an upgrade is, what finalizing brings, whether brokers can still go back, and what to do next
+    /// Show the progress of an upgrade, the features that finalizing enables, whether a downgrade is
+    /// possible, and the next step
     #[command(after_help = "Example: altair-cli cluster upgrade status --watch")]
     Status {
         #[command(flatten)]
         watch: Watch,
     },
-    /// Turn on the features of the new version. Every broker must run it, and this cannot be undone
+    /// Enable the features of the new version. Every broker must run that version, and this cannot be undone
     #[command(after_help = "Example: altair-cli cluster upgrade finalize --dry-run")]
     Finalize {
-        /// Only check whether it would work; change nothing
+        /// Validate the request without changing anything
         #[arg(long)]
         dry_run: bool,
     },
@@ -738,14 +753,14 @@ pub(crate) enum Upgrade {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Log {
-    /// List the files of a data directory: write-ahead log, checkpoints and partitions. Changes nothing
+    /// List the files of a data directory: write-ahead log, checkpoints and partitions. Read-only
     Dump {
         /// Data directory of the broker (storage.data_dir)
         directory: PathBuf,
         /// Also list every frame of the write-ahead log and every batch of records
         #[arg(long)]
         full: bool,
-        /// Only this Raft group
+        /// Show only this Raft group
         #[arg(long, value_name = "GROUP")]
         group: Option<u64>,
     },

@@ -1,4 +1,4 @@
-//! What a shell may offer for a Tab: names from the cluster, within a budget that nobody notices.
+//! Shell completion candidates: fetches names from the cluster with a short timeout.
 
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
@@ -10,7 +10,7 @@ use wire::pb;
 
 use crate::visible;
 
-/// Longer than this and typing feels stuck; then there are no candidates.
+/// A longer wait would make the shell feel stuck. After the timeout, no candidates are offered.
 const BUDGET: Duration = Duration::from_millis(300);
 
 /// Names of topics that begin with `current`.
@@ -21,7 +21,7 @@ pub(crate) fn topics(current: &OsStr) -> Vec<CompletionCandidate> {
     })
 }
 
-/// Names of deleted topics that begin with `current` and can come back.
+/// Names of deleted topics that begin with `current` and can be undeleted.
 pub(crate) fn deleted_topics(current: &OsStr) -> Vec<CompletionCandidate> {
     candidates(current, async |client| {
         let deleted = client.admin().deleted_topics().await.ok()?;
@@ -30,7 +30,7 @@ pub(crate) fn deleted_topics(current: &OsStr) -> Vec<CompletionCandidate> {
     })
 }
 
-/// Ids of groups that begin with `current`, those of queues too.
+/// Names of consumer groups and queues that begin with `current`.
 pub(crate) fn groups(current: &OsStr) -> Vec<CompletionCandidate> {
     candidates(current, async |client| {
         let (groups, queues) = (client.groups(), client.queues());
@@ -39,7 +39,7 @@ pub(crate) fn groups(current: &OsStr) -> Vec<CompletionCandidate> {
             queues.list_queues(pb::ListQueuesRequest::default())
         );
         let mut names: Vec<String> = streams.ok()?.groups.into_iter().map(|group| group.group_id).collect();
-        // Brokers of earlier versions have none.
+        // Older brokers do not support queues, so ignore an error.
         names.extend(queues.unwrap_or_default().queues.into_iter().map(|queue| queue.name));
         Some(names)
     })
@@ -54,7 +54,8 @@ pub(crate) fn subscriptions(current: &OsStr) -> Vec<CompletionCandidate> {
     })
 }
 
-/// Names from the cluster, or none if it does not answer within the budget.
+/// Fetches names from the cluster and keeps those that begin with `current`. Returns none on an error or
+/// timeout.
 fn candidates(
     current: &OsStr,
     names: impl AsyncFnOnce(Client) -> Option<Vec<String>>,
@@ -69,7 +70,7 @@ fn candidates(
     };
     let names = runtime.block_on(async { tokio::time::timeout(BUDGET, asked).await });
     let names = names.ok().flatten().unwrap_or_default();
-    // What a terminal would obey cannot be typed either.
+    // Skip names with control characters, which cannot be typed and would affect the terminal.
     let wanted = |name: &String| name.starts_with(prefix) && *name == visible::line(name);
     names.into_iter().filter(wanted).map(CompletionCandidate::new).collect()
 }

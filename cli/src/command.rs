@@ -1,4 +1,4 @@
-//! The commands, one file a noun.
+//! Dispatches a parsed command line. Each top-level command has its own module.
 
 pub(crate) mod acl;
 pub(crate) mod audit;

@@ -1,5 +1,5 @@
-//! Shell completion: the script that `altair-cli completion bash` prints calls this program back with `COMPLETE=bash` for every
-//! Tab.
+//! Shell completion. The script that `altair-cli completion bash` prints runs this binary with
+//! `COMPLETE=bash` each time the user presses Tab.
 
 use std::ffi::OsString;
 use std::io::Write;
@@ -11,10 +11,10 @@ use clap_complete::env::Shells;
 use crate::args::Cli;
 use crate::exit::Failure;
 
-/// The variable by which a shell asks for candidates.
+/// The environment variable with which a shell requests completion candidates.
 const VARIABLE: &str = "COMPLETE";
 
-/// Answers the shell if it asks; true if it did.
+/// Prints completion candidates if the shell requested them, and returns whether it did.
 pub(crate) fn answer_shell(args: &[OsString]) -> Result<bool, Failure> {
     if args.is_empty() {
         return Ok(false);
@@ -28,7 +28,7 @@ pub(crate) fn answer_shell(args: &[OsString]) -> Result<bool, Failure> {
         })
 }
 
-/// The script for a shell.
+/// Returns the completion script for a shell.
 pub(crate) fn script(shell: &str) -> Result<Vec<u8>, Failure> {
     let shells = Shells::builtins();
     let completer = shells.completer(shell).ok_or_else(|| {
@@ -40,7 +40,7 @@ pub(crate) fn script(shell: &str) -> Result<Vec<u8>, Failure> {
     let name = "altair-cli";
     let program = std::env::current_exe().ok().and_then(|path| path.to_str().map(str::to_owned));
     let mut script = Vec::new();
-    // The script asks this very program, found by its path if it is not in the search path.
+    // The script calls this binary by its full path, so that it also works if the binary is not in `PATH`.
     let program = match program {
         Some(path) if path.ends_with(name) => path,
         _ => name.to_owned(),

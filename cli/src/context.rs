@@ -1,4 +1,4 @@
-//! What every command has at hand: the flags, the way to the cluster, the way to the user.
+//! The context shared by all commands: global flags, client construction and output.
 
 use std::fmt::Debug;
 use std::future::Future;
@@ -17,8 +17,8 @@ use crate::terminal;
 use crate::watch::Watch;
 use crate::wrong_port;
 
-/// Attempts of a call beyond the first. With the SDK's backoff this outlives an election, and a cluster that is not
-/// there is told within seconds.
+/// Maximum retries of a request. With the SDK's backoff, this outlasts a leader election but still reports an
+/// unreachable cluster within seconds.
 const RETRIES: u32 = 12;
 
 #[derive(Debug, Clone)]
@@ -33,20 +33,20 @@ impl Context {
         Self { out: Output::new(global.output, global.quiet), global, named }
     }
 
-    /// For calls that a person waits for: few retries.
+    /// Creates a client for interactive requests, with a limited number of retries.
     pub(crate) fn client(&self) -> Result<Client, Failure> {
         let retry = RetryConfig { retries: RETRIES, ..RetryConfig::default() };
         Ok(Client::start(ClientConfig { retry, ..self.config()? })?)
     }
 
-    /// For streams of records: retries for as long as the stream's own deadlines allow.
+    /// Creates a client for streaming records, which retries until the stream's own deadlines expire.
     pub(crate) fn patient_client(&self) -> Result<Client, Failure> {
         Ok(Client::start(self.config()?)?)
     }
 
-    /// Settings of a connection as the flags say.
+    /// Builds the client configuration from the global flags.
     pub(crate) fn config(&self) -> Result<ClientConfig, Failure> {
-        // The SDK gives a whole call three times this.
+        // The SDK allows three times the attempt timeout for a whole call.
         let attempt = (self.global.timeout / 3).clamp(Duration::from_millis(1), Duration::from_secs(600));
         let config = ClientConfig {
             request_timeout_ms: millis(attempt),
@@ -58,7 +58,7 @@ impl Context {
             .map_err(|error| Failure::Api(ApiError::new(ErrorCode::InvalidRequest, error.to_string())))
     }
 
-    /// The form that the user asked for, if any; `-q` asks for names.
+    /// The output format that the user selected, if any. `-q` selects names.
     pub(crate) fn chosen_format(&self) -> Option<Format> {
         self.global.output.or(self.global.quiet.then_some(Format::Name))
     }
@@ -67,14 +67,14 @@ impl Context {
         self.global.verbose
     }
 
-    /// The addresses that are asked.
+    /// The bootstrap addresses, formatted for messages.
     pub(crate) fn addresses(&self) -> String {
         self.global.addresses().join(", ")
     }
 
-    /// The error of a command that found no broker, with what answers in place of one.
+    /// Improves a connection error by probing what is listening at the bootstrap addresses.
     pub(crate) async fn explained(&self, error: ApiError) -> ApiError {
-        // An encrypted port tells a stranger nothing.
+        // A plaintext probe cannot identify a TLS port.
         let is_encrypted = self.global.tls || self.global.ca.is_some();
         if is_encrypted { error } else { wrong_port::explained(error, &self.global.addresses()).await }
     }
@@ -87,10 +87,10 @@ impl Context {
         millis(self.global.timeout)
     }
 
-    /// With `-v`: the call that is made.
+    /// Prints the request if `-v` is set, and returns it unchanged.
     pub(crate) fn call<T: Debug>(&self, method: &str, request: T) -> T {
         if self.global.verbose {
-            // Some of these have a password in them.
+            // Security requests can contain passwords.
             let shown =
                 if method.starts_with("Security/") { "…".to_owned() } else { format!("{request:?}") };
             terminal::note(&format!("call altair.v1.{method} {shown}"));
@@ -98,8 +98,8 @@ impl Context {
         request
     }
 
-    /// Does the same for several names: one that fails holds up no others, unless the cluster itself does not answer. Returns what
-    /// was done, and how the command ends.
+    /// Runs `action` for each name. A failure for one name does not stop the others, unless it would affect
+    /// them too (unavailable, timeout or denied). Returns the successful results and the command's outcome.
     pub(crate) async fn each<T>(
         &self,
         names: &[String],
@@ -127,7 +127,7 @@ impl Context {
         (done, end)
     }
 
-    /// The same for what is shown as a list of rows.
+    /// Like [`Self::for_each_name`], and prints the resulting rows as a list.
     pub(crate) async fn show_each(
         &self,
         kind: &'static Kind,
@@ -141,7 +141,7 @@ impl Context {
         end
     }
 
-    /// Runs a look once, or with `--watch` again and again until Ctrl-C.
+    /// Runs `refresh` once or, with `--watch`, repeatedly until Ctrl-C.
     pub(crate) async fn watch<F, Fut>(&self, watch: &Watch, look: F) -> Result<(), Failure>
     where
         F: Fn() -> Fut,
@@ -158,7 +158,7 @@ impl Context {
                 () = interrupts.next() => return Ok(()),
             };
             match looked {
-                // What cannot answer now may answer the next time; that is what one watches for.
+                // Keep watching after a retriable error, because the next refresh may succeed.
                 Err(Failure::Api(error)) if error.retriable() => {
                     terminal::print_error(&error, self.named.command_for(&error));
                 }
@@ -174,12 +174,12 @@ impl Context {
     }
 }
 
-/// True if the same request for another name may succeed.
+/// Returns true if the error is specific to one name, so the same request may succeed for another.
 fn is_about_one(error: &ApiError) -> bool {
     !matches!(exit_code(error.code), UNAVAILABLE | TIMEOUT | DENIED)
 }
 
-/// A duration as a request carries it.
+/// Converts a duration to the milliseconds of a request field, saturating at `u32::MAX`.
 pub(crate) fn millis(duration: Duration) -> u32 {
     u32::try_from(duration.as_millis()).unwrap_or(u32::MAX)
 }

@@ -1,4 +1,4 @@
-//! Values between people and machines: sizes, durations, times, topic settings.
+//! Parses and formats command-line values: sizes, durations, times and topic settings.
 
 use std::time::Duration;
 
@@ -12,38 +12,39 @@ use wire::topic_label::{self, Selector};
 
 use crate::exit::Failure;
 
-/// `7d`, `90s`, `1h30m`; in ms.
+/// Parses a duration such as `7d`, `90s` or `1h30m` into milliseconds.
 pub(crate) fn duration_ms(text: &str) -> Result<u64, String> {
     let duration = duration(text)?;
     u64::try_from(duration.as_millis()).map_err(|_| "the duration is too long".to_owned())
 }
 
-/// `7d`, `90s`, `1h30m`.
+/// Parses a duration such as `7d`, `90s` or `1h30m`.
 pub(crate) fn duration(text: &str) -> Result<Duration, String> {
     humantime::parse_duration(text)
         .map_err(|_| format!("invalid duration {text:?}; examples: 500ms, 30s, 12h, 7d"))
 }
 
-/// A duration, or zero for `none`.
+/// Parses a duration, or `none` as zero.
 pub(crate) fn duration_or_none(text: &str) -> Result<Duration, String> {
     if text == "none" { Ok(Duration::ZERO) } else { duration(text) }
 }
 
-/// A point in time, written as in places but also without the `@`: `2026-11-20T10:00Z`, or `-15m` for a time ago.
+/// Parses an absolute (`2026-11-20T10:00Z`) or relative (`-15m`) time. Unlike in a position, the leading `@`
+/// is optional.
 pub(crate) fn time(text: &str) -> Result<Place, String> {
     let place = format!("@{}", text.strip_prefix('@').unwrap_or(text)).parse::<Place>();
     place.map_err(|_| format!("invalid time {text:?}; examples: 2026-11-20T10:00Z (UTC), -15m"))
 }
 
-/// `64MiB`, `1GB`, `4096`; in bytes.
+/// Parses a size such as `64MiB`, `1GB` or `4096` into bytes.
 pub(crate) fn size(text: &str) -> Result<u64, String> {
     text.parse::<bytesize::ByteSize>()
         .map(|size| size.as_u64())
         .map_err(|_| format!("invalid size {text:?}; examples: 4096, 64MiB, 1GB"))
 }
 
-/// One `key=value` of a topic setting as the broker takes it: sizes and durations become numbers, and `retention.ms`,
-/// `retention-ms` and `retention` mean `retention_ms`.
+/// Parses a `key=value` topic setting into the form that the broker expects. Sizes and durations become
+/// numbers, and `retention.ms`, `retention-ms` and `retention` all become `retention_ms`.
 pub(crate) fn topic_setting(text: &str) -> Result<(String, String), String> {
     let (key, value) =
         text.split_once('=').ok_or_else(|| format!("invalid setting {text:?}; expected key=value"))?;
@@ -53,7 +54,7 @@ pub(crate) fn topic_setting(text: &str) -> Result<(String, String), String> {
     let value = if unlimited {
         "none".to_owned()
     } else if value.parse::<i64>().is_ok_and(i64::is_negative) && key.starts_with("local_retention_") {
-        // Kafka's -2 means "as the topic's retention".
+        // Kafka's -2 means "use the topic's retention".
         value.to_owned()
     } else if key.ends_with("_ms") && value.parse::<u64>().is_err() {
         duration_ms(value)?.to_string()
@@ -65,7 +66,8 @@ pub(crate) fn topic_setting(text: &str) -> Result<(String, String), String> {
     Ok((key, value))
 }
 
-/// The value of a topic setting for people, as they may type it: `7d`, `1 GiB`. What has no short exact form stays a number.
+/// Formats the value of a topic setting in a form that can be parsed again, such as `7d` or `1 GiB`. A value
+/// without an exact short form stays a number.
 pub(crate) fn setting_text(key: &str, value: &str) -> String {
     let Ok(number) = value.parse() else { return value.to_owned() };
     let short = match key.rsplit_once('_') {
@@ -76,7 +78,7 @@ pub(crate) fn setting_text(key: &str, value: &str) -> String {
     short.unwrap_or_else(|| value.to_owned())
 }
 
-/// The broker's spelling of a topic setting.
+/// Normalizes the key of a topic setting to the broker's spelling.
 pub(crate) fn setting_key(key: &str) -> String {
     let key = key.trim().replace(['.', '-'], "_");
     match key.as_str() {
@@ -87,7 +89,7 @@ pub(crate) fn setting_key(key: &str) -> String {
     }
 }
 
-/// A label of a topic, `team=shop`.
+/// Parses a topic label such as `team=shop`.
 pub(crate) fn label(text: &str) -> Result<(String, String), String> {
     let (key, value) =
         text.split_once('=').ok_or_else(|| format!("invalid label {text:?}; expected KEY=VALUE"))?;
@@ -95,7 +97,7 @@ pub(crate) fn label(text: &str) -> Result<(String, String), String> {
     Ok((key.to_owned(), value.to_owned()))
 }
 
-/// A change of a label: `team=billing`, or `old-` to remove it.
+/// Parses a label change: `team=billing` sets a label, and `old-` removes one.
 pub(crate) fn label_change(text: &str) -> Result<(String, Option<String>), String> {
     match text.strip_suffix('-').filter(|key| !key.contains('=')) {
         Some(key) => {
@@ -109,7 +111,7 @@ pub(crate) fn label_change(text: &str) -> Result<(String, Option<String>), Strin
     }
 }
 
-/// Which topics are meant, `team=shop` or `team`.
+/// Parses a label selector such as `team=shop` or `team`.
 pub(crate) fn label_selector(text: &str) -> Result<Selector, String> {
     Selector::parse(text).map_err(why)
 }
@@ -118,12 +120,12 @@ fn why(error: ApiError) -> String {
     format!("{}: {}", error.message, error.reason)
 }
 
-/// The word for a value, as it is typed.
+/// Returns the command-line spelling of an enum value.
 pub(crate) fn word(value: impl ValueEnum) -> String {
     value.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default()
 }
 
-/// A header on the command line.
+/// Parses a record header given as `key=value`.
 pub(crate) fn header(text: &str) -> Result<(String, String), String> {
     match text.split_once('=') {
         Some((key, value)) if !key.is_empty() => Ok((key.to_owned(), value.to_owned())),
@@ -131,14 +133,14 @@ pub(crate) fn header(text: &str) -> Result<(String, String), String> {
     }
 }
 
-/// `orders/3`.
+/// Parses `orders/3` into topic and partition.
 pub(crate) fn partition_name(text: &str) -> Result<(String, u32), Failure> {
     text.rsplit_once('/').and_then(|(topic, index)| Some((topic.to_owned(), index.parse().ok()?))).ok_or_else(
         || Failure::usage(format!("invalid partition {text:?}"), "use TOPIC/NUMBER, for example orders/3"),
     )
 }
 
-/// `orders/3@4711`.
+/// Parses `orders/3@4711` into topic, partition and offset.
 pub(crate) fn record_name(text: &str) -> Result<(String, u32, u64), Failure> {
     let parts = text.rsplit_once('@').and_then(|(partition, offset)| {
         let (topic, index) = partition_name(partition).ok()?;

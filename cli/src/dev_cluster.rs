@@ -1,14 +1,15 @@
-//! The cluster of `altair dev`, for commands that were given no address: its console notes where its brokers are.
+//! Discovers the brokers of a running `altair dev` cluster, for commands that were given no address.
 
 use std::ffi::OsString;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 
-/// Where a broker listens if nobody told it otherwise.
+/// The default gRPC address of a broker.
 const DEFAULT_ADDRESS: &str = "127.0.0.1:7400";
 
-/// The file in which a running `altair dev` of this user says where it is: the path of its socket in the first line, the brokers'
-/// addresses with commas in the second. `None` without a home.
+/// Returns the path of the discovery file that this user's `altair dev` writes. Its first line is the path of
+/// the control socket, and its second line has the comma-separated broker addresses. Returns `None` if there
+/// is no home directory.
 pub fn file() -> Option<PathBuf> {
     place(|name| std::env::var_os(name))
 }
@@ -19,15 +20,17 @@ fn place(variable: impl Fn(&str) -> Option<OsString>) -> Option<PathBuf> {
     Some(state.join("altair/dev"))
 }
 
-/// The brokers that a command without an address asks: the one of the default address, or `own` if there is another one beside this
-/// program. Its fellows are asked as well if it belongs to a cluster of `altair dev`, which is there to have brokers killed.
+/// Returns the addresses for a command that was given none: `local_broker` if set, otherwise the default
+/// address. If that broker belongs to an `altair dev` cluster, returns all brokers of that cluster, because
+/// users kill them to try out failover.
 pub(crate) fn addresses(own: Option<String>) -> Vec<String> {
     let first = own.unwrap_or_else(|| DEFAULT_ADDRESS.to_owned());
     let fellows = file().and_then(|file| running(&file)).unwrap_or_default();
     if fellows.contains(&first) { fellows } else { vec![first] }
 }
 
-/// The brokers of the cluster that a file speaks of, if its console still runs.
+/// Returns the broker addresses in a discovery file, if the `altair dev` process that wrote it is still
+/// running.
 fn running(file: &Path) -> Option<Vec<String>> {
     let text = std::fs::read_to_string(file).ok()?;
     let (socket, addresses) = text.trim_end().split_once('\n')?;

@@ -1,9 +1,9 @@
-//! Escapes in separators: shells pass `'\n\n'` as four characters.
+//! Parses backslash escapes in separators, because shells pass `'\n\n'` as four literal characters.
 
-/// Turns `\n`, `\t`, `\r`, `\0`, `\\` and `\xNN` into their bytes; everything else stays as it is.
+/// Converts `\n`, `\t`, `\r`, `\0`, `\\` and `\xNN` to their bytes. Other text is unchanged.
 ///
 /// # Errors
-/// What is wrong, for the user.
+/// A message for the user if an escape is invalid.
 pub(crate) fn unescape(text: &str) -> Result<Vec<u8>, String> {
     let mut out = Vec::with_capacity(text.len());
     let mut chars = text.chars();
@@ -38,10 +38,10 @@ fn hex_byte(chars: &mut std::str::Chars<'_>) -> Result<u8, String> {
     u8::from_str_radix(&digits, 16).map_err(|_| format!("\\x{digits} is not a hexadecimal byte"))
 }
 
-/// A separator on the command line: unescaped, at least one byte.
+/// Parses a separator from the command line and resolves its escapes.
 ///
 /// # Errors
-/// What is wrong, for the user.
+/// A message for the user if the separator is empty or an escape is invalid.
 pub(crate) fn separator(text: &str) -> Result<Vec<u8>, String> {
     let bytes = unescape(text)?;
     if bytes.is_empty() { Err("the separator is empty".to_owned()) } else { Ok(bytes) }

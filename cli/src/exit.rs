@@ -1,4 +1,4 @@
-//! How a command ends: the exit codes that scripts act on.
+//! Process exit codes for scripts, and the mapping from errors to them.
 
 use std::io;
 
@@ -6,31 +6,32 @@ use client::ClientError;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
-/// The command failed in a way that no other code names.
+/// A failure that no other exit code covers.
 pub const ERROR: u8 = 1;
 /// The command line, or a value in it, is not valid.
 pub const USAGE: u8 = 2;
-/// A topic, partition or broker that was named does not exist.
+/// The specified topic, partition or broker does not exist.
 pub const NOT_FOUND: u8 = 3;
-/// The state of the cluster does not allow it: it exists already, something else came first, a precondition fails.
+/// The request conflicts with the cluster's state: the resource already exists, a concurrent change won, or a
+/// precondition failed.
 pub const CONFLICT: u8 = 4;
-/// The caller may not do this.
+/// Authentication or authorization failed.
 pub const DENIED: u8 = 5;
-/// No broker, leader or quorum now: the same command may succeed later.
+/// No broker, leader or quorum is available. The same command may succeed later.
 pub const UNAVAILABLE: u8 = 6;
-/// Time ran out, or it is not known whether the command took effect.
+/// The command timed out, or it is unknown whether it took effect.
 pub const TIMEOUT: u8 = 7;
 /// `cluster health` found the cluster unhealthy.
 pub const UNHEALTHY: u8 = 10;
 
-/// Why a command ends early.
+/// The reason why a command ends early.
 #[derive(Debug)]
 pub(crate) enum Failure {
-    /// An error to tell.
+    /// An error that has not been printed yet.
     Api(ApiError),
-    /// Told already, as the command's own output; only the exit code is left.
+    /// The command has already printed its result, and only has to exit with this code.
     Told(u8),
-    /// Nobody reads the output any more (`altair-cli … | head`): not an error.
+    /// Standard output was closed (`altair-cli … | head`). This is not an error.
     BrokenPipe,
 }
 
@@ -39,7 +40,7 @@ impl Failure {
         Self::Api(ApiError::new(code, message))
     }
 
-    /// A value on the command line is wrong.
+    /// Creates a usage error for an invalid command-line value.
     pub(crate) fn usage(message: impl Into<String>, hint: impl Into<String>) -> Self {
         Self::Api(ApiError::new(ErrorCode::InvalidRequest, message).hint(hint))
     }
@@ -74,7 +75,7 @@ impl From<io::Error> for Failure {
     }
 }
 
-/// The exit code of an error.
+/// Maps an error code to a process exit code.
 #[must_use]
 pub fn exit_code(code: ErrorCode) -> u8 {
     match code {

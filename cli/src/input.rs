@@ -1,7 +1,7 @@
 //! Reads records from a file or a pipe, in one of several formats: [`split`], [`text`], [`csv`], [`json`].
 //!
-//! Each format is a function that takes its input from a [`Source`] up to the end, and gives the records back to it. It runs on a
-//! thread of its own, where it may wait for bytes.
+//! Each format is a parser function that reads an [`InputSource`] to its end and emits records to it. The
+//! parser runs on a dedicated thread, so it may block on input.
 
 pub(crate) mod columns;
 pub(crate) mod csv;
@@ -27,24 +27,27 @@ use self::piece::{Content, Fault, Piece};
 use crate::exit::Failure;
 use crate::terminal;
 
-/// Bytes asked from the file or pipe at a time.
+/// Size of one read from the file or pipe.
 const CHUNK: usize = 256 << 10;
-/// Bytes whose records are handed over together: small ones take some hundred bytes of memory each.
+/// Number of input bytes whose records are sent to the producer together. Kept small because each record
+/// takes a few hundred bytes of memory, however short it is.
 const PART: usize = 64 << 10;
-/// Parts' worth of records that wait for the producer; with one record at its largest, below 16 MiB.
+/// Number of parsed chunks that can wait for the producer. Together with one record of maximum size, they
+/// stay below 16 MiB.
 const QUEUE: usize = 8;
-/// After [`Records::end`]: silence after which nothing that was read is under way any more.
+/// After [`RecordReader::stop`], how long to wait for records that were already read before assuming that
+/// there are no more.
 const QUIET: Duration = Duration::from_millis(200);
 
-/// Cuts an input into records, up to its end.
+/// Parses a whole input into records.
 pub(crate) type Cut = Box<dyn FnOnce(&mut Source) -> Result<(), Stop> + Send>;
 
-/// Why an input is not cut up to its end.
+/// The reason why parsing stopped before the end of the input.
 #[derive(Debug)]
 pub(crate) enum Stop {
-    /// What stands there is no record.
+    /// The input is invalid or cannot be read.
     Fault(Fault),
-    /// Nobody wants more.
+    /// The receiver no longer wants records.
     Unwanted,
 }
 
@@ -54,13 +57,13 @@ impl From<Fault> for Stop {
     }
 }
 
-/// Records read by a thread of their own: standard input has no other way not to block everything else.
+/// Reads records on a dedicated thread, because standard input only supports blocking reads.
 #[derive(Debug)]
 pub(crate) struct Records {
     queue: mpsc::Receiver<Result<Vec<Piece>, Fault>>,
-    /// Set when nothing more shall be read.
+    /// Set to make the thread stop reading.
     ended: Arc<AtomicBool>,
-    /// Bytes read so far, and how many there are if that is known.
+    /// Number of bytes read so far. `total_bytes` is the size of the input, if it is known.
     pub(crate) read: Arc<AtomicU64>,
     pub(crate) total: Option<u64>,
 }
@@ -94,26 +97,26 @@ impl Records {
         Ok(Self { queue, ended, read, total })
     }
 
-    /// The next records; `None` at the end.
+    /// Returns the next records, or `None` at the end of the input.
     ///
     /// # Cancel safety
-    /// Safe: nothing is taken before it is returned.
+    /// Cancel safe: no records are lost if the future is dropped.
     pub(crate) async fn next(&mut self) -> Option<Result<Vec<Piece>, Fault>> {
         if !self.ended.load(Ordering::Relaxed) {
             return self.queue.recv().await;
         }
-        // The thread may wait for bytes that never come.
+        // The thread may be blocked on input that never arrives.
         tokio::time::timeout(QUIET, self.queue.recv()).await.ok().flatten()
     }
 
-    /// Reads no further. What was taken out of a pipe already is still returned: nobody else can read it again. Only a record
-    /// that has not come to its end is left out.
+    /// Stops reading. Records that were already read are still returned, because a pipe cannot be read twice.
+    /// Only an incomplete last record is dropped.
     pub(crate) fn end(&self) {
         self.ended.store(true, Ordering::Relaxed);
     }
 }
 
-/// Opens a file. A named pipe is only opened by its first read.
+/// Opens a file and returns it with its size. A named pipe is opened lazily by the first read.
 fn open_file(path: &Path) -> Result<(Box<dyn Read + Send>, Option<u64>), Failure> {
     let failed = |error| Failure::new(ErrorCode::LocalIo, format!("cannot open {}: {error}", path.display()));
     let about = std::fs::metadata(path).map_err(failed)?;
@@ -137,7 +140,8 @@ fn open(path: &Path) -> io::Result<Box<dyn Read + Send>> {
     Ok(Box::new(std::fs::File::open(path)?))
 }
 
-/// A named pipe. Opening it waits until somebody writes, so its first read does that: only the reading thread may wait.
+/// A lazily opened named pipe. Opening blocks until there is a writer, so it happens in the first read, on
+/// the reader thread.
 struct NamedPipe {
     path: PathBuf,
     opened: Option<Box<dyn Read + Send>>,
@@ -152,15 +156,16 @@ impl Read for NamedPipe {
     }
 }
 
-/// The bytes of an input for what cuts them, and the way of the records to whoever wants them.
+/// The parser's view of an input: provides its bytes and forwards the parsed records to the [`RecordReader`].
 pub(crate) struct Source {
     from: Box<dyn Read + Send>,
     chunk: Vec<u8>,
-    /// The part of the chunk that was read and not taken yet.
+    /// The range of `buffer` that has been read but not consumed yet.
     ready: Range<usize>,
-    /// The input has come to its end. A terminal would begin anew.
+    /// True once the input has ended. It must not be read again, because a terminal would wait for more
+    /// input.
     is_over: bool,
-    /// Cut out since bytes were taken last.
+    /// Records that were parsed since the last chunk was taken.
     records: Vec<Piece>,
     /// Number of the last record.
     last: u64,
@@ -172,19 +177,21 @@ pub(crate) struct Source {
 impl Source {
     fn run(mut self, cut: Cut) {
         let stopped = cut(&mut self);
-        // What stands before a fault is sound.
+        // Records before an error are valid, so send them first.
         if let (Ok(()), Err(Stop::Fault(fault))) = (self.pass(), stopped) {
             let _ = self.sender.blocking_send(Err(fault));
         }
     }
 
-    /// The first bytes of the input, at least two if it has as many.
+    /// Returns the first bytes of the input without consuming them: at least two, unless the input is
+    /// shorter.
     fn head(&mut self) -> Result<&[u8], Stop> {
         while self.ready.len() < 2 && self.fill()? {}
         Ok(self.chunk.get(self.ready.clone()).unwrap_or_default())
     }
 
-    /// Takes the next bytes; `None` at the end. Records that were cut out before are handed over first: this may wait.
+    /// Consumes the next chunk of bytes, or returns `None` at the end. First sends the pending records, which
+    /// may block.
     fn take(&mut self) -> Result<Option<&[u8]>, Stop> {
         self.pass()?;
         if self.ready.is_empty() && !self.fill()? {
@@ -195,7 +202,7 @@ impl Source {
         Ok(self.chunk.get(begin..self.ready.start))
     }
 
-    /// Gives back a record.
+    /// Emits a parsed record.
     fn put(&mut self, number: u64, content: Content) {
         self.last = number;
         self.records.push(Piece { number, content });
@@ -208,7 +215,7 @@ impl Source {
         self.sender.blocking_send(Ok(std::mem::take(&mut self.records))).map_err(|_| Stop::Unwanted)
     }
 
-    /// Reads on; false at the end.
+    /// Reads more bytes into the buffer. Returns false at the end of the input.
     fn fill(&mut self) -> Result<bool, Stop> {
         if self.ended.load(Ordering::Relaxed) {
             return Err(Stop::Unwanted);
@@ -242,7 +249,7 @@ pub(crate) mod tests {
     use super::text::Text;
     use super::*;
 
-    /// Bytes that come in pieces of so many.
+    /// A reader that returns at most the given number of bytes per read.
     struct Steps(io::Cursor<Vec<u8>>, usize);
 
     impl Read for Steps {
@@ -252,7 +259,8 @@ pub(crate) mod tests {
         }
     }
 
-    /// The records of an input that comes in pieces of `step` bytes, and the fault that ends it.
+    /// Parses an input that arrives in chunks of `step` bytes. Returns its records and the error that stopped
+    /// parsing, if any.
     pub(crate) fn cut(
         bytes: &[u8],
         step: usize,
@@ -270,7 +278,7 @@ pub(crate) mod tests {
         (pieces, None)
     }
 
-    /// The same, for what has no fault or nothing else that matters.
+    /// Converts the output of [`parse_bytes`] to a `Result`, discarding the records if there is an error.
     pub(crate) fn whole((pieces, fault): (Vec<Piece>, Option<Fault>)) -> Result<Vec<Piece>, Fault> {
         fault.map_or(Ok(pieces), Err)
     }
@@ -294,7 +302,7 @@ pub(crate) mod tests {
         }
         records.end();
         assert_eq!(records.next().await.unwrap().unwrap().len(), 2);
-        // The third has not come to its end, and its rest may never come.
+        // The third record is incomplete, and its remainder may never arrive.
         assert!(records.next().await.is_none());
     }
 

@@ -1,7 +1,9 @@
-//! Being asked to end: Ctrl-C, SIGTERM as `timeout`, containers and service managers send it, the end of the terminal.
+//! Handles termination signals: SIGINT (Ctrl-C), SIGTERM (from `timeout`, containers and service managers)
+//! and SIGHUP.
 //!
-//! A command that has something to give back (a place in a group, a topic of its own, records on their way) listens from
-//! before it takes it, and ends in order. All others leave these signals to the system, which ends them at once.
+//! A command that must clean up (group membership, a temporary topic, records in flight) starts listening
+//! before it acquires the resource, and shuts down gracefully. All other commands keep the default signal
+//! handling, which terminates them immediately.
 
 use std::future::{Future, poll_fn};
 use std::io;
@@ -15,12 +17,12 @@ use tokio_util::sync::CancellationToken;
 
 use crate::terminal;
 
-/// A repetition within this time is the same request: `timeout` signals the process and its group, so that it comes twice.
+/// Signals within this window count as one, because `timeout` signals both the process and its process group.
 const SAME_WITHIN: Duration = Duration::from_millis(500);
 /// Bit of SIGHUP in the masks of proc(5).
 const HANGUP_BIT: u64 = 1;
 
-/// Requests to end, heard since [`listen`](Self::listen).
+/// The termination signals received since [`listen`](Self::listen) was called.
 #[derive(Debug)]
 pub(crate) struct Interrupts {
     signals: Vec<Signal>,
@@ -28,28 +30,28 @@ pub(crate) struct Interrupts {
 }
 
 impl Interrupts {
-    /// Listens from now on: these signals do not end the process by themselves any more.
+    /// Installs the signal handlers. From then on, these signals no longer terminate the process.
     ///
     /// # Errors
-    /// As the operating system says.
+    /// Fails if a handler cannot be installed.
     pub(crate) fn listen() -> io::Result<Self> {
         let hangup = (!survives_hangup()).then(SignalKind::hangup);
         let kinds = [SignalKind::interrupt(), SignalKind::terminate()].into_iter().chain(hangup);
         Ok(Self { signals: kinds.map(signal).collect::<io::Result<_>>()?, last: None })
     }
 
-    /// Listens for Ctrl-C alone, for what has nothing to give back and ends with success.
+    /// Listens only for Ctrl-C, for commands that need no cleanup and exit successfully when interrupted.
     ///
     /// # Errors
-    /// As the operating system says.
+    /// Fails if the handler cannot be installed.
     pub(crate) fn listen_for_ctrl_c() -> io::Result<Self> {
         Ok(Self { signals: vec![signal(SignalKind::interrupt())?], last: None })
     }
 
-    /// Waits for the next request.
+    /// Waits for the next signal.
     ///
     /// # Cancel safety
-    /// Safe: what comes between two calls is heard by the second.
+    /// Cancel safe: a signal that arrives between two calls is received by the second.
     pub(crate) async fn next(&mut self) {
         loop {
             poll_fn(|cx| {
@@ -65,8 +67,8 @@ impl Interrupts {
         }
     }
 
-    /// Does `work`, which ends early and in order once `stop` is cancelled: the first request cancels it and says `note`. A
-    /// second one drops the work where it is; then the result is `None`.
+    /// Runs `work`, which must shut down gracefully once `stop` is cancelled. The first signal prints `note`
+    /// and cancels `stop`. A second signal drops `work` and returns `None`.
     pub(crate) async fn over<T>(
         &mut self,
         stop: &CancellationToken,
@@ -91,8 +93,8 @@ impl Interrupts {
     }
 }
 
-/// True if whoever started the program wants it to outlive its terminal, as `nohup` does: a handler would undo that. Where
-/// it cannot be known, too: then the signal does what it does by itself.
+/// Returns true if SIGHUP is ignored, as under `nohup`; installing a handler would undo that. Also returns
+/// true if this cannot be determined, which leaves the signal's handling unchanged.
 fn survives_hangup() -> bool {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));

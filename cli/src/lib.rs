@@ -1,8 +1,9 @@
-//! Altair's command line. The binary `altair-cli` and the subcommand `altair cli` both end in [`run`].
+//! The Altair command-line client. Both the `altair-cli` binary and the `altair cli` subcommand use this
+//! crate; see [`run`].
 //!
-//! Every command follows the same rules: data on standard output in the form that `-o` asks for, everything said to a
-//! person on standard error, errors as code, cause and next step, and an exit code that a script can act on
-//! ([`exit`](mod@exit)).
+//! Every command follows the same conventions. Data goes to standard output in the format selected by `-o`.
+//! Messages for the user go to standard error. Errors have a code, a reason and a hint. The exit code is
+//! meaningful to scripts (see [`exit`](mod@exit)).
 
 mod advice;
 mod args;
@@ -37,24 +38,24 @@ use crate::advice::Named;
 use crate::args::Cli;
 use crate::exit::Failure;
 
-/// What this program calls itself as a part of the server's binary.
+/// The program name when the CLI runs as a subcommand of the broker binary.
 const PART_OF_ALTAIR: &str = "altair cli";
 
-/// Runs one command line; the first argument is the program's name, as in [`std::env::args_os`].
+/// Runs one command line. The first argument is the program name, as in [`std::env::args_os`].
 ///
-/// Must not be called from within an async runtime: it makes its own.
+/// Must not be called from within an async runtime, because it creates its own.
 pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     run_line(args.into_iter().collect(), None)
 }
 
-/// As [`run`], in the binary of the server: without an address on the command line or in the environment, commands ask the broker
-/// that this program would be.
+/// Like [`run`], for the `altair cli` subcommand of the broker binary. If neither the command line nor the
+/// environment gives an address, commands connect to `broker`, the address of the locally configured broker.
 pub fn run_beside(broker: Option<SocketAddr>, args: impl IntoIterator<Item = OsString>) -> ExitCode {
     let args = std::iter::once(OsString::from(PART_OF_ALTAIR)).chain(args);
     run_line(args.collect(), broker)
 }
 
-/// Not generic: else each program that calls [`run`] would compile every command again.
+/// Kept non-generic so that each caller of [`run`] does not compile every command again.
 fn run_line(args: Vec<OsString>, broker: Option<SocketAddr>) -> ExitCode {
     match completion::answer_shell(&args) {
         Ok(true) => return ExitCode::SUCCESS,
@@ -80,14 +81,14 @@ fn run_line(args: Vec<OsString>, broker: Option<SocketAddr>) -> ExitCode {
     let (addresses, is_encrypted) = (cli.global.addresses(), cli.global.tls || cli.global.ca.is_some());
     let outcome = runtime.block_on(async {
         match Box::pin(command::execute(cli, named.clone())).await {
-            // An encrypted port tells a stranger nothing.
+            // A plaintext probe cannot identify a TLS port.
             Err(Failure::Api(error)) if !is_encrypted => {
                 Err(Failure::Api(wrong_port::explained(error, &addresses).await))
             }
             outcome => outcome,
         }
     });
-    // A thread may still wait for standard input; nothing is lost by leaving it.
+    // A thread may still be blocked on standard input, so do not wait for it.
     runtime.shutdown_background();
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
@@ -95,9 +96,9 @@ fn run_line(args: Vec<OsString>, broker: Option<SocketAddr>) -> ExitCode {
     }
 }
 
-/// Help and version are no errors; everything else that clap says is wrong usage.
+/// Prints a clap error. `--help` and `--version` exit successfully; everything else is a usage error.
 fn usage(error: &clap::Error) -> ExitCode {
-    // A closed pipe while help is printed is nothing to tell anyone.
+    // Ignore a broken pipe while printing help.
     let _ = error.print();
     if error.use_stderr() { ExitCode::from(exit::USAGE) } else { ExitCode::SUCCESS }
 }

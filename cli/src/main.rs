@@ -1,4 +1,4 @@
-//! `altair-cli`: everything is in the library, so that `altair cli …` is the same program.
+//! The `altair-cli` binary. All logic is in the library, which the `altair cli` subcommand shares.
 
 use std::process::ExitCode;
 

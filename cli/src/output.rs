@@ -1,4 +1,4 @@
-//! The forms of `-o`: one command makes a [`View`], this file prints it.
+//! Output formats (`-o`). A command builds a [`View`], and this module prints it in the selected format.
 
 mod row;
 
@@ -16,10 +16,11 @@ use crate::terminal;
 use crate::visible;
 use crate::yaml::to_yaml;
 
-/// Version of the JSON that `-o json|yaml|ndjson` prints; raised when a field goes or changes its meaning.
+/// Schema version of the `-o json|yaml|ndjson` output. Increment it when a field is removed or changes its
+/// meaning.
 const SCHEMA_VERSION: u32 = 1;
 
-/// What `-o` takes.
+/// The values of `-o`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Format {
     /// A table
@@ -40,7 +41,7 @@ pub(crate) enum Format {
     Help,
 }
 
-/// The result of a command.
+/// The result of a command, independent of the output format.
 #[derive(Debug)]
 pub(crate) struct View {
     kind: &'static Kind,
@@ -51,45 +52,46 @@ pub(crate) struct View {
 }
 
 impl View {
-    /// A list of things.
+    /// A list of items.
     pub(crate) fn list(kind: &'static Kind, rows: Vec<Row>) -> Self {
         Self { kind, rows, single: false, detail: None, notes: Vec::new() }
     }
 
-    /// One thing: its JSON is the object itself.
+    /// A single item. Its JSON output is the object itself, without a list around it.
     pub(crate) fn one(kind: &'static Kind, row: Row) -> Self {
         Self { single: true, ..Self::list(kind, vec![row]) }
     }
 
-    /// Things that were asked for by name: one is shown as such, several as a list.
+    /// Items that were requested by name: a single item if there is exactly one, otherwise a list.
     pub(crate) fn named(kind: &'static Kind, rows: Vec<Row>) -> Self {
         Self { single: rows.len() == 1, ..Self::list(kind, rows) }
     }
 
-    /// Text that stands in place of the table.
+    /// Sets text that is printed instead of the table.
     pub(crate) fn detail(mut self, text: String) -> Self {
         self.detail = Some(text);
         self
     }
 
-    /// A line for people, on standard error: warnings and the next useful command.
+    /// Adds a line for standard error, such as a warning or a suggested next command.
     pub(crate) fn note(mut self, line: impl Into<String>) -> Self {
         self.notes.push(line.into());
         self
     }
 
-    /// The same, if it applies.
+    /// Adds a note if `applies` is true.
     pub(crate) fn note_if(self, applies: bool, line: impl Into<String>) -> Self {
         if applies { self.note(line) } else { self }
     }
 
-    /// A line for people if there is nothing to show.
+    /// Adds a note if there are no rows.
     pub(crate) fn if_empty(self, line: &str) -> Self {
         let is_empty = self.rows.is_empty();
         self.note_if(is_empty, line)
     }
 
-    /// After something was `done` ("changed"), or only tried: how to do it, or else the next useful command.
+    /// Adds a note that suggests the next command or, after a dry run, says that nothing was done. `verb` is
+    /// a past participle such as "changed".
     pub(crate) fn next(self, done: &str, dry_run: bool, command: impl Display) -> Self {
         self.note(match dry_run {
             true => format!("nothing was {done}; run the command without --dry-run to apply it"),
@@ -98,7 +100,7 @@ impl View {
     }
 }
 
-/// Prints views in the form that was asked for.
+/// Prints views in the selected output format.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Output {
     format: Format,
@@ -111,12 +113,12 @@ impl Output {
         Self { format: format.unwrap_or(default), quiet }
     }
 
-    /// True if the output is for people: tables and the lines around them.
+    /// Returns true if the output is a human-readable table with notes.
     pub(crate) fn is_for_people(self) -> bool {
         !self.quiet && matches!(self.format, Format::Table | Format::Wide)
     }
 
-    /// With `-o help`: prints the fields and returns true; the command then does nothing else.
+    /// With `-o help`, prints the JSON fields and returns true. The command must then do nothing else.
     pub(crate) fn explain(self, kind: &Kind) -> Result<bool, Failure> {
         if self.format != Format::Help {
             return Ok(false);
@@ -136,7 +138,7 @@ impl Output {
         Ok(true)
     }
 
-    /// With `-o help`: prints the fields, and the command ends there.
+    /// With `-o help`, prints the JSON fields and ends the command with exit code 0.
     pub(crate) fn explained(self, kind: &Kind) -> Result<(), Failure> {
         if self.explain(kind)? { Err(Failure::Told(0)) } else { Ok(()) }
     }
@@ -193,13 +195,13 @@ impl Output {
     }
 }
 
-/// Names and texts of others as standard output takes them: a terminal is shown what would steer it, everything else gets
-/// what there is.
+/// Escapes control characters in untrusted text if standard output is a terminal. Otherwise returns the text
+/// unchanged.
 fn shown<'t>(text: &'t str, visible: impl Fn(&'t str) -> Cow<'t, str>) -> Cow<'t, str> {
     if io::stdout().is_terminal() { visible(text) } else { Cow::Borrowed(text) }
 }
 
-/// The first of several names, and how many more there are.
+/// Joins the first `limit` names and appends the number of remaining ones.
 pub(crate) fn first_of(names: &[String], most: usize, between: &str) -> String {
     let shown = names.get(..most).unwrap_or(names);
     match names.len() - shown.len() {
@@ -208,7 +210,7 @@ pub(crate) fn first_of(names: &[String], most: usize, between: &str) -> String {
     }
 }
 
-/// How much of something is shown: people at a terminal get `few`, everybody else gets all.
+/// Returns the number of items to display: `terminal_limit` on a terminal, otherwise unlimited.
 pub(crate) fn most(few: usize) -> usize {
     if io::stdout().is_terminal() { few } else { usize::MAX }
 }
@@ -230,7 +232,8 @@ fn document(kind: &Kind, rows: Vec<Row>, single: bool) -> Value {
     document
 }
 
-/// Columns with two spaces between them; wrapped to the width of a terminal, never cut.
+/// Renders a table with two spaces between columns. Cells wrap at the terminal's width and are never
+/// truncated.
 pub(crate) fn render(kind: &Kind, rows: &[Row], wide: bool) -> String {
     let columns: Vec<usize> = (0..kind.columns.len()).filter(|i| wide || !kind.columns[*i].wide).collect();
     let mut table = plain_table();
@@ -252,7 +255,8 @@ pub(crate) fn render(kind: &Kind, rows: &[Row], wide: bool) -> String {
 fn plain_table() -> Table {
     let mut table = Table::new();
     table.load_style(comfy_table::presets::NOTHING);
-    // A terminal may have no size, as in scripts and containers: the table would have one letter a line.
+    // A terminal can report a width of 0, as in scripts and containers. Wrapping would then leave one
+    // character per line.
     if io::stdout().is_terminal() && table.width() != Some(0) {
         table.set_content_arrangement(ContentArrangement::Dynamic);
     }

@@ -1,6 +1,7 @@
-//! Suggests the right command for names that users know from other brokers.
+//! Suggests the equivalent command when a user types a command name from another broker.
 //!
-//! The parser suggests commands by spelling alone, which finds nothing for most of these and the opposite command for `nack`.
+//! clap suggests commands only by spelling, which finds nothing for most of these names and suggests `ack`
+//! for `nack`.
 
 use std::ffi::OsString;
 
@@ -9,7 +10,8 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 const NACK: &str = "to return a record, use 'queue fail' (retry after the backoff), 'queue release' (redeliver now) or \
     'queue reject' (dead-letter it)";
 
-/// The parent command (empty at the top level), unknown subcommands, and the tip for them.
+/// Each entry has the parent command (empty at the top level), the unknown subcommands, and the tip to show
+/// for them.
 const TIPS: &[(&str, &[&str], &str)] = &[
     (
         "",

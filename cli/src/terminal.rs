@@ -1,4 +1,5 @@
-//! What is said to a person: errors, notes, questions. Always on standard error, so that data stays clean.
+//! Prints errors, notes and confirmation prompts. They go to standard error, so that standard output contains
+//! only data.
 
 use std::io::{self, IsTerminal, Write};
 use std::os::fd::AsFd;
@@ -12,39 +13,40 @@ use wire::error_code::ErrorCode;
 use crate::exit::Failure;
 use crate::visible;
 
-/// How this program is called, with the brokers that it was told to ask, if that is not `altair-cli` alone.
+/// The prefix of suggested commands: the program name and the user's connection flags.
 static PROGRAM: OnceLock<String> = OnceLock::new();
-/// [`PROGRAM`] without `--user`, for commands that an administrator has to run.
+/// [`COMMAND_PREFIX`] without `--user`, for commands that an administrator has to run.
 static ADMIN_PROGRAM: OnceLock<String> = OnceLock::new();
 
-/// Makes proposed commands begin like the user's own. Otherwise they would ask other brokers, or would not be found where
-/// only the server's binary is installed.
+/// Makes suggested commands start with the same program name and connection flags as the user's command.
+/// Otherwise they would connect to other brokers, or would not be found if only the broker binary is
+/// installed.
 pub(crate) fn propose(program: &str, connection_flags: &str, admin_flags: &str) {
     // A second call in one process changes nothing.
     let _ = PROGRAM.set(format!("{program}{connection_flags} "));
     let _ = ADMIN_PROGRAM.set(format!("{program}{admin_flags} "));
 }
 
-/// Prints an error: what happened, why, what to do, and the command for it if there is one.
+/// Prints an error with its reason, its hint and the suggested command, if there is one.
 pub(crate) fn print_error(error: &ApiError, command: Option<String>) {
     let command = command.map(|command| format!("\n  run: {command}")).unwrap_or_default();
     // The user who was denied cannot grant the permission.
     let program = if error.code == ErrorCode::Denied { &ADMIN_PROGRAM } else { &PROGRAM };
     let text = sanitize(with_program(&format!("{error}{command}"), program));
     let mut err = io::stderr().lock();
-    // Nothing can be done if even standard error is closed.
+    // There is nowhere to report a failure to write to standard error.
     let _ = match text.split_once(": ") {
         Some((head, rest)) if colours() => writeln!(err, "\u{1b}[1;31m{head}\u{1b}[0m: {rest}"),
         _ => writeln!(err, "{text}"),
     };
 }
 
-/// Prints one line for a person.
+/// Prints one line to standard error.
 pub(crate) fn note(line: &str) {
     let _ = writeln!(io::stderr().lock(), "{}", said(line));
 }
 
-/// Prints what a broker warns of.
+/// Prints each warning to standard error.
 pub(crate) fn warn(warnings: &[String]) {
     warnings.iter().for_each(|warning| note(&format!("warning: {warning}")));
 }
@@ -58,7 +60,8 @@ fn with_program(text: &str, program: &OnceLock<String>) -> String {
     text.replace("altair-cli ", program.get().map_or("altair-cli ", String::as_str))
 }
 
-/// Text as standard error takes it: what came from others must not steer a terminal.
+/// Prepares text for standard error: adds the connection flags to suggested commands, and escapes control
+/// characters on a terminal.
 fn said(text: &str) -> String {
     sanitize(with_connection_flags(text))
 }
@@ -67,16 +70,16 @@ fn sanitize(text: String) -> String {
     if io::stderr().is_terminal() { visible::text(&text).into_owned() } else { text }
 }
 
-/// True if standard error is a terminal and nobody asked for no colours (<https://no-color.org>).
+/// Returns true if standard error is a terminal and `NO_COLOR` is not set (<https://no-color.org>).
 pub(crate) fn colours() -> bool {
     io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty())
 }
 
-/// Asks before something is destroyed or disturbed. Where nobody can be asked, `--yes` is needed; `otherwise` says what
-/// else the user may do there.
+/// Asks for confirmation before a destructive or disruptive action. Without a terminal, `--yes` is required,
+/// and `alternative` is added to the error's hint.
 ///
 /// # Errors
-/// The user said no, or standard input is no terminal.
+/// Fails if the user declines, or if standard input is not a terminal.
 pub(crate) fn confirm(question: &str, yes: bool, otherwise: &str) -> Result<(), Failure> {
     if yes {
         return Ok(());
@@ -106,8 +109,8 @@ pub(crate) fn confirm(question: &str, yes: bool, otherwise: &str) -> Result<(), 
     Err(Failure::Told(crate::exit::ERROR))
 }
 
-/// Waits until nobody reads standard output any more (`… | head`), also while there is nothing to write. For ever if it is a
-/// file.
+/// Waits until the reader of standard output closes it (`… | head`), even while nothing is being written.
+/// Never completes if the output is a file.
 #[expect(
     deprecated,
     reason = "the replacement is unsafe because of borrowed descriptors, but this descriptor is owned"
@@ -122,10 +125,10 @@ pub(crate) async fn abandoned() {
     }
 }
 
-/// Clears the terminal between two looks of `--watch`; nothing where the output goes elsewhere.
+/// Clears the screen between two refreshes of `--watch`. Does nothing if standard output is not a terminal.
 pub(crate) fn clear_screen() {
     if io::stdout().is_terminal() {
-        // Home, then erase to the end: what was there does not flicker.
+        // Move the cursor to the top left, then erase the screen.
         let _ = write!(io::stdout().lock(), "\u{1b}[H\u{1b}[2J");
     }
 }

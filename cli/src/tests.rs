@@ -1,4 +1,4 @@
-//! Every `altair-cli …` that the product or its documents propose can be typed.
+//! Checks that every `altair-cli …` command in the source code and the documentation parses.
 
 mod found;
 
@@ -14,7 +14,7 @@ fn every_command_that_is_proposed_is_understood() {
     let (mut wrong, mut checked) = (Vec::new(), 0);
     for program in ["altair-cli", "altair cli"] {
         for (path, words) in found::commands(program) {
-            // Everything else is a sentence about the program.
+            // Skip prose that only mentions the program.
             if !words.iter().find(|word| !word.starts_with('-')).is_some_and(is_command) {
                 continue;
             }
@@ -37,7 +37,8 @@ fn every_command_that_is_proposed_is_understood() {
     assert!(wrong.is_empty(), "suggested commands that do not parse: {wrong:#?}");
 }
 
-/// True for a sentence that says what a command is called, such as `altair-cli group delete`.
+/// Returns true if the text only mentions a command by name, without its arguments, such as
+/// `altair-cli group delete`.
 fn names_only(words: &[String], refusal: ErrorKind) -> bool {
     let lacks = matches!(
         refusal,

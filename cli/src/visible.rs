@@ -1,32 +1,36 @@
-//! What strangers wrote, as a terminal may take it: control characters are shown, not sent.
+//! Escapes control characters in untrusted text, so that a terminal displays them instead of interpreting
+//! them.
 //!
-//! Only for terminals. Into a file or a pipe everything goes as it is.
+//! Use this only for terminals. Output to a file or a pipe is written unchanged.
 
 use std::borrow::Cow;
 use std::fmt::Write;
 
-/// True for what a terminal obeys instead of showing it: C0 and C1 controls, and what turns the direction of writing around.
+/// Returns true for characters that a terminal interprets instead of displaying: C0 and C1 controls, and
+/// bidirectional overrides.
 fn steers(c: char) -> bool {
     c.is_control() || matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
-/// Text of any number of lines; tabs and line ends stay.
+/// Escapes control characters in multi-line text. Tabs and newlines are kept.
 #[must_use]
 pub fn escape_text(input: &str) -> Cow<'_, str> {
     replaced(input, |c| steers(c) && !matches!(c, '\n' | '\t'), |out, c| out.extend(c.escape_default()))
 }
 
-/// Text on one line.
+/// Escapes all control characters, including tabs and newlines, so that the text stays on one line.
 #[must_use]
 pub fn line(text: &str) -> Cow<'_, str> {
     replaced(text, steers, |out, c| out.extend(c.escape_default()))
 }
 
-/// A JSON document, or YAML with strings as in JSON: it stays one, and means the same.
+/// Escapes control characters in JSON, or in YAML with JSON-style strings. The document stays valid and keeps
+/// its meaning.
 pub(crate) fn json(document: &str) -> Cow<'_, str> {
     let is_meant = |c| steers(c) && c != '\n';
     replaced(document, is_meant, |out, c| {
-        // All that steers lies in the first plane; writing to a string cannot fail.
+        // All escaped characters are in the Basic Multilingual Plane, so four digits suffice. Writing to a
+        // `String` cannot fail.
         let _ = write!(out, "\\u{:04x}", u32::from(c));
     })
 }
@@ -46,7 +50,7 @@ fn replaced(text: &str, which: impl Fn(char) -> bool, put: impl Fn(&mut String, 
 mod tests {
     use super::*;
 
-    /// Sets the title, colours by an 8-bit control, turns the direction around, deletes.
+    /// Contains a set-title sequence, an 8-bit color sequence, a right-to-left override and DEL.
     const NASTY: &str = "a\u{1b}]0;title\u{7}\u{9b}31m\u{202e}b\u{7f}\r\n\tü";
 
     #[test]

@@ -1,4 +1,4 @@
-//! The flag of every command that can look again and again.
+//! The `--watch` flag, shared by all commands that can refresh their output periodically.
 
 use std::time::Duration;
 
@@ -6,10 +6,10 @@ use clap::Args;
 
 use crate::convert;
 
-/// Watching instead of looking once.
+/// Flags for refreshing a command's output periodically.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct Watch {
-    /// Repeat the output until Ctrl-C, every 2 seconds unless another time is given
+    /// Refresh the output until Ctrl-C, every 2 seconds unless an interval is given
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "2s", value_name = "INTERVAL", value_parser = convert::duration)]
     pub(crate) watch: Option<Duration>,
 }

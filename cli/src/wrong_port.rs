@@ -1,4 +1,5 @@
-//! What is wrong with an address at which no broker speaks gRPC: most often it is another port of the broker.
+//! Diagnoses an address at which no broker serves gRPC. The usual cause is that it is another port of the
+//! broker.
 
 use std::time::Duration;
 
@@ -7,18 +8,19 @@ use tokio::net::TcpStream;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
-/// Time for one address to say what it is.
+/// Timeout for probing one address.
 const WITHIN: Duration = Duration::from_millis(500);
-/// Asked for nothing but the kind of the server.
+/// A minimal HTTP request, sent only to identify the kind of server.
 const QUESTION: &[u8] = b"GET / HTTP/1.0\r\n\r\n";
 
 const HTTP: &str = "an HTTP/1.1 server is listening there, such as a broker's listener for the console, health checks \
          and metrics";
-/// What it can mean that a connection is ended without a word.
+/// Possible causes of a connection that is closed without a response. Follows the address in a sentence.
 const CLOSED: &str = "closes every connection immediately; it may be a broker at its connection limit, a broker's Kafka or \
      peer port, or a proxy whose broker is down";
 
-/// The error of a command that found no broker, with what answers in place of one if that can be told.
+/// Improves a connection error by probing what is listening at `addresses`. Other errors are returned
+/// unchanged.
 pub(crate) async fn explained(error: ApiError, addresses: &[String]) -> ApiError {
     let is_of_connection = [ErrorCode::ConnectionFailed, ErrorCode::ConnectionLost, ErrorCode::Unavailable];
     if !is_of_connection.contains(&error.code) {
@@ -43,7 +45,8 @@ pub(crate) async fn explained(error: ApiError, addresses: &[String]) -> ApiError
     if let Some(address) = closed.first().filter(|_| error.definite() && closed.len() == addresses.len()) {
         return error.reason(format!("{address} {CLOSED}")).hint(take);
     }
-    // If one of them may be a broker, it may have answered, or done what was asked before the connection was lost.
+    // If any address may be a broker, it may have processed the request before the connection was lost, so
+    // keep the original error.
     let explains = error.code == ErrorCode::ConnectionFailed || http.len() == addresses.len();
     let Some(address) = http.first().filter(|_| explains) else { return error };
     ApiError::new(ErrorCode::ConnectionFailed, format!("{address} is not the gRPC address of a broker"))
@@ -51,7 +54,8 @@ pub(crate) async fn explained(error: ApiError, addresses: &[String]) -> ApiError
         .hint(take)
 }
 
-/// The beginning of what a server says to an HTTP client; empty if it ends the connection.
+/// Sends an HTTP request and returns the start of the response, which is empty if the server closes the
+/// connection.
 async fn answer(address: &str) -> std::io::Result<String> {
     let mut stream = TcpStream::connect(address).await?;
     let mut beginning = [0; 256];

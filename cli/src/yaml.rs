@@ -1,8 +1,9 @@
-//! JSON values as YAML: block style, strings quoted as in JSON (which YAML 1.2 includes) unless they are plainly plain.
+//! Formats JSON values as block-style YAML. Strings are quoted as in JSON, which is valid YAML 1.2, unless
+//! they are unambiguous without quotes.
 
 use serde_json::Value;
 
-/// A whole document, ending in a newline.
+/// Formats a value as a YAML document that ends with a newline.
 pub(crate) fn to_yaml(value: &Value) -> String {
     lines(value).join("\n") + "\n"
 }
@@ -17,7 +18,7 @@ fn lines(value: &Value) -> Vec<String> {
     }
 }
 
-/// True for what has lines of its own.
+/// Returns true for a non-empty object or array, which is written as an indented block.
 fn is_block(value: &Value) -> bool {
     value.as_object().is_some_and(|map| !map.is_empty())
         || value.as_array().is_some_and(|items| !items.is_empty())
@@ -31,7 +32,7 @@ fn entry(head: &str, value: &Value) -> Vec<String> {
     std::iter::once(head.to_owned()).chain(inner).collect()
 }
 
-/// The first field of an object stands behind the dash.
+/// Formats a list item. The first field of an object goes on the same line as the dash.
 fn item(value: &Value) -> Vec<String> {
     if !value.is_object() || !is_block(value) {
         return entry("-", value);
@@ -47,7 +48,7 @@ fn scalar(value: &Value) -> String {
     }
 }
 
-/// Unquoted only where no reader of any YAML version could see anything but this text.
+/// Formats a string, without quotes only if no YAML version could parse it as anything else.
 fn text(string: &str) -> String {
     let starts_plain = string.starts_with(|c: char| c.is_ascii_alphabetic());
     let is_plain = string.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '_' | '-' | '.' | '/'));
@@ -69,7 +70,7 @@ mod tests {
             "name": "orders", "empty": [], "none": {}, "absent": null, "flag": true,
             "list": [1, "no", {"a": 1, "b": [2]}], "odd key": "line\nbreak", "version": "1.0",
         });
-        // Keys come in the order of serde_json's map, which is sorted.
+        // Keys are sorted, because `serde_json`'s map is.
         let expected = "absent: null\nempty: []\nflag: true\nlist:\n  - 1\n  - \"no\"\n  - a: 1\n    b:\n      - 2\n\
                         name: orders\nnone: {}\n\"odd key\": \"line\\nbreak\"\nversion: \"1.0\"\n";
         assert_eq!(to_yaml(&value), expected);

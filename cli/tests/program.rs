@@ -1,4 +1,5 @@
-//! The program as a shell sees it, without a cluster: exit codes, where output goes, the shape of errors.
+//! Tests of the `altair-cli` binary without a cluster: exit codes, use of stdout and stderr, and error
+//! formatting.
 
 #![expect(clippy::unwrap_used, reason = "a panic in a test helper fails the calling test")]
 
@@ -8,7 +9,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// Nothing listens on the discard port of a test machine's loopback.
+/// The loopback discard port, on which nothing listens on a test machine.
 const NOBODY: &str = "127.0.0.1:9";
 
 fn command(args: &[&str]) -> Command {
@@ -45,7 +46,8 @@ fn an_error_has_code_cause_and_next_step_on_standard_error() {
     assert!(!said.contains('\u{1b}'), "piped output should not be colored: {said}");
 }
 
-/// `script` gives a program a terminal, which has no size where `script` itself has none.
+/// `script` runs the binary in a pseudo-terminal, which has no size if `script` itself is not run in a
+/// terminal.
 #[test]
 fn a_terminal_without_a_size_gets_whole_lines() {
     let line = format!("'{}' error", env!("CARGO_BIN_EXE_altair-cli"));
@@ -157,7 +159,7 @@ fn the_fields_of_the_json_are_listed_without_a_cluster() {
 
 #[test]
 fn a_reader_that_goes_away_is_no_error() {
-    // The pipe is closed before the first byte is written, or meanwhile: either way the write fails.
+    // The pipe is closed before or during the output; the write fails in both cases.
     let mut child =
         command(&["error", "-o", "json"]).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     drop(child.stdout.take());
@@ -190,7 +192,7 @@ fn every_shell_gets_its_script_and_candidates() {
         .output()
         .unwrap();
     assert_eq!(text(&output.stdout).trim(), "describe");
-    // Topic names come from the cluster; without one there are none, soon.
+    // Topic names come from the cluster. Without a cluster, completion returns quickly with no candidates.
     let begun = Instant::now();
     let output = command(&["--", "altair-cli", "consume", ""])
         .env("COMPLETE", "bash")
@@ -215,15 +217,15 @@ fn a_directory_that_is_no_data_directory_is_refused() {
     );
 }
 
-/// Goal: whoever wants the program to end twice is not kept waiting, and hears what may be left behind. Method: a port that takes
-/// connections and never answers.
+/// A second interrupt makes `verify run` exit without waiting, and report the topic that it may have left
+/// behind. The test uses a port that accepts connections but never responds.
 #[test]
 fn a_run_that_is_interrupted_twice_while_it_prepares_ends_and_names_its_topic() {
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let address = silent.local_addr().unwrap().to_string();
     let args = ["verify", "run", "--rf", "1", "--timeout", "20s", "--addr", &address];
     let mut child = command(&args).stderr(Stdio::piped()).spawn().unwrap();
-    // It listens for signals from before it calls anybody.
+    // The signal handler is installed before the first connection is opened.
     let _open = silent.accept().unwrap();
     let id = child.id().to_string();
     let interrupt = || Command::new("kill").args(["-INT", &id]).status().unwrap();

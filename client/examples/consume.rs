@@ -1,4 +1,4 @@
-//! Reads a topic from its beginning and prints its records, until interrupted.
+//! Reads a topic from the earliest offset and prints its records until interrupted.
 //!
 //! ```text
 //! ALTAIR_ADDR=127.0.0.1:7400 cargo run -p altair-client --example consume -- orders

@@ -1,5 +1,5 @@
-//! Reads topics as a member of a consumer group and prints what comes, until Ctrl-C or SIGTERM. Start it several times: the members
-//! share the partitions.
+//! Consumes topics as a member of a consumer group and prints the records until Ctrl-C or SIGTERM. Start
+//! several instances to see the members share the partitions.
 //!
 //! ```text
 //! ALTAIR_ADDR=127.0.0.1:7400 cargo run -p altair-client --example group -- billing orders 'payments.>'
@@ -29,10 +29,11 @@ async fn main() -> anyhow::Result<()> {
     let handler = |record: ConsumedRecord| async move {
         let value = String::from_utf8_lossy(record.value.as_deref().unwrap_or_default()).into_owned();
         println!("{}/{} {}: {value}", record.topic, record.partition, record.offset);
-        // A record counts as done when this returns Ok; a real handler would fail here now and then.
+        // Returning `Ok` marks the record as processed. A real handler would return an error when processing
+        // fails.
         Ok::<(), Infallible>(())
     };
-    // Service managers and containers end a program by SIGTERM.
+    // Service managers and container runtimes stop a process with SIGTERM.
     let mut terminated = signal(SignalKind::terminate())?;
     let until = async {
         tokio::select! {

@@ -1,4 +1,4 @@
-//! Sends records and prints their receipts.
+//! Produces records and prints the partition and offset of each one.
 //!
 //! ```text
 //! ALTAIR_ADDR=127.0.0.1:7400 cargo run -p altair-client --example produce -- orders 1000
@@ -19,7 +19,7 @@ async fn main() -> anyhow::Result<()> {
     let producer = client.producer(ProducerConfig::default())?;
     let topic: std::sync::Arc<str> = topic.into();
 
-    // `send` returns when the record is in the buffer; the deliveries tell what became of them.
+    // `send` returns as soon as the record is buffered. Await the returned `Delivery` to get the outcome.
     let mut deliveries = Vec::new();
     for number in 0..count {
         let record = ProducerRecord::new(topic.clone(), format!("record {number}"))

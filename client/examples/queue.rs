@@ -1,5 +1,5 @@
-//! Works on a queue and prints what comes, until Ctrl-C or SIGTERM; then it finishes what it has and gives the rest back. Start it several
-//! times: each record goes to one of the workers.
+//! Runs a queue worker that prints each record. On Ctrl-C or SIGTERM it finishes the records in progress and
+//! releases the rest. Start several instances to see each record delivered to one of the workers.
 //!
 //! ```text
 //! ALTAIR_ADDR=127.0.0.1:7400 cargo run -p altair-client --example queue -- billing orders
@@ -17,13 +17,14 @@ async fn main() -> anyhow::Result<()> {
 
     let client = Client::connect(ClientConfig::from_env()?).await?;
     match client.queues().create_queue(NewQueue::new(&queue).topic(topic)).await {
-        // Another worker was here before.
+        // Another worker has already created the queue.
         Err(error) if error.code() == ErrorCode::GroupModeDiffers => {}
         created => drop(created?),
     }
 
     let handler = |record: QueueRecord| async move {
-        // An error lets the record come again after a while, perhaps to another worker.
+        // If the handler returns an error, the record is redelivered after a backoff, possibly to another
+        // worker.
         let value = std::str::from_utf8(record.value.as_deref().unwrap_or_default())?;
         println!(
             "{}/{} {}, attempt {}: {value}",
@@ -34,7 +35,7 @@ async fn main() -> anyhow::Result<()> {
         );
         Ok::<_, std::str::Utf8Error>(Outcome::Done)
     };
-    // Service managers and containers end a program by SIGTERM.
+    // Service managers and container runtimes stop a process with SIGTERM.
     let mut terminated = signal(SignalKind::terminate())?;
     let until = async {
         tokio::select! {

@@ -1,5 +1,6 @@
-//! Moves money: reads orders such as `alice bob 10`, and writes a debit and a credit for each. Kill it whenever you like, and start it
-//! again: every order has both, once.
+//! Exactly-once money transfers: reads orders such as `alice bob 10` and writes a debit and a credit for each
+//! in a transaction. Even if the process is killed and restarted at any point, every order results in exactly
+//! one debit and one credit.
 //!
 //! ```text
 //! altair-cli topic create transfers debits credits
@@ -19,7 +20,8 @@ async fn main() -> anyhow::Result<()> {
     let client = Client::connect(ClientConfig::from_env()?).await?;
     let producer = client.producer(ProducerConfig::default())?;
     loop {
-        // After a failure the group says where to go on: behind the last transfer that was committed.
+        // After a failure, a new consumer resumes from the group's committed offsets, right after the last
+        // committed transfer.
         let config = GroupConfig { guarantee: Guarantee::Manual, ..GroupConfig::new("bank") };
         let mut orders = client.group_consumer(config)?;
         orders.subscribe(["transfers"])?;

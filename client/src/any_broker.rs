@@ -1,4 +1,4 @@
-//! Calls that any broker answers: which is asked first, and when the next.
+//! RPCs that any broker can serve: broker selection, hedging and retries.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use crate::race::{self, Pace};
 use crate::retry::{Repeat, retry};
 use crate::time::ms;
 
-/// Makes a call of the protocol through any broker: see [`ClientCore::any_broker`].
+/// Sends an RPC to any available broker. See [`ClientCore::call_any_broker`].
 macro_rules! ask {
     ($core:expr, $repeat:ident, $service:ident.$call:ident($request:expr) $(, $wait:expr)?) => {{
         let wait = std::time::Duration::ZERO $(+ $wait)?;
@@ -28,31 +28,34 @@ macro_rules! ask {
 
 pub(crate) use ask;
 
-/// Time for one attempt and for all of them.
+/// Timeouts for a single attempt and for the whole call, including retries.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Patience {
     pub(crate) attempt: Duration,
     pub(crate) whole: Duration,
 }
 
-/// Which broker a question goes to first.
+/// The broker to try first for a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum First {
     Any,
-    /// The one that coordinates consumer groups, as far as it is known.
+    /// The consumer group coordinator, if it is known.
     Coordinator,
 }
 
 impl ClientCore {
-    /// The broker that coordinates consumer groups, with its address, if it is known and worth asking.
+    /// Returns the ID and address of the consumer group coordinator, unless it is unknown or recently failed
+    /// to respond.
     pub(crate) fn coordinator(&self) -> Option<(u32, String)> {
         let id = self.coordinator.broker(Instant::now())?;
         Some((id, self.metadata.view().brokers.get(&id)?.address.clone()))
     }
 
-    /// Makes brokers create a topic that is about to be written, if they do that (`topics.auto_create`). True if it exists then.
+    /// Triggers automatic creation of a topic (`topics.auto_create`) and returns whether the topic exists
+    /// afterwards.
     ///
-    /// They create it for the first write. This one has no records, because their partition is not known yet, and is refused.
+    /// Brokers create a topic on the first produce request for it. Records cannot be partitioned before the
+    /// partition count is known, so this sends a request without records, which the broker rejects.
     pub(crate) async fn is_made_for_writing(&self, topic: &str) -> bool {
         let first = pb::PartitionProduce { topic: topic.to_owned(), ..pb::PartitionProduce::default() };
         let timeout_ms = self.config.request_timeout_ms;
@@ -63,7 +66,8 @@ impl ClientCore {
         refusal.is_some_and(|error| ApiError::from(error).code != ErrorCode::UnknownTopic)
     }
 
-    /// Calls one broker, the next attempt another one. `wait` is time that the broker itself may take.
+    /// Sends a request to any broker, failing over to another broker on retry. `wait` is the time that the
+    /// broker may spend on the request, and is added to the timeout.
     pub(crate) async fn any_broker<Q, T, F, Fut>(
         &self,
         repeat: Repeat,
@@ -82,10 +86,11 @@ impl ClientCore {
         self.any_broker_within(patience, repeat, First::Any, call).await
     }
 
-    /// The same with bounds of its own.
+    /// Like `call_any_broker`, but with explicit timeouts.
     ///
-    /// A question goes to the next broker as soon as one is slow. A change goes to one broker only, which has just answered:
-    /// sent to a stopped one, nobody could say whether it was made.
+    /// A request that is safe to duplicate is hedged: it is also sent to the next broker as soon as one is
+    /// slow. Any other request is sent to a single broker that has just responded to a probe, because its
+    /// outcome would be unknown if it were sent to a stalled broker.
     pub(crate) async fn any_broker_within<T, F, Fut>(
         &self,
         patience: Patience,
@@ -115,7 +120,8 @@ impl ClientCore {
         Ok(retry(&self.config.retry, &self.random, deadline, repeat, attempt).await?)
     }
 
-    /// Asks all brokers in turn, the coordinator before the others if there is one.
+    /// Sends a hedged request to the brokers one after another, starting with the coordinator if one is
+    /// given.
     pub(crate) async fn ask<T, F, Fut>(
         &self,
         attempt: Duration,
@@ -146,11 +152,12 @@ impl ClientCore {
     }
 }
 
-/// Time for one broker until the next is asked as well: longer than most answers take, even those for which brokers ask each
-/// other.
+/// Delay before a request is also sent to the next broker. Longer than most responses take, even those that
+/// need an RPC between brokers.
 const HEAD_START: Duration = Duration::from_millis(500);
 
-/// No broker was found to send a change to, so nothing was changed.
+/// Converts a failed broker probe into a definite failure: the actual request was never sent, so it had no
+/// effect.
 fn unsent(failure: CallFailure) -> CallFailure {
     if failure.definite {
         return failure;

@@ -1,7 +1,8 @@
-//! Settings of the client, its producers and its consumers.
+//! Configuration of the client, producers and consumers.
 //!
-//! Every setting is a plain field with a default. [`Settings::from_pairs`](crate::Settings::from_pairs) reads
-//! them from names and values, and also accepts the names that other brokers' clients use.
+//! Every setting is a plain field with a default value. [`Settings::from_pairs`](crate::Settings::from_pairs)
+//! parses settings from key-value pairs and also accepts the names used by the clients of other brokers, such
+//! as Kafka.
 
 use std::ffi::OsString;
 use std::fmt;
@@ -18,7 +19,8 @@ use crate::login::Login;
 use crate::producer::partitioner::{KeyHashOrSticky, Partitioner};
 use crate::tls::{Tls, TlsConnect};
 
-/// Makes a type of settings: each stands with its default, and a number with the range that `validate` accepts.
+/// Defines a configuration struct. Each field is declared with its default value and, optionally, the numeric
+/// range that `validate` accepts.
 macro_rules! settings {
     (
         $(#[$doc:meta])*
@@ -48,22 +50,22 @@ macro_rules! settings {
 
 pub(crate) use settings;
 
-/// Source of record timestamps. Everything else in the client runs on `tokio::time`.
+/// The source of record timestamps. All other timing in the client uses `tokio::time`.
 #[derive(Clone)]
 pub struct Clock(Arc<dyn Fn() -> i64 + Send + Sync>);
 
 impl Clock {
-    /// The wall clock of the machine.
+    /// Returns a clock that reads the system time.
     pub fn system() -> Self {
         Self(Arc::new(system_time_ms))
     }
 
-    /// A clock controlled by the caller; returns ms since the Unix epoch.
+    /// Returns a clock that calls `now_ms`, which must return Unix time in milliseconds.
     pub fn from_fn(now_ms: impl Fn() -> i64 + Send + Sync + 'static) -> Self {
         Self(Arc::new(now_ms))
     }
 
-    /// Milliseconds since the Unix epoch.
+    /// Returns the current Unix time in milliseconds.
     pub fn now_ms(&self) -> i64 {
         (self.0)()
     }
@@ -85,15 +87,17 @@ fn system_time_ms() -> i64 {
         .map_or(0, |since| i64::try_from(since.as_millis()).unwrap_or(i64::MAX))
 }
 
-/// How failed calls are repeated.
+/// Retry settings for failed requests.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RetryConfig {
-    /// Wait before the first repetition; doubles from there. Unit: ms. Default 25. Range 1..=60_000.
+    /// Backoff before the first retry, in milliseconds. Doubles with each further retry. Default: 25. Range:
+    /// 1..=60_000.
     pub backoff_ms: u32,
-    /// Longest wait between two attempts. Unit: ms. Default 200, so that writes resume soon after an
-    /// election. Range `backoff_ms`..=600_000.
+    /// Maximum backoff between attempts, in milliseconds. Default: 200, so that writes resume soon after a
+    /// leader election. Range: `backoff_ms`..=600_000.
     pub backoff_max_ms: u32,
-    /// Repetitions of one call or batch. Default: no limit but its deadline. Aliases `retries`, `maxRetries`.
+    /// Maximum number of retries for one request or batch. Default: unlimited until the deadline expires.
+    /// Aliases: `retries`, `maxRetries`.
     pub retries: u32,
 }
 
@@ -103,69 +107,73 @@ impl Default for RetryConfig {
     }
 }
 
-/// The variable in which [`ClientConfig::from_env`] finds the brokers' addresses.
+/// The environment variable from which [`ClientConfig::from_env`] reads the bootstrap addresses.
 const ADDRESSES: &str = "ALTAIR_ADDR";
 
 settings! {
-    /// Settings of the connections to a cluster.
+    /// Configuration of a client's connections to a cluster.
     ClientConfig {
-        /// gRPC addresses (`host:port`) of some brokers; one that answers is enough. Default `127.0.0.1:7400`.
-        /// Alias `bootstrap.servers`.
+        /// gRPC addresses (`host:port`) of the bootstrap brokers. One reachable broker is enough. Default:
+        /// `127.0.0.1:7400`. Alias: `bootstrap.servers`.
         bootstrap: Vec<String> = vec!["127.0.0.1:7400".to_owned()];
-        /// Name of this client in the brokers' logs. Default "altair-client".
+        /// The name that identifies this client in broker logs. Default: "altair-client".
         client_id: String = "altair-client".to_owned();
-        /// Time to establish a connection. Unit: ms. Default 1_000. Range 1..=60_000.
+        /// Timeout for establishing a connection, in milliseconds. Default: 1_000. Range: 1..=60_000.
         connect_timeout_ms: u32 = 1_000, in 1..=60_000;
-        /// Time limit for one attempt of a call; the call with all its repetitions may take three times as long.
-        /// Unit: ms. Default 10_000. Range 1..=600_000.
+        /// Timeout for one attempt of a request, in milliseconds. Including retries, a request may take three
+        /// times as long. Default: 10_000. Range: 1..=600_000.
         request_timeout_ms: u32 = 10_000, in 1..=600_000;
-        /// Age at which metadata is fetched again even if nothing failed. Unit: ms. Default 60_000. Range
-        /// 100..=3_600_000.
+        /// Maximum age of cached metadata, in milliseconds, after which it is refreshed even if no request
+        /// has failed. Default: 60_000. Range: 100..=3_600_000.
         metadata_refresh_ms: u32 = 60_000, in 100..=3_600_000;
-        /// Time without traffic, while a call is in progress, after which a connection is probed; also the time
-        /// limit for the probe. Unit: ms. Default 3_000. Range 100..=600_000.
+        /// Idle time after which a connection with a request in flight is pinged, in milliseconds. Also the
+        /// timeout for the ping. Default: 3_000. Range: 100..=600_000.
         keep_alive_ms: u32 = 3_000, in 100..=600_000;
-        /// Largest message sent or accepted. Unit: bytes. Default 16 MiB, the brokers' own limit. Range 64
-        /// KiB..=1 GiB.
+        /// Maximum size of a gRPC message that the client sends or accepts, in bytes. Default: 16 MiB, the
+        /// same as the broker limit. Range: 64 KiB..=1 GiB.
         message_bytes_max: u32 = u32::try_from(limits::MESSAGE_BYTES_MAX).unwrap_or(u32::MAX), in 64 << 10..=1 << 30;
-        /// How failed calls are repeated.
+        /// Retry settings for failed requests.
         retry: RetryConfig = RetryConfig::default();
-        /// Seed for jitter and initial random choices; `None` takes one from the system. Set by simulations.
+        /// Seed for backoff jitter and initial random choices, for deterministic simulations. `None` uses a
+        /// seed from the operating system.
         random_seed: Option<u64> = None;
-        /// How connections are opened. Default: TCP.
+        /// The transport used to open connections. Default: TCP.
         connect: Arc<dyn Connect> = Arc::new(TcpConnect);
-        /// Where record timestamps come from. Default: the wall clock.
+        /// The source of record timestamps. Default: the system clock.
         clock: Clock = Clock::system();
     }
 }
 
 impl ClientConfig {
-    /// The defaults with these bootstrap brokers.
+    /// Creates the default configuration with the given bootstrap brokers.
     pub fn new<S: Into<String>>(bootstrap: impl IntoIterator<Item = S>) -> Self {
         Self { bootstrap: bootstrap.into_iter().map(Into::into).collect(), ..Self::default() }
     }
 
-    /// Logs in with every connection.
+    /// Sets the credentials used to authenticate every connection.
     #[must_use]
     pub fn login(mut self, login: Login) -> Self {
         self.connect = Arc::new(LoggedIn { connect: self.connect, login });
         self
     }
 
-    /// Has every connection use TLS.
+    /// Enables TLS for every connection.
     #[must_use]
     pub fn tls(mut self, tls: Tls) -> Self {
         self.connect = Arc::new(TlsConnect::new(self.connect, tls));
         self
     }
 
-    /// The defaults with the settings from the environment, which are those of the command line. `ALTAIR_ADDR` contains the gRPC
-    /// addresses of some brokers, separated by commas; its default is `127.0.0.1:7400`. `ALTAIR_USER` and `ALTAIR_PASSWORD`, or
-    /// `ALTAIR_TOKEN`, log in. `ALTAIR_CA` names a file with the certificate authorities to trust, and with it, or with
-    /// `ALTAIR_TLS=true`, connections use TLS; `ALTAIR_CERT` and `ALTAIR_KEY` name the files of an own certificate.
+    /// Creates the default configuration and applies the same environment variables that the CLI uses:
+    ///
+    /// - `ALTAIR_ADDR`: comma-separated gRPC addresses of the bootstrap brokers. Default: `127.0.0.1:7400`.
+    /// - `ALTAIR_USER` and `ALTAIR_PASSWORD`, or `ALTAIR_TOKEN`: credentials for authentication.
+    /// - `ALTAIR_CA`: path to the certificate authorities (CAs) to trust. Enables TLS.
+    /// - `ALTAIR_TLS`: `true` enables TLS.
+    /// - `ALTAIR_CERT` and `ALTAIR_KEY`: paths to a client certificate and its private key, for mTLS.
     ///
     /// # Errors
-    /// A variable has an invalid value; the problem names the variable.
+    /// Fails if a variable has an invalid value. Each reported problem names the variable.
     pub fn from_env() -> Result<Self, ConfigProblems> {
         Self::from_variables(|name| std::env::var_os(name))
     }
@@ -183,10 +191,11 @@ impl ClientConfig {
         secured(Self::new(addresses.split(',').map(str::trim)))
     }
 
-    /// Takes login and TLS from variables of these names, as [`from_env`](Self::from_env) does.
+    /// Applies the authentication and TLS variables described in [`from_env`](Self::from_env), using the
+    /// given function to look up each variable by name.
     ///
     /// # Errors
-    /// A variable has an invalid value; the problem names the variable.
+    /// Fails if a variable has an invalid value. Each reported problem names the variable.
     pub fn secured_by(self, value_of: &dyn Fn(&str) -> Option<OsString>) -> Result<Self, ConfigProblems> {
         let text = |name: &str| {
             let text = value_of(name).map(|value| value.to_string_lossy().into_owned());
@@ -226,10 +235,10 @@ impl ClientConfig {
         })
     }
 
-    /// Finds all invalid settings.
+    /// Validates the configuration.
     ///
     /// # Errors
-    /// All problems at once.
+    /// Returns every invalid setting, not only the first.
     pub fn validate(&self) -> Result<(), ConfigProblems> {
         let mut check = Check::default();
         check.that(
@@ -247,7 +256,7 @@ impl ClientConfig {
     }
 }
 
-/// Connections whose calls carry a login.
+/// Wraps a transport and supplies the credentials for its connections.
 #[derive(Debug)]
 struct LoggedIn {
     connect: Arc<dyn Connect>,
@@ -264,84 +273,87 @@ impl Connect for LoggedIn {
     }
 }
 
-/// When a record is acknowledged.
+/// The acknowledgement level: how durable a record must be before the broker acknowledges it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Acks {
-    /// When it is in the leader's queue; nothing is guaranteed.
+    /// Acknowledged once the leader has queued the record. No durability guarantee.
     None,
-    /// When it is on the leader's own disk; lost if the leader dies before a quorum has it. Receipts have no
-    /// offset.
+    /// Acknowledged once the record is on the leader's disk. It is lost if the leader fails before a quorum
+    /// has replicated it. The acknowledgement carries no offset.
     Leader,
-    /// When it is committed, on disk on a quorum, and applied on the leader.
+    /// Acknowledged once the record is committed (on disk on a quorum of replicas) and applied on the leader.
     #[default]
     All,
 }
 
 settings! {
-    /// Settings of a producer.
+    /// Producer configuration.
     ProducerConfig {
-        /// What a receipt guarantees. Default `All`. Values: `0`/`none`, `1`/`leader`, `all`/`-1`.
+        /// The acknowledgement level. Default: `All`. Values: `0`/`none`, `1`/`leader`, `all`/`-1`.
         acks: Acks = Acks::All;
-        /// True if a retry must never write a record twice. Default: true exactly if `acks` is `All`. The other
-        /// levels are acknowledged before the broker checks for duplicates, so combining them with `true` is an
-        /// error. Alias `enable.idempotence`.
+        /// Whether the producer is idempotent, so that retries never write duplicates. Default: enabled if
+        /// and only if `acks` is `All`. The other levels are acknowledged before the broker checks for
+        /// duplicates, so combining them with `true` is an error. Alias: `enable.idempotence`.
         idempotent: Option<bool> = None;
-        /// Size at which a batch is sent without waiting; smaller for topics that do not accept batches of this
-        /// size. Unit: bytes. Default 16_384. Range 1..=8 MiB.
+        /// Batch size, in bytes, at which a batch is sent without lingering. Reduced for topics whose maximum
+        /// batch size is smaller. Default: 16_384. Range: 1..=8 MiB.
         batch_size: u32 = 16_384, in 1..=8 << 20;
-        /// How long a batch waits for more records, at most half of `delivery_timeout_ms`. Unit: ms. Default 5:
-        /// an ack takes a disk sync on a quorum anyway, and 5 ms are enough to fill the batches of busy producers
-        /// without a noticeable delay for interactive ones. For bulk loads, 100 is a good value. Range
-        /// 0..=60_000.
+        /// How long a batch waits for more records, in milliseconds. Capped at half of `delivery_timeout_ms`.
+        /// Default: 5. Range: 0..=60_000.
+        ///
+        /// An acknowledgement requires a disk sync on a quorum anyway, and 5 ms is enough to fill the batches
+        /// of a busy producer without noticeably delaying an interactive one. For bulk loads, 100 is a good
+        /// value.
         linger_ms: u32 = 5, in 0..=60_000;
-        /// Compression of batches. Default none. Values: `none`, `gzip`, `snappy`, `lz4`, `zstd`.
+        /// Compression codec for batches. Default: none. Values: `none`, `gzip`, `snappy`, `lz4`, `zstd`.
         compression: Compression = Compression::None;
-        /// Size of records that are accepted but have no outcome yet. Unit: bytes. Default 32 MiB. Range 1
-        /// KiB..=1 GiB. Alias `buffer.memory`.
+        /// Maximum total size, in bytes, of buffered records (accepted by `send` but not yet acknowledged or
+        /// failed). Default: 32 MiB. Range: 1 KiB..=1 GiB. Alias: `buffer.memory`.
         buffer_bytes: u32 = 32 << 20, in 1 << 10..=1 << 30;
-        /// Number of records that are accepted but have no outcome yet; 0 = limited only by size. Default 0.
-        /// Alias `queueSize`.
+        /// Maximum number of buffered records (accepted by `send` but not yet acknowledged or failed). With
+        /// 0, only the size limit applies. Default: 0. Alias: `queueSize`.
         buffer_records: u32 = 0;
-        /// How long `send` waits for buffer space or for a topic's metadata; 0 = fail at once, except for the
-        /// first lookup of a topic, which takes one answer of a broker and at most 1 s. Unit: ms. Default 60_000.
-        /// Range 0..=3_600_000.
+        /// How long `send` waits for buffer space or topic metadata, in milliseconds. With 0 it fails
+        /// immediately, except that the first lookup of a topic waits for one broker response, for at most 1
+        /// s. Default: 60_000. Range: 0..=3_600_000.
         max_block_ms: u32 = 60_000, in 0..=3_600_000;
-        /// Time from `send` to the final outcome, all retries included. Unit: ms. Default 120_000. Range
-        /// 1..=86_400_000.
+        /// Maximum time from `send` until a record is acknowledged or fails, including all retries, in
+        /// milliseconds. Default: 120_000. Range: 1..=86_400_000.
         delivery_timeout_ms: u32 = 120_000, in 1..=86_400_000;
-        /// Time limit for one produce request; values below 1_000 count as 1_000, because a quorum's disks may
-        /// need that long. Unit: ms. Default 10_000. Range 1..=600_000.
+        /// Timeout for one produce request, in milliseconds. Values below 1_000 are treated as 1_000, because
+        /// a disk sync on a quorum can take that long. Default: 10_000. Range: 1..=600_000.
         request_timeout_ms: u32 = 10_000, in 1..=600_000;
-        /// Largest request, and so the largest record; must be below the client's `message_bytes_max`. Unit:
-        /// bytes. Default 8 MiB. Range 1 KiB..=15 MiB.
+        /// Maximum size of a produce request, and therefore of a record, in bytes. Must be below the client's
+        /// `message_bytes_max`. Default: 8 MiB. Range: 1 KiB..=15 MiB.
         max_request_bytes: u32 = 8 << 20, in 1 << 10..=15 << 20;
-        /// Batches of one partition in flight. Default 16, the number that brokers remember to recognise
-        /// duplicates. Range 1..=16. Without idempotence it is 1, which keeps the order when batches are retried.
+        /// Maximum number of in-flight batches per partition. Default: 16, the number of batches that brokers
+        /// remember for deduplication. Range: 1..=16. Without idempotence the limit is always 1, to preserve
+        /// ordering across retries.
         max_in_flight: u32 = BATCHES_REMEMBERED, in 1..=BATCHES_REMEMBERED;
-        /// Maximum number of records per second that `send` accepts; 0 = no limit. Default 0.
+        /// Maximum number of records per second that `send` accepts, or 0 for no limit. Default: 0.
         rate_limit_per_s: u32 = 0;
-        /// Stops the producer at the first record that fails: waiting records are not sent, and batches in flight
-        /// are waited for. For input that must not have gaps. Default false.
+        /// Whether to stop the producer when a record fails. Queued records are then not sent, and in-flight
+        /// batches are awaited. Use this when the written data must not have gaps. Default: false.
         halt_on_failure: bool = false;
-        /// Chooses the partition of records that do not name one. Default: by hash of the key, or sticky without
-        /// a key.
+        /// Chooses the partition for records that do not specify one. Default: by key hash, or sticky
+        /// partitioning for records without a key.
         partitioner: Arc<dyn Partitioner> = Arc::new(KeyHashOrSticky::default());
     }
 }
 
-/// Number of batches per producer that a partition remembers to recognise duplicates.
+/// Number of recent batches per producer that a partition remembers for deduplication.
 pub(crate) const BATCHES_REMEMBERED: u32 = 16;
 
 impl ProducerConfig {
-    /// Whether retries cannot write duplicates with these settings.
+    /// Returns whether this configuration enables idempotence, so that retries cannot write duplicates.
     pub fn is_idempotent(&self) -> bool {
         self.idempotent.unwrap_or(self.acks == Acks::All)
     }
 
-    /// Adjusts settings that would conflict: batches must leave in time to be delivered, and requests must
-    /// fit into messages.
+    /// Clamps conflicting settings: a batch must be sent well before its delivery timeout, and a request must
+    /// fit into a gRPC message.
     pub(crate) fn within(self, client: &ClientConfig) -> Self {
-        // A sixteenth is reserved for the names besides the batches.
+        // Reserve one sixteenth of the message for topic names and other overhead besides the batches.
         let message = client.message_bytes_max - client.message_bytes_max / 16;
         let max_request_bytes = self.max_request_bytes.min(message);
         Self {
@@ -352,10 +364,10 @@ impl ProducerConfig {
         }
     }
 
-    /// Finds all invalid settings.
+    /// Validates the configuration.
     ///
     /// # Errors
-    /// All problems at once.
+    /// Returns every invalid setting, not only the first.
     pub fn validate(&self) -> Result<(), ConfigProblems> {
         let mut check = Check::default();
         check.that(
@@ -374,55 +386,57 @@ impl ProducerConfig {
     }
 }
 
-/// What a consumer does when its position is no longer (or not yet) in the partition's log.
+/// The offset reset policy: what a consumer does when its position is outside the partition's log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum OffsetReset {
-    /// Continues at the oldest record.
+    /// Resets the position to the oldest available record.
     #[default]
     Earliest,
-    /// Continues after the newest record.
+    /// Resets the position to the end of the log.
     Latest,
-    /// Reports `OffsetOutOfRange` from `poll` and stops reading the partition until a seek.
+    /// Returns `OffsetOutOfRange` from `poll` and stops fetching the partition until the next seek.
     Error,
 }
 
 settings! {
-    /// Settings of a consumer.
+    /// Consumer configuration.
     ConsumerConfig {
-        /// Where an assigned partition starts, and where it continues when its position is out of range. Default
-        /// `Earliest`. Values: `earliest`, `latest`, `none`. Alias `auto.offset.reset`.
+        /// Where to start in a newly assigned partition, and where to resume when the position is out of
+        /// range. Default: `Earliest`. Values: `earliest`, `latest`, `none`. Alias: `auto.offset.reset`.
         offset_reset: OffsetReset = OffsetReset::Earliest;
-        /// Only records that pass are returned: brokers leave out the others, which count as read. For example
-        /// `header.region ~ "eu-*" and not header.test`. All members of a group should have the same one. Default:
-        /// none.
+        /// A broker-side filter expression, such as `header.region ~ "eu-*" and not header.test`. Records
+        /// that do not match are skipped and count as consumed. All members of a group should use the same
+        /// filter. Default: no filter.
         filter: String = String::new();
-        /// Minimum size of an answer, for which a broker waits. Unit: bytes. Default 1. Range 1..=8 MiB.
+        /// Minimum amount of data that a broker waits for before it responds to a fetch, in bytes.
+        /// Default: 1. Range: 1..=8 MiB.
         fetch_min_bytes: u32 = 1, in 1..=8 << 20;
-        /// Maximum time of that wait. Unit: ms. Default 500. Range 0..=60_000.
+        /// Maximum time that a broker waits for `fetch_min_bytes` of data, in milliseconds. Default: 500.
+        /// Range: 0..=60_000.
         fetch_max_wait_ms: u32 = 500, in 0..=limits::FETCH_WAIT_MS_MAX;
-        /// Largest answer of one broker; must be below the client's `message_bytes_max`. Unit: bytes. Default 8
-        /// MiB. Range 1 KiB..=15 MiB.
+        /// Maximum size of a fetch response from one broker, in bytes. Must be below the client's
+        /// `message_bytes_max`. Default: 8 MiB. Range: 1 KiB..=15 MiB.
         fetch_max_bytes: u32 = 8 << 20, in 1 << 10..=15 << 20;
-        /// Maximum part of an answer for one partition; a larger batch is still returned completely. Unit: bytes.
-        /// Default 1 MiB. Range 1 KiB..=15 MiB. Alias `max.partition.fetch.bytes`.
+        /// Maximum amount of data per partition in a fetch response, in bytes. A single larger batch is still
+        /// returned in full. Default: 1 MiB. Range: 1 KiB..=15 MiB. Alias: `max.partition.fetch.bytes`.
         partition_fetch_bytes: u32 = 1 << 20, in 1 << 10..=15 << 20;
-        /// Size of records fetched ahead of `poll`; the last answers may exceed it. Unit: bytes. Default 16 MiB.
-        /// Range 1 KiB..=1 GiB.
+        /// Amount of data to prefetch ahead of `poll`, in bytes. Responses to fetches already in flight may
+        /// exceed it. Default: 16 MiB. Range: 1 KiB..=1 GiB.
         prefetch_bytes: u32 = 16 << 20, in 1 << 10..=1 << 30;
-        /// Maximum number of records returned by one `poll`. Default 1_000. Range 1..=1_000_000.
+        /// Maximum number of records returned by one call to `poll`. Default: 1_000. Range: 1..=1_000_000.
         max_poll_records: u32 = 1_000, in 1..=1_000_000;
-        /// Checks the CRC-32C of each batch. Default true. Alias `check.crcs`.
+        /// Whether to verify the CRC-32C checksum of each batch. Default: true. Alias: `check.crcs`.
         check_crc: bool = true;
-        /// Maximum size of one batch after decompression. Unit: bytes. Default 16 MiB. Range 1 KiB..=1 GiB.
+        /// Maximum size of one batch after decompression, in bytes. Default: 16 MiB. Range: 1 KiB..=1 GiB.
         inflated_bytes_max: u32 = u32::try_from(limits::INFLATED_BYTES_MAX).unwrap_or(u32::MAX), in 1 << 10..=1 << 30;
     }
 }
 
 impl ConsumerConfig {
-    /// Finds all invalid settings.
+    /// Validates the configuration.
     ///
     /// # Errors
-    /// All problems at once.
+    /// Returns every invalid setting, not only the first.
     pub fn validate(&self) -> Result<(), ConfigProblems> {
         let mut check = Check::default();
         self.check_ranges(&mut check);
@@ -451,7 +465,7 @@ impl Check {
         self.that(range.contains(&value), key, &message);
     }
 
-    /// Adds the problems found by another part.
+    /// Adds the problems from another validation result.
     pub(crate) fn and(&mut self, part: Result<(), ConfigProblems>) {
         self.0.extend(part.err().into_iter().flat_map(|found| found.0));
     }

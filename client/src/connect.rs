@@ -1,4 +1,4 @@
-//! Opens byte streams to brokers.
+//! The transport abstraction that opens byte streams to brokers, and its TCP implementation.
 
 use std::{fmt, io};
 
@@ -9,24 +9,24 @@ use tokio::net::TcpStream;
 
 use crate::login::Login;
 
-/// A byte stream to a broker.
+/// A bidirectional byte stream to a broker.
 pub trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin + 'static> ByteStream for T {}
 
-/// Opens connections.
-// SEAM: TCP in production; a simulation provides its own network.
+/// A transport that opens connections to brokers.
+// SEAM: production uses TCP, and simulations inject a simulated network.
 pub trait Connect: fmt::Debug + Send + Sync + 'static {
     /// Opens a stream to `address` (`host:port`).
     fn connect(&self, address: &str) -> BoxFuture<'static, io::Result<Box<dyn ByteStream>>>;
 
-    /// Who asks over these connections; `None` = nobody in particular.
+    /// Returns the credentials for connections opened by this transport, or `None` for anonymous access.
     fn login(&self) -> Option<&Login> {
         None
     }
 }
 
-/// Connections over TCP, with Nagle's delay off.
+/// Opens plain TCP connections with Nagle's algorithm disabled.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct TcpConnect;
 

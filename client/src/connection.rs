@@ -1,5 +1,5 @@
-//! Connections to brokers: opened on demand, shared by all calls, and opened again after a loss. An address has one, and more
-//! while many calls are in progress.
+//! The broker connection pool. Connections are opened on demand, shared by all calls and reopened after a
+//! failure. Each address normally has one connection, and gets more while many calls are in flight.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -30,20 +30,20 @@ use crate::metrics::{ConnectionMetrics, Meter};
 use crate::sync::Mutex;
 use crate::time::ms;
 
-/// A connection whose calls say who they are from.
+/// A gRPC channel that attaches the client's credentials to every call.
 pub(crate) type Lane = InterceptedService<Channel, Identity>;
 
 type Opening = Shared<BoxFuture<'static, Result<(Channel, Session), ApiError>>>;
 
-/// Calls in progress on one connection; for more, another one is opened. Brokers refuse the 101st, and from the 51st on they let no
-/// heartbeat wait for news (`limits.in_flight_requests`).
+/// Maximum number of in-flight calls per connection before another connection is opened. Brokers reject the
+/// 101st concurrent call, and from the 51st they stop long-polling heartbeats (`limits.in_flight_requests`).
 const CALLS_MAX: usize = 50;
 
 #[derive(Debug)]
 struct Slot {
     generation: u64,
     opening: Opening,
-    /// Shared with each of its calls in progress.
+    /// Cloned for each in-flight call, so its reference count tracks the number of calls.
     calls: Arc<()>,
 }
 
@@ -57,8 +57,8 @@ impl Slot {
     }
 }
 
-/// The pool. Limited by the number of brokers, as addresses come from metadata, the bootstrap list, and callers that name one
-/// broker, and by the number of calls at a time.
+/// The connection pool. Its size is bounded by the number of concurrent calls and the number of brokers,
+/// because addresses come only from metadata, the bootstrap list and callers that target a specific broker.
 #[derive(Debug)]
 pub(crate) struct Connections {
     pub(crate) config: ClientConfig,
@@ -66,14 +66,14 @@ pub(crate) struct Connections {
     sessions: Sessions,
     opened: AtomicU64,
     meter: Meter<ConnectionMetrics>,
-    /// Addresses that recently failed or were slow, and when.
+    /// Addresses that recently failed or were slow, with the time of the last failure.
     distrusted: Mutex<BTreeMap<String, Instant>>,
 }
 
-/// An address that failed is tried after all others for this long, unless it answers earlier.
+/// How long a failed address is tried last, unless it responds successfully before then.
 const DISTRUSTED_FOR: Duration = Duration::from_secs(60);
 
-/// An open connection, for one call.
+/// An open connection, checked out of the pool for one call.
 #[derive(Debug)]
 pub(crate) struct Connection {
     address: String,
@@ -113,21 +113,22 @@ impl Connections {
         Self { config, slots, sessions, opened, meter, distrusted: Mutex::default() }
     }
 
-    /// Counters of all connections so far.
+    /// Returns the cumulative metrics of all connections.
     pub(crate) fn metrics(&self) -> ConnectionMetrics {
         let connections = self.slots.lock().values().map(Vec::len).sum::<usize>() as u64;
         let connects = self.opened.load(Ordering::Relaxed);
         ConnectionMetrics { connections, connects, ..self.meter.read() }
     }
 
-    /// A connection to `address`, opened if there is none with room. Concurrent callers share the attempt.
+    /// Returns a connection to `address`, opening a new one if none has spare capacity. Concurrent callers
+    /// share one connection attempt.
     ///
     /// # Cancel safety
-    /// Safe: an abandoned attempt is finished by the next caller.
+    /// Cancel safe: the next caller completes an abandoned connection attempt.
     pub(crate) async fn get(&self, address: &str) -> Result<Connection, CallFailure> {
         let (generation, opening, place) = self.place(address);
         match opening.await {
-            // The next caller logs in anew, over another connection.
+            // The session is about to expire. Retry on a new connection, which authenticates again.
             Ok((_, session)) if !session.is_fresh() => {
                 self.remove(address, generation);
                 Box::pin(self.get(address)).await
@@ -141,7 +142,7 @@ impl Connections {
                 _place: place,
             }),
             Err(error) => {
-                // If several callers shared the attempt, only one counts it.
+                // If several callers shared the attempt, only the one that removes it counts the error.
                 if self.remove(address, generation) {
                     self.meter.count(|now| now.connect_errors += 1);
                 }
@@ -152,7 +153,8 @@ impl Connections {
         }
     }
 
-    /// A place on the first connection that has one.
+    /// Reserves capacity for one call on the first connection that has any, or starts opening a new
+    /// connection.
     fn place(&self, address: &str) -> (u64, Opening, Arc<()>) {
         let mut slots = self.slots.lock();
         let slots = slots.entry(address.to_owned()).or_default();
@@ -169,19 +171,20 @@ impl Connections {
         })
     }
 
-    /// Drops a connection that failed; the next call opens a new one.
+    /// Removes a failed connection from the pool, so that the next call opens a new one.
     pub(crate) fn forget(&self, connection: &Connection) {
         self.give_up(&connection.address, connection.generation);
     }
 
-    /// Older connections to the address go as well: what broke this one is likely to have broken them.
+    /// Removes the given connection and all older ones to the same address, because the same cause has
+    /// probably broken them too.
     fn give_up(&self, address: &str, generation: u64) {
         if let Some(slots) = self.slots.lock().get_mut(address) {
             slots.retain(|slot| slot.generation > generation);
         }
     }
 
-    /// Makes one call and determines whether a failure is definite.
+    /// Makes one call. On failure, determines whether the call definitely had no effect.
     pub(crate) async fn call<T, F, Fut>(
         &self,
         address: &str,
@@ -219,8 +222,8 @@ impl Connections {
                 Err(failure)
             }
             Err(_elapsed) => {
-                // A broker that does not answer may be stopped or unreachable: open a new connection for the
-                // next attempt.
+                // A broker that does not respond may be stalled or unreachable, so the next attempt uses a
+                // new connection.
                 self.give_up(address, generation);
                 self.distrust(address);
                 let message = format!("broker {address} did not respond within {} ms", timeout.as_millis());
@@ -229,7 +232,7 @@ impl Connections {
         }
     }
 
-    /// Notes that a broker failed or was slow.
+    /// Records that a broker failed or was slow.
     pub(crate) fn distrust(&self, address: &str) {
         let now = Instant::now();
         let mut distrusted = self.distrusted.lock();
@@ -242,7 +245,7 @@ impl Connections {
         distrusted.remove(address);
     }
 
-    /// Moves addresses that failed to the end, the most recent one last; otherwise keeps the order.
+    /// Moves recently failed addresses to the end, with the most recent failure last. The sort is stable.
     pub(crate) fn trusted_first(&self, addresses: &mut [String]) {
         let now = Instant::now();
         let distrusted = self.distrusted.lock();
@@ -251,7 +254,7 @@ impl Connections {
         });
     }
 
-    /// False if it was already removed.
+    /// Removes one connection from the pool. Returns false if it was already removed.
     fn remove(&self, address: &str, generation: u64) -> bool {
         let mut slots = self.slots.lock();
         let Some(slots) = slots.get_mut(address) else { return false };
@@ -261,7 +264,7 @@ impl Connections {
     }
 }
 
-/// Converts a gRPC status, and determines whether the call may have had an effect.
+/// Converts a gRPC status into a `CallFailure`, determining whether the call may have taken effect.
 pub(crate) fn failure_of(status: &Status, address: &str) -> CallFailure {
     let mut error = ApiError::from_status(status);
     if status.details().is_empty() {
@@ -273,13 +276,13 @@ pub(crate) fn failure_of(status: &Status, address: &str) -> CallFailure {
             error = error.reason(format!("returned by broker {address}"));
         }
     }
-    // If an answer is too large to be read, the call has already had its effect.
+    // If the response was too large to decode, the call has already taken effect.
     let may_be_answered = status.details().is_empty() && status.code() == Code::OutOfRange;
     CallFailure { definite: error.definite() && !may_be_answered, error }
 }
 
-/// Codes that a call gets when its connection broke or something in between cut it off; a broker's own errors
-/// have details.
+/// Returns whether `code` can result from a broken connection or from an intermediary aborting the call.
+/// Errors generated by a broker are distinguished by their status details.
 fn is_transport(code: Code) -> bool {
     matches!(
         code,
@@ -318,7 +321,7 @@ fn open(config: &ClientConfig, sessions: &Sessions, address: &str) -> Opening {
             Ok(Err(error)) => return Err(failed(root_cause(&error))),
             Err(_elapsed) => return Err(failed(format!("no response within {} ms", timeout.as_millis()))),
         };
-        // Brokers take their time for who was wrong before.
+        // Use a longer timeout, because brokers delay logins after earlier failed attempts.
         match tokio::time::timeout(patience, sessions.get(&channel, own.login())).await {
             Ok(session) => Ok((channel, session?)),
             Err(_elapsed) => {
@@ -340,21 +343,21 @@ fn endpoint(config: &ClientConfig, address: &str) -> Result<Endpoint, String> {
         .keep_alive_timeout(keep_alive)
         // gRPC allows servers and proxies to disconnect clients that ping without a call in progress.
         .keep_alive_while_idle(false)
-        // Flow-control windows for a few fetch answers: with smaller ones a consumer stalls once per round
-        // trip.
+        // Size the flow-control windows to hold several fetch responses. With smaller windows, a consumer
+        // stalls once per round trip.
         .initial_stream_window_size(8 << 20)
         .initial_connection_window_size(16 << 20)
-        // Receives an answer in few frames: with the default of 16 KiB, each frame costs two reads of the
-        // socket.
+        // Receive responses in large frames. With the default of 16 KiB a response needs many frames, and
+        // each costs two socket reads.
         .max_frame_size(FRAME_BYTES)
         .tcp_nodelay(true))
 }
 
-/// Maximum size of a frame from a broker.
+/// Maximum size of an HTTP/2 frame accepted from a broker.
 const FRAME_BYTES: u32 = 1 << 20;
 
-/// The innermost error has the actual reason ("connection refused"); the outer ones only say that something
-/// failed.
+/// Returns the message of the innermost error, which has the actual reason (such as "connection refused").
+/// The outer errors are generic.
 fn root_cause(error: &dyn std::error::Error) -> String {
     let mut cause = error;
     while let Some(inner) = cause.source() {
@@ -390,7 +393,8 @@ mod tests {
             assert!(!failure(Status::new(code, "x")).definite, "{code:?}");
         }
         assert!(failure(Status::new(Code::Unimplemented, "x")).definite);
-        // The same code, but from a broker, which states whether there was an effect.
+        // The same gRPC code, but returned by a broker, whose error details state whether the call took
+        // effect.
         let refused = failure(ApiError::new(ErrorCode::Overloaded, "busy").into());
         assert!(refused.definite && refused.error.code == ErrorCode::Overloaded);
     }

@@ -1,5 +1,5 @@
-//! Remembers which broker coordinates consumer groups, from the brokers' answers, so that group calls need
-//! not be forwarded. Any other broker answers them too, so nothing depends on this being right.
+//! Caches the consumer group coordinator reported in broker responses, so that group requests do not have to
+//! be forwarded. Any broker can serve those requests, so a stale entry does not affect correctness.
 
 use std::time::Duration;
 
@@ -7,40 +7,42 @@ use tokio::time::Instant;
 
 use crate::sync::Mutex;
 
-/// A coordinator that did not answer is reached through other brokers for this long. They may have a
-/// connection where this client does not, or may still name it because they do not know yet that it is gone.
+/// How long an unresponsive coordinator is contacted only through other brokers. They may be able to reach it
+/// when this client cannot, or may keep reporting it as coordinator because they have not yet detected its
+/// failure.
 const SHUNNED_FOR: Duration = Duration::from_secs(30);
 
-/// Shared by all members of a client.
+/// The cached group coordinator, shared by all group members of a client.
 #[derive(Debug, Default)]
 pub(crate) struct Coordinator(Mutex<State>);
 
 #[derive(Debug, Default)]
 struct State {
     known: Option<u32>,
-    /// The broker that is not asked first, and until when.
+    /// The broker that should not be tried first, and the time at which that expires.
     shunned: Option<(u32, Instant)>,
 }
 
 impl Coordinator {
-    /// Notes the coordinator from an answer; `None` = the answering broker knows none.
+    /// Stores the coordinator reported in a response. `None` means that the responding broker does not know
+    /// the coordinator.
     pub(crate) fn learn(&self, broker: Option<u32>) {
         self.0.lock().known = broker;
     }
 
-    /// The broker to ask first.
+    /// Returns the broker to try first.
     pub(crate) fn broker(&self, now: Instant) -> Option<u32> {
         let shunned = self.shunned(now);
         self.0.lock().known.filter(|known| shunned != Some(*known))
     }
 
-    /// The broker to ask last.
+    /// Returns the broker to try last.
     pub(crate) fn shunned(&self, now: Instant) -> Option<u32> {
         self.0.lock().shunned.filter(|(_, until)| now < *until).map(|(broker, _)| broker)
     }
 
-    /// Notes that a broker did not answer, or should be reached through others: it is not asked first for a
-    /// while.
+    /// Records that a broker did not respond or should be reached through other brokers. It is not tried
+    /// first for `AVOID_PERIOD`.
     pub(crate) fn shun(&self, broker: u32, now: Instant) {
         self.0.lock().shunned = Some((broker, now + SHUNNED_FOR));
     }
@@ -58,7 +60,7 @@ mod tests {
         coordinator.learn(Some(1));
         assert_eq!(coordinator.broker(now), Some(1));
         coordinator.shun(1, now);
-        // The answering broker does not know yet that it is gone.
+        // The responding broker has not yet detected the coordinator's failure.
         coordinator.learn(Some(1));
         assert_eq!(coordinator.broker(now), None);
         coordinator.learn(Some(2));

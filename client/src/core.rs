@@ -1,4 +1,4 @@
-//! State shared by all handles of a client: settings, connections, metadata.
+//! State shared by all handles of a client: configuration, connection pool and metadata cache.
 
 use std::sync::Arc;
 
@@ -22,12 +22,12 @@ pub(crate) struct ClientCore {
     pub(crate) random: Arc<Random>,
     /// The runtime on which the client was started, and on which all of its tasks run.
     pub(crate) runtime: Handle,
-    /// What goes on in the background for all handles.
+    /// Background tasks shared by all handles.
     pub(crate) tasks: Tasks,
 }
 
 impl ClientCore {
-    /// Checks the configuration and starts without waiting for a broker.
+    /// Validates the configuration and starts the client without waiting for a broker.
     pub(crate) fn start(config: ClientConfig) -> Result<Arc<Self>, ClientError> {
         config.validate()?;
         let runtime = Handle::try_current().map_err(|error| {

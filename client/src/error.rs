@@ -1,22 +1,22 @@
-//! What a caller can be told, and how certain it is.
+//! Error types of the SDK. They distinguish definite failures from unknown outcomes.
 //!
-//! Errors print as one line, without advice: that is in [`ApiError::next_step`].
+//! Errors display as a single line without a hint. The hint is available from [`ApiError::next_step`].
 
 use std::fmt;
 
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
-/// A call of the client failed.
+/// An error returned by a client operation.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum ClientError {
-    /// The call certainly had no effect.
+    /// The request failed and definitely had no effect.
     #[error("{0:#}")]
     Failed(ApiError),
-    /// The call may or may not have had its effect: the answer was lost.
+    /// The response was lost, so the request may or may not have taken effect.
     #[error("{0:#}")]
     Unknown(ApiError),
-    /// The configuration cannot work.
+    /// The configuration is invalid.
     #[error(transparent)]
     Config(#[from] ConfigProblems),
     /// The client, producer or consumer was closed.
@@ -25,7 +25,7 @@ pub enum ClientError {
 }
 
 impl ClientError {
-    /// The code that names this error.
+    /// Returns the error code.
     pub fn code(&self) -> ErrorCode {
         match self {
             Self::Failed(error) | Self::Unknown(error) => error.code,
@@ -34,7 +34,7 @@ impl ClientError {
         }
     }
 
-    /// True if the same call may succeed later.
+    /// Returns whether retrying the same call may succeed.
     pub fn retriable(&self) -> bool {
         match self {
             Self::Failed(error) | Self::Unknown(error) => error.code.retriable(),
@@ -42,7 +42,7 @@ impl ClientError {
         }
     }
 
-    /// The error in the one form that people see.
+    /// Converts this error into an [`ApiError`], the common format for user-facing errors.
     pub fn into_api(self) -> ApiError {
         match self {
             Self::Failed(error) | Self::Unknown(error) => error,
@@ -52,24 +52,26 @@ impl ClientError {
     }
 }
 
-/// A record was not taken into the producer; it was certainly not written.
+/// The producer did not accept a record. The record was definitely not written.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum SendError {
-    /// The buffer had no room within `max_block_ms`: the cluster takes records slower than they are sent.
+    /// No buffer space became available within `max_block_ms`, because records are being sent faster than the
+    /// cluster accepts them.
     #[error("the producer's buffer was full for {waited_ms} ms")]
     BufferFull {
-        /// How long the call waited. Unit: ms.
+        /// How long the call waited, in milliseconds.
         waited_ms: u64,
     },
-    /// The record alone exceeds what a request may hold.
+    /// The record by itself exceeds the maximum request or buffer size.
     #[error("record size of {bytes} bytes exceeds the limit of {limit} bytes")]
     RecordTooLarge {
-        /// Size of the record as encoded, at most.
+        /// Upper bound on the encoded size of the record, in bytes.
         bytes: usize,
-        /// The limit (`max_request_bytes`, `buffer_bytes`).
+        /// The limit that was exceeded (`max_request_bytes` or `buffer_bytes`).
         limit: usize,
     },
-    /// The record cannot be placed: unknown topic or partition, no broker answered, or it cannot be encoded.
+    /// The record was rejected because its topic or partition does not exist, no broker responded, or it
+    /// could not be encoded.
     #[error("{0:#}")]
     Refused(ApiError),
     /// The producer was closed.
@@ -78,7 +80,7 @@ pub enum SendError {
 }
 
 impl SendError {
-    /// The error in the one form that people see.
+    /// Converts this error into an [`ApiError`], the common format for user-facing errors.
     pub fn into_api(self) -> ApiError {
         let message = self.to_string();
         match self {
@@ -90,37 +92,37 @@ impl SendError {
     }
 }
 
-/// An accepted record has no receipt.
+/// The producer accepted a record, but the broker did not acknowledge it.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum DeliveryError {
-    /// The record was certainly not written and never will be; sending it again cannot duplicate it.
+    /// The record was definitely not written and never will be. Resending it cannot create a duplicate.
     #[error("{0:#}")]
     Failed(ApiError),
-    /// The record may have been written, or may still be; sending it again may duplicate it.
+    /// The record may have been written or may still be written. Resending it may create a duplicate.
     #[error("{0:#}")]
     Unknown(ApiError),
 }
 
 impl DeliveryError {
-    /// The broker's or the client's error behind the outcome.
+    /// Returns the underlying broker or client error.
     pub fn api(&self) -> &ApiError {
         match self {
             Self::Failed(error) | Self::Unknown(error) => error,
         }
     }
 
-    /// True if the record was certainly not written.
+    /// Returns whether the record was definitely not written.
     pub fn definite(&self) -> bool {
         matches!(self, Self::Failed(_))
     }
 }
 
-/// One thing that is wrong with a configuration.
+/// A single invalid setting in a configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ConfigProblem {
-    /// The key, as written by the user or as documented.
+    /// The name of the setting, either as the user wrote it or as documented.
     pub key: String,
-    /// What is wrong, and what would be right.
+    /// A description of the problem and of the valid values.
     pub message: String,
 }
 
@@ -130,7 +132,7 @@ impl fmt::Display for ConfigProblem {
     }
 }
 
-/// Everything that is wrong with a configuration, not only the first thing.
+/// All problems found while validating a configuration.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub struct ConfigProblems(pub Vec<ConfigProblem>);
 
@@ -146,11 +148,11 @@ impl fmt::Display for ConfigProblems {
     }
 }
 
-/// A request without a usable answer, inside the client.
+/// The client's internal representation of a failed request.
 #[derive(Debug, Clone)]
 pub(crate) struct CallFailure {
     pub(crate) error: ApiError,
-    /// True if the request certainly had no effect.
+    /// True if the request definitely had no effect.
     pub(crate) definite: bool,
 }
 

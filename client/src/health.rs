@@ -1,4 +1,4 @@
-//! Checks whether the cluster can be reached from here.
+//! Client-side health check: whether the brokers are reachable and partitions have leaders.
 
 use std::time::Duration;
 
@@ -9,26 +9,26 @@ use wire::pb;
 use crate::core::ClientCore;
 use crate::error::ClientError;
 
-/// Maximum wait for one broker.
+/// Timeout for probing one broker.
 const PATIENCE: Duration = Duration::from_secs(2);
 
-/// Reachability of the brokers that the client knows.
+/// The result of a health check of the brokers known to the client.
 #[derive(Debug, Clone)]
 pub struct Health {
-    /// True if at least one broker answers and each known partition has a leader.
+    /// True if at least one broker responded and every known partition has a leader.
     pub healthy: bool,
-    /// All known brokers, or the bootstrap addresses while none is known.
+    /// The result for each known broker, or for each bootstrap address if no broker is known yet.
     pub brokers: Vec<BrokerHealth>,
-    /// Partitions of the topics in use that have no leader, as `topic/partition`.
+    /// Partitions without a leader among the topics in use, formatted as `topic/partition`.
     pub leaderless: Vec<String>,
 }
 
-/// Reachability of one broker.
+/// The result of probing one broker.
 #[derive(Debug, Clone)]
 pub struct BrokerHealth {
-    /// Its gRPC address.
+    /// The broker's gRPC address.
     pub address: String,
-    /// Time of one metadata request, or why there was no answer.
+    /// The round-trip time of a metadata request, or the error if the request failed.
     pub answered: Result<Duration, ClientError>,
 }
 
@@ -54,8 +54,8 @@ pub(crate) async fn check(core: &ClientCore) -> Health {
 
 async fn probe(core: &ClientCore, address: String) -> BrokerHealth {
     let asked = Instant::now();
-    // Any name will do: the answer for an unknown topic is short, while an empty list would return every
-    // topic.
+    // Any topic name works. The response for an unknown topic is small, whereas an empty list would return
+    // every topic.
     let request = pb::GetMetadataRequest { topics: vec!["health".to_owned()] };
     let answer = core
         .connections

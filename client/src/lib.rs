@@ -1,4 +1,5 @@
-//! The Rust SDK of Altair: producers, consumers, consumer groups and administration over gRPC.
+//! The Rust SDK for Altair: producers, consumers, consumer groups, queue workers and administration over
+//! gRPC.
 //!
 //! ```no_run
 //! # async fn run() -> Result<(), Box<dyn std::error::Error>> {
@@ -20,11 +21,11 @@
 //! # }
 //! ```
 //!
-//! A [`Client`] owns the connections and the metadata; producers and consumers share them. All background
-//! work ends when the last handle is dropped.
+//! A [`Client`] owns the connection pool and the metadata cache, which its producers and consumers share. All
+//! background tasks stop when the last handle is dropped.
 //!
-//! **Invariant:** an outcome is reported as [`DeliveryError::Failed`] only if the record was certainly not
-//! written by any attempt; everything else that has no receipt is [`DeliveryError::Unknown`].
+//! **Invariant:** a record is reported as [`DeliveryError::Failed`] only if it was definitely not written by
+//! any attempt. Every other record that was not acknowledged is reported as [`DeliveryError::Unknown`].
 
 pub mod admin;
 mod any_broker;
@@ -90,7 +91,8 @@ pub use wire::error_code::ErrorCode;
 pub use wire::ids::{PartitionIndex, TopicPartition};
 pub use wire::record::{Compression, is_null, null};
 
-/// A connection to a cluster. Cheap to clone.
+/// A client for an Altair cluster, used to create producers, consumers, queue workers and admin handles.
+/// Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Client {
     core: Arc<ClientCore>,
@@ -98,11 +100,12 @@ pub struct Client {
 }
 
 impl Client {
-    /// Checks the configuration and fetches metadata from any of the bootstrap addresses.
+    /// Validates the configuration, starts a client and waits until it has fetched metadata from one of the
+    /// bootstrap brokers.
     ///
     /// # Errors
-    /// [`ClientError::Config`]; [`ClientError::Failed`] when no broker answered within three times
-    /// `request_timeout_ms`.
+    /// Returns [`ClientError::Config`] if the configuration is invalid, and [`ClientError::Failed`] if no
+    /// broker responds within three times `request_timeout_ms`.
     pub async fn connect(config: ClientConfig) -> Result<Self, ClientError> {
         let wait = ms(config.request_timeout_ms) * 3;
         let client = Self::start(config)?;
@@ -110,7 +113,7 @@ impl Client {
         loop {
             match client.core.metadata.refresh(deadline).await {
                 Ok(_) => return Ok(client),
-                // A starting cluster refuses connections for a moment.
+                // A cluster that is still starting may briefly refuse connections.
                 Err(error) if error.retriable() && Instant::now() + CONNECT_PAUSE < deadline => {
                     tokio::time::sleep(CONNECT_PAUSE).await;
                 }
@@ -119,11 +122,13 @@ impl Client {
         }
     }
 
-    /// Checks the configuration and starts without waiting for a broker. Must be called inside a tokio
-    /// runtime; all producers and consumers run on it, wherever they are created.
+    /// Validates the configuration and starts a client without waiting for a broker.
+    ///
+    /// Must be called from within a Tokio runtime. All producers and consumers of the client run their tasks
+    /// on that runtime, regardless of where they are created.
     ///
     /// # Errors
-    /// [`ClientError::Config`], also when it is called outside of a runtime.
+    /// Returns [`ClientError::Config`] if the configuration is invalid or there is no current Tokio runtime.
     pub fn start(config: ClientConfig) -> Result<Self, ClientError> {
         Ok(Self { core: ClientCore::start(config)?, queues: Arc::default() })
     }
@@ -131,75 +136,78 @@ impl Client {
     /// Starts a producer.
     ///
     /// # Errors
-    /// [`ClientError::Config`].
+    /// Returns [`ClientError::Config`] if the configuration is invalid.
     pub fn producer(&self, config: ProducerConfig) -> Result<Producer, ClientError> {
         Producer::start(Arc::clone(&self.core), config)
     }
 
-    /// Starts a consumer; it reads nothing until partitions are assigned.
+    /// Starts a standalone consumer. It fetches nothing until partitions are assigned to it.
     ///
     /// # Errors
-    /// [`ClientError::Config`].
+    /// Returns [`ClientError::Config`] if the configuration is invalid.
     pub fn consumer(&self, config: ConsumerConfig) -> Result<Consumer, ClientError> {
         Consumer::start(Arc::clone(&self.core), config)
     }
 
-    /// Creates a member of a consumer group; it joins when it subscribes.
+    /// Creates a consumer group member. It joins the group when it subscribes to topics.
     ///
     /// # Errors
-    /// [`ClientError::Config`].
+    /// Returns [`ClientError::Config`] if the configuration is invalid.
     pub fn group_consumer(&self, config: GroupConfig) -> Result<GroupConsumer, ClientError> {
         GroupConsumer::start(Arc::clone(&self.core), config)
     }
 
-    /// Administration of consumer groups.
+    /// Returns a handle for managing consumer groups.
     pub fn groups(&self) -> GroupAdmin {
         GroupAdmin::new(Arc::clone(&self.core))
     }
 
-    /// A worker of a queue. Queues are made by [`Client::queues`] or `altair-cli group create`.
+    /// Returns a worker for the named queue. Create the queue first with [`Client::queues`] or
+    /// `altair-cli group create`.
     pub fn queue(&self, name: impl Into<String>) -> QueueWorker {
         QueueWorker::new(self.queues.of(&self.core, name.into()))
     }
 
-    /// Administration of queues: groups that share out records, with or without an HTTP endpoint.
+    /// Returns a handle for managing queues and webhook subscriptions.
     pub fn queues(&self) -> QueueAdmin {
         QueueAdmin::new(Arc::clone(&self.core))
     }
 
-    /// Administration of users, keys, and of the rules that say who may do what.
+    /// Returns a handle for managing users, API tokens and ACLs.
     pub fn security(&self) -> SecurityAdmin {
         SecurityAdmin::new(Arc::clone(&self.core))
     }
 
-    /// Transactions of producers.
+    /// Returns a handle for inspecting and managing producer transactions.
     pub fn transactions(&self) -> TransactionAdmin {
         TransactionAdmin::new(Arc::clone(&self.core))
     }
 
-    /// Administration of topics, partitions and brokers.
+    /// Returns a handle for managing topics, partitions and brokers.
     pub fn admin(&self) -> Admin {
         Admin::new(Arc::clone(&self.core))
     }
 
-    /// One broker by its address (`host:port`), whether or not it leads anything.
+    /// Returns a handle that sends requests only to the broker at `address` (`host:port`), whether or not it
+    /// leads any partition.
     pub fn pinned(&self, address: impl Into<String>) -> PinnedBroker {
         PinnedBroker::new(Arc::clone(&self.core), address.into())
     }
 
-    /// Number of partitions of a topic.
+    /// Returns the number of partitions of a topic.
     ///
     /// # Errors
-    /// `UnknownTopic`, or that no broker answered.
+    /// Fails with `UnknownTopic` if the topic does not exist, or if no broker responds.
     pub async fn partitions(&self, topic: &str) -> Result<u32, ClientError> {
         let wait = ms(self.core.config.request_timeout_ms);
         self.core.metadata.topic(topic, Instant::now() + wait).await
     }
 
-    /// Number of partitions of a topic that is about to be written: brokers with `topics.auto_create` make it if it is missing.
+    /// Returns the number of partitions of a topic that the caller is about to write to. If the topic does
+    /// not exist and the brokers have `topics.auto_create` enabled, it is created.
     ///
     /// # Errors
-    /// As [`partitions`](Self::partitions).
+    /// Same as [`partitions`](Self::partitions).
     pub async fn partitions_to_write(&self, topic: &str) -> Result<u32, ClientError> {
         match self.partitions(topic).await {
             Err(error) if error.code() == ErrorCode::UnknownTopic => {
@@ -213,32 +221,33 @@ impl Client {
         }
     }
 
-    /// The brokers according to the latest metadata.
+    /// Returns the brokers listed in the most recently fetched metadata.
     pub fn brokers(&self) -> Vec<Broker> {
         self.core.metadata.view().brokers.values().cloned().collect()
     }
 
-    /// The cluster's id; empty before the first answer.
+    /// Returns the cluster ID, or an empty string until the first metadata response arrives.
     pub fn cluster_id(&self) -> String {
         self.core.metadata.view().cluster_id.clone()
     }
 
-    /// Counters of its connections, for all of its producers and consumers. Cheap enough to call every
-    /// second.
+    /// Returns the connection metrics, covering all producers and consumers of this client. Cheap enough to
+    /// call every second.
     pub fn metrics(&self) -> ConnectionMetrics {
         self.core.connections.metrics()
     }
 
-    /// Whether each known broker answers, and how fast. For health endpoints of applications.
+    /// Probes every known broker and reports whether it responds and with what latency. Intended for
+    /// application health checks.
     pub async fn health(&self) -> Health {
         health::check(&self.core).await
     }
 }
 
-/// Compiles the program in the README with the documentation tests.
+/// Compiles the README example as a documentation test.
 #[cfg(doctest)]
 #[doc = include_str!("../README.md")]
 struct Readme;
 
-/// Pause between attempts to find a first broker.
+/// Backoff between attempts to reach a bootstrap broker.
 const CONNECT_PAUSE: Duration = Duration::from_millis(100);

@@ -1,4 +1,5 @@
-//! Who a client is: sent with every call, after a login on the first connection.
+//! Client authentication. The client logs in on its first connection and then sends a bearer token with every
+//! call.
 
 use std::fmt;
 use std::sync::Arc;
@@ -19,12 +20,12 @@ use wire::scram;
 
 use crate::sync::Mutex;
 
-/// Sessions are renewed this long before they end.
+/// How long before its expiry a session is renewed.
 const RENEWED_BEFORE: Duration = Duration::from_secs(600);
-/// The mechanism of logins. Brokers know it for every user.
+/// The SCRAM hash function used to log in. Brokers support it for every user.
 const HASH: scram::Hash = scram::Hash::Sha256;
 
-/// Who a client is, and what proves it. Nothing shows the secret.
+/// Client credentials: a user name and password, or a bearer token. The `Debug` output omits the secret.
 #[derive(Clone)]
 pub struct Login(Proof);
 
@@ -41,7 +42,8 @@ struct Password {
 }
 
 impl Login {
-    /// A user with a password. The password itself is not sent. Hashing it takes some milliseconds, once for this value and all its clones.
+    /// Authenticates with a user name and password using SCRAM, so the password itself is never sent. Hashing
+    /// the password takes a few milliseconds, and the result is cached for this value and all its clones.
     pub fn password(user: impl Into<String>, password: impl Into<String>) -> Self {
         Self(Proof::Password(Arc::new(Password {
             user: user.into(),
@@ -50,7 +52,8 @@ impl Login {
         })))
     }
 
-    /// A key of `altair-cli token create`, or another token that brokers take. It is sent as it is: use TLS.
+    /// Authenticates with an API token from `altair-cli token create`, or any other bearer token that the
+    /// brokers accept. The token is sent as is, so use TLS.
     pub fn token(token: impl Into<String>) -> Self {
         Self(Proof::Token(token.into()))
     }
@@ -65,7 +68,7 @@ impl fmt::Debug for Login {
     }
 }
 
-/// Adds to each call who it is from.
+/// A gRPC interceptor that adds the `authorization` header to each call.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Identity(Option<MetadataValue<Ascii>>);
 
@@ -88,22 +91,22 @@ impl Identity {
     }
 }
 
-/// A login that brokers have confirmed. All connections of a client share it.
+/// An authenticated session, shared by all connections of a client.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Session {
     pub(crate) identity: Identity,
-    /// When another one is needed; `None` = never.
+    /// When the session must be renewed, or `None` if it never needs renewal.
     until: Option<Instant>,
 }
 
 impl Session {
-    /// True if it is good for some time to come.
+    /// Returns true if the session is not yet due for renewal.
     pub(crate) fn is_fresh(&self) -> bool {
         self.until.is_none_or(|until| Instant::now() < until)
     }
 }
 
-/// The session of a client, once there is one.
+/// Caches the client's current session, if it has one.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Sessions(Arc<Mutex<Option<Session>>>);
 
@@ -113,12 +116,13 @@ impl Sessions {
         known.filter(Session::is_fresh)
     }
 
-    /// The brokers do not take it any more.
+    /// Discards the cached session after a broker has rejected it.
     pub(crate) fn forget(&self) {
         *self.0.lock() = None;
     }
 
-    /// The session for a new connection, after a login over it if there is none yet.
+    /// Returns the session for a new connection, logging in over that connection if no valid session is
+    /// cached.
     pub(crate) async fn get(&self, channel: &Channel, login: Option<&Login>) -> Result<Session, ApiError> {
         let password = match login.map(|login| &login.0) {
             None => return Ok(Session::default()),
@@ -132,7 +136,7 @@ impl Sessions {
         }
         let session = log_in(channel, password).await?;
         if session.until.is_none() {
-            // This broker asks nobody, but others may.
+            // This broker does not require authentication, but others may, so do not cache the empty session.
             return Ok(session);
         }
         *self.0.lock() = Some(session.clone());
@@ -164,10 +168,10 @@ async fn log_in(
     let answer =
         security.login(first.clone()).await.map_err(|status| ApiError::from_status(&status))?.into_inner();
     if answer.message.is_empty() {
-        // This broker does not ask who one is.
+        // This broker does not require authentication.
         return Ok(Session::default());
     }
-    // Nobody waits for the lock while a password is hashed.
+    // Clone the cached value so that the lock is not held while the password is hashed.
     let mut known = salted.lock().clone();
     let (last, expected) =
         login.last_with(&answer.message, &mut known).map_err(|error| failed(&error.to_string()))?;
@@ -177,10 +181,10 @@ async fn log_in(
     if answer.message != expected {
         return Err(failed("invalid SCRAM server signature: the broker could not prove its identity"));
     }
-    // Clocks of brokers and clients may differ, so the session's own time counts from now.
+    // Broker and client clocks may differ, so measure the session lifetime on the local clock, starting now.
     let until = Instant::now() + SESSION.saturating_sub(RENEWED_BEFORE);
     Ok(Session { identity: Identity::bearer(&answer.session)?, until: Some(until) })
 }
 
-/// How long brokers take a session.
+/// How long brokers accept a session.
 const SESSION: Duration = Duration::from_secs(12 * 3_600);

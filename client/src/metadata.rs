@@ -1,12 +1,12 @@
-//! Metadata of the cluster: brokers, topics and partition leaders.
+//! The cluster metadata cache: brokers, topics and partition leaders.
 //!
-//! Any broker answers a metadata request, and each may be behind another: the entry with the higher leader
-//! epoch is kept. One task fetches for everyone, so a thousand failed batches cost one request. `NotLeader`
-//! hints are used at once, without a request.
+//! Any broker can serve a metadata request, and its response may be stale, so the entry with the higher
+//! leader epoch wins. A single task fetches on behalf of all callers, so a thousand failed batches cause only
+//! one request. Leader hints in `NotLeader` errors are applied immediately, without a fetch.
 //!
-//! Partition numbers and offsets belong to [`TopicView::id`]. Another id under the same name is another
-//! topic; more partitions under the same id are new ones. [`View::is_gone`] says when to stop looking for a
-//! topic.
+//! Partition numbers and offsets are only meaningful for a given [`TopicView::id`]. The same name with a
+//! different ID is a different topic, while additional partitions under the same ID are newly added
+//! partitions. [`View::is_gone`] reports when to stop waiting for a missing topic.
 
 mod view;
 
@@ -35,37 +35,39 @@ use crate::time::ms;
 pub use self::view::Broker;
 pub(crate) use self::view::{Route, TOPIC_GRACE, TopicView, View};
 
-/// Time after which the next broker is asked as well.
+/// Delay before a metadata request is also sent to the next broker.
 const HEAD_START: Duration = Duration::from_millis(200);
 
-/// Time for one broker to answer, whatever the timeout of calls: with a very short one, no request would ever
-/// be answered.
+/// Bounds on the timeout for one broker to respond, regardless of `request_timeout_ms`. With a very short
+/// timeout, no request would ever succeed.
 const ANSWER_TIME_MS: std::ops::RangeInclusive<u32> = 500..=2_000;
 
-/// Minimum and maximum pause between two fetches, so that failing callers cannot flood the brokers.
+/// Lower and upper bound of the delay between two fetches, which keeps failing callers from flooding the
+/// brokers.
 const FETCH_INTERVAL: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(500));
 
-/// Maximum rate at which partitions are reported to a client that fetches continuously. Otherwise many
-/// clients of a large topic without leaders would keep its brokers from electing them.
+/// Maximum rate, in partitions per millisecond, at which a continuously refreshing client fetches metadata.
+/// Without it, many clients of a large leaderless topic could overload the brokers and delay leader
+/// elections.
 const PARTITIONS_A_MS: u64 = 5;
 
-/// A topic that nobody used for this long is not requested any more, if at least three fetches have seen it
-/// unused.
+/// A topic is dropped from metadata requests after being unused for this long, and for at least three refresh
+/// intervals.
 const IDLE: Duration = Duration::from_secs(300);
 
-/// The same for a topic that does not exist: names may come from outside, and there may be any number of
-/// wrong ones.
+/// The idle timeout for topics that do not exist. It is short because topic names may come from external
+/// input, so the number of invalid names is unbounded.
 const IDLE_MISSING: Duration = Duration::from_secs(10);
 
-/// Pause between two lookups of a missing topic.
+/// Delay between two lookups of a missing topic.
 const LOOK_PAUSE: Duration = Duration::from_millis(50);
-/// So long after a leader was lost, its successor is looked for. An election takes less.
+/// How long the client polls for a new leader after losing one. An election normally takes less time.
 const SUCCESSOR_WITHIN: Duration = Duration::from_secs(1);
 
-/// Requests no topic, because none can have this name. An empty list would request all.
+/// An invalid topic name, used to request metadata for no topics. An empty list would request all topics.
 const NO_TOPIC: &str = ".";
 
-/// The published view with the number of the last completed fetch.
+/// The current metadata view, with the sequence number and error of the last completed fetch.
 #[derive(Debug, Clone, Default)]
 struct Published {
     view: Arc<View>,
@@ -73,22 +75,22 @@ struct Published {
     failure: Option<CallFailure>,
 }
 
-/// The shared cache.
+/// The metadata cache shared by all handles of a client.
 #[derive(Debug)]
 pub(crate) struct Metadata {
     connections: Arc<Connections>,
     random: Arc<Random>,
     published: watch::Sender<Published>,
-    /// Number of the fetch that satisfies the latest request.
+    /// Sequence number of the fetch that will satisfy the most recent refresh request.
     wanted: AtomicU64,
     wake: Notify,
-    /// True while a fetch is in progress, which may already have read its list of topics.
+    /// True while a fetch is in flight. That fetch may already have read its list of topics.
     is_fetching: AtomicBool,
-    /// Notified when somebody needs a topic that was not requested before.
+    /// Notified when a topic is added to the set of tracked topics.
     novelty: Notify,
-    /// When a leader was last found gone, or stepping down.
+    /// When a leader was last found to have failed or to be stepping down.
     leader_lost_at: Mutex<Option<Instant>>,
-    /// Topics to request, and when each was last seen to be used.
+    /// The topics to include in metadata requests, with the time each was last seen in use.
     interest: Mutex<BTreeMap<String, Instant>>,
 }
 
@@ -115,42 +117,44 @@ impl Metadata {
         ms(self.config().metadata_refresh_ms)
     }
 
-    /// The current view.
+    /// Returns the current metadata view.
     pub(crate) fn view(&self) -> Arc<View> {
         Arc::clone(&self.published.borrow().view)
     }
 
-    /// A receiver of new views.
+    /// Subscribes to metadata updates.
     pub(crate) fn changes(&self) -> MetadataChanges {
         MetadataChanges(self.published.subscribe())
     }
 
-    /// Asks for a fetch without waiting for it.
+    /// Requests a metadata refresh without waiting for it.
     pub(crate) fn request_refresh(&self) {
         let next = self.published.borrow().fetched + 1;
         self.wanted.fetch_max(next, Ordering::AcqRel);
         self.wake.notify_one();
     }
 
-    /// A leader is gone or steps down: looks for the next leaders until there may be some.
+    /// Reports that a leader failed or is stepping down, and starts polling for its successor for
+    /// `NEW_LEADER_POLL_PERIOD`.
     pub(crate) fn leader_lost(&self) {
         *self.leader_lost_at.lock() = Some(Instant::now());
         self.request_refresh();
     }
 
-    /// Time until the next fetch that nobody asks for.
+    /// Returns the delay until the next periodic refresh.
     fn pause(&self) -> Duration {
         let since =
             self.leader_lost_at.lock().map(|at| at.elapsed()).filter(|since| *since < SUCCESSOR_WITHIN);
-        // Most elections end early, so the first looks follow each other closely.
+        // Most elections finish quickly, so poll frequently at first and then back off.
         since.map_or_else(|| self.max_age(), |since| since / 8)
     }
 
-    /// Fetches and waits for the result, at most until `deadline`.
+    /// Refreshes the metadata and waits for the result until `deadline`.
     pub(crate) async fn refresh(&self, deadline: Instant) -> Result<Arc<View>, ClientError> {
         let mut published = self.published.subscribe();
-        // A fetch in progress may have read its list of topics before the caller added one, so wait for the
-        // next one. Read this flag first, because a fetch publishes its number before it clears the flag.
+        // An in-flight fetch may have read its topic list before the caller added a topic, so wait for the
+        // following fetch. Read the flag first, because a fetch publishes its sequence number before it
+        // clears the flag.
         let is_fetching = self.is_fetching.load(Ordering::SeqCst);
         let wanted = published.borrow().fetched + 1 + u64::from(is_fetching);
         self.wanted.fetch_max(wanted, Ordering::AcqRel);
@@ -162,8 +166,8 @@ impl Metadata {
                 Some(failure) => Err(failure.clone().into()),
             },
             Ok(Err(_closed)) => Err(ClientError::Closed),
-            // This is definite, because a query changes nothing. The error of the previous fetch says more
-            // than the timeout.
+            // The failure is definite because a metadata request has no side effects. Prefer the error of the
+            // previous fetch, which is more informative than a timeout.
             Err(_elapsed) => Err(self.published.borrow().failure.clone().map_or_else(
                 || {
                     let why = "timed out waiting for a broker to respond to a metadata request";
@@ -174,18 +178,18 @@ impl Metadata {
         }
     }
 
-    /// Includes a topic in fetches from now on, as long as somebody uses it; does not wait for it.
+    /// Includes a topic in future fetches for as long as it is in use. Does not wait for a fetch.
     pub(crate) fn follow(&self, topic: &str) {
         if self.note(topic) {
             self.request_refresh();
         }
     }
 
-    /// Number of partitions of a topic, fetched if it is not known.
+    /// Returns the number of partitions of a topic, fetching its metadata if it is not cached.
     ///
     /// # Errors
-    /// `UnknownTopic` if brokers still do not know it after [`TOPIC_GRACE`]; connection errors if none
-    /// answers.
+    /// Fails with `UnknownTopic` if the brokers still do not know the topic after [`TOPIC_GRACE`], or with a
+    /// connection error if no broker responds.
     pub(crate) async fn topic(&self, topic: &str, deadline: Instant) -> Result<u32, ClientError> {
         if let Some(found) = self.view().topic(topic) {
             return Ok(found.partition_count());
@@ -194,17 +198,19 @@ impl Metadata {
         found.map(|found| found.partition_count()).ok_or_else(|| self.not_found(topic))
     }
 
-    /// Why [`look`](Self::look) found no such topic: there is none, or the last broker could not tell.
+    /// Returns the error for a topic that [`wait_for_topic`](Self::wait_for_topic) did not find: either it
+    /// does not exist, or the last broker could not determine whether it does.
     pub(crate) fn not_found(&self, topic: &str) -> ClientError {
         let unknown = || ApiError::new(ErrorCode::UnknownTopic, format!("topic \"{topic}\" does not exist"));
         ClientError::Failed(self.view().doubt(topic).unwrap_or_else(unknown))
     }
 
-    /// Fetches until the topic exists as requested, but no longer than `grace` once brokers answer. Returns
-    /// the topic as it is then; `None` if there is none.
+    /// Refreshes the metadata until the topic exists and satisfies `is_acceptable`. Once a broker has
+    /// responded, waits no longer than `grace`. Returns the latest state of the topic, or `None` if it does
+    /// not exist.
     ///
     /// # Errors
-    /// No broker answered until `deadline`.
+    /// Fails if no broker responds before `deadline`.
     pub(crate) async fn look(
         &self,
         topic: &str,
@@ -222,7 +228,8 @@ impl Metadata {
             if found.is_some_and(&wanted) || answered.as_ref().is_some_and(|view| view.is_gone(topic)) {
                 return Ok(found.cloned());
             }
-            // The answering broker may be behind; a cluster that does not answer may be starting.
+            // Keep trying: the responding broker may have stale metadata, and an unresponsive cluster may
+            // still be starting.
             let end = if answered.is_some() { until } else { deadline };
             if Instant::now() + LOOK_PAUSE >= end {
                 return match (answered.is_some(), failure) {
@@ -234,7 +241,7 @@ impl Metadata {
         }
     }
 
-    /// Uses the topic in the answer to another request, if it is in use here.
+    /// Updates a cached topic from the response to another request. Does nothing if the topic is not cached.
     pub(crate) fn learn(&self, topic: pb::TopicInfo) {
         self.published.send_if_modified(|now| {
             let is_known = now.view.topics.contains_key(&topic.name);
@@ -245,7 +252,7 @@ impl Metadata {
         });
     }
 
-    /// Adds a topic to those to request; true if it is new.
+    /// Adds a topic to the tracked set. Returns true if it was not tracked before.
     fn note(&self, topic: &str) -> bool {
         let mut interest = self.interest.lock();
         let is_new = interest.insert(topic.to_owned(), Instant::now()).is_none();
@@ -255,7 +262,7 @@ impl Metadata {
         is_new
     }
 
-    /// The topics to request. Forgets unused ones.
+    /// Returns the topics to request, and stops tracking idle ones.
     fn topics_in_use(&self, now: Instant) -> Vec<String> {
         let view = self.view();
         let mut interest = self.interest.lock();
@@ -270,7 +277,7 @@ impl Metadata {
         if interest.is_empty() { vec![NO_TOPIC.to_owned()] } else { interest.keys().cloned().collect() }
     }
 
-    /// Uses the leader from a `NotLeader` answer; without a usable hint a fetch is requested.
+    /// Applies the leader hint from a `NotLeader` error, or requests a refresh if there is no usable hint.
     pub(crate) fn not_leader(&self, topic: &str, partition: u32, hint: Option<&LeaderHint>) {
         let taken = hint.is_some_and(|hint| {
             let take = |now: &mut Published| Arc::make_mut(&mut now.view).take_hint(topic, partition, hint);
@@ -281,7 +288,8 @@ impl Metadata {
         }
     }
 
-    /// Addresses in random order, known brokers first; those that failed or were slow come last.
+    /// Returns broker addresses in random order, with known brokers before bootstrap addresses. Addresses
+    /// that recently failed or were slow come last.
     pub(crate) fn addresses(&self) -> Vec<String> {
         let view = self.view();
         let mut known: Vec<String> = view.brokers.values().map(|broker| broker.address.clone()).collect();
@@ -298,7 +306,7 @@ impl Metadata {
         known
     }
 
-    /// Fetches on request and when the view is old, until stopped.
+    /// Runs the refresh loop until stopped, fetching on request and whenever the cached view is too old.
     pub(crate) async fn run(self: Arc<Self>, stop: CancellationToken) {
         loop {
             let wanted = self.wanted.load(Ordering::Acquire) > self.published.borrow().fetched;
@@ -345,12 +353,13 @@ impl Metadata {
         Ok(self.ask(self.topics_in_use(Instant::now())).await?.1)
     }
 
-    /// A broker that currently answers: used for calls that must not be lost.
+    /// Returns the address of a broker that has just responded to a probe. Used for requests whose response
+    /// must not be lost.
     pub(crate) async fn living_broker(&self) -> Result<String, CallFailure> {
         Ok(self.ask(vec![NO_TOPIC.to_owned()]).await?.0)
     }
 
-    /// The first answer, and who sent it.
+    /// Sends a hedged metadata request. Returns the address of the first broker to respond, and its response.
     async fn ask(&self, topics: Vec<String>) -> Result<(String, pb::GetMetadataResponse), CallFailure> {
         let pace = Pace { head_start: HEAD_START, attempt: answer_time(self.config().request_timeout_ms) };
         let request = pb::GetMetadataRequest { topics };
@@ -362,7 +371,8 @@ impl Metadata {
     }
 }
 
-/// A broker that has not joined a cluster knows neither brokers nor topics, so its answer does not count.
+/// Rejects the response of a broker that has not joined a cluster, because such a broker knows neither
+/// brokers nor topics.
 fn joined(answer: Response<pb::GetMetadataResponse>) -> Result<Response<pb::GetMetadataResponse>, Status> {
     if answer.get_ref().brokers.is_empty() {
         let why = "the broker has not joined its cluster yet";
@@ -371,26 +381,26 @@ fn joined(answer: Response<pb::GetMetadataResponse>) -> Result<Response<pb::GetM
     Ok(answer)
 }
 
-/// Pause after a fetch that returned `partitions` partitions.
+/// Returns the delay to apply after a fetch that returned `partitions` partitions.
 fn interval(partitions: usize) -> Duration {
     let ms = u64::try_from(partitions).unwrap_or(u64::MAX) / PARTITIONS_A_MS;
     Duration::from_millis(ms).clamp(FETCH_INTERVAL.0, FETCH_INTERVAL.1)
 }
 
-/// Time for one broker to answer a query, derived from `request_timeout_ms`.
+/// Returns the timeout for one broker to respond to a query, derived from `request_timeout_ms`.
 pub(crate) fn answer_time(request_timeout_ms: u32) -> Duration {
     ms(request_timeout_ms.clamp(*ANSWER_TIME_MS.start(), *ANSWER_TIME_MS.end()))
 }
 
-/// A receiver of new views.
+/// A subscription to metadata updates.
 #[derive(Debug, Clone)]
 pub(crate) struct MetadataChanges(watch::Receiver<Published>);
 
 impl MetadataChanges {
-    /// Waits for the next view; never returns after the client ended.
+    /// Waits for the next metadata update. Never completes once the client has shut down.
     ///
     /// # Cancel safety
-    /// Safe.
+    /// Cancel safe.
     pub(crate) async fn changed(&mut self) {
         if self.0.changed().await.is_err() {
             std::future::pending::<()>().await;

@@ -1,6 +1,6 @@
-//! Counters of a client as plain numbers, to be read at any time and exported to any monitoring system.
+//! Client metrics as plain numbers, which can be read at any time and exported to any monitoring system.
 //!
-//! Counters start at 0 and only grow; subtract two readings to get the change in between.
+//! Counters start at 0 and increase monotonically. Subtract two readings to get the change between them.
 
 use std::time::Duration;
 
@@ -10,23 +10,23 @@ use crate::sync::Mutex;
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ProducerMetrics {
-    /// Records with a receipt.
+    /// Number of records acknowledged by a broker.
     pub records_written: u64,
-    /// Records that were not written, or whose outcome is unknown.
+    /// Number of records that were not written or whose outcome is unknown.
     pub records_failed: u64,
-    /// Batches sent, counting each repetition.
+    /// Number of batches sent, including retries.
     pub batches_sent: u64,
-    /// Repetitions among them.
+    /// Number of batches in `batches_sent` that were retries.
     pub retries: u64,
-    /// Compressed size of these batches. Unit: bytes.
+    /// Total compressed size of the batches sent, in bytes.
     pub bytes_sent: u64,
-    /// Failed attempts to write a batch, whatever the final outcome of its records.
+    /// Number of failed attempts to write a batch, regardless of the final outcome of its records.
     pub errors: u64,
-    /// Size of records that currently wait for their outcome. Unit: bytes.
+    /// Size of the records that are currently buffered or in flight, in bytes.
     pub buffered_bytes: u64,
-    /// Size at which `send` has to wait: `buffer_bytes` of the configuration.
+    /// The configured `buffer_bytes`: the buffer size at which `send` has to wait.
     pub buffer_bytes: u64,
-    /// Time from the first record of a batch to its receipt.
+    /// Time from the first record of a batch being added until the batch is acknowledged.
     pub latency: Latency,
 }
 
@@ -35,18 +35,18 @@ pub struct ProducerMetrics {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ConsumerMetrics {
-    /// Returned records.
+    /// Number of records returned to the application.
     pub records: u64,
-    /// Fetched batches.
+    /// Number of batches fetched.
     pub batches: u64,
-    /// Compressed size of these batches. Unit: bytes.
+    /// Total compressed size of the fetched batches, in bytes.
     pub bytes: u64,
-    /// Failed attempts to read a partition, or to find an offset in it.
+    /// Number of failed attempts to fetch from a partition or to look up an offset in it.
     pub errors: u64,
-    /// Size of fetched records that currently wait to be returned. Unit: bytes.
+    /// Size of the prefetched records that have not been returned yet, in bytes.
     pub buffered_bytes: u64,
-    /// Records of the assigned partitions that were not returned yet, according to the brokers' last answers.
-    /// `None` until there was an answer for each partition.
+    /// Number of records in the assigned partitions that have not been returned yet, according to the latest
+    /// broker responses. `None` until a response has arrived for every partition.
     pub lag: Option<u64>,
 }
 
@@ -55,19 +55,19 @@ pub struct ConsumerMetrics {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ConnectionMetrics {
-    /// Connections that are open or being opened.
+    /// Number of connections that are open or being opened.
     pub connections: u64,
-    /// Attempts to open a connection.
+    /// Number of connection attempts.
     pub connects: u64,
-    /// Failed attempts among them.
+    /// Number of failed connection attempts.
     pub connect_errors: u64,
-    /// Finished calls to brokers; producers' streams do not count.
+    /// Number of completed calls to brokers, excluding producer streams.
     pub calls: u64,
-    /// Failed calls among them.
+    /// Number of completed calls that failed.
     pub call_errors: u64,
 }
 
-/// Durations of a repeated operation.
+/// Latency statistics for an operation.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Latency {
@@ -80,7 +80,7 @@ pub struct Latency {
 }
 
 impl Latency {
-    /// Mean duration; `None` if there was no operation.
+    /// Returns the mean duration, or `None` if no operation has been recorded.
     pub fn mean(&self) -> Option<Duration> {
         (self.count > 0).then(|| self.total.div_f64(self.count as f64))
     }
@@ -93,7 +93,7 @@ impl Latency {
 }
 
 impl ProducerMetrics {
-    /// Counts a batch with its outcome.
+    /// Records the final outcome of a batch.
     pub(crate) fn settled(&mut self, records: u32, is_written: bool, took: Duration) {
         if is_written {
             self.records_written += u64::from(records);
@@ -103,7 +103,7 @@ impl ProducerMetrics {
         }
     }
 
-    /// Counts a batch that is sent.
+    /// Records that a batch was sent.
     pub(crate) fn sent(&mut self, bytes: usize, is_repeated: bool) {
         self.batches_sent += 1;
         self.retries += u64::from(is_repeated);
@@ -111,7 +111,7 @@ impl ProducerMetrics {
     }
 }
 
-/// Counters updated by several tasks, a few times per batch and never per record.
+/// Metrics shared between tasks. They are updated a few times per batch, never per record.
 #[derive(Debug, Default)]
 pub(crate) struct Meter<M>(Mutex<M>);
 

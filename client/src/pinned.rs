@@ -1,4 +1,4 @@
-//! Access to one particular broker by its address, whether or not it leads anything.
+//! Direct access to one broker by address, whether or not it leads any partition.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,11 +11,12 @@ use crate::core::ClientCore;
 use crate::error::ClientError;
 use crate::time::ms;
 
-/// Calls to exactly one broker: not routed to leaders and not repeated. For tools that compare replicas;
-/// applications read with a [`Consumer`](crate::Consumer).
+/// A handle that sends requests to one specific broker, without leader routing or retries. Intended for tools
+/// that compare replicas. Applications should read with a [`Consumer`](crate::Consumer).
 ///
-/// Every call has one attempt of `request_timeout_ms`. All calls except [`produce`](Self::produce),
-/// [`restore_records`](Self::restore_records) and [`begin_partition`](Self::begin_partition) only read.
+/// Each call makes a single attempt, limited by `request_timeout_ms`. All calls except
+/// [`produce`](Self::produce), [`restore_records`](Self::restore_records) and
+/// [`begin_partition`](Self::begin_partition) are read-only.
 #[derive(Debug, Clone)]
 pub struct PinnedBroker {
     core: Arc<ClientCore>,
@@ -27,16 +28,17 @@ impl PinnedBroker {
         Self { core, address }
     }
 
-    /// The address (`host:port`).
+    /// Returns the broker's address (`host:port`).
     pub fn address(&self) -> &str {
         &self.address
     }
 
-    /// Committed records of replicas on this broker, leader or not, unless they are still being copied.
+    /// Fetches committed records from this broker's replicas, whether leaders or followers, except replicas
+    /// that are still being copied.
     ///
     /// # Errors
-    /// The broker did not answer or refused the whole call; the answer has a separate error for each
-    /// partition.
+    /// Fails if the broker does not respond or rejects the entire request. Errors for individual partitions
+    /// are reported in the response.
     pub async fn fetch(&self, request: pb::FetchRequest) -> Result<pb::FetchResponse, ClientError> {
         let wait = ms(request.max_wait_ms);
         self.call(wait, |connection| async move { connection.broker().fetch(request).await }).await
@@ -59,8 +61,9 @@ macro_rules! calls {
                 $(#[$doc])*
                 ///
                 /// # Errors
-                /// [`ClientError::Failed`] when it certainly had no effect, [`ClientError::Unknown`] when it may have had.
-                /// If the answer is about several partitions, it has a separate error for each.
+                /// Returns [`ClientError::Failed`] if the request definitely had no effect, and
+                /// [`ClientError::Unknown`] if it may have taken effect. If the request covers several
+                /// partitions, their errors are reported individually in the response.
                 pub async fn $name(&self, request: pb::$request) -> Result<pb::$answer, ClientError> {
                     let call = |connection: Connection| async move { connection.$service().$call(request).await };
                     self.call(Duration::ZERO, call).await
@@ -71,19 +74,23 @@ macro_rules! calls {
 }
 
 calls! {
-    /// Writes batches once as they are, without retries or ordering. For tools that test how a broker handles
-    /// clients other than this SDK; applications write with a [`Producer`](crate::Producer).
+    /// Writes raw batches once, without retries or ordering guarantees. Intended for tools that test how a
+    /// broker handles clients other than this SDK. Applications should write with a
+    /// [`Producer`](crate::Producer).
     produce(ProduceRequest) -> ProduceResponse, broker.produce;
-    /// A unique producer id, for batches of [`produce`](Self::produce).
+    /// Allocates a unique producer ID for batches written with [`produce`](Self::produce).
     init_producer(InitProducerRequest) -> InitProducerResponse, broker.init_producer;
-    /// Appends batches once to a partition of a topic that is being restored. Only its leader does.
+    /// Appends batches, without retries, to a partition of a topic that is being restored. The broker must be
+    /// the partition leader.
     restore_records(RestoreRecordsRequest) -> RestoreRecordsResponse, backup.restore_records;
-    /// Lets a partition of such a topic begin at an offset above 0, if it never had a record. Only its leader does.
+    /// Sets a start offset above 0 for a partition of a topic that is being restored. The partition must
+    /// never have contained a record, and the broker must be its leader.
     begin_partition(BeginPartitionRequest) -> BeginPartitionResponse, backup.begin_partition;
-    /// Reads a partition with its markers and open transactions, for a backup. Only its leader responds.
+    /// Reads a partition for a backup, including transaction markers and open transactions. The broker must
+    /// be the partition leader.
     read_partition(ReadPartitionRequest) -> ReadPartitionResponse, backup.read_partition;
-    /// Offsets as this broker knows them; with `linearizable` only a leader answers.
+    /// Returns offsets as known to this broker. With `linearizable`, the broker must be the partition leader.
     list_offsets(ListOffsetsRequest) -> ListOffsetsResponse, broker.list_offsets;
-    /// Brokers, topics, partitions and leaders as this broker sees them.
+    /// Returns this broker's view of the brokers, topics, partitions and leaders.
     metadata(GetMetadataRequest) -> GetMetadataResponse, broker.get_metadata;
 }

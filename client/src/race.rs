@@ -1,5 +1,5 @@
-//! Asks several brokers the same question: the next one is asked as soon as one fails or is slow, and the
-//! first answer counts.
+//! Hedged requests: the same request is sent to the next broker as soon as one fails or is slow, and the
+//! first response wins.
 
 use std::time::Duration;
 
@@ -12,20 +12,22 @@ use wire::error_code::ErrorCode;
 use crate::connection::{Connection, Connections};
 use crate::error::CallFailure;
 
-/// Time limits for one broker.
+/// Per-broker timing of a hedged request.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Pace {
-    /// Time after which the next one is asked as well, so that a stopped broker does not delay the answer.
+    /// Delay before the request is also sent to the next broker, so that a stalled broker does not delay the
+    /// response.
     pub(crate) head_start: Duration,
-    /// Time after which it is given up.
+    /// Timeout for the request to one broker.
     pub(crate) attempt: Duration,
 }
 
-/// Asks the brokers in this order; returns the first answer, and who sent it. Only for calls that do no harm when
-/// several brokers receive them.
+/// Sends a hedged request to `addresses` in order. Returns the address of the first broker to respond
+/// successfully, and its response. Use it only for requests that several brokers can safely receive.
 ///
 /// # Errors
-/// A broker's final refusal, or the last failure if all of them failed; it is definite only if all were.
+/// Returns a broker's permanent rejection, or the last failure if all brokers fail. The failure is definite
+/// only if every attempt failed definitely.
 pub(crate) async fn first_answer<T, F, Fut>(
     connections: &Connections,
     addresses: Vec<String>,
@@ -58,7 +60,7 @@ where
                 silent.iter().for_each(|slow| connections.distrust(slow));
                 return Ok((address, answer));
             }
-            // Nobody knows what becomes of the question at those who have not answered it.
+            // The outcome is unknown on brokers that have not responded yet.
             Err(failure) if is_final(&failure) => {
                 return Err(CallFailure { definite: all_definite && calls.is_empty(), ..failure });
             }
@@ -70,8 +72,8 @@ where
     }
 }
 
-/// True for a refusal that other brokers would repeat. An address with another protocol, or an internal error
-/// of one broker, says nothing about the others.
+/// Returns true for a rejection that every other broker would also return. An address that speaks a different
+/// protocol, or an internal error on one broker, says nothing about the other brokers.
 fn is_final(failure: &CallFailure) -> bool {
     let code = failure.error.code;
     failure.definite && !code.retriable() && code != ErrorCode::UnsupportedVersion

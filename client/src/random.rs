@@ -1,4 +1,4 @@
-//! Seedable random numbers for jitter and initial choices; not for secrets.
+//! A seedable random number generator for jitter and initial choices. Not cryptographically secure.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -10,15 +10,15 @@ use rand::rngs::SysRng;
 pub(crate) struct Random(AtomicU64);
 
 impl Random {
-    /// Starts from `seed`, or from the operating system's randomness.
+    /// Creates a generator from `seed`, or from a seed provided by the operating system.
     pub(crate) fn new(seed: Option<u64>) -> Self {
-        // Without randomness from the system, jitter still spreads calls over time, but is the same in every
-        // run.
+        // If the operating system provides no seed, use a fixed one. Jitter then still spreads calls over
+        // time, but is the same in every run.
         let seed = seed.unwrap_or_else(|| SysRng.try_next_u64().unwrap_or(0x9e37_79b9_7f4a_7c15));
         Self(AtomicU64::new(seed))
     }
 
-    /// The next number.
+    /// Returns the next pseudo-random number.
     pub(crate) fn next(&self) -> u64 {
         let mut z =
             self.0.fetch_add(0x9e37_79b9_7f4a_7c15, Ordering::Relaxed).wrapping_add(0x9e37_79b9_7f4a_7c15);
@@ -27,7 +27,7 @@ impl Random {
         z ^ (z >> 31)
     }
 
-    /// A number in `0..bound`; 0 for an empty range.
+    /// Returns a number in `0..bound`, or 0 if `bound` is 0.
     pub(crate) fn below(&self, bound: u64) -> u64 {
         self.next().checked_rem(bound).unwrap_or(0)
     }

@@ -1,4 +1,4 @@
-//! The one retry policy: exponential backoff with jitter, inside a deadline.
+//! The client's retry loop: exponential backoff with jitter, bounded by a deadline.
 
 use std::time::Duration;
 
@@ -10,29 +10,30 @@ use crate::config::RetryConfig;
 use crate::error::CallFailure;
 use crate::random::Random;
 
-/// How long a call is repeated while the cluster has too few brokers: one that restarts is back by then, and waiting brings no other.
+/// How long a call is retried while it fails with `NotEnoughBrokers`. A restarting broker is back within this
+/// time, and waiting longer will not add brokers.
 const BROKERS_COME_BACK: Duration = Duration::from_secs(10);
 
-/// Counts failed attempts and computes the wait before the next.
+/// Counts failed attempts and computes the backoff before the next one.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Backoff {
     attempts: u32,
 }
 
 impl Backoff {
-    /// Attempts that failed so far.
+    /// Returns the number of failed attempts so far.
     pub(crate) fn attempts(&self) -> u32 {
         self.attempts
     }
 
-    /// Starts over after a success.
+    /// Resets the backoff after a success.
     pub(crate) fn reset(&mut self) {
         self.attempts = 0;
     }
 
-    /// Counts a failure and returns the wait before the next attempt. It doubles from `backoff_ms` to
-    /// `backoff_max_ms`, is randomised in its upper half so that many clients do not retry at the same time,
-    /// and is never shorter than the broker asked for.
+    /// Records a failure and returns the delay before the next attempt. The upper bound doubles from
+    /// `backoff_ms` to `backoff_max_ms`. The delay is chosen at random from the upper half of that bound, so
+    /// that clients do not retry in lockstep, and is never shorter than the broker's `retry_after_ms`.
     pub(crate) fn next(&mut self, config: &RetryConfig, random: &Random, retry_after_ms: u32) -> Duration {
         let doubled = u64::from(config.backoff_ms).saturating_mul(1 << self.attempts.min(20));
         let ceiling = doubled.min(u64::from(config.backoff_max_ms));
@@ -42,17 +43,18 @@ impl Backoff {
     }
 }
 
-/// When a failed call may be repeated.
+/// Determines when a failed call may be retried.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Repeat {
-    /// The call changes nothing: repeat it after any retriable failure.
+    /// The call is read-only. Retry it after any retriable failure.
     Always,
-    /// The call changes something, but repeating it does no harm: repeat it as well. Its outcome may be unknown.
+    /// The call modifies state but is idempotent. Retry it after any retriable failure. Its outcome may be
+    /// unknown.
     Idempotent,
-    /// The call changes something, and brokers recognise a repetition: repeat it as well, but ask one broker at a time. Two would hold up
-    /// each other.
+    /// The call modifies state, and brokers detect duplicates. Retry it after any retriable failure, but send
+    /// it to only one broker at a time, because concurrent copies would block each other.
     Recognised,
-    /// The call changes something: repeat it only when it certainly had no effect.
+    /// The call modifies state. Retry it only if the failed attempt definitely had no effect.
     IfDefinite,
 }
 
@@ -75,7 +77,7 @@ where
             Ok(answer) => return Ok(answer),
             Err(failure) => failure,
         };
-        // A refusal says nothing about an earlier attempt that had no answer.
+        // A definite rejection does not resolve an earlier attempt whose outcome is unknown.
         all_definite &= failure.definite;
         failure.definite = all_definite;
         let may_repeat = failure.definite || repeat != Repeat::IfDefinite;
@@ -100,7 +102,8 @@ fn told(failure: CallFailure, repeat: Repeat) -> CallFailure {
     }
 }
 
-/// The error of a question without an answer. It changes nothing, so nothing about its effect can be unknown.
+/// Converts the error of a read-only request that got no response. Such a request has no side effects, so an
+/// unknown outcome becomes `Unavailable`.
 pub(crate) fn unanswered(error: ApiError) -> ApiError {
     if error.definite() {
         return error;

@@ -1,4 +1,5 @@
-//! All settings of an application by name, including the names that other brokers' clients use.
+//! Parses configuration from key-value pairs, including the setting names used by the clients of other
+//! brokers, such as Kafka.
 
 use std::str::FromStr;
 
@@ -8,27 +9,29 @@ use crate::config::{Acks, ClientConfig, ConsumerConfig, OffsetReset, ProducerCon
 use crate::error::{ConfigProblem, ConfigProblems};
 use crate::group::config::{GroupConfig, Guarantee};
 
-/// All settings of an application, read from one list of names and values.
+/// The client, producer, consumer and group configuration of an application, parsed from one list of
+/// key-value pairs.
 #[derive(Debug, Clone, Default)]
 pub struct Settings {
-    /// For [`Client::connect`](crate::Client::connect).
+    /// Configuration for [`Client::connect`](crate::Client::connect).
     pub client: ClientConfig,
-    /// For [`Client::producer`](crate::Client::producer).
+    /// Configuration for [`Client::producer`](crate::Client::producer).
     pub producer: ProducerConfig,
-    /// For [`Client::consumer`](crate::Client::consumer).
+    /// Configuration for [`Client::consumer`](crate::Client::consumer).
     pub consumer: ConsumerConfig,
-    /// For [`Client::group_consumer`](crate::Client::group_consumer), with the settings of `consumer`.
+    /// Configuration for [`Client::group_consumer`](crate::Client::group_consumer). It includes a copy of the
+    /// `consumer` settings.
     pub group: GroupConfig,
 }
 
 impl Settings {
-    /// Applies names and values to the defaults. Names are compared without case, dots, dashes and
-    /// underscores (`batch.size`, `batch_size` and `batchSize` are equal), and many have aliases from other
-    /// brokers' clients.
+    /// Applies key-value pairs on top of the defaults. Keys are matched ignoring case, dots, dashes and
+    /// underscores, so `batch.size`, `batch_size` and `batchSize` are equivalent. Many keys also have aliases
+    /// from the clients of other brokers.
     ///
     /// # Errors
-    /// All problems: unknown names with the most similar valid one, values that cannot be parsed, values out
-    /// of range.
+    /// Returns all problems found: unknown keys (with the closest valid key), values that cannot be parsed
+    /// and values that are out of range.
     pub fn from_pairs<K: AsRef<str>, V: AsRef<str>>(
         pairs: impl IntoIterator<Item = (K, V)>,
     ) -> Result<Self, ConfigProblems> {
@@ -53,7 +56,8 @@ impl Settings {
 
 type Setter = fn(&mut Settings, &str) -> Result<(), String>;
 
-/// Documented name first, then aliases; compared without separators and in lower case.
+/// The names and setter of each setting. The documented name comes first, followed by its aliases. Names are
+/// compared ignoring case and separators.
 const NAMES: &[(&[&str], Setter)] = &[
     (&["bootstrap", "bootstrap.servers", "brokers"], |s, v| {
         s.client.bootstrap = v.split(',').map(|a| a.trim().to_owned()).filter(|a| !a.is_empty()).collect();
@@ -150,7 +154,7 @@ const NAMES: &[(&[&str], Setter)] = &[
     (&["auto_commit_interval_ms"], |s, v| put(&mut s.group.auto_commit_interval_ms, v)),
 ];
 
-/// Sets the field that `key` names.
+/// Parses `value` and assigns it to the setting named by `key`.
 fn set(settings: &mut Settings, key: &str, value: &str) -> Result<(), String> {
     let wanted = plain(key);
     let found = NAMES.iter().find(|(names, _)| names.iter().any(|name| plain(name) == wanted));

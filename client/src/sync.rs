@@ -1,8 +1,9 @@
-//! Locks that outlive a panic of whoever holds them: nothing is left half changed under any of them.
+//! Locks that ignore poisoning. This is safe because a panic never leaves the data under any of these locks
+//! partially updated.
 
 use std::sync::{MutexGuard, PoisonError, RwLockReadGuard, RwLockWriteGuard};
 
-/// [`std::sync::Mutex`] that is never poisoned.
+/// A [`std::sync::Mutex`] that ignores poisoning.
 #[derive(Debug, Default)]
 pub(crate) struct Mutex<T>(std::sync::Mutex<T>);
 
@@ -20,7 +21,7 @@ impl<T> Mutex<T> {
     }
 }
 
-/// [`std::sync::RwLock`] that is never poisoned.
+/// A [`std::sync::RwLock`] that ignores poisoning.
 #[derive(Debug, Default)]
 pub(crate) struct RwLock<T>(std::sync::RwLock<T>);
 

@@ -1,4 +1,4 @@
-//! The background tasks of one owner: they end when the owner is dropped.
+//! A set of background tasks that are stopped when their owner is dropped.
 
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
@@ -6,7 +6,8 @@ use tokio_util::sync::CancellationToken;
 
 use crate::sync::Mutex;
 
-/// Tasks of one client, producer or consumer. Dropping it cancels the token and aborts what still runs.
+/// The background tasks of one client, producer or consumer. Dropping the set cancels its token and aborts
+/// the tasks that are still running.
 #[derive(Debug)]
 pub(crate) struct Tasks {
     set: Mutex<JoinSet<()>>,
@@ -15,15 +16,15 @@ pub(crate) struct Tasks {
 }
 
 impl Tasks {
-    /// Creates an empty set; its tasks run on `runtime`, wherever they are started from.
+    /// Creates an empty set. Its tasks run on `runtime`, regardless of where they are spawned from.
     pub(crate) fn new(runtime: &Handle) -> Self {
         Self { set: Mutex::default(), stop: CancellationToken::new(), runtime: runtime.clone() }
     }
 
-    /// Starts a task that ends by itself or with the owner.
+    /// Spawns a task that runs until it completes or the owner is dropped.
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         let mut set = self.set.lock();
-        // Finished tasks keep their result until it is taken.
+        // Reap finished tasks, because the `JoinSet` keeps their results until they are joined.
         while let Some(ended) = set.try_join_next() {
             if let Err(error) = ended
                 && error.is_panic()
@@ -34,18 +35,18 @@ impl Tasks {
         set.spawn_on(task, &self.runtime);
     }
 
-    /// Cancelled when the owner stops.
+    /// Returns a token that is cancelled when the owner stops.
     pub(crate) fn token(&self) -> CancellationToken {
         self.stop.clone()
     }
 
-    /// Asks all tasks to end.
+    /// Signals all tasks to stop.
     pub(crate) fn stop(&self) {
         self.stop.cancel();
     }
 
-    /// Asks all tasks to end, but does not abort them when the owner is dropped: for tasks that still have to
-    /// report something.
+    /// Signals all tasks to stop and detaches them, so that they are not aborted when the owner is dropped.
+    /// Used for tasks that still have results to report.
     pub(crate) fn let_go(&self) {
         self.stop.cancel();
         self.set.lock().detach_all();

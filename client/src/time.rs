@@ -1,30 +1,30 @@
-//! Times as settings and the protocol have them, and waits.
+//! Helpers for millisecond conversions, deadlines and sleeping.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// Thirty years, which every clock can represent.
+/// Thirty years: effectively forever, but representable as an `Instant` on every platform.
 const LONGEST_WAIT: Duration = Duration::from_secs(30 * 365 * 24 * 3_600);
 
-/// A time in milliseconds.
+/// Converts milliseconds to a `Duration`.
 pub(crate) fn ms(time: u32) -> Duration {
     Duration::from_millis(u64::from(time))
 }
 
-/// A time as the protocol has it, or the longest that it can have.
+/// Converts a `Duration` to milliseconds for the protocol, saturating at `u32::MAX`.
 pub(crate) fn to_ms(time: Duration) -> u32 {
     u32::try_from(time.as_millis()).unwrap_or(u32::MAX)
 }
 
-/// The deadline of a wait that starts now. If the clock cannot represent it, as for `Duration::MAX`, it is
-/// far in the future.
+/// Returns the instant `timeout` from now. If that would overflow, as with `Duration::MAX`, returns an
+/// instant far in the future.
 pub(crate) fn deadline_after(timeout: Duration) -> Instant {
     let now = Instant::now();
     now.checked_add(timeout).unwrap_or(now + LONGEST_WAIT)
 }
 
-/// Waits until `at`; for ever if it is `None`.
+/// Sleeps until `deadline`, or forever if it is `None`.
 pub(crate) async fn sleep_until(at: Option<Instant>) {
     match at {
         Some(at) => tokio::time::sleep_until(at).await,

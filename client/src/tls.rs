@@ -1,4 +1,4 @@
-//! Connections that nobody else can read, to brokers that prove who they are.
+//! TLS and mutual TLS (mTLS) for broker connections.
 
 use std::fmt;
 use std::io;
@@ -15,7 +15,8 @@ use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 use crate::connect::{ByteStream, Connect};
 use crate::login::Login;
 
-/// Whom a client trusts, and the certificate that it shows.
+/// TLS configuration: the certificate authorities (CAs) to trust, and an optional client certificate for
+/// mTLS.
 #[derive(Clone, Default)]
 pub struct Tls {
     roots: Option<Vec<u8>>,
@@ -29,19 +30,19 @@ impl fmt::Debug for Tls {
 }
 
 impl Tls {
-    /// Trusts the certificate authorities that this machine trusts.
+    /// Creates a configuration that trusts the operating system's root certificates.
     #[must_use]
     pub fn of_system() -> Self {
         Self::default()
     }
 
-    /// Trusts these certificate authorities only, as PEM.
+    /// Creates a configuration that trusts only the given PEM-encoded CA certificates.
     #[must_use]
     pub fn trusting(roots: impl Into<Vec<u8>>) -> Self {
         Self { roots: Some(roots.into()), own: None }
     }
 
-    /// Shows a certificate, with the key that belongs to it; both as PEM.
+    /// Sets the client certificate and its private key for mTLS. Both must be PEM-encoded.
     #[must_use]
     pub fn showing(self, certificate: impl Into<Vec<u8>>, key: impl Into<Vec<u8>>) -> Self {
         Self { own: Some((certificate.into(), key.into())), ..self }
@@ -77,11 +78,11 @@ impl Tls {
     }
 }
 
-/// Connections over TLS.
+/// Wraps a transport in TLS.
 pub(crate) struct TlsConnect {
     connect: Arc<dyn Connect>,
     tls: Tls,
-    /// Made for the first connection: reading the system's certificates takes time.
+    /// Built lazily on the first connection, because loading the system root certificates is slow.
     connector: OnceLock<TlsConnector>,
 }
 

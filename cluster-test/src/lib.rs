@@ -1,8 +1,9 @@
-//! Tests that need more than one broker or faults: real processes, real sockets, real kills.
+//! Test infrastructure for multi-broker clusters and fault injection, using real processes, sockets and
+//! kills.
 //!
-//! The tests are in `tests/`: `tidy` checks the tree, `cluster` starts brokers. `src/bin/perf` measures
-//! the figures in the README and `docs/performance.md`. `sim` is the simulator, `invariant` what it checks
-//! while it runs.
+//! The tests are in `tests/`: `tidy` lints the source tree and `cluster` starts brokers. `src/bin/perf`
+//! measures the numbers in the README and `docs/performance.md`. `sim` is the deterministic simulator, and
+//! `invariant` contains the invariants that it checks during a run.
 
 pub mod chaos;
 pub mod harness;

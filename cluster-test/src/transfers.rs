@@ -1,5 +1,7 @@
-//! Records that are moved exactly once: two members of a group read a topic, and write each record to two partitions in one transaction
-//! that commits what they have read. Whatever fails in between, both partitions end with each record once, and nobody ever sees another.
+//! An exactly-once workload modeled on bank transfers. Two members of a consumer group read a topic of orders
+//! and write each record to two partitions, in one transaction that also commits the consumed offsets.
+//! Regardless of faults, both partitions must end up with each record exactly once, and no consumer may ever
+//! see any other record.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -15,31 +17,32 @@ use wire::ids::{PartitionIndex, TopicPartition};
 
 const ORDERS: &str = "transfers";
 const ACCOUNTS: &str = "accounts";
-/// Debits and credits.
+/// Number of partitions of the accounts topic: one for debits and one for credits.
 const SIDES: u32 = 2;
 const REPLICAS: u32 = 3;
 const GROUP: &str = "bank";
-/// Time between two orders, and for one of them.
+/// Interval between two orders.
 const PACE: Duration = Duration::from_millis(60);
 const WRITTEN_WITHIN_MS: u32 = 4_000;
-/// How long a member lives: some partitions pass to another one in the middle of a transaction.
+/// Lifetime of a group member. It is short so that some partitions are reassigned in the middle of a
+/// transaction.
 const LIVES: Duration = Duration::from_secs(3);
 const POLL: Duration = Duration::from_millis(100);
 
-/// The records of a partition by their offsets.
+/// The record values of one partition, keyed by offset.
 type Records = BTreeMap<u64, Vec<u8>>;
 
 #[derive(Debug, Default)]
 struct State {
-    /// True once the topics are there.
+    /// True once the topics have been created.
     has_begun: bool,
-    /// What a reader saw of the accounts while transfers were under way.
+    /// The account records that a consumer observed while the workload was running.
     seen: [Records; SIDES as usize],
-    /// Members that there were.
+    /// Number of group members started so far.
     members: u64,
 }
 
-/// The transfers of a run.
+/// The exactly-once workload of one test run.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Transfers(Arc<Mutex<State>>);
 
@@ -48,7 +51,7 @@ impl Transfers {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Orders transfers and makes them until `stop` is ready, which ends all of it in the middle.
+    /// Produces orders and processes them until `stop` completes, which cancels all work in progress.
     pub(crate) async fn run(&self, configs: &[ClientConfig; 2], stop: impl Future<Output = ()>) {
         let all = async {
             for (topic, partitions) in [(ORDERS, 1), (ACCOUNTS, SIDES)] {
@@ -85,10 +88,12 @@ impl Transfers {
         }
     }
 
-    /// Makes the transfers that are left, reads everything anew, and compares. Returns how many there were.
+    /// Processes the remaining orders, reads both topics from the beginning, and compares them. Returns the
+    /// number of transfers.
     ///
     /// # Errors
-    /// An order that was made twice, half or never, or a record that was seen and does not count.
+    /// Fails if an order was processed twice, partially or not at all, or if a consumer observed a record
+    /// that was not committed.
     pub(crate) async fn finish(&self, config: &ClientConfig, patience: Duration) -> Result<usize, String> {
         if !self.lock().has_begun {
             return Ok(0);
@@ -106,7 +111,7 @@ impl Transfers {
         found
     }
 
-    /// One member after the other.
+    /// Runs a sequence of short-lived group members, one at a time.
     async fn transfer(&self, config: &ClientConfig) {
         loop {
             if self.live(config, Instant::now() + LIVES).await.is_err() {
@@ -115,14 +120,14 @@ impl Transfers {
         }
     }
 
-    /// One member, which ends without a word.
+    /// Runs one group member until `deadline`, then drops it without closing it.
     async fn live(&self, config: &ClientConfig, until: Instant) -> Result<(), ClientError> {
         let number = {
             let mut state = self.lock();
             state.members += 1;
             state.members
         };
-        // Another client draws other keys for its transactions.
+        // Give each client its own seed, so that it generates different keys for its transactions.
         let random_seed = config.random_seed.map(|seed| seed.wrapping_add(number));
         let client = Client::start(ClientConfig { random_seed, ..config.clone() })?;
         let producer = client.producer(ProducerConfig {
@@ -190,7 +195,8 @@ async fn create(config: &ClientConfig, topic: &str, partitions: u32) -> Result<(
     Client::start(config.clone())?.admin().create_topic(topic).await.map(drop)
 }
 
-/// Writes numbers. What becomes of each send does not matter: what is there in the end has to be moved.
+/// Produces sequential numbers as orders. Send results are ignored: every order that ends up in the topic
+/// must be processed.
 async fn order(config: &ClientConfig) -> Result<(), ClientError> {
     let (delivery_timeout_ms, max_block_ms) = (WRITTEN_WITHIN_MS, WRITTEN_WITHIN_MS);
     let producer = Client::start(config.clone())?.producer(ProducerConfig {
@@ -207,7 +213,7 @@ async fn order(config: &ClientConfig) -> Result<(), ClientError> {
     Ok(())
 }
 
-/// The orders, debits and credits.
+/// Reads both topics to their end offsets. Returns the orders, the debits and the credits.
 async fn read(config: &ClientConfig) -> Result<[Records; 3], ClientError> {
     let mut found = [Records::new(), Records::new(), Records::new()];
     for (topic, partitions, at) in [(ORDERS, 1, 0), (ACCOUNTS, SIDES, 1)] {

@@ -1,4 +1,5 @@
-//! Tests of the chaos harness itself: short rounds, a planted violation, a killed harness, bad input.
+//! Tests of the chaos harness itself: short rounds, detection of an injected violation, cleanup after the
+//! harness is killed, and invalid arguments.
 
 #[path = "chaos/bad_input.rs"]
 mod bad_input;

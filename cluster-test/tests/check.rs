@@ -1,5 +1,5 @@
-//! The program `check`: histories of a model cluster in files, broken in every way that it detects, and
-//! invalid files.
+//! Tests of the `check` binary with history files: valid histories from a model cluster, histories with each
+//! anomaly that the checker detects, and malformed files.
 
 #![expect(clippy::unwrap_used, reason = "test helpers may panic to fail the test")]
 
@@ -14,7 +14,8 @@ use std::process::{Command, Output};
 use verify::history::{Expectations, History};
 use write::write;
 
-/// Number of histories that are tried until one is suitable for an anomaly; most are.
+/// Maximum number of seeds to try when searching for a suitable history. An anomaly can be injected into most
+/// histories.
 const SEEDS: u64 = 40;
 const STEPS: u64 = 600;
 
@@ -30,19 +31,19 @@ fn text(bytes: &[u8]) -> String {
     String::from_utf8(bytes.to_vec()).unwrap()
 }
 
-/// The JSON of the last line.
+/// Parses the JSON report on the last line of stdout.
 fn json(output: &Output) -> serde_json::Value {
     let said = text(&output.stdout);
     serde_json::from_str(said.lines().last().unwrap_or_default()).unwrap_or_else(|e| panic!("{e}: {said}"))
 }
 
-/// Writes a history with its expectations.
+/// Writes a history and its expectations to `dir`.
 fn keep((mut history, expectations): (History, Expectations), dir: &Path) -> std::io::Result<()> {
     history.expectations = Some(expectations);
     write(&history, dir)
 }
 
-/// A clean history in one file.
+/// Writes a valid single-file history to `dir` and returns its path.
 fn clean_file(dir: &Path) -> std::path::PathBuf {
     let one =
         (0..SEEDS).map(|seed| planted::clean(seed, STEPS)).find(|(history, _)| history.files.len() == 1);
@@ -97,7 +98,8 @@ fn files_of_one_run_may_be_given_one_by_one() {
     let output = check(&[&paths[0], &paths[1], &paths[2]]);
     assert_eq!(output.status.code(), Some(0), "{}", text(&output.stdout));
     assert_eq!(json(&output)["files"], 3);
-    // Only one of them has readers of values that nobody sent.
+    // A single file fails the check, because its consumers read values whose produce calls are in the other
+    // files.
     let alone = check(&[&paths[1]]);
     assert_eq!(alone.status.code(), Some(1), "{}", text(&alone.stdout));
 }
@@ -112,14 +114,15 @@ fn flags_say_more_than_the_history_does() {
     assert!(json(&output)["findings"]["unseen"].as_u64() > Some(0));
 }
 
-/// One way to damage a file: the change of its lines, and the expected message.
+/// A test case for a malformed history: its name, a function that corrupts the lines of a valid file, and the
+/// expected error message.
 type Spoilt = (&'static str, fn(Vec<String>) -> String, &'static str);
 
 fn lines(lines: &[String]) -> String {
     lines.iter().map(|line| format!("{line}\n")).collect()
 }
 
-/// Index of the first line that contains all these parts.
+/// Returns the index of the first line that contains all of `parts`.
 fn first(lines: &[String], parts: &[&str]) -> usize {
     lines.iter().position(|line| parts.iter().all(|part| line.contains(part))).unwrap()
 }

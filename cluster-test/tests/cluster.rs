@@ -1,4 +1,5 @@
-//! Long tests with real brokers: full disks, lost majorities, upgrades, and invalid input at every port.
+//! Long-running tests with real broker processes: full disks, quorum loss, upgrades, and invalid input on
+//! every port.
 
 #[path = "cluster/bad_input.rs"]
 mod bad_input;

@@ -1,4 +1,5 @@
-//! What people need to watch and to deploy brokers: each file of `deploy/` is read by the program that it is written for.
+//! Tests of the deployment and monitoring files in `deploy/`. Each file is validated by the tool that it is
+//! written for.
 
 #![expect(clippy::unwrap_used, reason = "test helpers may panic to fail the test")]
 

@@ -1,4 +1,5 @@
-//! The manual keeps its word: its commands run as they stand there, and its tables say what the programs do.
+//! Tests that the manual is accurate: its shell commands run exactly as written, and its tables match the
+//! behavior of the binaries.
 
 #[path = "manual/commands.rs"]
 mod commands;

@@ -1,4 +1,5 @@
-//! Three real brokers, of which some are killed: what `cargo test` plays anywhere.
+//! End-to-end scenarios with up to three real broker processes, some of which are killed. They need no
+//! special tools or privileges, so `cargo test` can run them on any machine.
 
 #[path = "stories/kills.rs"]
 mod kills;

@@ -1,6 +1,8 @@
-//! The house rules as a test: who may import whom, how long a file may be, what may not stand in the tree.
+//! Source-tree lints, run as tests: allowed dependencies between crates and modules, file length limits, and
+//! forbidden code.
 //!
-//! It reads the tree as text. A rule that must bend somewhere bends here, in a table with its reason, not in the code.
+//! The lints read the source tree as plain text. Exceptions to a rule belong in a table in this file, with a
+//! reason, not in the code being checked.
 
 #[path = "tidy/api.rs"]
 mod api;
@@ -13,13 +15,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tree::{Source, sources, text, workspace_files};
 
-/// Lines a source file may have, its tests not counted.
+/// Maximum number of lines in a source file, excluding comments and tests.
 const FILE_LINES_MAX: usize = 800;
-/// Lines `main.rs` may have.
+/// Maximum number of lines in a `main.rs`.
 const MAIN_LINES_MAX: usize = 80;
 
-/// Which workspace crates each crate may name in its manifest (architecture: an arrow points down only).
-/// A door of a broker stands over the engine and knows no other door.
+/// The workspace crates that each crate may depend on, as (name, directory, allowed dependencies).
+/// Dependencies only point to lower layers. A protocol frontend sits above the engine and does not depend on
+/// any other frontend.
 const CRATE_ARROWS: &[(&str, &str, &[&str])] = &[
     ("wire", "wire", &[]),
     ("disk", "disk", &[]),
@@ -81,7 +84,7 @@ const CRATE_ARROWS: &[(&str, &str, &[&str])] = &[
     ),
 ];
 
-/// Modules from the ground up: each may use only those named beside it.
+/// The top-level modules of `engine`, lowest layer first, each with the modules that it may import.
 const ENGINE_ARROWS: &[(&str, &[&str])] = &[
     ("runtime", &[]),
     ("config", &["runtime"]),
@@ -94,7 +97,7 @@ const ENGINE_ARROWS: &[(&str, &[&str])] = &[
     ("security", &["metadata"]),
 ];
 
-/// The same of `api`.
+/// The top-level modules of `api`, lowest layer first, each with the modules that it may import.
 const API_ARROWS: &[(&str, &[&str])] = &[
     ("metrics", &[]),
     ("access", &["metrics"]),
@@ -106,7 +109,7 @@ const API_ARROWS: &[(&str, &[&str])] = &[
     ("cluster", &["queues", "groups", "records", "routes", "access", "metrics"]),
 ];
 
-/// Crates whose name stands in one place only: (crate name in code, folders that may name it).
+/// Third-party crates that may only be used in certain places, as (crate name, allowed path prefixes).
 const CONFINED: &[(&str, &[&str])] = &[
     (
         "openraft",
@@ -116,7 +119,7 @@ const CONFINED: &[(&str, &[&str])] = &[
             "broker/engine/src/metadata/",
             "broker/engine/src/partition/",
             "broker/engine/src/runtime/",
-            // The name of its events in the log.
+            // Uses the crate name as a log filter target.
             "broker/src/telemetry.rs",
         ],
     ),
@@ -146,32 +149,33 @@ const CONFINED: &[(&str, &[&str])] = &[
     ),
 ];
 
-/// Words that only disk, and what stands beside a broker on an operator's machine, may say.
+/// Path prefixes that may use `std::fs` directly: the `disk` crate, and code that handles the operator's
+/// files rather than broker data.
 const FILES_OUTSIDE_DISK: &[&str] = &[
     "disk/",
     // Real processes with real files: never part of a simulated broker.
     "broker/local/src/",
     "broker/src/commands/",
-    // Reads what the kernel says of control groups, which no disk of a broker has.
+    // Reads cgroup information from the kernel, which is not on a broker's disk.
     "broker/engine/src/runtime/memory.rs",
-    // Reads the config file before there is a node.
+    // Reads the configuration file before the node is created.
     "broker/src/config/",
-    // Certificates are the operator's files, and no data of the broker.
+    // Certificates are the operator's files, not broker data.
     "broker/src/certificates.rs",
-    // Reads the files that `ALTAIR_CA` and its like name.
+    // Reads the files named by `ALTAIR_CA` and similar environment variables.
     "client/src/config.rs",
     // Reads the user's own files.
     "cli/",
     "client/examples/",
     "cluster-test/",
-    // Backups in a folder of the operator's own.
+    // Stores backups in a local directory chosen by the operator.
     "backup/src/place/folder.rs",
-    // Reads the tokens that a cloud writes for its containers.
+    // Reads the token files that cloud providers mount into containers.
     "backup/src/place/credentials",
-    // Histories are files of whoever runs the check.
+    // Histories are local files of the user who runs the check.
     "verify/",
     "wire/build.rs",
-    // Lists the console's files.
+    // Lists the web console's asset files.
     "broker/http/build.rs",
 ];
 
@@ -274,7 +278,7 @@ fn files_stay_short_enough_to_read() {
 
 #[test]
 fn nothing_unfinished_is_left_in_the_tree() {
-    // Put together here, so that this file does not find itself.
+    // The markers are split in two so that this file does not match itself.
     let words =
         [["FIX", "ME"], ["TO", "DO"], ["XX", "X"], ["dbg", "!("], ["todo", "!("], ["unimplemented", "!("]];
     let mut wrong = Vec::new();
@@ -290,7 +294,8 @@ fn nothing_unfinished_is_left_in_the_tree() {
     assert!(wrong.is_empty(), "{wrong:#?}");
 }
 
-/// What these say reaches clients of every kind, which have neither `altair-cli` nor its flags: each door words its advice itself.
+/// Messages from these directories reach all kinds of clients, so they must not mention `altair-cli` or its
+/// flags. Each frontend adds its own hints.
 const FOR_EVERY_CLIENT: &[&str] = &[
     "broker/api/src/",
     "broker/engine/src/",
@@ -366,7 +371,7 @@ fn every_dependency_has_a_reason_in_the_docs() {
     assert!(wrong.is_empty(), "docs/dependencies.md has no entry for {wrong:#?}");
 }
 
-/// Names under `[dependencies]` and `[build-dependencies]` of a manifest.
+/// Returns the crate names under `[dependencies]` and `[build-dependencies]` in a manifest.
 fn normal_dependencies(manifest: &str) -> Vec<String> {
     let mut names = Vec::new();
     let mut inside = false;
@@ -380,12 +385,12 @@ fn normal_dependencies(manifest: &str) -> Vec<String> {
     names
 }
 
-/// The top module of a file, by its path below `src/`.
+/// Returns the top-level module of a file, given its path relative to `src/`.
 fn top_module(path: &str) -> &str {
     path.split('/').next().unwrap_or_default().trim_end_matches(".rs")
 }
 
-/// First segments of all `crate::…` paths, also those in braces after `use crate::{`.
+/// Returns the first segment of every `crate::…` path, including those in a `use crate::{…}` list.
 fn crate_paths(code: &str) -> BTreeSet<String> {
     let mut found = BTreeSet::new();
     for part in code.split("crate::").skip(1) {
@@ -412,7 +417,8 @@ fn crate_paths(code: &str) -> BTreeSet<String> {
     found
 }
 
-/// True if the code names a crate in a path: `name::` that is not the tail of another path or word.
+/// Returns true if the code refers to the crate, that is, contains `name::` other than at the end of a longer
+/// path or identifier.
 fn names_crate(source: &Source, name: &str) -> bool {
     let needle = format!("{name}::");
     let code = source.code();
@@ -422,7 +428,7 @@ fn names_crate(source: &Source, name: &str) -> bool {
     })
 }
 
-/// Targets of `[text](target)` that are files of the tree.
+/// Returns the targets of all Markdown links (`[text](target)`) that refer to files in the repository.
 fn relative_links(markdown: &str) -> Vec<String> {
     let mut links = Vec::new();
     for part in markdown.split("](").skip(1) {

@@ -16,7 +16,7 @@ pub struct AlignedBuf {
 }
 
 impl AlignedBuf {
-    /// An empty buffer with room for `capacity` bytes.
+    /// Creates an empty buffer that can hold `capacity` bytes.
     #[must_use]
     pub fn with_capacity(capacity: usize) -> Self {
         let storage = vec![0; capacity.saturating_add(DIRECT_ALIGN)];
@@ -25,7 +25,7 @@ impl AlignedBuf {
         Self { storage, start, len: 0, capacity }
     }
 
-    /// A buffer of `len` zeros, to be read into.
+    /// Creates a buffer of `len` zero bytes, for use as a read target.
     #[must_use]
     pub fn zeroed(len: usize) -> Self {
         let mut buf = Self::with_capacity(len);
@@ -33,30 +33,30 @@ impl AlignedBuf {
         buf
     }
 
-    /// Bytes held.
+    /// Returns the length in bytes.
     #[must_use]
     pub fn len(&self) -> usize {
         self.len
     }
 
-    /// True if no byte is held.
+    /// Returns true if the buffer is empty.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len == 0
     }
 
-    /// Bytes that fit without growing.
+    /// Returns the number of bytes that fit without reallocating.
     #[must_use]
     pub fn capacity(&self) -> usize {
         self.capacity
     }
 
-    /// Clears the content, keeps the memory.
+    /// Clears the buffer but keeps its allocation.
     pub fn clear(&mut self) {
         self.len = 0;
     }
 
-    /// Cuts the content to `len` bytes; nothing happens if it is shorter.
+    /// Truncates the buffer to `len` bytes. Has no effect if it is already shorter.
     pub fn truncate(&mut self, len: usize) {
         self.len = self.len.min(len);
     }
@@ -77,20 +77,20 @@ impl AlignedBuf {
         self.len += count;
     }
 
-    /// Appends zeros up to the next multiple of `align`, which is not 0.
+    /// Appends zeros up to the next multiple of `align`, which must not be 0.
     pub fn pad_to(&mut self, align: usize) {
         assert!(align > 0, "the alignment must not be 0");
         let padded = self.len.next_multiple_of(align);
         self.extend_zeros(padded - self.len);
     }
 
-    /// The content; its first byte is aligned.
+    /// Returns the content. Its first byte is aligned.
     #[must_use]
     pub fn as_slice(&self) -> &[u8] {
         &self.storage[self.start..self.start + self.len]
     }
 
-    /// The content, to be changed in place.
+    /// Returns the content as a mutable slice.
     pub fn as_mut_slice(&mut self) -> &mut [u8] {
         &mut self.storage[self.start..self.start + self.len]
     }

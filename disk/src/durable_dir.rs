@@ -1,20 +1,20 @@
-//! Creates directories whose names survive a power cut.
+//! Creates directories that survive a power failure.
 
 use std::io::ErrorKind;
 use std::path::Path;
 
 use crate::{Disk, DiskError, Result};
 
-/// Creates a directory and its missing parents, and syncs the directories that hold their names: a file
-/// synced inside a directory is lost all the same if the directory's own name was never synced.
+/// Creates a directory and its missing parents, and syncs the parent of each. A synced file is still lost in
+/// a power failure if the entry of its directory was never synced.
 ///
-/// An existing directory may have been created by a process that was killed before it synced the name, so the
-/// names of the last `levels` parts of the path are always synced. If this process may not sync a parent,
-/// such as that of a mount point, then the directory was created by somebody else, who is responsible for its
-/// name.
+/// An existing directory may have been created by a process that was killed before it synced the parent, so
+/// the last `levels` path components are always synced. If this process is not permitted to sync the parent
+/// of an existing directory (a mount point, for example), the error is ignored: something else created that
+/// directory and is responsible for its durability.
 ///
 /// # Errors
-/// The disk's.
+/// Returns any disk error.
 pub fn create_dir_durably(disk: &dyn Disk, path: &Path, levels: usize) -> Result<()> {
     let missing = path.ancestors().take_while(|path| !is_start(path) && !disk.exists(path)).count();
     disk.create_dir_all(path)?;
@@ -30,7 +30,7 @@ pub fn create_dir_durably(disk: &dyn Disk, path: &Path, levels: usize) -> Result
     Ok(())
 }
 
-/// Where a path begins: the root, or the working directory of a relative path.
+/// Returns true for the root directory, or for the working directory of a relative path.
 fn is_start(path: &Path) -> bool {
     path.as_os_str().is_empty() || path.parent().is_none()
 }

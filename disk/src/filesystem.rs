@@ -1,12 +1,13 @@
-//! Differences of other filesystems from ext4 and xfs.
+//! Detects filesystems that behave differently from ext4 and xfs.
 
 use std::path::Path;
 
 use crate::{Disk, OpenOptions, Result};
 
-/// What an operator should know about running a broker on a filesystem, by the magic number from `statfs`.
+/// Returns a warning about running a broker on the filesystem type with this `statfs` magic number, if there
+/// is one.
 ///
-/// Numbers: linux/magic.h, and the sources of ZFS, bcachefs, Lustre and VirtualBox.
+/// The magic numbers come from linux/magic.h and the sources of ZFS, bcachefs, Lustre and VirtualBox.
 pub(crate) fn peculiarity(magic: u64) -> Option<&'static str> {
     const COPY_ON_WRITE: &str = "the filesystem is copy-on-write, so the write-ahead log needs free space each time it reuses a \
          file and stalls when there is none; keep filesystem snapshots short-lived";
@@ -21,13 +22,13 @@ pub(crate) fn peculiarity(magic: u64) -> Option<&'static str> {
     }
 }
 
-/// Whether files in a directory can have a second name. Tries it with a temporary file.
+/// Returns true if `dir` supports hard links. Probes with a temporary file.
 ///
 /// # Errors
-/// The disk's when the file is created.
+/// Returns the disk error if the temporary file cannot be created or removed.
 pub fn has_links(disk: &dyn Disk, dir: &Path) -> Result<bool> {
     let (file, link) = (dir.join("links.tmp"), dir.join("links-2.tmp"));
-    // Left by a process that was killed during this check.
+    // A process that was killed during this probe may have left the link behind.
     drop(disk.remove(&link));
     disk.open(&file, OpenOptions { create: true, write: true, ..OpenOptions::default() })?;
     let linked = disk.link(&file, &link).is_ok() && disk.links(&file).is_ok_and(|names| names == 2);

@@ -1,4 +1,4 @@
-//! Small files that are replaced as a whole: checkpoints, state files, identities.
+//! Small checksummed files that are replaced atomically: checkpoints, state files and identity files.
 //!
 //! | offset | size | field |
 //! |---|---|---|
@@ -9,28 +9,28 @@
 //! | 16 | 8 | payload length, little endian |
 //! | 24 | … | payload, to the end of the file |
 //!
-//! A write goes to `<name>.tmp`, is synced, renamed over the old file, and the directory is synced: after a
-//! crash the file is the old one or the new one, never a mixture.
+//! A write goes to `<name>.tmp`, which is synced and renamed over the old file; then the directory is synced.
+//! After a crash the file has either the old or the new content, never a mix.
 
 use std::path::{Path, PathBuf};
 
 use crate::{Disk, DiskError, OpenOptions};
 
-/// Bytes before the payload.
+/// Length of the header in bytes.
 pub const FRAME_HEADER_LEN: usize = 24;
 
 const HEADER_LEN_FIELD: u16 = 24;
 
-/// Why a framed file cannot be used.
+/// An error from reading a framed file.
 #[derive(Debug, thiserror::Error)]
 pub enum FrameError {
-    /// The file is not there.
+    /// The file does not exist.
     #[error("{path} does not exist")]
     Missing {
         /// The file.
         path: PathBuf,
     },
-    /// The file is not what was written.
+    /// The file failed validation.
     #[error("{path} is corrupt: {what}")]
     Damaged {
         /// The file.
@@ -38,12 +38,12 @@ pub enum FrameError {
         /// The check that failed.
         what: &'static str,
     },
-    /// The disk failed.
+    /// A disk operation failed.
     #[error("failed to access framed file")]
     Disk(#[source] DiskError),
 }
 
-/// Builds the bytes of a framed file.
+/// Encodes a framed file: the header followed by `payload`.
 #[must_use]
 pub fn encode(magic: [u8; 8], version: u16, payload: &[u8]) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(FRAME_HEADER_LEN + payload.len());
@@ -63,10 +63,10 @@ pub fn encode(magic: [u8; 8], version: u16, payload: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// Checks the bytes of a framed file and returns version and payload.
+/// Validates a framed file and returns its version and payload.
 ///
 /// # Errors
-/// The name of the check that failed.
+/// Returns a description of the check that failed.
 pub fn decode(bytes: &[u8], magic: [u8; 8]) -> Result<(u16, &[u8]), &'static str> {
     let (header, payload) =
         bytes.split_first_chunk::<FRAME_HEADER_LEN>().ok_or("file is shorter than its header")?;
@@ -89,8 +89,8 @@ pub fn decode(bytes: &[u8], magic: [u8; 8]) -> Result<(u16, &[u8]), &'static str
 /// Replaces the file at `path`, durably and atomically.
 ///
 /// # Errors
-/// As the disk says; the old file, if any, is then still whole, but which of the two a crash leaves is
-/// unknown.
+/// Returns any disk error. The old file, if any, is not corrupted, but it is unknown which version would
+/// survive a crash.
 pub fn write_framed(
     disk: &dyn Disk,
     path: &Path,
@@ -114,7 +114,7 @@ pub fn write_framed(
     disk.sync_dir(path.parent().unwrap_or(Path::new(".")))
 }
 
-/// Reads and checks the file at `path`; returns version and payload.
+/// Reads and validates the file at `path`, and returns its version and payload.
 ///
 /// # Errors
 /// [`FrameError::Missing`], [`FrameError::Damaged`] or [`FrameError::Disk`].
@@ -132,14 +132,14 @@ pub fn read_framed(disk: &dyn Disk, path: &Path, magic: [u8; 8]) -> Result<(u16,
     Ok((version, payload.to_vec()))
 }
 
-/// The name under which a new version of `path` is written before it takes its place.
+/// Returns the temporary path to which a new version of `path` is written before the rename.
 fn temporary_path(path: &Path) -> PathBuf {
     let mut name = path.file_name().unwrap_or_default().to_os_string();
     name.push(".tmp");
     path.with_file_name(name)
 }
 
-/// CRC-32C of everything but the checksum's own four bytes. `bytes` has a whole header.
+/// Computes the CRC-32C of all bytes except the checksum field. `bytes` must contain a complete header.
 fn checksum(bytes: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(&bytes[..12]), &bytes[16..])
 }

@@ -1,4 +1,4 @@
-//! Lets async code call the synchronous disk.
+//! Runs blocking disk operations from async code.
 
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use futures::channel::oneshot;
 
-/// Something that runs blocking jobs: threads in production, the calling task in simulation.
+/// An executor for blocking jobs: a thread pool in production, the calling task in simulation.
 pub trait Submit: Send + Sync {
     /// Runs `job` soon, exactly once. A bounded pool may queue the job; it must not drop jobs while the
     /// runtime is alive.
@@ -20,7 +20,7 @@ pub struct Io {
 }
 
 impl Io {
-    /// Runs jobs through `submit`.
+    /// Creates a handle that runs jobs on `executor`.
     #[must_use]
     pub fn new(submit: Arc<dyn Submit>) -> Self {
         Self { submit: Some(submit) }
@@ -32,7 +32,7 @@ impl Io {
         Self { submit: None }
     }
 
-    /// Runs `work` and waits for its result. A panic in `work` continues in the caller.
+    /// Runs `work` and waits for its result. A panic in `work` is propagated to the caller.
     ///
     /// # Cancel safety
     /// Dropping the future does not stop work that was submitted; its result is discarded.
@@ -44,7 +44,7 @@ impl Io {
         let Some(submit) = &self.submit else { return work() };
         let (done, result) = oneshot::channel();
         submit.submit(Box::new(move || {
-            // If the caller was cancelled, the receiver is gone and nobody needs the result.
+            // If the caller was cancelled, the receiver has been dropped and the result is not needed.
             let _ = done.send(catch_unwind(AssertUnwindSafe(work)));
         }));
         match result.await {

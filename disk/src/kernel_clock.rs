@@ -1,23 +1,25 @@
-//! What the kernel says of its clock. Here, since no other crate may make a system call that has no safe wrapper.
+//! Reads the kernel's clock synchronization status. This lives in the `disk` crate because no other crate is
+//! allowed to make unsafe system calls.
 
 use std::io;
 use std::time::Duration;
 
-/// The kernel's word on how far its clock is off the time of the world.
+/// The synchronization status of the system clock, as reported by the kernel.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct KernelClock {
-    /// True while some program keeps the clock in step (NTP, PTP).
+    /// True while a time daemon (NTP, PTP) keeps the clock synchronized.
     pub in_step: bool,
-    /// The most that it is off, as far as that program knows.
+    /// Maximum clock error, as estimated by the time daemon.
     pub off_max: Duration,
 }
 
-/// Asks the kernel (adjtimex); changes nothing.
+/// Queries the clock status with a read-only `adjtimex` call.
 ///
 /// # Errors
-/// The operating system's: some sandboxes refuse the question.
+/// Returns the operating system error. Some sandboxes deny this system call.
 pub fn kernel_clock() -> io::Result<KernelClock> {
-    // SAFETY: the structure consists of integers, for which zeros are values; no mode is set, so nothing is to be changed.
+    // SAFETY: `timex` contains only integers, so all zeros is a valid value. No mode bit is set, so the call
+    // changes nothing.
     #[expect(unsafe_code, reason = "no crate offers a safe wrapper for this system call")]
     let (state, asked) = unsafe {
         let mut asked: libc::timex = std::mem::zeroed();
@@ -39,7 +41,8 @@ mod tests {
 
     #[test]
     fn the_kernel_tells_without_a_right_to_change_the_clock() {
-        // Some sandboxes refuse it; where they do not, a clock in step is off by less than the 16 s after which the kernel takes it back.
+        // Some sandboxes deny the call. Otherwise, a synchronized clock has an error of at most 16 s, above
+        // which the kernel marks it as unsynchronized.
         if let Ok(clock) = kernel_clock() {
             assert!(!clock.in_step || clock.off_max < Duration::from_secs(17), "{clock:?}");
         }

@@ -1,11 +1,11 @@
-//! The one door to files.
+//! The file system abstraction through which Altair performs all file I/O.
 //!
-//! Everything that Altair stores goes through [`Disk`] and [`DiskFile`]: `OsDisk` is the operating system,
-//! `FaultyDisk` (feature `faulty`) an in-memory disk that loses, tears and refuses writes, controlled by a
-//! seed. Both are synchronous; async callers use `Io`, which runs jobs on threads in production and in the
-//! calling task in simulation.
+//! All storage goes through the [`Disk`] and [`DiskFile`] traits. `OsDisk` implements them on the operating
+//! system's files. `FaultyDisk` (feature `faulty`) is an in-memory disk that loses, tears and rejects writes,
+//! driven by a seed. Both are synchronous. Async callers use `Io`, which runs jobs on a thread pool in
+//! production and in the calling task in simulation.
 //!
-//! **Invariant:** no other crate touches `std::fs`.
+//! **Invariant:** no other crate uses `std::fs`.
 
 mod aligned;
 mod durable_dir;
@@ -35,21 +35,22 @@ pub use memory_len::memory_len;
 pub use os::OsDisk;
 pub use reserve::Reserve;
 
-/// How a file is opened.
+/// Options for opening a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct OpenOptions {
-    /// Create the file if it is not there.
+    /// Create the file if it does not exist.
     pub create: bool,
-    /// Fail with [`DiskError::AlreadyExists`] if the file is there; implies `create`.
+    /// Fail with [`DiskError::AlreadyExists`] if the file exists. Implies `create`.
     pub create_new: bool,
     /// Allow writes.
     pub write: bool,
-    /// Bypass the page cache: buffers, offsets and lengths are multiples of [`DIRECT_ALIGN`]. Opening fails
-    /// with [`DiskError::DirectRefused`] if the filesystem does not support it.
+    /// Bypass the page cache (`O_DIRECT`). Buffers, offsets and lengths must be multiples of
+    /// [`DIRECT_ALIGN`]. Opening fails with [`DiskError::DirectIoUnsupported`] if the filesystem does not
+    /// support direct I/O.
     pub direct: bool,
-    /// The file may stay open for the whole life of the process, and there may be many of them. Refused with
-    /// [`DiskError::TooManyOpen`] while few descriptors are left, so that connections and short-lived files
-    /// still get one.
+    /// The file may stay open for the lifetime of the process, and there may be many such files. Opening
+    /// fails with [`DiskError::TooManyOpenFiles`] when few file descriptors are left, so that connections and
+    /// short-lived files can still get one.
     pub lasting: bool,
 }
 
@@ -69,20 +70,20 @@ pub struct DirEntry {
     pub len: u64,
 }
 
-/// Space on the filesystem that holds a path, in bytes.
+/// Free and total space of a filesystem, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Space {
-    /// Free for this process.
+    /// Bytes available to this process.
     pub free: u64,
-    /// Size of the filesystem.
+    /// Total size of the filesystem.
     pub total: u64,
 }
 
-/// Operation names of the two kinds of sync in [`DiskError::Io`].
+/// Operation names that file syncs and directory syncs report in [`DiskError::Io`].
 const SYNC_FILE: &str = "fdatasync";
 const SYNC_DIRECTORY: &str = "fsync directory";
 
-/// What went wrong with a file.
+/// An error from a file or directory operation.
 #[derive(Debug, thiserror::Error)]
 pub enum DiskError {
     /// No space is left on the device.
@@ -96,10 +97,10 @@ pub enum DiskError {
     TooManyOpen {
         /// The file or directory.
         path: PathBuf,
-        /// The limit.
+        /// The file descriptor limit of the process.
         limit: u64,
     },
-    /// The file or directory is not there.
+    /// The file or directory does not exist.
     #[error("{path} does not exist")]
     NotFound {
         /// The file or directory.
@@ -117,7 +118,8 @@ pub enum DiskError {
         /// The lock file.
         path: PathBuf,
     },
-    /// The filesystem has no locks, so nothing keeps two processes from using one directory.
+    /// The filesystem does not support file locks, so nothing would prevent two processes from using the same
+    /// directory.
     #[error(
         "the filesystem of {path} does not support file locks: mount it with locking enabled (Lustre: \
              -o flock), or use another filesystem"
@@ -129,13 +131,13 @@ pub enum DiskError {
         #[source]
         source: std::io::Error,
     },
-    /// The filesystem refuses direct I/O.
+    /// The filesystem does not support direct I/O.
     #[error("the filesystem of {path} does not support direct I/O")]
     DirectRefused {
         /// The file.
         path: PathBuf,
     },
-    /// The file has fewer bytes than requested.
+    /// The file ends before the end of the requested range.
     #[error(
         "short read from {path}: requested {wanted} bytes at offset {offset}, but the file ends at {len}"
     )]
@@ -144,12 +146,12 @@ pub enum DiskError {
         path: PathBuf,
         /// Offset of the read.
         offset: u64,
-        /// Bytes wanted.
+        /// Number of bytes requested.
         wanted: usize,
         /// Length of the file.
         len: u64,
     },
-    /// Any other error of the operating system.
+    /// Any other operating system error.
     #[error("{operation} {path}")]
     Io {
         /// Name of the operation, for example "fdatasync".
@@ -163,14 +165,16 @@ pub enum DiskError {
 }
 
 impl DiskError {
-    /// True if something ran out and nothing else is wrong: the same call may succeed later. A failed sync is
-    /// never a mere shortage: the data that it should have written may be gone (I3).
+    /// Returns true if the operation failed only because disk space or file descriptors ran out, so the same
+    /// call may succeed later. A failed sync never counts as resource exhaustion, because the data that it
+    /// should have persisted may be lost (I3).
     #[must_use]
     pub fn is_shortage(&self) -> bool {
         matches!(self, Self::Full { .. } | Self::TooManyOpen { .. })
     }
 
-    /// True if the sync of a file or directory failed. The broker must stop then, whichever file it was (I3).
+    /// Returns true if syncing a file or directory failed. The broker must then stop, regardless of which
+    /// file it was (I3).
     #[must_use]
     pub fn is_failed_sync(&self) -> bool {
         matches!(self, Self::Io { operation: SYNC_FILE | SYNC_DIRECTORY, .. })
@@ -180,7 +184,7 @@ impl DiskError {
 /// Result of a disk operation.
 pub type Result<T> = std::result::Result<T, DiskError>;
 
-/// Files of one machine. All methods block.
+/// The filesystem of one machine. All methods block.
 pub trait Disk: Send + Sync + std::fmt::Debug + 'static {
     /// Opens a file.
     ///
@@ -188,148 +192,150 @@ pub trait Disk: Send + Sync + std::fmt::Debug + 'static {
     /// [`DiskError::NotFound`], [`DiskError::AlreadyExists`], [`DiskError::DirectRefused`],
     /// [`DiskError::Full`], [`DiskError::TooManyOpen`] or [`DiskError::Io`].
     fn open(&self, path: &Path, options: OpenOptions) -> Result<Arc<dyn DiskFile>>;
-    /// Creates a directory and its parents; fine if it is there. Durable only after [`Disk::sync_dir`] of
-    /// each parent.
+    /// Creates a directory and its parents. Succeeds if the directory already exists. The new directories are
+    /// durable only after [`Disk::sync_dir`] on each parent.
     ///
     /// # Errors
-    /// As the operating system says.
+    /// Returns any operating system error.
     fn create_dir_all(&self, path: &Path) -> Result<()>;
     /// Makes creations, renames and removals in a directory durable, as far as the filesystem supports this.
     ///
     /// # Errors
-    /// As the operating system says; the caller must treat it as fatal.
+    /// Returns any operating system error. The caller must treat it as fatal.
     fn sync_dir(&self, path: &Path) -> Result<()>;
-    /// Renames a file, replacing what stands at `to`.
+    /// Renames a file, replacing any existing file at `to`.
     ///
     /// # Errors
-    /// As the operating system says.
+    /// Returns any operating system error.
     fn rename(&self, from: &Path, to: &Path) -> Result<()>;
-    /// Gives a file a second name (a hard link): its bytes exist as long as it has a name.
+    /// Creates a hard link to a file. The file's data exists as long as at least one link does.
     ///
     /// # Errors
-    /// [`DiskError::NotFound`], [`DiskError::AlreadyExists`], or [`DiskError::Io`] if the filesystem has no
-    /// hard links.
+    /// [`DiskError::NotFound`], [`DiskError::AlreadyExists`], or [`DiskError::Io`] if the filesystem does not
+    /// support hard links.
     fn link(&self, from: &Path, to: &Path) -> Result<()>;
-    /// How many names a file has.
+    /// Returns the number of hard links to a file.
     ///
     /// # Errors
     /// [`DiskError::NotFound`] or [`DiskError::Io`].
     fn links(&self, path: &Path) -> Result<u64>;
-    /// Removes a file's name, and the file if it was the last one.
+    /// Unlinks a file. Its data is deleted if this was the last link.
     ///
     /// # Errors
     /// [`DiskError::NotFound`] or [`DiskError::Io`].
     fn remove(&self, path: &Path) -> Result<()>;
-    /// Removes a directory with everything in it; fine if it does not exist. On NFS, files that are still
-    /// open remain, without their names, and so does the directory until they are closed.
+    /// Removes a directory recursively. Succeeds if the directory does not exist. On NFS, files that are
+    /// still open remain under temporary names, and the directory remains until they are closed.
     ///
     /// # Errors
-    /// As the operating system says.
+    /// Returns any operating system error.
     fn remove_dir_all(&self, path: &Path) -> Result<()>;
-    /// The entries of a directory, sorted by name.
+    /// Returns the entries of a directory, sorted by name.
     ///
     /// # Errors
     /// [`DiskError::NotFound`] or [`DiskError::Io`].
     fn list(&self, path: &Path) -> Result<Vec<DirEntry>>;
-    /// Space on the filesystem of `path`.
+    /// Returns the free and total space of the filesystem that contains `path`.
     ///
     /// # Errors
-    /// As the operating system says.
+    /// Returns any operating system error.
     fn space(&self, path: &Path) -> Result<Space>;
     /// Takes an exclusive lock on a file (created if missing) until the guard is dropped or the process ends.
     ///
     /// # Errors
-    /// [`DiskError::Locked`] if somebody else holds it, [`DiskError::LockRefused`] if the filesystem has no
-    /// locks.
+    /// [`DiskError::Locked`] if the lock is already held, [`DiskError::LockUnsupported`] if the filesystem
+    /// does not support locks.
     fn lock(&self, path: &Path) -> Result<Box<dyn DiskLock>>;
     /// True if a file or directory exists at `path`.
     fn exists(&self, path: &Path) -> bool;
-    /// How the filesystem of `path` differs from those that are recommended for a broker, as text for its
-    /// log.
+    /// Returns a warning for the operator if `path` is on a filesystem type that has known drawbacks for a
+    /// broker.
     fn peculiarity(&self, path: &Path) -> Option<&'static str> {
         let _ = path;
         None
     }
 }
 
-/// A held lock; dropping it releases it.
+/// A file lock guard. Dropping it releases the lock.
 pub trait DiskLock: Send + Sync + std::fmt::Debug {}
 
-/// One open file. All methods block, take explicit offsets and may be called from several threads; a file has
-/// one writer.
+/// An open file. All methods block, take explicit offsets and may be called from several threads. Each file
+/// has a single writer.
 pub trait DiskFile: Send + Sync + std::fmt::Debug {
-    /// Reads up to `buf.len()` bytes at `offset`; fewer only at the end of the file.
+    /// Reads up to `buf.len()` bytes at `offset`. Returns fewer bytes only at the end of the file.
     ///
     /// # Errors
-    /// As the operating system says.
+    /// Returns any operating system error.
     fn read_at(&self, buf: &mut [u8], offset: u64) -> Result<usize>;
-    /// Fills `buf` from the page cache. False if that would mean waiting for the device; the content of `buf`
-    /// is then undefined.
+    /// Fills `buf` from the page cache without blocking. Returns false if the read would have to wait for the
+    /// device; the content of `buf` is then undefined.
     ///
-    /// This says nothing about the length of the file, not even if it ends within `buf`: for pages that are
-    /// not in the cache, Linux 5.9 and 5.10 answer as if the file ended before them.
+    /// The result does not reveal the file length, even if the file ends within `buf`: Linux 5.9 and 5.10
+    /// report end-of-file for pages that are not cached.
     ///
     /// # Errors
-    /// As the operating system says.
+    /// Returns any operating system error.
     fn read_nowait(&self, buf: &mut [u8], offset: u64) -> Result<bool>;
     /// Writes all of `buf` at `offset`, extending the file if needed.
     ///
     /// # Errors
-    /// [`DiskError::Full`] or [`DiskError::Io`]; how much was written is then unknown.
+    /// [`DiskError::Full`] or [`DiskError::Io`]. The number of bytes written is then unknown.
     fn write_at(&self, buf: &[u8], offset: u64) -> Result<()>;
-    /// Writes all of `bufs`, one after the other, at `offset`. Any number of buffers is fine.
+    /// Writes all of `bufs` contiguously at `offset`. There is no limit on the number of buffers.
     ///
     /// # Errors
-    /// As [`DiskFile::write_at`].
+    /// Same as [`DiskFile::write_at`].
     fn write_vectored_at(&self, bufs: &[&[u8]], offset: u64) -> Result<()>;
     /// Makes the data and the metadata needed to read it durable (fdatasync).
     ///
     /// # Errors
-    /// Fatal to the broker (I3): the page cache may have dropped the data, so a second call proves nothing.
+    /// Any error is fatal to the broker (I3): the page cache may have dropped the data, so a successful retry
+    /// would not prove that the data is durable.
     fn sync_data(&self) -> Result<()>;
-    /// Starts write-back of a range without waiting and without any guarantee (sync_file_range). The range
-    /// stays in the page cache.
+    /// Starts write-back of a range (sync_file_range). Does not wait and gives no durability guarantee. The
+    /// range stays in the page cache.
     ///
     /// # Errors
-    /// As the operating system says.
+    /// Returns any operating system error.
     fn start_writeback(&self, offset: u64, len: u64) -> Result<()>;
-    /// Drops the part of a range that has reached the disk from the page cache. Only a hint.
+    /// Advises the kernel to evict the already written pages of a range from the page cache.
     ///
     /// # Errors
-    /// As the operating system says.
+    /// Returns any operating system error.
     fn release_cache(&self, offset: u64, len: u64) -> Result<()>;
     /// Truncates or extends the file.
     ///
     /// # Errors
-    /// As the operating system says.
+    /// Returns any operating system error.
     fn set_len(&self, len: u64) -> Result<()>;
-    /// Writes zeros over a range, so that later writes into it need no journal.
+    /// Writes zeros over a range, so that later writes to the range do not need a filesystem journal commit.
     ///
     /// # Errors
-    /// As [`DiskFile::write_at`].
+    /// Same as [`DiskFile::write_at`].
     fn zero(&self, offset: u64, len: u64) -> Result<()>;
-    /// Makes the file at least `len` bytes long and allocates the space. This is fast because nothing is
-    /// written, but the first write into each part then needs the journal. New bytes read as zeros.
+    /// Extends the file to at least `len` bytes and allocates the space. This is fast because no data is
+    /// written, but the first write to each block then needs a filesystem journal commit. New bytes read as
+    /// zeros.
     ///
     /// # Errors
-    /// As [`DiskFile::write_at`].
+    /// Same as [`DiskFile::write_at`].
     fn reserve(&self, len: u64) -> Result<()>;
-    /// Length in bytes.
+    /// Returns the file length in bytes.
     ///
     /// # Errors
-    /// As the operating system says.
+    /// Returns any operating system error.
     fn len(&self) -> Result<u64>;
-    /// True if the file has no bytes.
+    /// Returns true if the file is empty.
     ///
     /// # Errors
-    /// As the operating system says.
+    /// Returns any operating system error.
     fn is_empty(&self) -> Result<bool> {
         Ok(self.len()? == 0)
     }
-    /// Fills `buf` from `offset`.
+    /// Reads exactly `buf.len()` bytes at `offset`.
     ///
     /// # Errors
-    /// [`DiskError::ShortRead`] at the end of the file, else as [`DiskFile::read_at`].
+    /// [`DiskError::ShortRead`] if the file ends too early, otherwise the same as [`DiskFile::read_at`].
     fn read_exact_at(&self, buf: &mut [u8], offset: u64) -> Result<()>;
     /// Path with which the file was opened.
     fn path(&self) -> &Path;

@@ -1,9 +1,9 @@
-//! Mutexes of the code that manages files.
+//! A helper that locks a mutex and ignores poisoning.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// Takes a lock, even if an earlier holder panicked. Only for data whose fields are valid at any time. A
-/// panic stops the broker, and until then this data is the best there is.
+/// Locks a mutex, even if a previous holder panicked. Use it only for data that is valid at all times. A
+/// panic stops the broker, and until it has stopped, this data is the best available.
 pub fn locked<T: ?Sized>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,19 +1,20 @@
-//! Deliberate bugs, to prove that the simulator finds bugs of their kind. A process can have at most one.
+//! Mutants: deliberately injected bugs that verify that the simulator detects each class of bug. At most one
+//! mutant is active per process.
 //!
-//! A mutation point in the real code reads `mutant::on(Mutant::X)`. Without the feature `mutants`, which no
-//! shipped build has, that is a constant `false` and is optimised away. With the feature it is true in a
-//! process that called `choose` with the mutant's name before it started a broker; no file and no variable
-//! turns it on.
+//! A mutation point in production code checks `mutant::is_active(Mutant::X)`. Without the `mutants` feature,
+//! which no release build enables, the check is a constant `false` and is optimised away. With the feature,
+//! it is true in a process that called `activate` with the mutant's name before starting a broker. No file or
+//! environment variable can enable a mutant.
 //!
-//! A new mutant is a variant here, a mutation point, and the faults without which it has no occasion, in
-//! `occasions` of `cluster-test/src/bin/sim/mutants.rs`. One that survives shows that a fault, an invariant or a
-//! check is missing. What no execution can tell from the right code is no mutant.
+//! To add a mutant, add a variant here, a mutation point, and the faults that are needed to trigger it (in
+//! `cluster-test/src/bin/sim/mutants.rs`). A surviving mutant shows that a fault, an invariant or a check is
+//! missing. A change that no execution can distinguish from the correct code is not a valid mutant.
 
 /// A deliberate bug.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
 pub enum Mutant {
-    /// The fsync of a write of the write-ahead log comes before the next write, not before the answer.
+    /// The write-ahead log acknowledges a write first and only syncs it before the next write.
     AckBeforeFsync = 1,
     /// Every 64th write of the write-ahead log is not synced.
     SkipFsync,
@@ -21,17 +22,17 @@ pub enum Mutant {
     VoteNotPersisted,
     /// A truncation is not written to the write-ahead log.
     TruncateNotPersisted,
-    /// The committed position on disk is that of the last entry.
+    /// The persisted commit index is that of the last entry, whether or not it is committed.
     CommittedTooFar,
     /// Recovery accepts a frame whose body fails its checksum.
     BadCrcAccepted,
-    /// Recovery takes damage for a torn tail.
+    /// Recovery treats corruption as a torn tail.
     DamageAsTornTail,
-    /// A failed fsync is tried again.
+    /// A failed fsync is retried.
     FsyncErrorRetried,
-    /// A purge removes one entry more than the state on disk covers.
+    /// A purge removes one more entry than the persisted state covers.
     PurgeOneTooFar,
-    /// A file of the write-ahead log is released although entries in it are needed.
+    /// A WAL file is released while some of its entries are still needed.
     WalReleasedEarly,
     /// A restarted leader continues to lead without an election.
     ResumeAsLeader,
@@ -39,11 +40,11 @@ pub enum Mutant {
     ApplyBeforeCommit,
     /// The leader counts an entry as replicated when it is sent.
     HighWatermarkFromAppend,
-    /// Snapshots and state files do not contain the producers.
+    /// Snapshots and state files omit the producer state.
     ProducersNotInSnapshot,
-    /// A checkpoint names segments that were not synced.
+    /// A checkpoint references segments that were not synced.
     CheckpointBeforeSegmentSync,
-    /// The end of a partition is reported without asking a quorum.
+    /// The leader reports the end offset of a partition without confirming its leadership with a quorum.
     StaleLeaderReads,
     /// Every voter counts as in sync.
     IsrIgnoresLag,
@@ -51,78 +52,79 @@ pub enum Mutant {
     ReplicaIdReused,
     /// The first batches after an election are not checked for duplicates.
     DuplicatesAfterFailover,
-    /// The applied position on disk is older than the data beside it.
+    /// The persisted applied index is older than the data persisted with it.
     AppliedNotAtomic,
     /// An unknown outcome is reported as a definite failure.
     UnknownToldAsFailure,
-    /// A gap in a producer's sequences is accepted.
+    /// A gap in a producer's sequence numbers is accepted.
     SequenceGapAccepted,
-    /// Batches get the epoch that the replica is at instead of the entry's.
+    /// Batches are stamped with the replica's current epoch instead of the epoch of their Raft entry.
     EpochOfReplica,
-    /// An installed snapshot is not named by a checkpoint.
+    /// No checkpoint references an installed snapshot.
     InstallWithoutCheckpoint,
-    /// The same block of producer ids is handed out again and again.
+    /// The same block of producer ids is allocated repeatedly.
     ProducerIdsReused,
     /// A replica that is missing from the metadata is deleted.
     OrphanDeleted,
     /// A replica that has not caught up reports an offset as out of range.
     LaggingOutOfRange,
-    /// A partition of a group goes to its next member before the present one has released it.
+    /// A partition is assigned to the next group member before the current owner has released it.
     GrantBeforeRelease,
-    /// A member is told to start one record after the committed offset.
+    /// A group member is assigned a start offset one past the committed offset.
     AssignedOneTooFar,
-    /// A commit of offsets is answered before it is committed.
+    /// An offset commit is acknowledged before Raft has committed it.
     CommitNotAwaited,
-    /// A rebalance assigns the last partition to nobody.
+    /// A rebalance leaves the last partition unassigned.
     PartitionLeftOut,
-    /// Silent members keep their sessions.
+    /// Sessions of members that stop sending heartbeats never expire.
     SessionsNeverEnd,
-    /// A member is expelled after a fifth of its session.
+    /// A member is evicted after a fifth of its session timeout.
     ExpelledEarly,
-    /// A segment is synced without its table of extents in files of the write-ahead log.
+    /// A segment is synced without its table of WAL extents.
     ExtentsNotSynced,
-    /// A file of the write-ahead log is overwritten although segments have batches in it.
+    /// A WAL file is overwritten while segments still reference batches in it.
     SharedFileRecycled,
-    /// A queue that keeps the order of keys does not look at them.
+    /// A key-ordered queue ignores keys when it delivers records.
     KeysOvertake,
-    /// A worker is told that its record is done before the ledger has it.
+    /// An acknowledgement is confirmed to the worker before it is committed to the ack state.
     DoneNotAwaited,
-    /// Snapshots and state files do not contain the ledgers of queues.
+    /// Snapshots and state files omit the ack state of queues.
     LedgersNotInSnapshot,
-    /// A range of records that are done takes the next record with it.
+    /// Acknowledging a range of records also acknowledges the next record.
     DoneOneTooFar,
-    /// A lease that ran out is not noticed.
+    /// Expired leases are not detected.
     LeasesNeverEnd,
-    /// A new leader hands out records before it knows what the last one confirmed.
+    /// A new leader delivers records before it has applied the acknowledgements that the previous leader
+    /// confirmed.
     DeskFromOldLedger,
-    /// A record that its worker gives back counts as done.
+    /// A record that its worker releases is treated as acknowledged.
     PutBackAsDone,
-    /// Dead letters are written anew by each leader that finds the record.
+    /// Each leader that finds the record writes its dead letter again.
     DeadLettersRepeat,
-    /// A worker that hung up is served for as long as it would have waited.
+    /// A disconnected worker keeps receiving records until its wait time elapses.
     GoneWorkersServed,
-    /// A group that reads from the latest record begins so in partitions that come later.
+    /// A group that starts from the latest offset also does so in partitions that are added later.
     LaterFromLatest,
-    /// Compaction removes deletions that another replica may not have carried out.
+    /// Compaction removes tombstones that another replica may not have applied yet.
     TombstoneEarly,
     /// Compaction keeps the oldest record of a key.
     OldestKept,
-    /// Readers get the records of aborted transactions.
+    /// Consumers receive records of aborted transactions.
     AbortedSeen,
-    /// Readers get records before it is decided whether they count.
+    /// Consumers receive records of transactions that are still open.
     UndecidedSeen,
 }
 
-/// Description of a mutant for people.
+/// The command-line name and human-readable description of a mutant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Description {
     /// The mutant.
     pub mutant: Mutant,
-    /// Its name on the command line.
+    /// The mutant's name on the command line.
     pub name: &'static str,
-    /// What it does.
+    /// A description of the bug.
     pub what: &'static str,
-    /// The invariant of the architecture (I) or the class of bugs (C) that it represents.
+    /// The architecture invariant (I) that the mutant violates, or the bug class (C) that it represents.
     pub breaks: &'static str,
 }
 
@@ -440,7 +442,7 @@ pub const ALL: &[Description] = &[
 
 const _: () = assert!(ALL.len() == Mutant::UndecidedSeen as usize, "every mutant must have an entry in ALL");
 
-/// True if this process has the bug.
+/// Returns true if the mutant is active in this process.
 #[cfg(not(feature = "mutants"))]
 #[must_use]
 #[inline(always)]
@@ -453,30 +455,31 @@ pub use chosen::{Refused, choose, on};
 
 #[cfg(feature = "mutants")]
 mod chosen {
-    //! The choice of this process.
+    //! Stores which mutant is active in this process.
 
     use std::sync::atomic::{AtomicU8, Ordering};
 
     use super::{ALL, Description, Mutant};
 
-    /// The chosen mutant's number; 0 for none.
+    /// Discriminant of the active mutant, or 0 if none is active.
     static CHOSEN: AtomicU8 = AtomicU8::new(0);
 
-    /// Why a mutant could not be chosen.
+    /// An error from activating a mutant.
     #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
     pub enum Refused {
         /// There is no mutant with that name.
         #[error("unknown mutant {0:?}")]
         Unknown(String),
-        /// This process already has one.
+        /// A mutant is already active in this process.
         #[error("a mutant is already active in this process")]
         Chosen,
     }
 
-    /// Gives this process the bug with that name, for good.
+    /// Activates the mutant with this name for the lifetime of the process.
     ///
     /// # Errors
-    /// [`Refused`]; nothing is changed then.
+    /// Returns an [`ActivationError`] and changes nothing if the name is unknown or a mutant is already
+    /// active.
     pub fn choose(name: &str) -> Result<&'static Description, Refused> {
         let found = ALL.iter().find(|known| known.name == name);
         let found = found.ok_or_else(|| Refused::Unknown(name.to_owned()))?;
@@ -487,7 +490,7 @@ mod chosen {
         Ok(found)
     }
 
-    /// True if this process has the bug.
+    /// Returns true if the mutant is active in this process.
     #[must_use]
     pub fn on(mutant: Mutant) -> bool {
         CHOSEN.load(Ordering::Relaxed) == mutant as u8

@@ -1,7 +1,7 @@
-//! The operating system's files.
+//! `OsDisk`: the implementation of `Disk` on the operating system's files.
 //!
-//! The only place in the workspace that touches `std::fs`. Interrupted calls are repeated and short writes
-//! continued; a failed sync is reported and never repeated (I3).
+//! This is the only module in the workspace that uses `std::fs`. Interrupted calls are retried and short
+//! writes are continued. A failed sync is reported and never retried (I3).
 
 use std::io::{self, ErrorKind, IoSlice, IoSliceMut};
 use std::num::NonZeroU64;
@@ -23,21 +23,22 @@ use crate::{
 #[expect(clippy::disallowed_types, reason = "this is the only module that may use std::fs")]
 type File = std::fs::File;
 
-/// Buffers of one vectored write; the kernel's own limit (`IOV_MAX`).
+/// Maximum number of buffers per vectored write: the kernel's `IOV_MAX`.
 const VECTORS_MAX: usize = 1024;
 
-/// Bytes of one write of zeros. A sync beside it waits for one of them, which takes a disk a millisecond.
+/// Bytes per write when zeroing a range. A concurrent sync has to wait for one such write, which takes about
+/// a millisecond.
 const ZERO_CHUNK: usize = 256 << 10;
-/// Pause after each of them: whoever syncs meanwhile is in a hurry.
+/// Delay between zeroing writes, so that concurrent latency-sensitive syncs can proceed.
 const ZERO_PAUSE: Duration = Duration::from_millis(2);
 const _: () = assert!(ZERO_CHUNK.is_multiple_of(DIRECT_ALIGN), "zeroing must also work with direct I/O");
 
-/// The operating system's files.
+/// A [`Disk`] backed by the operating system's files.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct OsDisk;
 
 impl OsDisk {
-    /// The operating system's files.
+    /// Creates a handle to the operating system's files.
     #[must_use]
     pub fn new() -> Self {
         Self
@@ -50,8 +51,8 @@ impl Disk for OsDisk {
             leave_descriptors(path)?;
         }
         let file = open_file(path, options).map_err(|error| {
-            // Filesystems without direct I/O (tmpfs, some overlays) return EINVAL here; others only at the
-            // first write, see `OsFile::failed_write`.
+            // Filesystems without direct I/O (tmpfs, some overlays) return EINVAL here. Others fail only at
+            // the first write; see `OsFile::write_error`.
             if options.direct && error.raw_os_error() == Some(Errno::INVAL.raw_os_error()) {
                 return DiskError::DirectRefused { path: path.to_path_buf() };
             }
@@ -67,8 +68,8 @@ impl Disk for OsDisk {
     fn sync_dir(&self, path: &Path) -> Result<()> {
         let directory = File::open(path).map_err(|error| failed("open directory", path, error))?;
         match directory.sync_all() {
-            // SMB, exFAT and shared folders of virtual machines cannot sync a directory: the durability of
-            // names is up to the server.
+            // SMB, exFAT and virtual machine shared folders cannot sync a directory. The durability of
+            // directory entries is then up to the server.
             Err(error) if error.raw_os_error() == Some(Errno::INVAL.raw_os_error()) => Ok(()),
             synced => synced.map_err(|error| failed_sync(crate::SYNC_DIRECTORY, path, error)),
         }
@@ -104,7 +105,7 @@ impl Disk for OsDisk {
         for entry in std::fs::read_dir(path).map_err(wrap)? {
             let entry = entry.map_err(wrap)?;
             let metadata = match entry.metadata() {
-                // Removed between the two calls.
+                // The entry was removed between `read_dir` and `metadata`.
                 Err(error) if error.kind() == ErrorKind::NotFound => continue,
                 other => other.map_err(wrap)?,
             };
@@ -149,8 +150,8 @@ impl Disk for OsDisk {
     }
 }
 
-/// True if a tree only contains the files that NFS keeps in place of removed ones while somebody has them
-/// open.
+/// Returns true if a directory tree contains only `.nfs*` files, which NFS keeps in place of deleted files
+/// that are still open.
 fn has_only_open_files(path: &Path) -> bool {
     let Ok(entries) = std::fs::read_dir(path) else { return false };
     entries.flatten().all(|entry| {
@@ -184,7 +185,8 @@ impl OsFile {
             return Ok(());
         }
         match fallocate(&self.file, FallocateFlags::empty(), offset, len) {
-            // Only a hint to allocate the blocks together; the zeros written below are what matters.
+            // `fallocate` is only a hint to allocate contiguous blocks. The zeros written below are what
+            // matters.
             Ok(()) | Err(Errno::OPNOTSUPP | Errno::NOSYS | Errno::INTR) => {}
             Err(error) => return Err(self.failed("fallocate", error.into())),
         }
@@ -240,8 +242,7 @@ impl DiskFile for OsFile {
         while done < buf.len() {
             let mut rest = [IoSliceMut::new(&mut buf[done..])];
             match preadv2(&self.file, &mut rest, offset + done as u64, ReadWriteFlags::NOWAIT) {
-                // The end of the file, or a page that is not in the cache, for which some kernels return the
-                // same.
+                // Either the end of the file or an uncached page: some kernels return 0 for both.
                 Ok(0) => return Ok(false),
                 Ok(read) => done += read,
                 Err(Errno::INTR) => {}
@@ -356,8 +357,8 @@ impl DiskFile for OsFile {
     }
 }
 
-/// Fails if less than a quarter of the descriptors is free. The kernel always assigns the lowest free number,
-/// so a new descriptor shows how many are in use.
+/// Fails if fewer than a quarter of the file descriptors are free. The kernel always assigns the lowest free
+/// number, so the number of a new descriptor shows how many are in use.
 fn leave_descriptors(path: &Path) -> Result<()> {
     let limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
     let next = rustix::fs::open("/", OFlags::PATH | OFlags::CLOEXEC, Mode::empty());
@@ -388,13 +389,14 @@ fn is_aligned(buf: &[u8], offset: u64) -> bool {
         && offset.is_multiple_of(DIRECT_ALIGN as u64)
 }
 
-/// A sync that fails for lack of space has lost the data that it should have written, so it never counts as
-/// [`DiskError::Full`].
+/// Maps a sync error. A sync that fails for lack of space has lost the data that it should have persisted, so
+/// it is never reported as [`DiskError::Full`].
 fn failed_sync(operation: &'static str, path: &Path, source: io::Error) -> DiskError {
     DiskError::Io { operation, path: path.to_path_buf(), source }
 }
 
-/// Lustre without `-o flock`, NFS without a lock service, and filesystems without locks.
+/// Maps a lock error. Detects missing lock support, as on Lustre without `-o flock` or NFS without a lock
+/// service.
 fn failed_lock(path: &Path, source: io::Error) -> DiskError {
     let no_locks = [Errno::NOSYS, Errno::NOLCK, Errno::OPNOTSUPP].map(Errno::raw_os_error);
     match source.raw_os_error() {
@@ -439,7 +441,7 @@ mod tests {
 
     #[test]
     fn directories_that_know_no_sync_are_fine() {
-        // procfs refuses it with the same error as SMB.
+        // procfs rejects a directory sync with the same error as SMB.
         let process = Path::new("/proc/self");
         let refused = File::open(process).and_then(|directory| directory.sync_all()).unwrap_err();
         assert_eq!(refused.raw_os_error(), Some(Errno::INVAL.raw_os_error()));

@@ -1,21 +1,21 @@
-//! The part of a filesystem that is kept free of records, so that essential writes always find space.
+//! The free space reserve: disk space that records may not use, so that essential writes always succeed.
 
 use crate::Space;
 
-/// How much is kept free: the *smaller* of a number of bytes and a share of the filesystem.
+/// The amount of disk space to keep free: the *smaller* of a byte count and a percentage of the filesystem.
 ///
-/// New records are accepted only as long as the reserve is untouched. Checkpoints, state files and votes may
-/// use it: they are small, and without them no space can be freed.
+/// New records are accepted only while the reserve is intact. Checkpoints, state files and votes may use the
+/// reserve, because they are small and no space can be freed without them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Reserve {
-    /// Bytes.
+    /// The reserve as a number of bytes.
     pub bytes: u64,
-    /// Share of the filesystem; 0..=100.
+    /// The reserve as a percentage of the filesystem, from 0 to 100.
     pub percent: u64,
 }
 
 impl Reserve {
-    /// The reserve on a filesystem of `total` bytes.
+    /// Returns the reserve in bytes for a filesystem of `total` bytes.
     #[must_use]
     pub fn on(&self, total: u64) -> u64 {
         let by_percent = u128::from(total) * u128::from(self.percent.min(100)) / 100;
@@ -23,8 +23,9 @@ impl Reserve {
         self.bytes.min(u64::try_from(by_percent).unwrap_or(u64::MAX))
     }
 
-    /// True if half of the reserve remains after writing `bytes` more. Logs may use the other half: when a
-    /// broker stops accepting records at the full reserve, it still has to write those accepted before.
+    /// Returns true if half of the reserve would remain after writing `bytes` more. Logs may use the other
+    /// half: when free space drops to the reserve, the broker rejects new records but must still write those
+    /// it has already accepted.
     #[must_use]
     pub fn allows(&self, space: Space, bytes: u64) -> bool {
         space.free >= (self.on(space.total) / 2).saturating_add(bytes)

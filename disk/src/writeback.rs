@@ -1,6 +1,6 @@
-//! `sync_file_range`, which no safe crate offers.
+//! A safe wrapper around `sync_file_range`, which no other crate provides.
 //!
-//! With [`crate::kernel_clock`] the only `unsafe` in the workspace.
+//! This and [`crate::kernel_clock`] contain the only `unsafe` code in the workspace.
 
 use std::io;
 use std::os::fd::AsRawFd;
@@ -42,7 +42,7 @@ mod tests {
             let mut byte = [0; 1];
             let (mut into, at) = ([IoSliceMut::new(&mut byte)], (page * PAGE) as u64);
             match preadv2(&file, &mut into, at, ReadWriteFlags::NOWAIT) {
-                // If the filesystem does not support such reads, there is no answer.
+                // If the filesystem does not support non-blocking reads, assume that the page is cached.
                 Ok(_) | Err(Errno::OPNOTSUPP | Errno::INVAL) => true,
                 Err(_) => false,
             }

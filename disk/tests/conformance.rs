@@ -1,4 +1,5 @@
-//! One suite for every disk: the simulated disk must behave like the operating system's.
+//! A conformance suite that runs against every `Disk` implementation: the simulated disk must behave like the
+//! operating system's.
 
 #![expect(clippy::unwrap_used, reason = "a failed step should fail the test")]
 
@@ -9,7 +10,7 @@ use disk::faulty::FaultyDisk;
 use disk::frame::{FrameError, read_framed, write_framed};
 use disk::{AlignedBuf, DIRECT_ALIGN, Disk, DiskError, DiskFile, OpenOptions, OsDisk};
 
-/// A directory that lasts as long as the test.
+/// A directory that exists for the duration of a test.
 struct Place {
     disk: Arc<dyn Disk>,
     root: PathBuf,
@@ -89,15 +90,15 @@ fn written_bytes_are_read_back(place: &Place) {
     assert_eq!(read, bytes);
     assert_eq!(file.len().unwrap(), 3 + bytes.len() as u64);
     let mut cached = vec![0; bytes.len()];
-    // Not every filesystem supports cached reads; if it does, the bytes must be right.
+    // Not every filesystem supports non-blocking reads. If this one does, the data must be correct.
     if file.read_nowait(&mut cached, 3).unwrap() {
         assert_eq!(cached, bytes);
     }
 }
 
 fn a_read_without_waiting_does_not_judge_the_length(place: &Place) {
-    // Some kernels return "end of file" for pages that are not in the cache; only a read that may wait is
-    // reliable.
+    // Some kernels report end-of-file for uncached pages, so only a blocking read can reliably detect the
+    // end.
     let file = place.create("a");
     file.write_at(b"abcdef", 0).unwrap();
     for offset in [0, 3, 6, 600] {
@@ -189,7 +190,7 @@ fn opening_follows_its_options(place: &Place) {
     assert!(matches!(disk.open(&path, write), Err(DiskError::NotFound { .. })));
     let create = OpenOptions { create: true, ..write };
     disk.open(&path, create).unwrap().write_at(b"abc", 0).unwrap();
-    // `create` opens an existing file as it is.
+    // `create` opens an existing file without truncating it.
     assert_eq!(disk.open(&path, create).unwrap().len().unwrap(), 3);
     let create_new = OpenOptions { create_new: true, ..write };
     assert!(matches!(disk.open(&path, create_new), Err(DiskError::AlreadyExists { .. })));
@@ -294,7 +295,7 @@ fn direct_files_take_aligned_blocks(place: &Place) {
     let mut block = AlignedBuf::with_capacity(DIRECT_ALIGN);
     block.extend_from_slice(b"block");
     block.pad_to(DIRECT_ALIGN);
-    // A filesystem may refuse when the file is opened or at the first write; the error is the same.
+    // A filesystem may reject direct I/O at open or at the first write. The error is the same in both cases.
     let written = place.disk.open(&path, options).and_then(|file| {
         file.write_at(block.as_slice(), DIRECT_ALIGN as u64)?;
         Ok(file)

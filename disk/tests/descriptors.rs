@@ -1,5 +1,5 @@
-//! What still works in a process with few descriptors. In a test binary of its own, because the limit applies
-//! to the whole process.
+//! Tests behaviour near the file descriptor limit. This is a separate test binary because the limit applies
+//! to the entire process.
 
 use disk::{Disk, DiskError, OpenOptions, OsDisk};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};

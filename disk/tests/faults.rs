@@ -1,4 +1,4 @@
-//! What the simulated disk loses, keeps and refuses.
+//! Tests fault injection in the simulated disk: crashes, failed operations and a full filesystem.
 
 #![expect(clippy::unwrap_used, reason = "a failed step should fail the test")]
 
@@ -89,7 +89,7 @@ fn names_without_a_directory_sync_may_go_or_stay() {
         disk.crash();
         created.insert(disk.exists(Path::new("/d/new")));
         renamed.insert(disk.exists(Path::new("/d/moved")));
-        // A rename is atomic: the file has exactly one of its names.
+        // A rename is atomic: exactly one of the two paths exists.
         assert_ne!(disk.exists(Path::new("/d/moved")), disk.exists(Path::new("/d/old")));
         removed.insert(disk.exists(Path::new("/d/gone")));
     }
@@ -267,7 +267,7 @@ fn a_directory_made_durably_keeps_what_is_synced_in_it() {
     let path = Path::new("/var/lib/altair");
     for seed in 0..50 {
         let disk = FaultyDisk::new(seed);
-        // Half of the time, an earlier process created the directories and died before it synced a name.
+        // For half of the seeds, an earlier process created the directories and died before syncing them.
         if seed % 2 == 0 {
             disk.create_dir_all(path).unwrap();
             disk.kill();
@@ -294,7 +294,7 @@ fn a_page_of_a_failed_sync_is_lost_unless_it_is_written_again() {
         disk.fail_sync(1);
         file.sync_data().unwrap_err();
         if again {
-            // One sector makes the page dirty, and a page is written as a whole.
+            // Writing one sector dirties the page, and a sync writes the entire page.
             file.write_at(&[7; 512], 0).unwrap();
         }
         file.sync_data().unwrap();

@@ -1,4 +1,5 @@
-//! Receives what Altair sends to an HTTP endpoint: checks each signature, drops repeats, prints every record.
+//! An example webhook receiver for Altair. It verifies each signature, drops duplicates and prints every
+//! record.
 //!
 //! ```text
 //! WEBHOOK_SECRET=whsec_… cargo run -p push-receiver -- 9000
@@ -22,14 +23,15 @@ use serde::Deserialize;
 use tokio::net::TcpListener;
 
 const TOLERANCE_S: u64 = 300;
-/// A repeat comes soon after the first. Services note ids where their effects are, in the same transaction.
+/// Number of IDs per deduplication generation. Duplicates arrive soon after the original. A real service
+/// should store IDs in the same transaction as their side effects.
 const IDS_MAX: usize = 100_000;
 const BODY_BYTES_MAX: usize = 64 << 20;
 
-/// Status and text. After any status but 204 the records come again.
+/// An HTTP status and response body. After any status other than 204, the records are redelivered.
 type Answer = (u16, &'static str);
 
-/// A record, as it stands in requests that have several.
+/// A record as it appears in the body of a batched request.
 #[derive(Debug, Deserialize)]
 struct Record {
     id: String,
@@ -42,7 +44,7 @@ struct Record {
 
 struct Receiver {
     key: hmac::Key,
-    /// Ids of what was printed: the last ones, and those before.
+    /// IDs of the printed records, in two generations: the current one and the previous one.
     seen: Mutex<[HashSet<String>; 2]>,
 }
 
@@ -54,14 +56,14 @@ impl Receiver {
         Ok(Self { key: hmac::Key::new(hmac::HMAC_SHA256, &key), seen: Mutex::default() })
     }
 
-    /// Prints the records of a request that were not printed before.
+    /// Verifies a request and prints those of its records that have not been printed before.
     fn take(&self, headers: &HeaderMap, body: &[u8], now_s: u64, out: &mut impl Write) -> Answer {
         let (id, sent_s) = (text(headers, "webhook-id"), text(headers, "webhook-timestamp"));
         if !sent_s.parse().is_ok_and(|sent_s| now_s.abs_diff(sent_s) <= TOLERANCE_S) {
             return (401, "webhook-timestamp is not within five minutes of this machine's time");
         }
         let signed = [id.as_bytes(), b".", sent_s.as_bytes(), b".", body].concat();
-        // There are two signatures while the secret is rotated. One that fits will do.
+        // There are two signatures during secret rotation. One valid signature is enough.
         let signatures = text(headers, "webhook-signature").split(' ');
         let mut signatures =
             signatures.filter_map(|one| BASE64_STANDARD.decode(one.strip_prefix("v1,")?).ok());
@@ -93,7 +95,7 @@ impl Receiver {
     }
 }
 
-/// A request has one record as it is, or several as JSON for a subscription with `--batch`.
+/// Parses the records of a request: a single raw value, or a JSON array for a subscription with `--batch`.
 fn records(headers: &HeaderMap, body: &[u8]) -> Option<Vec<Record>> {
     if headers.contains_key("altair-records") {
         return serde_json::from_slice(body).ok();
@@ -133,7 +135,7 @@ async fn main() -> Result<()> {
         let receiver = Arc::clone(&receiver);
         tokio::spawn(async move {
             let service = service_fn(|request| answer(&receiver, request));
-            // What a broker could not send to its end comes again.
+            // Errors can be ignored, because the broker retries any request that did not complete.
             let _ = http1::Builder::new().serve_connection(TokioIo::new(stream), service).await;
         });
     }
@@ -157,7 +159,7 @@ mod tests {
         format!("v1,{}", BASE64_STANDARD.encode(tag))
     }
 
-    /// The headers of a request with a signature for each secret.
+    /// Builds the headers of a request, with one signature per secret.
     fn headers(id: &str, secrets: &[&str], sent_s: u64, body: &[u8]) -> HeaderMap {
         let signatures: Vec<_> = secrets.iter().map(|secret| sign(secret, id, sent_s, body)).collect();
         let mut headers = HeaderMap::new();
@@ -189,7 +191,7 @@ mod tests {
             let (status, text) = receiver.take(&headers, BODY, NOW_S, &mut out);
             assert!(status == 401 && text.contains(why), "{status} {text}");
         }
-        // The last two are signed as they are while a secret is rotated.
+        // The last two requests have two signatures, as during secret rotation.
         for (id, secrets) in
             [("a", &[new.as_str()][..]), ("a", &[&new]), ("b", &[&old, &new]), ("b", &[&new, &old])]
         {

@@ -1,5 +1,6 @@
-//! Cost of applying and fetching in the log itself, without Raft and network: `cargo bench -p partition-log`.
-//! Batches of 64 KiB, in a fresh directory under `ALTAIR_BENCH_DIR` or the system's temporary directory.
+//! Benchmarks appends and fetches on the log alone, without Raft or the network:
+//! `cargo bench -p partition-log`. Uses 64 KiB batches in a new directory under `ALTAIR_BENCH_DIR` or the
+//! system's temporary directory.
 #![expect(clippy::unwrap_used, reason = "a benchmark that cannot run should panic at the failing step")]
 #![expect(clippy::disallowed_methods, reason = "benchmarks measure real time and never run in simulation")]
 
@@ -16,12 +17,12 @@ use wire::record::{Compression, RecordBatchBuilder};
 
 const RECORDS: u64 = 64;
 const FETCH: usize = 256 << 10;
-/// Batches of the log that is read over and over.
+/// Number of batches in the log that the fetch benchmarks read repeatedly.
 const BATCHES: u64 = 1 << 10;
-/// A log of this size is replaced by an empty one. Unit: bytes.
+/// Size in bytes at which the log is replaced by an empty one.
 const GROWS_TO: u64 = 1 << 30;
 
-/// A little less than 64 KiB, so that four of them fit into a fetch.
+/// Builds a batch of slightly less than 64 KiB, so that four fit in one fetch.
 fn batch() -> Bytes {
     let mut builder = RecordBatchBuilder::new(Compression::None);
     for _ in 0..RECORDS {
@@ -44,7 +45,7 @@ fn append(log: &mut PartitionLog, batch: &Bytes) {
     log.append(batch.clone(), LeaderEpoch(1), 7).unwrap();
 }
 
-/// Times appends, without the time for creating new logs.
+/// Measures the time of `count` appends, excluding the time to create new logs.
 fn appends(count: u64, batch: &Bytes) -> Duration {
     let (mut spent, mut left) = (Duration::ZERO, count);
     while left > 0 {

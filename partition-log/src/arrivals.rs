@@ -1,34 +1,38 @@
-//! When the cluster took each record, as closely as a few hundred numbers can tell. Where a record's age counts, this is its time:
-//! the one in the record is its producer's word.
+//! An approximate index from offset to append time (when the cluster received the record), using a few
+//! hundred entries. A record's age is measured from its append time, because the timestamp in the record is
+//! set by the producer and cannot be trusted.
 //!
-//! Records that came one soon after the other share a [`Spell`]. The older a spell is, the longer it may be, so that the age of every
-//! record is known to a tenth, and a log that is written all the time has no more than some hundred spells.
+//! Records that were appended close together share a [`TimeBucket`]. Older buckets may span more time, so
+//! every record's age is known to within 10%, and a continuously written log needs no more than a few hundred
+//! buckets.
 
 use crate::state::SegmentInfo;
 use crate::taken::{SegmentTimes, Taken};
 
-/// A spell lasts no longer than its age divided by this.
+/// A bucket spans at most its age divided by this number.
 const PARTS_OF_AGE: i64 = 10;
-/// The newest ones last up to this. Unit: ms.
+/// Maximum time span of a new bucket, in milliseconds.
 const NEWEST_MS: i64 = 1_000;
-/// So few are not worth a look whether some can be joined.
+/// Buckets are not merged while there are fewer than this many.
 const FEW: usize = 64;
-/// Marks spells in the file `segments.taken`: no segment begins at such an offset.
+/// Offset bit that distinguishes buckets from segments in the file `segments.taken`. No segment has such a
+/// large base offset.
 const SPELL: u64 = 1 << 63;
 
-/// Records that came one soon after the other: the first offset, and the times of their entries.
+/// A run of records that were appended close together: the first offset, and the range of their append times.
 type Spell = (u64, Taken);
 
-/// The spells of a log, by offset.
+/// Maps offsets to approximate append times, using time buckets sorted by offset.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Arrivals {
     spells: Vec<Spell>,
-    /// How many there were when the last ones were joined.
+    /// Number of buckets that remained after the last merge.
     joined: usize,
 }
 
 impl Arrivals {
-    /// Goes on from what the file has of the records below `next`. Of others it is known when those of their segment came.
+    /// Restores the index from the persisted buckets below offset `next_offset`. Records before the first
+    /// bucket use the append times of their segment.
     pub(crate) fn open(recorded: &SegmentTimes, segments: &[SegmentInfo], next: u64) -> Self {
         let noted = recorded.range(SPELL..).map(|(first, taken)| (first ^ SPELL, *taken));
         let noted: Vec<Spell> = noted.filter(|(first, _)| *first < next).collect();
@@ -36,7 +40,8 @@ impl Arrivals {
         let before = segments.iter().filter(|segment| segment.base.0 < from);
         let mut spells: Vec<Spell> =
             before.filter_map(|segment| Some((segment.base.0, segment.taken?))).chain(noted).collect();
-        // The file is not written at every flush.
+        // The file is not rewritten on every flush, so extend the last bucket to the segment's last append
+        // time.
         let latest = segments.last().and_then(|segment| segment.taken);
         if let (Some((_, last)), Some(latest)) = (spells.last_mut(), latest) {
             last.last_ms = last.last_ms.max(latest.last_ms);
@@ -44,13 +49,13 @@ impl Arrivals {
         Self { joined: spells.len(), spells }
     }
 
-    /// The times of segments and the spells, as the file has them.
+    /// Returns the segment times extended with the buckets, in the form that is stored in the file.
     pub(crate) fn with(&self, mut times: SegmentTimes) -> SegmentTimes {
         times.extend(self.spells.iter().map(|(first, taken)| (first | SPELL, *taken)));
         times
     }
 
-    /// Records from this offset on came at this time.
+    /// Records that the batch starting at `offset` was appended at `time_ms`.
     pub(crate) fn note(&mut self, offset: u64, time_ms: i64, log_start: u64) {
         match self.spells.last_mut() {
             Some((_, taken)) if time_ms < taken.first_ms.saturating_add(NEWEST_MS) => {
@@ -63,13 +68,14 @@ impl Arrivals {
         }
     }
 
-    /// When the record came; `None` if nobody knows.
+    /// Returns the append time range of the record at `offset`, or `None` if it is unknown.
     pub(crate) fn of(&self, offset: u64) -> Option<Taken> {
         let behind = self.spells.partition_point(|(first, _)| *first <= offset);
         behind.checked_sub(1).and_then(|at| self.spells.get(at)).map(|(_, taken)| *taken)
     }
 
-    /// Sets times right that a wrong clock gave: the records came by now.
+    /// Resets the buckets whose times came from a wrong clock to `now_ms`, the latest time at which their
+    /// records can have been appended.
     pub(crate) fn correct(&mut self, is_wrong: impl Fn(Taken) -> bool, now_ms: i64) {
         let wrong = self.spells.iter_mut().filter(|(_, taken)| is_wrong(*taken));
         wrong.for_each(|(_, taken)| *taken = Taken::at(now_ms));
@@ -115,7 +121,8 @@ mod tests {
         }
     }
 
-    /// Goal: a record's age is known to a tenth however long ago it came, from few numbers, also after a restart.
+    /// A record's age is known to within 10% however old it is, from a small number of buckets, including
+    /// after a restart.
     #[test]
     fn the_age_of_every_record_is_known_to_a_tenth() {
         let (mut arrivals, mut time_ms) = (Arrivals::default(), 1_000_000_i64);

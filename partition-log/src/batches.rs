@@ -1,35 +1,38 @@
-//! Batches that were read, and the buffer that they were read into.
+//! `ReadBatches`: the batches returned by a read, together with the buffer that backs them.
 
 use std::ops::Deref;
 
 use bytes::{Bytes, BytesMut};
 
-/// Whole batches in order. A read cuts them out of one buffer, so an answer that wants them in one piece needs no copy.
+/// Complete batches in offset order. A read slices them from one buffer, so a response that needs them
+/// contiguous requires no copy.
 ///
-/// Whoever leaves some out takes them as a `Vec`, which lets go of the buffer. Two are equal if their batches are.
+/// To drop some batches, convert to a `Vec`, which releases the reference to the buffer. Equality compares
+/// only the batches.
 #[derive(Debug, Clone, Default)]
 pub struct ReadBatches {
     batches: Vec<Bytes>,
-    /// What they may be parts of. [`ReadBatches::joined`] relies on nothing but their addresses.
+    /// The buffer that the batches may be slices of. [`ReadBatches::to_contiguous`] verifies this by
+    /// comparing addresses.
     buffer: Bytes,
 }
 
 impl ReadBatches {
-    /// Batches that may stand one behind the other in `buffer`.
+    /// Creates a value from batches that may be adjacent slices of `buffer`.
     #[must_use]
     pub fn cut_from(buffer: Bytes, batches: Vec<Bytes>) -> Self {
-        // What counts as no bytes holds no memory.
+        // An empty result is accounted as zero bytes, so it must not keep the buffer alive.
         let buffer = if batches.is_empty() { Bytes::new() } else { buffer };
         Self { batches, buffer }
     }
 
-    /// Other batches, which may be some of these.
+    /// Returns a value with the same buffer but different batches, which may be a subset of these.
     #[must_use]
     pub fn instead(&self, batches: Vec<Bytes>) -> Self {
         Self::cut_from(self.buffer.clone(), batches)
     }
 
-    /// All in one piece; they are copied only if they do not stand so already.
+    /// Returns all batches as one contiguous buffer. Copies them only if they are not already adjacent.
     #[must_use]
     pub fn joined(&self) -> Bytes {
         let len = self.batches.iter().map(Bytes::len).sum();
@@ -44,7 +47,7 @@ impl ReadBatches {
         }
     }
 
-    /// Where they begin in the buffer, if all are in it and nothing stands between them.
+    /// Returns the position of the first batch in the buffer, if all batches are adjacent slices of it.
     fn place(&self) -> Option<usize> {
         let (first, last) = (self.batches.first()?.as_ptr_range(), self.batches.last()?.as_ptr_range());
         let buffer = self.buffer.as_ptr_range();

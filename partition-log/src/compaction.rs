@@ -1,15 +1,17 @@
-//! Compaction: of each key only the newest record stays, with its offset.
+//! Log compaction: keeps only the newest record of each key, at its original offset.
 //!
-//! A [`Compaction`] runs beside appends and reads, a short step at a time. It reads the log up to an offset, finds the records that have
-//! a newer one of their key, and writes the others into new segments, oldest first. Each takes the place of those that it is made of as
-//! soon as it is on disk. Where batches are gone, fillers keep the chain of offsets whole.
+//! A [`Compaction`] runs in short steps, concurrently with appends and reads. It reads the log up to an
+//! offset, finds the records that are superseded by a newer record with the same key, and writes the
+//! remaining records to new segments, oldest first. Each new segment replaces its input segments as soon as
+//! it is durable. Empty filler batches cover the offsets of removed batches, so that offsets stay contiguous.
 //!
-//! - **Invariant:** a record goes only if a newer one of its key is below the same bound, or if it is a deletion that every replica has
-//!   carried out. The last record below the bound stays.
-//! - **Invariant:** what is left depends on the records and the bounds alone, not on segments or on earlier rounds.
-//! - **Invariant:** with time retention, segments are merged only within one roll interval. A segment expires with its newest record, so
-//!   merging old records with new ones would keep them for ever.
-//! - **Invariant:** replaced segments stay until no state on disk names them.
+//! - **Invariant:** a record is removed only if a newer record with its key is below the same bound, or if it
+//!   is a tombstone that every replica has applied. The last record below the bound is always kept.
+//! - **Invariant:** the result depends only on the records and the bounds, not on segment boundaries or
+//!   earlier rounds.
+//! - **Invariant:** with time retention, segments are merged only within one roll interval. A segment expires
+//!   with its newest record, so merging old records with new ones would retain them forever.
+//! - **Invariant:** replaced segments are kept until no persisted state references them.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -29,57 +31,57 @@ use crate::superseded::{Keys, Records, Search};
 use crate::taken::Taken;
 use crate::{LogError, PartitionLog};
 
-/// Log bytes that a step reads.
+/// Number of log bytes that one step reads.
 const STEP_BYTES: usize = 1 << 20;
-/// Bytes that are written at once; each begins with an entry of the index.
+/// Number of bytes per write. Each chunk gets one index entry.
 const CHUNK_BYTES: usize = 64 << 10;
-/// Most offsets of one filler.
+/// Maximum number of offsets that one filler batch covers.
 const FILLER_MAX: u64 = 1 << 31;
 
-/// Up to where a log is compacted.
+/// The offsets up to which a log is compacted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Bounds {
-    /// Records below it go if their key has a newer one below it.
+    /// A record below this offset is removed if a newer record with the same key is also below it.
     pub upto: Offset,
-    /// Deletions and abort markers below it go, too.
+    /// Tombstones and abort markers below this offset are removed too.
     pub tombstones: Offset,
 }
 
-/// What a step did.
+/// The result of one compaction step.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Step {
-    /// There is more to do.
+    /// More steps are needed.
     More {
-        /// Bytes of the log that it read.
+        /// Number of log bytes that this step read.
         bytes: usize,
     },
-    /// The log is compacted.
+    /// The round is complete.
     Done {
-        /// Records that went.
+        /// Number of records removed.
         removed: u64,
-        /// Records that are left below the bound.
+        /// Number of records that remain below the bound.
         left: u64,
-        /// Bytes by which the log is smaller.
+        /// Number of bytes by which the log shrank.
         freed: u64,
     },
 }
 
-/// A round over the whole log.
+/// One round of compaction over the entire log.
 #[derive(Debug)]
 pub struct Compaction {
     shared: Arc<Shared>,
     bounds: Bounds,
-    /// By producer, ascending.
+    /// Offset ranges of aborted transactions by producer, in ascending order.
     aborted: BTreeMap<ProducerId, Vec<Range<u64>>>,
     segment_bytes: u64,
     /// Longest time that the records of merged segments may span; `None` without time retention.
     roll_interval_ms: Option<u64>,
     inputs: Vec<Arc<Segment>>,
-    /// Number of the first record of each segment.
+    /// Ordinal (position within this round) of the first record of each input segment.
     firsts: Vec<u64>,
-    /// Records seen so far.
+    /// Number of records scanned so far.
     seen: u64,
-    /// The segment that is read now.
+    /// Index in `inputs` of the segment being read.
     at: usize,
     scan: Option<BatchScan>,
     phase: Phase,
@@ -88,22 +90,23 @@ pub struct Compaction {
 
 #[derive(Debug)]
 enum Phase {
-    /// Reads all keys.
+    /// Reads the keys of all records.
     Reading(Keys),
-    /// Finds out which records have a newer one.
+    /// Finds the records that are superseded by a newer one.
     Searching(Search),
-    /// Writes what stays.
+    /// Writes the retained records to new segments.
     Writing { superseded: Records, removed: u64, writer: Option<Writer> },
     /// A step failed.
     Ended,
 }
 
 impl PartitionLog {
-    /// A round of compaction. Appends go to a new segment from now on. `aborted`: records below the bound that were never
-    /// committed, by their producer and up to the marker that says so, in the order of their ends.
+    /// Starts a round of compaction. If the active segment has records below the bound, it is rolled first.
+    /// `aborted` lists the offset ranges of aborted transactions below the bound, each with its producer and
+    /// extending to its abort marker, ordered by end offset.
     ///
     /// # Errors
-    /// [`LogError::Failed`]; [`LogError::Disk`] if there is no room for the new segment.
+    /// [`LogError::Failed`], or [`LogError::Disk`] if there is no space for the new segment.
     pub fn compaction(
         &mut self,
         bounds: Bounds,
@@ -139,10 +142,11 @@ impl PartitionLog {
 }
 
 impl Compaction {
-    /// Does a part of the work. Waits for the disk.
+    /// Performs one bounded step of the round. Blocks on disk I/O.
     ///
     /// # Errors
-    /// As reads and flushes. After one the round is over, and another may begin; what is done stays.
+    /// Same as for reads and flushes. An error ends the round, and a new round may be started. Segments that
+    /// were already replaced stay replaced.
     pub fn step(&mut self) -> Result<Step, LogError> {
         match std::mem::replace(&mut self.phase, Phase::Ended) {
             Phase::Reading(keys) if self.at < self.inputs.len() => self.read(keys),
@@ -194,8 +198,9 @@ impl Compaction {
             let mut of_batch = Vec::new();
             let mut number = self.seen;
             if header.is_control() || is_aborted(&self.aborted, &header) {
-                // A commit marker is of no use any more. An abort marker stays as long as a tombstone does: a consumer that has read
-                // aborted batches, possibly from a slower replica, waits for it.
+                // Commit markers are no longer needed. An abort marker is kept as long as a tombstone,
+                // because a consumer that has read aborted batches, possibly from a slower replica, waits for
+                // it.
                 let mut goes = !header.is_control() || header.base_offset < self.bounds.tombstones.0;
                 let read =
                     keys(&batch, |record| goes |= record.key.is_some_and(|key| key.last() == Some(&1)));
@@ -215,7 +220,7 @@ impl Compaction {
                 }
                 number += 1;
             });
-            // What cannot be read stays as it is.
+            // A batch that cannot be decoded is kept unchanged.
             if read.is_ok() {
                 of_batch.iter().try_for_each(|(key, number, goes)| seen.add(key, *number, *goes))?;
             }
@@ -246,7 +251,7 @@ impl Compaction {
             if let Some(writer) = writer.take_if(|open| !open.inputs.first().is_none_or(fits)) {
                 self.freed += writer.finish()?;
             }
-            // Small ones are joined, unless there is nothing to join them with.
+            // Small segments are merged, unless there is no segment to merge with.
             let joins_next = self.inputs.get(self.at + 1).is_some_and(|next| {
                 !(is_whole(self.at + 1) && is_large(self.at + 1))
                     && may_merge(segment, next, self.roll_interval_ms)
@@ -269,7 +274,7 @@ impl Compaction {
         let mut bytes = 0;
         while bytes < STEP_BYTES {
             let Scanned::Batch((header, batch)) = scan.next()? else {
-                // It ends where the next one begins, also if its last records went.
+                // The output must end where the next segment begins, even if the last records were removed.
                 writing.fill(segment.next())?;
                 self.at += 1;
                 if writing.written >= self.segment_bytes / 2
@@ -302,7 +307,8 @@ impl Compaction {
     }
 }
 
-/// True if the records of two segments arrived within one roll interval, or if their age does not matter or is unknown.
+/// Returns true if the records of both segments were appended within one roll interval, or if their age is
+/// irrelevant or unknown.
 fn may_merge(older: &Segment, newer: &Segment, roll_interval_ms: Option<u64>) -> bool {
     let (Some(interval_ms), Some(older), Some(newer)) = (roll_interval_ms, older.taken(), newer.taken())
     else {
@@ -311,7 +317,8 @@ fn may_merge(older: &Segment, newer: &Segment, roll_interval_ms: Option<u64>) ->
     newer.last_ms <= older.first_ms.saturating_add_unsigned(interval_ms)
 }
 
-/// True if the batch belongs to a transaction that was aborted: it must not hide an older record of its key.
+/// Returns true if the batch belongs to an aborted transaction. Such a batch must not supersede older records
+/// with the same key.
 fn is_aborted(aborted: &BTreeMap<ProducerId, Vec<Range<u64>>>, header: &BatchHeader) -> bool {
     let ranges =
         header.producer().filter(|_| header.is_transactional()).and_then(|stamp| aborted.get(&stamp.id));
@@ -323,11 +330,11 @@ fn is_aborted(aborted: &BTreeMap<ProducerId, Vec<Range<u64>>>, header: &BatchHea
 
 fn scan_of(segment: &Segment) -> Result<BatchScan, LogError> {
     let scan = segment.scan_for_offset(segment.base(), Wait::Allowed)?;
-    // Only a read that must not wait finds none.
+    // Only a non-blocking read can return `None`.
     scan.ok_or(LogError::NoSuchRange { segment: Offset(segment.base()) })
 }
 
-/// Writes segments that take the place of others.
+/// Writes the compacted segments that replace a run of input segments.
 #[derive(Debug)]
 struct Writer {
     shared: Arc<Shared>,
@@ -337,9 +344,9 @@ struct Writer {
     outputs: Vec<Arc<Segment>>,
     /// Offset of the next batch.
     next: u64,
-    /// Bytes of all outputs.
+    /// Total bytes written to the output segments.
     written: u64,
-    /// Batches that are not written yet, their offsets, and the largest time of their records.
+    /// Buffered batches that have not been written yet, with their offset range and maximum timestamp.
     chunk: Vec<u8>,
     offsets: Range<u64>,
     max_timestamp: i64,
@@ -364,7 +371,7 @@ impl Writer {
         }
     }
 
-    /// Adds a batch behind a filler for the offsets before it.
+    /// Appends a batch, preceded by a filler batch for any offset gap before it.
     fn add(&mut self, header: &BatchHeader, batch: &[u8]) -> Result<(), LogError> {
         self.fill(header.base_offset)?;
         self.push(batch, header.next_offset().0, header.max_timestamp)
@@ -373,7 +380,7 @@ impl Writer {
     fn fill(&mut self, upto: u64) -> Result<(), LogError> {
         while self.next < upto {
             let end = upto.min(self.next + FILLER_MAX);
-            // Offsets below the log start have no epoch any more, and nobody reads them.
+            // Offsets below the log start no longer have an epoch, but they are never read.
             let epoch = self.epochs.epoch_at(Offset(end - 1)).unwrap_or(LeaderEpoch(0));
             self.push(&filler(self.next..end, epoch), end, i64::MIN)?;
         }
@@ -418,7 +425,8 @@ impl Writer {
         Ok(())
     }
 
-    /// Makes everything durable and lets it take the place of what it was made of. Returns by how much the log is smaller.
+    /// Makes the output segments durable and swaps them in for the input segments. Returns the number of
+    /// bytes freed.
     fn finish(mut self) -> Result<u64, LogError> {
         self.write()?;
         let times: Vec<Taken> = self.inputs.iter().filter_map(|input| input.taken()).collect();
@@ -438,7 +446,7 @@ impl Writer {
         let mut written = 0;
         let mut replaced = Vec::new();
         for input in &self.inputs {
-            // Retention may have removed the first ones meanwhile.
+            // Retention may have deleted the first inputs in the meantime.
             if view.segments.get(&input.base()).is_some_and(|there| Arc::ptr_eq(there, input)) {
                 replaced.extend(view.segments.remove(&input.base()));
             }
@@ -463,7 +471,7 @@ impl Writer {
 
 impl Drop for Writer {
     fn drop(&mut self) {
-        // What took its place is not among them any more.
+        // Outputs that were swapped into the log have already been removed from `outputs`.
         for output in self.outputs.drain(..) {
             if let Err(error) = output.remove_files() {
                 tracing::warn!(%error, "failed to delete files of an interrupted compaction; they will be deleted at the next \

@@ -1,33 +1,33 @@
-//! Settings of one partition log.
+//! Configuration of a partition log.
 
 use crate::segment_cache::SegmentCache;
 use crate::tail_cache::TailBudget;
 use crate::wal_usage::WalUsage;
 
-/// Settings of one partition log.
+/// Configuration of a partition log.
 #[derive(Debug, Clone)]
 pub struct LogConfig {
-    /// A segment that would grow beyond this is sealed first. Unit: bytes. Default 1 GiB. At least 1, at most
-    /// 4 GiB − 1, because positions in the index have 32 bits; larger values count as that.
+    /// Maximum segment size in bytes. A segment that would exceed it is rolled first. Default 1 GiB. At
+    /// least 1. Larger values than 4 GiB − 1 are clamped, because index positions have 32 bits.
     pub segment_bytes: u64,
-    /// Log bytes between two index entries. Unit: bytes. Default 4096.
+    /// Number of log bytes between two index entries. Default 4096.
     pub index_interval_bytes: u32,
-    /// Size of the newest batches kept in memory. Unit: bytes. Default 1 MiB; 0 keeps none.
+    /// Maximum bytes of the newest batches to cache in memory. Default 1 MiB; 0 disables the cache.
     pub tail_cache_bytes: usize,
-    /// Memory limit for the newest batches of all logs together; clones share it, so that a broker has one
-    /// for all partitions.
+    /// Memory limit for the tail caches of all logs together. Clones share it, so a broker has one budget for
+    /// all partitions.
     pub tail_budget: TailBudget,
-    /// Records older than this may be removed. Unit: ms. Default none: they stay.
+    /// Records older than this many milliseconds may be deleted. Default: no time limit.
     pub retention_ms: Option<u64>,
-    /// Above this size the oldest segments may be removed. Unit: bytes. Default none: they stay.
+    /// The oldest segments may be deleted when the log exceeds this many bytes. Default: no size limit.
     pub retention_bytes: Option<u64>,
-    /// Batches of at least this size are not copied out of the write-ahead log's file, if they are durable
-    /// there and the log is busy. Default 4 KiB.
+    /// When the log is busy, batches of at least this size that are durable in a WAL file are referenced
+    /// there instead of being written again. Default 4 KiB.
     pub write_once_bytes: usize,
-    /// Counts what segments use of the write-ahead log's files; clones share it, so that a broker has one for
+    /// Tracks how many bytes of each WAL file segments reference. Clones share it, so a broker has one for
     /// all partitions.
     pub wal_usage: WalUsage,
-    /// Open files and indexes of sealed segments; clones share it, so that a broker has one for all
+    /// Cache of open files and indexes of sealed segments. Clones share it, so a broker has one for all
     /// partitions.
     pub cache: SegmentCache,
 }

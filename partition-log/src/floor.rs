@@ -1,5 +1,5 @@
-//! The floor file: the offset below which segments were removed on purpose, so that recovery does not report them
-//! as lost.
+//! The `log-start.floor` file: stores the offset below which segments were deleted intentionally, so that
+//! recovery does not report them as lost.
 
 use std::path::Path;
 
@@ -9,7 +9,7 @@ use disk::frame::{FrameError, read_framed, write_framed};
 use crate::LogError;
 use crate::paths::floor_file;
 
-/// Magic of the floor file; its payload is the floor as u64, little endian.
+/// Magic bytes of the floor file. Its payload is the floor offset as a little-endian `u64`.
 const FLOOR_MAGIC: [u8; 8] = *b"ALTRFLOR";
 const FLOOR_VERSION: u16 = 1;
 
@@ -18,7 +18,7 @@ pub(crate) fn read_floor(disk: &dyn Disk, dir: &Path) -> Result<u64, LogError> {
     match read_framed(disk, &floor_file(dir), FLOOR_MAGIC) {
         Ok((_, payload)) => Ok(payload.first_chunk().map_or(0, |floor| u64::from_le_bytes(*floor))),
         Err(FrameError::Missing { .. }) => Ok(0),
-        // Without a floor, a missing segment counts as lost, which is the safe side.
+        // Without a floor, a missing segment is treated as lost, which is the safe choice.
         Err(FrameError::Damaged { path, what }) => {
             tracing::warn!(path = %path.display(), what, "ignoring corrupt log start floor file");
             Ok(0)
@@ -27,8 +27,8 @@ pub(crate) fn read_floor(disk: &dyn Disk, dir: &Path) -> Result<u64, LogError> {
     }
 }
 
-/// Stores `floor` unless the stored one is higher. A reader may have held an older segment while newer ones were
-/// removed, and the floor must still cover those.
+/// Stores `floor` unless the stored floor is higher. A reader may have kept an older segment alive while
+/// newer ones were deleted, and the floor must still cover those.
 pub(crate) fn raise_floor(disk: &dyn Disk, dir: &Path, floor: u64) -> Result<(), LogError> {
     let floor = floor.max(read_floor(disk, dir)?);
     Ok(write_framed(disk, &floor_file(dir), FLOOR_MAGIC, FLOOR_VERSION, &floor.to_le_bytes())?)

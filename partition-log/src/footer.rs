@@ -1,4 +1,5 @@
-//! The `.sealed` file: describes a segment, written once when the segment is full.
+//! The segment footer (`.sealed` file): the length, offsets and checksums of a segment, written once when it
+//! is sealed.
 
 use disk::{Disk, DiskError, OpenOptions};
 use std::path::Path;
@@ -8,10 +9,10 @@ use crate::state::SegmentInfo;
 
 const MAGIC: [u8; 8] = *b"ALTRSEG1";
 
-/// Bytes of the file.
+/// Length of the footer in bytes.
 pub(crate) const FOOTER_LEN: usize = 64;
 
-/// Encodes the file of a sealed segment, little endian:
+/// Encodes the footer of a sealed segment. All integers are little endian:
 ///
 /// | offset | size | field |
 /// |---|---|---|
@@ -42,7 +43,7 @@ pub(crate) fn encode(info: &SegmentInfo) -> [u8; FOOTER_LEN] {
     bytes
 }
 
-/// Decodes and checks; `None` if it is damaged.
+/// Decodes and validates a footer. Returns `None` if it is corrupt.
 pub(crate) fn decode(bytes: &[u8; FOOTER_LEN]) -> Option<SegmentInfo> {
     if bytes[..8] != MAGIC || narrow(bytes, 60) != crc32c::crc32c(&bytes[..60]) {
         return None;
@@ -61,7 +62,7 @@ pub(crate) fn decode(bytes: &[u8; FOOTER_LEN]) -> Option<SegmentInfo> {
     })
 }
 
-/// Writes and syncs the file; its name is durable after a sync of the directory.
+/// Writes and syncs the footer file. Its directory entry is durable only after a directory sync.
 pub(crate) fn write(disk: &dyn Disk, path: &Path, info: &SegmentInfo) -> Result<(), DiskError> {
     let file = disk.open(path, OpenOptions { create: true, write: true, ..OpenOptions::default() })?;
     file.set_len(0)?;
@@ -69,7 +70,7 @@ pub(crate) fn write(disk: &dyn Disk, path: &Path, info: &SegmentInfo) -> Result<
     file.sync_data()
 }
 
-/// Reads the file; `None` if it is missing or damaged.
+/// Reads the footer file. Returns `None` if it is missing or corrupt.
 pub(crate) fn read(disk: &dyn Disk, path: &Path) -> Result<Option<SegmentInfo>, DiskError> {
     let file = match disk.open(path, OpenOptions::default()) {
         Err(DiskError::NotFound { .. }) => return Ok(None),

@@ -1,24 +1,25 @@
-//! Sparse indexes of a segment: where to begin reading for an offset, and for a time.
+//! The sparse offset and time indexes of a segment, which give the file position at which to start a scan.
 //!
-//! `.index`, 8 bytes an entry, little endian:
+//! `.index` has 8 bytes per entry, little endian:
 //!
 //! | offset | size | field |
 //! |---|---|---|
 //! | 0 | 4 | first offset of a batch − first offset of the segment |
 //! | 4 | 4 | position of that batch in the log file |
 //!
-//! `.timeindex`, 12 bytes an entry, little endian, one for each entry of the other:
+//! `.timeindex` has 12 bytes per entry, little endian, and one entry for each offset index entry:
 //!
 //! | offset | size | field |
 //! |---|---|---|
 //! | 0 | 8 | largest timestamp before that batch; `i64::MIN` for the first |
 //! | 8 | 4 | first offset of that batch − first offset of the segment |
 //!
-//! The first batch has an entry, then each that begins at least the index interval after the last entry.
+//! The first batch is indexed, and after that each batch that starts at least the index interval after the
+//! last indexed one.
 
-/// Bytes of an entry of the offset index.
+/// Length of an offset index entry in bytes.
 pub(crate) const OFFSET_ENTRY: usize = 8;
-/// Bytes of an entry of the time index.
+/// Length of a time index entry in bytes.
 pub(crate) const TIME_ENTRY: usize = 12;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -45,7 +46,7 @@ impl IndexEntry {
     }
 }
 
-/// The index of one segment, with the checksums that its two files would have.
+/// The in-memory index of one segment, with running checksums of its two index files.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct SegmentIndex {
     entries: Vec<IndexEntry>,
@@ -61,7 +62,8 @@ impl Default for SegmentIndex {
 }
 
 impl SegmentIndex {
-    /// Notes a batch. `position` is where it begins in the log file.
+    /// Records a batch, and adds an index entry if one is due. `position` is the batch's position in the log
+    /// file.
     pub(crate) fn note(&mut self, relative: u32, position: u32, max_timestamp: i64, interval: u32) {
         let due = match self.entries.last() {
             Some(last) => {
@@ -89,29 +91,30 @@ impl SegmentIndex {
         self.entries.len()
     }
 
-    /// Largest timestamp noted.
+    /// Returns the largest timestamp of all recorded batches.
     pub(crate) fn max_timestamp(&self) -> i64 {
         self.max_timestamp
     }
 
-    /// Checksums of the offset index and of the time index.
+    /// Returns the checksums of the offset index and the time index.
     pub(crate) fn checksums(&self) -> (u32, u32) {
         (self.offset_crc, self.time_crc)
     }
 
-    /// The last entry at or before an offset.
+    /// Returns the last entry at or before the relative offset.
     pub(crate) fn before_offset(&self, relative: u64) -> Option<IndexEntry> {
         let after = self.entries.partition_point(|entry| u64::from(entry.relative) <= relative);
         self.entries.get(after.checked_sub(1)?).copied()
     }
 
-    /// The last entry for which all earlier records are older than `timestamp`.
+    /// Returns the last entry for which all earlier records are older than `timestamp`.
     pub(crate) fn before_time(&self, timestamp: i64) -> Option<IndexEntry> {
         let after = self.entries.partition_point(|entry| entry.max_before < timestamp);
         self.entries.get(after.saturating_sub(1)).copied()
     }
 
-    /// Bytes of both files from entry number `from` on.
+    /// Encodes the entries from index `from` onward, and returns the bytes for the offset index and the time
+    /// index.
     pub(crate) fn bytes_from(&self, from: usize) -> (Vec<u8>, Vec<u8>) {
         let new = self.entries.get(from..).unwrap_or_default();
         let mut offsets = Vec::with_capacity(new.len() * OFFSET_ENTRY);
@@ -123,8 +126,8 @@ impl SegmentIndex {
         (offsets, times)
     }
 
-    /// Rebuilds the index from its files. `None` if the checksums do not match or the entries do not
-    /// increase.
+    /// Decodes the index from its two files. Returns `None` if the checksums do not match or the entries are
+    /// not in ascending order.
     pub(crate) fn from_bytes(
         offsets: &[u8],
         times: &[u8],
@@ -161,7 +164,7 @@ impl SegmentIndex {
 mod tests {
     use super::*;
 
-    /// Ten batches of 3 records and 60 bytes, timestamps 0, 10, …; an entry every second batch.
+    /// Ten batches of 3 records and 60 bytes with timestamps 0, 10, …; every second batch is indexed.
     fn example() -> SegmentIndex {
         let mut index = SegmentIndex::default();
         for n in 0..10 {

@@ -1,11 +1,11 @@
-//! Installs the segments of a peer on a lagging or new replica.
+//! Installs a peer's segments on a lagging or new replica (the log part of a snapshot installation).
 //!
-//! The pulled segments are collected in `incoming/`, and each is checked as a whole when it is complete, so
-//! that a pull can be interrupted and continued. Then they are moved into place and the log is opened with
-//! the peer's state. If the broker dies in between, the previous state may no longer be restorable. With a
-//! journal the next start completes the installation; without one the replica counts as damaged
-//! and is rebuilt. It never serves a mixture: [`PartitionLog::open`] checks
-//! the files against the state that it is given.
+//! Segments are downloaded into `incoming/`, and each is validated once it is complete, so a download can be
+//! interrupted and resumed. The segments are then moved into place and the log is opened with the peer's
+//! state. If the broker dies in between, the previous state may no longer be restorable. With a journal, the
+//! next startup completes the installation. Without one, the replica is treated as corrupt and rebuilt. It
+//! never serves a mix of both states, because [`PartitionLog::open`] validates the files against the state
+//! that it is given.
 
 mod journal;
 
@@ -23,10 +23,10 @@ use crate::segment::{Place, has_bytes};
 use crate::state::{SegmentInfo, StateSnapshot};
 use crate::{LogConfig, LogError, PartitionLog, SegmentCache, WalUsage};
 
-/// Interval of the indexes that are built for pulled segments.
+/// Index interval, in bytes, for downloaded segments.
 const INDEX_INTERVAL: u32 = 4096;
 
-/// Collects the bytes of one segment from a peer.
+/// Writes one segment that is being downloaded from a peer.
 #[derive(Debug)]
 pub struct SegmentWriter {
     place: Place,
@@ -35,7 +35,8 @@ pub struct SegmentWriter {
 }
 
 impl SegmentWriter {
-    /// Opens the segment that begins at `base`, new or partly collected, for the log in `dir`.
+    /// Opens the incoming segment with base offset `base` for the log in `dir`. Creates it or resumes a
+    /// partial download.
     ///
     /// # Errors
     /// [`LogError::Disk`].
@@ -57,7 +58,8 @@ impl SegmentWriter {
         })
     }
 
-    /// Bytes collected so far: where to continue after an interruption. They are only checked at the end.
+    /// Returns the number of bytes downloaded so far, which is where an interrupted download resumes. The
+    /// bytes are validated only in `finish`.
     ///
     /// # Errors
     /// [`LogError::Disk`].
@@ -65,7 +67,7 @@ impl SegmentWriter {
         Ok(self.file.len()?)
     }
 
-    /// Writes bytes of the peer's log file at their position.
+    /// Writes a chunk of the peer's log file at `position`.
     ///
     /// # Errors
     /// [`LogError::Disk`].
@@ -73,11 +75,11 @@ impl SegmentWriter {
         Ok(self.file.write_at(bytes, position)?)
     }
 
-    /// Checks the whole segment against the peer's info, makes it durable, and writes its indexes.
+    /// Validates the complete segment against the peer's `info`, makes it durable and writes its indexes.
     ///
     /// # Errors
-    /// [`LogError::Corrupt`] if it does not match; the collected bytes are then removed, to be pulled again.
-    /// [`LogError::Disk`].
+    /// [`LogError::Corrupt`] if the segment does not match; the downloaded bytes are then deleted so that
+    /// they are downloaded again. [`LogError::Disk`].
     pub fn finish(self, info: &SegmentInfo) -> Result<(), LogError> {
         if info.base != self.base {
             return Err(LogError::NoSuchRange { segment: info.base });
@@ -90,8 +92,8 @@ impl SegmentWriter {
     }
 }
 
-/// Removes what was collected for the log in `dir` and is not among these segments any more: it would fill the disk for nothing.
-/// Returns the bytes of the rest.
+/// Deletes the downloaded files of the log in `dir` that do not belong to any of the `needed` segments, since
+/// they only waste disk space. Returns the total size of the remaining segment files.
 ///
 /// # Errors
 /// [`LogError::Disk`].
@@ -103,7 +105,7 @@ pub fn keep_collected(disk: &dyn Disk, dir: &Path, wanted: &[SegmentInfo]) -> Re
     };
     let mut bytes = 0;
     for file in files {
-        // Segments ascend, and a long log has thousands.
+        // Use binary search: the segments are sorted, and a long log has thousands.
         let is_wanted = |base| wanted.binary_search_by_key(&base, |segment| segment.base.0).is_ok();
         if base_of(&file.name).is_some_and(is_wanted) {
             bytes += file.len;
@@ -114,7 +116,7 @@ pub fn keep_collected(disk: &dyn Disk, dir: &Path, wanted: &[SegmentInfo]) -> Re
     Ok(bytes)
 }
 
-/// Removes everything that was collected for the log in `dir`.
+/// Deletes everything that was downloaded for the log in `dir`.
 ///
 /// # Errors
 /// [`LogError::Disk`].
@@ -127,22 +129,22 @@ pub fn discard_incoming(disk: &dyn Disk, dir: &Path) -> Result<(), LogError> {
     Ok(())
 }
 
-/// Replaces a log's own segments with those of a peer.
+/// Replaces a log's segments with those downloaded from a peer.
 #[derive(Debug)]
 pub struct Installation {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
     config: LogConfig,
     state: StateSnapshot,
-    /// First offsets of the collected segments. Kept here because it cannot be determined any more once the
-    /// first one was moved.
+    /// Base offsets of the downloaded segments. They are cached here because they can no longer be determined
+    /// once the first segment has been moved.
     collected: Option<Vec<Offset>>,
     /// The snapshot to record in a journal before the first file is moved.
     snapshot: Option<Vec<u8>>,
 }
 
 impl Installation {
-    /// An installation of the segments that were collected for the log in `dir`, with the peer's state.
+    /// Creates an installer for the segments downloaded for the log in `dir`. `state` is the peer's state.
     #[must_use]
     pub fn new(disk: Arc<dyn Disk>, dir: &Path, config: LogConfig, state: StateSnapshot) -> Self {
         Self { disk, dir: dir.to_path_buf(), config, state, collected: None, snapshot: None }
@@ -155,7 +157,7 @@ impl Installation {
         Self { snapshot: Some(snapshot), ..self }
     }
 
-    /// The snapshot in the journal of the log in `dir`, if an installation has left one.
+    /// Returns the snapshot from the journal of the log in `dir`, if an installation left a journal behind.
     ///
     /// # Errors
     /// [`LogError::Unrestorable`] if the journal is corrupt; [`LogError::Disk`].
@@ -163,10 +165,11 @@ impl Installation {
         Ok(InstallJournal::read(disk, dir)?.map(|journal| journal.snapshot))
     }
 
-    /// Completes an interrupted installation. The state must be that of the [pending](Self::pending) snapshot.
+    /// Completes an interrupted installation. The state must be that of the [pending
+    /// snapshot](Self::pending_snapshot).
     ///
     /// # Errors
-    /// As [`Installation::pending`] and [`Installation::run`].
+    /// Same as [`SegmentInstaller::pending_snapshot`] and [`SegmentInstaller::run`].
     pub fn resume(mut self) -> Result<(PartitionLog, OpenReport), LogError> {
         if let Some(journal) = InstallJournal::read(&*self.disk, &self.dir)? {
             for segment in &mut self.state.segments {
@@ -177,16 +180,16 @@ impl Installation {
         self.run()
     }
 
-    /// Moves the collected segments into place and opens the log with the peer's state. Nobody may write to
-    /// the previous log any more. Segments that it already holds ([`crate::LogReader::holds`]) need not be
-    /// collected. Everything that the state names is on disk afterwards, so the caller may discard its
-    /// source. The caller calls [`discard_incoming`] once it has recorded the new state durably.
+    /// Moves the downloaded segments into place and opens the log with the peer's state. The previous log
+    /// must no longer be written to. Segments that it already has ([`crate::LogReader::has_segment`]) do not
+    /// need to be downloaded. Afterwards, everything that the state references is durable, so the caller may
+    /// discard its source. The caller calls [`discard_incoming`] once it has persisted the new state.
     ///
     /// # Errors
-    /// [`LogError::Unrestorable`] if a segment of the state was neither collected nor held; nothing is
-    /// changed then. After a shortage ([`LogError::is_shortage`]) the same call continues where it stopped;
-    /// until it has succeeded, the files match neither the previous state nor the peer's. Otherwise as
-    /// [`PartitionLog::open`].
+    /// [`LogError::Unrestorable`] if a segment of the state is neither downloaded nor present locally;
+    /// nothing is changed in that case. After resource exhaustion ([`LogError::is_resource_exhausted`]),
+    /// calling again continues where the installation stopped; until a call succeeds, the files match neither
+    /// the previous state nor the peer's. Otherwise the same as [`PartitionLog::open`].
     pub fn run(&mut self) -> Result<(PartitionLog, OpenReport), LogError> {
         let collected = match self.collected.take() {
             Some(collected) => collected,
@@ -197,12 +200,12 @@ impl Installation {
         move_in(&**disk, dir, collected)?;
         let state = Some(self.state.clone());
         let (log, report) = recovery::open(disk.clone(), dir, self.config.clone(), state, None)?;
-        // The state file does not contain the times, and the next flush may be a long time away.
+        // The state file does not contain the append times, and the next flush may be a long time away.
         log.shared.record(&log.arrivals.with(log.times()))?;
         Ok((log, report))
     }
 
-    /// Finds the collected segments and writes the journal, if one is wanted.
+    /// Finds the downloaded segments, and writes the journal if one was requested.
     fn prepare(&self) -> Result<Vec<Offset>, LogError> {
         let collected = self.find()?;
         if let Some(snapshot) = self.snapshot.clone() {
@@ -213,7 +216,8 @@ impl Installation {
         Ok(collected)
     }
 
-    /// The segments that were collected. All others are already held; they are made durable here.
+    /// Returns the base offsets of the downloaded segments. All other segments must be present locally, and
+    /// are synced here.
     fn find(&self) -> Result<Vec<Offset>, LogError> {
         let (disk, dir) = (&self.disk, &self.dir);
         let (mut collected, mut held) = (Vec::new(), Vec::new());
@@ -227,7 +231,7 @@ impl Installation {
                 return Err(LogError::Unrestorable { segment: info.base, what });
             }
         }
-        // A segment that was still growing may only be in the page cache.
+        // An unsealed segment may exist only in the page cache.
         for (base, dir) in held {
             if !disk.exists(&segment_file(&dir, base.0, "sealed")) {
                 LogFile::open(disk, &dir, base.0, OpenOptions::default())?.sync_data()?;
@@ -237,7 +241,7 @@ impl Installation {
     }
 }
 
-/// Moves collected segments into place, as far as they are not there yet.
+/// Moves the downloaded segments into the log directory, skipping files that were already moved.
 fn move_in(disk: &dyn Disk, dir: &Path, collected: &[Offset]) -> Result<(), LogError> {
     let from = incoming(dir);
     for base in collected {
@@ -249,8 +253,8 @@ fn move_in(disk: &dyn Disk, dir: &Path, collected: &[Offset]) -> Result<(), LogE
         }
     }
     disk.sync_dir(dir)?;
-    // Collected segments contain all of their bytes, so the extents of the previous segment are removed. Not
-    // earlier: until it was replaced, its file had holes in their place.
+    // Downloaded segments contain all of their bytes, so delete the extents of the segments that they
+    // replaced. This must happen after the rename, because the old files have holes where the extents are.
     for base in collected {
         disk.remove_dir_all(&extents_dir(dir, base.0))?;
     }

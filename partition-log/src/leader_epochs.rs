@@ -1,4 +1,4 @@
-//! Which leader epoch wrote which offsets.
+//! The leader epoch history: maps each leader epoch to the offsets written in it.
 
 use std::ops::Range;
 
@@ -6,23 +6,23 @@ use wire::ids::{LeaderEpoch, Offset};
 
 use crate::LogError;
 
-/// One epoch and where it began.
+/// A leader epoch and its start offset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct EpochStart {
-    /// The epoch.
+    /// The leader epoch.
     pub epoch: LeaderEpoch,
-    /// First offset written under it.
+    /// The first offset written in this epoch.
     pub start: Offset,
 }
 
-/// The epochs of a partition in order; neither epochs nor offsets go back.
+/// The leader epochs of a partition, sorted by both epoch and start offset.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct LeaderEpochs {
     entries: Vec<EpochStart>,
 }
 
 impl LeaderEpochs {
-    /// Epochs from entries; `None` unless both fields strictly increase.
+    /// Creates a history from `entries`. Returns `None` unless both epochs and offsets strictly increase.
     #[must_use]
     pub fn from_entries(entries: Vec<EpochStart>) -> Option<Self> {
         let rises = |pair: &[EpochStart]| match pair {
@@ -32,38 +32,38 @@ impl LeaderEpochs {
         entries.windows(2).all(rises).then_some(Self { entries })
     }
 
-    /// The epochs, oldest first.
+    /// Returns the epochs, oldest first.
     #[must_use]
     pub fn entries(&self) -> &[EpochStart] {
         &self.entries
     }
 
-    /// The epoch of the last append.
+    /// Returns the epoch of the last append.
     #[must_use]
     pub fn latest(&self) -> Option<LeaderEpoch> {
         self.entries.last().map(|entry| entry.epoch)
     }
 
-    /// The epoch under which the record at `offset` was written, if it is still known.
+    /// Returns the epoch in which the record at `offset` was written, if it is still known.
     #[must_use]
     pub fn epoch_at(&self, offset: Offset) -> Option<LeaderEpoch> {
         let after = self.entries.partition_point(|entry| entry.start <= offset);
         self.entries.get(after.checked_sub(1)?).map(|entry| entry.epoch)
     }
 
-    /// The largest known epoch that is not above `epoch`, and the offset after its last record; `log` is what is stored. A client
-    /// compares it with its own position to find where its history diverges (KIP-101). An epoch before all known ones wrote nothing that
-    /// is still here: it ends where the log starts.
+    /// Returns the largest known epoch that is not above `epoch`, and its end offset. `log` is the stored
+    /// offset range. A client compares the result with its own position to detect log divergence (KIP-101).
+    /// An epoch older than all known epochs has no remaining records, so it ends at the log start offset.
     #[must_use]
     pub fn end_of(&self, epoch: LeaderEpoch, log: Range<Offset>) -> (LeaderEpoch, Offset) {
         let after = self.entries.partition_point(|entry| entry.epoch <= epoch);
         let found = after.checked_sub(1).and_then(|at| self.entries.get(at));
-        // The oldest entry may begin before the log does.
+        // The oldest entry may start before the log start offset.
         let end = self.entries.get(after).map_or(log.end, |next| next.start.max(log.start));
         (found.map_or(epoch, |entry| entry.epoch), end)
     }
 
-    /// Records that `start` is written under `epoch`. True if the epoch is new.
+    /// Records that offset `start` is written in `epoch`. Returns true if the epoch is new.
     pub(crate) fn assign(&mut self, epoch: LeaderEpoch, start: Offset) -> Result<bool, LogError> {
         match self.latest() {
             Some(current) if current == epoch => Ok(false),
@@ -75,7 +75,8 @@ impl LeaderEpochs {
         }
     }
 
-    /// Forgets epochs that ended at or below the log start. The one in force there and the latest stay.
+    /// Removes the epochs that ended at or below the log start offset. Keeps the epoch that covers the log
+    /// start, and the latest epoch.
     pub(crate) fn trim(&mut self, log_start: Offset) {
         let covering = self.entries.partition_point(|entry| entry.start <= log_start).saturating_sub(1);
         self.entries.drain(..covering);

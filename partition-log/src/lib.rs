@@ -1,8 +1,8 @@
-//! The product's log: segments of record batches with their indexes.
+//! The partition log: segments of record batches and their indexes.
 //!
-//! Synchronous code, independent of Raft and of requests. One writer ([`PartitionLog`]) appends batches that
-//! are committed already and gives them dense offsets; any number of readers ([`LogReader`]) share what it
-//! has written.
+//! This crate is synchronous and independent of Raft and of request handling. A single writer
+//! ([`PartitionLog`]) appends batches that are already committed and assigns them contiguous offsets. Any
+//! number of readers ([`LogReader`]) can read concurrently.
 //!
 //! ```text
 //!            log start                                                        next offset
@@ -13,26 +13,26 @@
 //!    .index .timeindex .sealed                             RecoveryPoint
 //! ```
 //!
-//! | file, named by its first offset in 20 digits | content |
+//! | file (segment files are named by their base offset, 20 digits) | content |
 //! |---|---|
-//! | `.log` | record batches as consumers get them, base offset and leader epoch stamped |
-//! | `.extents/` | which parts of `.log` are stored in files of the write-ahead log, see `log_file.rs` |
-//! | `.index`, `.timeindex` | sparse indexes, see `index.rs`; hints, checked by CRC-32C and rebuilt |
-//! | `.sealed` | 64 bytes that name length and checksums of a segment that grows no more, see `footer.rs` |
-//! | `log-start.floor` | framed; offset below which segments may be missing because a committed command removed them |
-//! | `segments.taken` | framed; when the records of each segment arrived, see `taken.rs` |
-//! | `compacted-<n>/` | a segment that compaction wrote, with the files above, see `compaction.rs` |
-//! | `compacting/` | the keys of a round of compaction |
-//! | `incoming/` | segments that a lagging replica is pulling from a peer |
+//! | `.log` | record batches as consumers receive them, stamped with base offset and leader epoch |
+//! | `.extents/` | the parts of `.log` that are stored in WAL files, see `log_file.rs` |
+//! | `.index`, `.timeindex` | sparse indexes, see `index.rs`; verified by CRC-32C and rebuilt if invalid |
+//! | `.sealed` | 64 bytes with the length and checksums of a sealed segment, see `footer.rs` |
+//! | `log-start.floor` | framed; the offset below which a committed command deleted segments |
+//! | `segments.taken` | framed; the append times of each segment, see `append_times.rs` |
+//! | `compacted-<n>/` | a segment written by compaction, with the files above, see `compaction.rs` |
+//! | `compacting/` | temporary key hashes of a compaction round |
+//! | `incoming/` | segments that a lagging replica is downloading from a peer |
 //!
-//! - **Invariant:** batches follow each other without a gap, and what stands at an offset is the same on every replica (I6).
-//! - **Invariant:** only committed batches are appended, so only recovery cuts anything, and it writes that
-//!   again.
-//! - **Invariant:** recovery keeps what the restored [`StateSnapshot`] names and nothing above it, so that
-//!   producer state and log are from the same moment.
-//! - **Invariant:** bytes that come from the disk are checked before they are returned: CRC-32C of the batch,
-//!   its place in the chain of offsets, its leader epoch. That costs about 0.1 s of one core per GiB read;
-//!   the tail cache holds what was written by this process and is not checked.
+//! - **Invariant:** batches are contiguous, and the content at an offset is identical on every replica (I6).
+//! - **Invariant:** only committed batches are appended, so only recovery truncates the log, and the
+//!   truncated batches are then replayed from the WAL.
+//! - **Invariant:** recovery keeps exactly what the restored [`StateSnapshot`] references, so the producer
+//!   state and the log are from the same point in time.
+//! - **Invariant:** batches read from disk are validated before they are returned: CRC-32C, offset continuity
+//!   and leader epoch. This costs about 0.1 s of CPU time per GiB read. The tail cache holds only batches
+//!   written by this process and is not validated.
 
 mod arrivals;
 mod batches;

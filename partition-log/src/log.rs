@@ -1,4 +1,4 @@
-//! The writer of a partition log.
+//! `PartitionLog`: the single writer of a partition log.
 
 use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
@@ -25,18 +25,18 @@ use crate::taken::{self, SegmentTimes, Taken};
 use crate::written_back::WrittenBack;
 use crate::{LogConfig, LogError};
 
-/// Maximum size of a segment: positions in the index have 32 bits.
+/// Maximum segment size, because index positions have 32 bits.
 const SEGMENT_BYTES_MAX: u64 = u32::MAX as u64;
 
-/// A segment is full when its entries span this part of the time retention. Otherwise a slow trickle of
-/// records would keep old ones for ever.
+/// A segment is rolled once its append times span the retention time divided by this number. Otherwise a slow
+/// trickle of new records would retain old records forever.
 const ROLLS_PER_RETENTION: u64 = 8;
 
-/// A log is busy if it takes this part of a segment between two flushes, 1 MiB by default. This limits a
-/// segment to links to a few thousand WAL files.
+/// A log is busy if at least `segment_bytes` divided by this number (1 MiB by default) is appended between
+/// two flushes. This limits a segment to hard links to a few thousand WAL files.
 const BUSY_SEGMENT_PART: u64 = 1024;
 
-/// Where an append went.
+/// The offsets assigned to an appended batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Appended {
     /// Offset of the batch's first record.
@@ -45,48 +45,52 @@ pub struct Appended {
     pub next_offset: Offset,
 }
 
-/// The single writer of a partition's log. [`PartitionLog::reader`] makes readers that share it.
+/// The single writer of a partition's log. Use [`PartitionLog::reader`] to create readers.
 #[derive(Debug)]
 pub struct PartitionLog {
     pub(crate) shared: Arc<Shared>,
     pub(crate) config: LogConfig,
-    /// The segment that appends go to; `None` until the first append to an empty log.
+    /// The segment that receives appends. `None` until the first append to an empty log.
     pub(crate) active: Option<Arc<Segment>>,
     /// Full segments whose `.sealed` file has not been written yet.
     pub(crate) unsealed: Vec<Arc<Segment>>,
     /// Bytes appended since the last flush was planned.
     pub(crate) unflushed_bytes: u64,
-    /// True if enough was appended before that flush to make links to WAL files worthwhile.
+    /// True if enough was appended before the last flush to make hard links to WAL files worthwhile.
     pub(crate) busy: bool,
     pub(crate) producers: ProducerState,
     pub(crate) arrivals: Arrivals,
 }
 
 impl PartitionLog {
-    /// Gives `batch` the next offset and `epoch`, and appends it. Its bytes are shared, not copied.
+    /// Assigns the next offset and `epoch` to `batch` and appends it. The bytes are shared, not copied.
     ///
-    /// `batch` is one whole batch, already validated by the API. `time_ms` is the time of the entry that
-    /// carries it. The bytes are readable at once; they are durable after a flush, and until then in the WAL.
+    /// `batch` must be one complete batch that the API layer has validated. `time_ms` is the timestamp of the
+    /// Raft entry that carries it. The batch is readable immediately. It is durable in the log after a flush;
+    /// until then the WAL provides durability.
     ///
     /// # Errors
-    /// [`LogError::BadBatch`], [`LogError::StaleEpoch`] and a shortage ([`LogError::is_shortage`]) leave the
-    /// log unchanged. After any other error the log takes no more writes.
+    /// [`LogError::BadBatch`], [`LogError::StaleEpoch`] and resource exhaustion
+    /// ([`LogError::is_resource_exhausted`]) leave the log unchanged. After any other error, the log rejects
+    /// further writes.
     pub fn append(&mut self, batch: Bytes, epoch: LeaderEpoch, time_ms: i64) -> Result<Appended, LogError> {
         let header = BatchHeader::parse(&batch).map_err(LogError::BadBatch)?;
         self.append_from((header, batch), epoch, time_ms, None)
     }
 
-    /// True if [`PartitionLog::append_from`] would use a durable copy of a batch of this length.
+    /// Returns true if [`PartitionLog::append_parsed`] would reference a batch of this length in the WAL
+    /// instead of writing it again.
     #[must_use]
     pub fn wants_copy(&self, len: usize) -> bool {
         self.busy && len >= self.config.write_once_bytes
     }
 
-    /// As [`PartitionLog::append`], for a batch whose header was read. The segment may refer to the durable copy in a file of the write-ahead
-    /// log instead of writing the batch again; it then keeps that file by a hard link.
+    /// Like [`PartitionLog::append`], for a batch whose header is already parsed. If `wal_location` is given,
+    /// the segment may reference the batch in the WAL file instead of writing it again, and keeps that file
+    /// alive with a hard link.
     ///
     /// # Errors
-    /// As [`PartitionLog::append`].
+    /// Same as [`PartitionLog::append`].
     pub fn append_from(
         &mut self,
         (header, batch): (BatchHeader, Bytes),
@@ -138,48 +142,49 @@ impl PartitionLog {
         Ok(Appended { base_offset: Offset(base), next_offset: Offset(next) })
     }
 
-    /// The last batches of idempotent producers.
+    /// Returns the idempotent producer state.
     #[must_use]
     pub fn producers(&self) -> &ProducerState {
         &self.producers
     }
 
-    /// The last batches of idempotent producers, to be changed when entries are applied.
+    /// Returns the idempotent producer state for updating when entries are applied.
     pub fn producers_mut(&mut self) -> &mut ProducerState {
         &mut self.producers
     }
 
-    /// The leader epochs.
+    /// Returns the leader epoch history.
     #[must_use]
     pub fn epochs(&self) -> Arc<LeaderEpochs> {
         self.shared.view().epochs.clone()
     }
 
-    /// First readable offset.
+    /// Returns the log start offset: the first readable offset.
     #[must_use]
     pub fn log_start(&self) -> Offset {
         Offset(self.shared.view().log_start)
     }
 
-    /// Offset that the next record gets.
+    /// Returns the log end offset: the offset that the next record will get.
     #[must_use]
     pub fn next_offset(&self) -> Offset {
         Offset(self.shared.view().next_offset)
     }
 
-    /// Bytes of all segments.
+    /// Returns the total size of all segments in bytes.
     #[must_use]
     pub fn size_bytes(&self) -> u64 {
         self.shared.view().segments.values().map(|segment| segment.len()).sum()
     }
 
-    /// Bytes of the segments that begin at an offset or behind it.
+    /// Returns the total size of the segments whose base offset is at or after `offset`.
     #[must_use]
     pub fn bytes_from(&self, offset: Offset) -> u64 {
         self.shared.view().segments.range(offset.0..).map(|(_, segment)| segment.len()).sum()
     }
 
-    /// Estimated bytes of a range of offsets. A segment that is partly in the range counts by its share of the offsets.
+    /// Estimates the size of an offset range in bytes. A segment that partly overlaps the range counts in
+    /// proportion to the overlap.
     #[must_use]
     pub fn bytes_between(&self, offsets: Range<Offset>) -> u64 {
         let share = |segment: &Arc<Segment>| {
@@ -196,13 +201,14 @@ impl PartitionLog {
         self.shared.view().segments.len()
     }
 
-    /// The settings in force.
+    /// Returns the current configuration.
     #[must_use]
     pub fn config(&self) -> &LogConfig {
         &self.config
     }
 
-    /// Changes the settings; what is shared with other logs stays as it was when the log was opened.
+    /// Updates the configuration. The caches and counters shared with other logs stay as they were when the
+    /// log was opened.
     pub fn configure(&mut self, config: LogConfig) {
         self.shared.view().tail.set_bytes_max(config.tail_cache_bytes);
         self.config = LogConfig {
@@ -213,19 +219,19 @@ impl PartitionLog {
         };
     }
 
-    /// A reader that shares this log.
+    /// Returns a reader for this log.
     #[must_use]
     pub fn reader(&self) -> LogReader {
         LogReader::new(self.shared.clone())
     }
 
-    /// Lets a log that never had a record begin at `offset`, as if everything before it had been removed.
-    /// False if it had one: then nothing changes.
+    /// Sets the start and end offset of a log that has never had a record, as if everything before `offset`
+    /// had been deleted. Returns false and changes nothing if the log has had a record.
     ///
     /// # Errors
     /// [`LogError::Failed`].
     pub fn begin_at(&mut self, offset: Offset) -> Result<bool, LogError> {
-        // Only this number is the same on every replica at every entry.
+        // Check the end offset, because only that is identical on every replica at every Raft entry.
         if self.next_offset() != Offset(0) {
             return Ok(false);
         }
@@ -233,9 +239,9 @@ impl PartitionLog {
         Ok(true)
     }
 
-    /// Moves the log start up to `offset`, at most to the log end; a lower offset changes nothing. New
-    /// readers do not see segments wholly below it; their files are removed at a later flush, when no reader
-    /// holds them.
+    /// Advances the log start offset to `offset`, at most to the log end offset. A lower offset has no
+    /// effect. New readers do not see segments that are entirely below it. Their files are deleted by a later
+    /// flush, once no reader references them.
     ///
     /// # Errors
     /// [`LogError::Failed`].
@@ -255,7 +261,8 @@ impl PartitionLog {
         }
         view.log_start = start;
         let mut doomed = Vec::new();
-        // An empty segment stays: the next batch goes there, and the file is named by its offset.
+        // Keep an empty segment: the next batch is appended to it, and the file is named after that batch's
+        // offset.
         let is_doomed = |segment: &Arc<Segment>| segment.next() <= start && segment.base() < start;
         while let Some(first) = view.segments.first_entry().filter(|first| is_doomed(first.get())) {
             doomed.push(first.remove());
@@ -279,9 +286,9 @@ impl PartitionLog {
         Ok(())
     }
 
-    /// Estimates times for segments of which nobody recorded when their records arrived, or which were given
-    /// a wrong time: one ahead of `now_ms`, or in the range `wrong`. True if there were any: the next flush
-    /// records the new times.
+    /// Estimates append times for segments that have none, or whose times are wrong: too far ahead of
+    /// `now_ms`, or within `wrong_range`. Returns true if any segment was updated; the next flush persists
+    /// the new times.
     pub fn estimate_times(&mut self, now_ms: i64, wrong: Option<RangeInclusive<i64>>) -> bool {
         let is_wrong = |taken: Taken| {
             let is_ahead = taken.last_ms > now_ms.saturating_add(retention::AHEAD_MAX_MS);
@@ -298,25 +305,26 @@ impl PartitionLog {
         !estimates.is_empty()
     }
 
-    /// The log start that the retention settings call for at `now_ms`, if it is above the present one;
-    /// without a time, only the size counts. The leader proposes it.
+    /// Returns the log start offset that the retention settings require at `now_ms`, if it is above the
+    /// current one. If `now_ms` is `None`, only size retention applies. The leader proposes the result
+    /// through Raft.
     #[must_use]
     pub fn retention_target(&self, now_ms: Option<i64>) -> Option<Offset> {
         retention::target(&self.segments(), &self.config, now_ms).filter(|&target| target > self.log_start())
     }
 
-    /// Makes everything appended so far durable and returns the mark; waits for the disk. A caller that
-    /// guards the log with a lock uses [`PartitionLog::flush_plan`] instead.
+    /// Makes everything appended so far durable and returns the recovery point. Blocks on disk I/O. A caller
+    /// that guards the log with a lock should use [`PartitionLog::flush_plan`] instead.
     ///
     /// # Errors
-    /// As [`FlushPlan::run`].
+    /// Same as [`FlushPlan::run`].
     pub fn flush(&mut self) -> Result<CutMark, LogError> {
         self.flush_plan()?.run()
     }
 
-    /// Plans a flush of everything appended so far; it runs without access to the log. Together with a
-    /// [`PartitionLog::state`] taken before the next append, it gives a state file and the mark that belongs
-    /// to it. Only one plan may run at a time.
+    /// Plans a flush of everything appended so far. The plan runs without access to the log. A
+    /// [`PartitionLog::state`] taken before the next append matches the plan's recovery point. Only one plan
+    /// may run at a time.
     ///
     /// # Errors
     /// [`LogError::Failed`].
@@ -327,7 +335,7 @@ impl PartitionLog {
         self.unflushed_bytes = 0;
         let times = taken::due(&self.shared.recorded(), &self.times(), self.config.retention_ms);
         let times = times.map(|times| self.arrivals.with(times));
-        // Must match the state, which leaves out a last segment without records.
+        // This must match the state snapshot, which omits an empty last segment.
         let last = self.shared.view().segments.values().rev().find(|segment| segment.len() > 0).cloned();
         let mark = last.map_or(CutMark { segment_base: self.next_offset(), synced_len: 0 }, |segment| {
             CutMark { segment_base: Offset(segment.base()), synced_len: segment.len() }
@@ -349,7 +357,8 @@ impl PartitionLog {
         self.reader().start_writeback()
     }
 
-    /// The current state. It may be restored after the flush that was planned at the same moment.
+    /// Returns a snapshot of the current state. It can be restored once a flush that was planned at the same
+    /// moment has completed.
     #[must_use]
     pub fn state(&self) -> StateSnapshot {
         let view = self.shared.view();
@@ -361,7 +370,7 @@ impl PartitionLog {
             log_start: Offset(view.log_start),
             next_offset: Offset(view.next_offset),
             epochs: view.epochs.as_ref().clone(),
-            // The last segment is empty if its first batch waits for space.
+            // The last segment is empty if its first batch is waiting for disk space.
             segments: view.segments.values().map(|s| s.info()).filter(|info| info.len > 0).collect(),
             producers,
         };
@@ -369,21 +378,22 @@ impl PartitionLog {
         state
     }
 
-    /// How often compaction replaced segments. Taken before a [`PartitionLog::state`], it says which of them that state does not name.
+    /// Returns how many times compaction has replaced segments. Read before [`PartitionLog::state`], it
+    /// identifies the replaced segments that this state no longer references.
     #[must_use]
     pub fn replacements(&self) -> u64 {
         self.shared.view().replacements
     }
 
-    /// When the records of each segment arrived, where known.
+    /// Returns the append times of each segment, where known.
     #[must_use]
     pub fn times(&self) -> SegmentTimes {
         let view = self.shared.view();
         view.segments.iter().filter_map(|(base, segment)| Some((*base, segment.taken()?))).collect()
     }
 
-    /// When the record at an offset came: between these times, which are no further apart than a tenth of its age. `None` if nobody
-    /// knows.
+    /// Returns bounds on the append time of the record at `offset`, at most a tenth of its age apart, or
+    /// `None` if the time is unknown.
     #[must_use]
     pub fn taken(&self, offset: Offset) -> Option<Taken> {
         self.arrivals.of(offset.0)
@@ -393,7 +403,8 @@ impl PartitionLog {
         self.shared.view().segments.values().map(|segment| segment.info()).collect()
     }
 
-    /// The segment for the next batch; a new one if the active one is full or there is none.
+    /// Returns the segment for the next batch. Rolls a new segment if the active one is full or there is
+    /// none.
     fn segment_for(
         &mut self,
         base: u64,
@@ -410,9 +421,9 @@ impl PartitionLog {
         self.begin_segment(base)
     }
 
-    /// Makes a segment for the batches from `base`, the log end, on.
+    /// Rolls a new active segment that starts at `base`, the log end offset.
     pub(crate) fn begin_segment(&mut self, base: u64) -> Result<Arc<Segment>, LogError> {
-        // The flag is set first: at worst, a concurrent flush syncs the directory once too often.
+        // Set the flag first. At worst, a concurrent flush syncs the directory once too often.
         self.shared.names_unsynced.store(true, Ordering::Release);
         let created = Segment::create(self.shared.place.clone(), base).map_err(LogError::from);
         let segment = Arc::new(self.shared.guard(created)?);
@@ -436,7 +447,7 @@ impl PartitionLog {
     }
 }
 
-/// The epochs after the first append under a new one, at `start`.
+/// Returns a copy of `epochs` with a new epoch that begins at offset `start`.
 fn with_epoch(epochs: &LeaderEpochs, epoch: LeaderEpoch, start: Offset) -> Result<LeaderEpochs, LogError> {
     let mut epochs = epochs.clone();
     epochs.assign(epoch, start)?;

@@ -1,8 +1,8 @@
-//! The log file of a segment, parts of which may be stored in files of the write-ahead log.
+//! The log file of a segment, parts of which may be stored in write-ahead log (WAL) files.
 //!
-//! When a batch is applied, it is already on disk in the write-ahead log. Instead of writing a large batch
-//! again, the segment links the file that holds it into its own directory and records the place: an extent.
-//! Readers see one run of bytes. The filesystem keeps the file as long as it has any name.
+//! When a batch is applied, it is already durable in the WAL. Instead of writing a large batch again, the
+//! segment hard-links the WAL file into its own directory and records the batch's location as an extent.
+//! Readers see one contiguous file. The filesystem keeps the WAL file as long as any link to it exists.
 //!
 //! ```text
 //! <base>.log              own bytes ┆   hole   ┆ own bytes ┆ hole …
@@ -10,9 +10,9 @@
 //! <base>.extents/<number>             hard link to the file
 //! ```
 //!
-//! **Invariant:** an extent whose file has no link here is stored in the log file itself. So a segment
-//! releases a file by writing its bytes into the hole, syncing them, and removing the link; the table stays
-//! as it is.
+//! **Invariant:** if an extent's WAL file is not linked here, its bytes are in the log file itself. A segment
+//! therefore releases a WAL file by copying the bytes into the hole, syncing them and removing the link. The
+//! table does not change.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -25,26 +25,26 @@ use wire::ids::Offset;
 use crate::paths::{extents_dir, segment_file};
 use crate::scan::Wait;
 
-/// The first bytes of an extent, which are stored in the table because they contain the fields that the log
-/// adds to a batch.
+/// Number of leading bytes of an extent that are stored in the table, because they contain the fields that
+/// the log stamps on a batch.
 pub(crate) const HEAD: usize = 16;
-/// Length of an extent in the table. Unit: bytes.
+/// Length of an extent table entry in bytes.
 const ENTRY: usize = 44;
-/// Files of the write-ahead log that are kept open for one segment.
+/// Maximum number of WAL files that one segment keeps open.
 const OPEN_MAX: usize = 4;
 
-/// A durable copy of a batch in a file of the write-ahead log.
+/// The location of a batch that is durable in a WAL file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DurableCopy {
-    /// Number of the file; numbers are never reused.
+    /// The WAL file number. Numbers are never reused.
     pub file: u64,
     /// Current path of the file.
     pub path: PathBuf,
-    /// Where the batch begins in it, in bytes.
+    /// Byte offset of the batch in the file.
     pub offset: u64,
 }
 
-/// A run of bytes of the segment that is stored in another file.
+/// A byte range of the segment that is stored in a WAL file.
 ///
 /// | offset | size | field, little endian |
 /// |---|---|---|
@@ -80,7 +80,7 @@ impl Extent {
         bytes
     }
 
-    /// `None` if the bytes are damaged or all zeros.
+    /// Returns `None` if the entry is corrupt or all zeros.
     fn decode(bytes: &[u8; ENTRY]) -> Option<Self> {
         let (body, crc) = bytes.split_last_chunk::<4>()?;
         if crc32c::crc32c(body) != u32::from_le_bytes(*crc) {
@@ -96,22 +96,22 @@ impl Extent {
     }
 }
 
-/// Opens the log file of the segment in `dir` that begins at `base`, for tools that read it without its log.
-/// It includes the bytes that are stored in files of the write-ahead log.
+/// Opens the log file of the segment with base offset `base` in `dir`, for tools that read a segment without
+/// opening the log. The result includes the bytes that are stored in WAL files.
 ///
 /// # Errors
-/// [`DiskError`] if there is no such file, or it cannot be read.
+/// [`DiskError`] if the file does not exist or cannot be read.
 pub fn open_segment(disk: &Arc<dyn Disk>, dir: &Path, base: Offset) -> Result<Box<dyn DiskFile>, DiskError> {
     Ok(Box::new(LogFile::open(disk, dir, base.0, OpenOptions::default())?))
 }
 
-/// One log file. It has one writer.
+/// A segment's log file together with its WAL extents. It has a single writer.
 #[derive(Debug)]
 pub(crate) struct LogFile {
     disk: Arc<dyn Disk>,
     own: Arc<dyn DiskFile>,
-    /// The file that replaced `own` in an installation, opened once a reader misses something. It has all
-    /// bytes.
+    /// The file that replaced `local` during a snapshot installation. It is opened when a reader finds a WAL
+    /// link missing, and contains all bytes.
     installed: OnceLock<Arc<dyn DiskFile>>,
     dir: PathBuf,
     state: Mutex<State>,
@@ -119,16 +119,17 @@ pub(crate) struct LogFile {
 
 #[derive(Debug, Default)]
 struct State {
-    /// By position.
+    /// Sorted by position.
     extents: Vec<Extent>,
-    /// WAL files that are linked here.
+    /// Numbers of the WAL files that are hard-linked in the extents directory.
     named: BTreeSet<u64>,
-    /// Those that were read last, kept open.
+    /// The most recently opened WAL files, kept open for reads.
     open: Vec<(u64, Arc<dyn DiskFile>)>,
-    /// The table, opened at the first write to it.
+    /// The extent table file, opened on the first write to it.
     table: Option<Arc<dyn DiskFile>>,
     pending_sync: PendingSync,
-    /// WAL files up to this number were copied or are being copied; they take no more extents.
+    /// WAL files up to this number have been or are being copied into the log file, and accept no new
+    /// extents.
     copied_upto: Option<u64>,
 }
 
@@ -138,8 +139,8 @@ impl State {
     }
 }
 
-/// What the next sync has to do. After opening a file this includes everything, because its previous user may
-/// not have synced it.
+/// The files that the next sync must cover. After opening an existing log file this is everything, because
+/// the previous process may not have synced it.
 #[derive(Debug, Clone, Copy, Default)]
 struct PendingSync {
     own: bool,
@@ -147,7 +148,7 @@ struct PendingSync {
     dir: bool,
 }
 
-/// Where the bytes at a position are stored, and up to where that holds.
+/// Where the bytes at a position are stored, and the position at which that changes.
 enum Part {
     Own { upto: u64 },
     Head { bytes: [u8; HEAD], from: usize },
@@ -169,7 +170,7 @@ impl LogFile {
         Ok(Self { disk: disk.clone(), own, installed: OnceLock::new(), dir, state: Mutex::new(state) })
     }
 
-    /// Bytes of this segment in each file of the write-ahead log.
+    /// Returns how many bytes of this segment are stored in each WAL file.
     pub(crate) fn wal_bytes(&self) -> BTreeMap<u64, u64> {
         let state = self.lock();
         let mut wal_bytes = BTreeMap::new();
@@ -179,8 +180,9 @@ impl LogFile {
         wal_bytes
     }
 
-    /// Refers to a durable copy for the `len` bytes from `position`, the end, on; `head` is what they begin
-    /// with in the segment. False if that is not possible: then the bytes have to be written.
+    /// Appends an extent of `len` bytes at `position`, the current end of the file, that references a batch
+    /// in the WAL. `head` holds the first bytes as they appear in the segment. Returns false if the WAL file
+    /// cannot be referenced; the caller must then write the bytes.
     pub(crate) fn take(
         &self,
         (position, len): (u64, usize),
@@ -198,10 +200,10 @@ impl LogFile {
         }
         let extent = Extent { position, len, file: copy.file, offset: copy.offset, head };
         let count = self.lock().extents.len();
-        // Without the lock, so that readers are not blocked.
+        // Write without holding the lock, so that readers are not blocked.
         self.table()?.write_at(&extent.encode(), (count * ENTRY) as u64)?;
         let mut state = self.lock();
-        // The extents of this file were copied meanwhile, without this one.
+        // The extents of this WAL file were copied in the meantime, and the copy did not include this one.
         if state.is_copied(copy.file) {
             return Ok(false);
         }
@@ -212,7 +214,7 @@ impl LogFile {
         Ok(true)
     }
 
-    /// Links a file of the write-ahead log into the segment's directory.
+    /// Hard-links a WAL file into the segment's extents directory. Returns false if that is not possible.
     fn name(&self, copy: &DurableCopy) -> Result<bool, DiskError> {
         if self.lock().extents.is_empty() {
             self.disk.create_dir_all(&self.dir)?;
@@ -220,7 +222,7 @@ impl LogFile {
         }
         let name = self.name_of(copy.file);
         let named = match self.disk.link(&copy.path, &name) {
-            // Left by a process that ended before the extent was written.
+            // A process that died before writing the extent left this link behind.
             Err(DiskError::AlreadyExists { .. }) => {
                 self.disk.remove(&name)?;
                 self.disk.link(&copy.path, &name)
@@ -228,7 +230,7 @@ impl LogFile {
             other => other,
         };
         match named {
-            // The number of links is what keeps the write-ahead log from overwriting the file.
+            // Only the link count prevents the WAL from overwriting the file, so verify it.
             Ok(()) if self.disk.links(&name)? > 1 => {
                 self.lock().named.insert(copy.file);
                 Ok(true)
@@ -237,7 +239,7 @@ impl LogFile {
                 self.disk.remove(&name)?;
                 Ok(false)
             }
-            // The write-ahead log released it meanwhile, or the filesystem has no hard links.
+            // The WAL released the file in the meantime, or the filesystem does not support hard links.
             Err(error) => {
                 tracing::debug!(%error, "failed to link WAL file; copying the batch instead");
                 Ok(false)
@@ -245,9 +247,9 @@ impl LogFile {
         }
     }
 
-    /// Copies what the segment has in a file of the write-ahead log into its own file, and removes the link.
-    /// The write-ahead log must not use the file any more. False if the link stays, because the bytes cannot
-    /// be read or there is no space to write them.
+    /// Copies the segment's extents from a WAL file into the local log file and removes the link. The WAL
+    /// must no longer be using the file. Returns false and keeps the link if the bytes cannot be read or
+    /// there is no space to write them.
     pub(crate) fn copy_from_wal(&self, file: u64) -> Result<bool, DiskError> {
         let extents: Vec<Extent> = {
             let mut state = self.lock();
@@ -267,7 +269,8 @@ impl LogFile {
         remove(&*self.disk, &self.name_of(file)).map(|()| true)
     }
 
-    /// Copies an extent into the log file itself; false if that is not possible, and then nothing is lost.
+    /// Copies an extent into the local log file. Returns false if that is not possible; no data is lost in
+    /// that case.
     fn copy_here(&self, extent: &Extent) -> Result<bool, DiskError> {
         let mut bytes = vec![0; memory_len(extent.len)];
         let error = match self.read_exact_at(&mut bytes, extent.position.into()) {
@@ -325,7 +328,7 @@ impl LogFile {
         }
     }
 
-    /// Opens the file of the write-ahead log with this number; `None` if it is not linked here any more.
+    /// Opens the WAL file with this number. Returns `None` if it is no longer linked here.
     fn wal_file(&self, file: u64) -> Result<Option<Arc<dyn DiskFile>>, DiskError> {
         if let Some(open) = self.wal_file_if_open(file) {
             return Ok(Some(open));
@@ -333,7 +336,8 @@ impl LogFile {
         let opened = match self.disk.open(&self.name_of(file), OpenOptions::default()) {
             Err(DiskError::NotFound { .. }) => {
                 self.lock().named.remove(&file);
-                // Whoever removed the link has put the bytes into the file that is now called `.log`.
+                // The code that removed the link first put the bytes into the file that is now at the `.log`
+                // path.
                 let now = self.disk.open(self.own.path(), OpenOptions::default())?;
                 self.installed.get_or_init(|| now);
                 return Ok(None);
@@ -353,7 +357,8 @@ impl LogFile {
         state.open.iter().find(|(open, _)| *open == file).map(|(_, open)| open.clone())
     }
 
-    /// Reads up to `buf.len()` bytes; `None` if the disk would have to be waited for and `wait` forbids it.
+    /// Reads up to `buf.len()` bytes. Returns `None` if the read would block and `blocking` does not allow
+    /// that.
     fn read(&self, buf: &mut [u8], offset: u64, wait: Wait) -> Result<Option<usize>, DiskError> {
         let mut done = 0;
         while done < buf.len() {
@@ -374,7 +379,7 @@ impl LogFile {
             let (file, from) = match (part, wait) {
                 (Part::InWal { file, offset, .. }, Wait::Allowed) => match self.wal_file(file)? {
                     Some(wal_file) => (wal_file, offset),
-                    // Copied meanwhile: the bytes are in the log file now.
+                    // The extent was copied in the meantime, so the bytes are now in the local file.
                     None => continue,
                 },
                 (Part::InWal { file, offset, .. }, Wait::Never) => match self.wal_file_if_open(file) {
@@ -397,7 +402,7 @@ impl LogFile {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        // Nothing panics while the lock is held; even then each field would be valid.
+        // Nothing panics while the lock is held, and every field would stay valid even if something did.
         locked(&self.state)
     }
 }
@@ -422,7 +427,8 @@ impl DiskFile for LogFile {
 
     fn sync_data(&self) -> Result<(), DiskError> {
         let pending_sync = std::mem::take(&mut self.lock().pending_sync);
-        // If no descriptor was left for a table or a directory, the next sync does everything again.
+        // If the sync fails, for example because no file descriptor was available, the next sync must redo
+        // everything.
         self.sync(pending_sync).inspect_err(|_| {
             let now = &mut self.lock().pending_sync;
             *now = PendingSync {
@@ -437,8 +443,8 @@ impl DiskFile for LogFile {
         self.own.start_writeback(offset, len)
     }
 
-    /// In files of the write-ahead log, everything between the first and the last byte of the range is
-    /// released: it is just as old.
+    /// In each WAL file, this evicts everything between the first and last extent of the range, since the
+    /// bytes in between are equally old.
     fn release_cache(&self, offset: u64, len: u64) -> Result<(), DiskError> {
         self.own.release_cache(offset, len)?;
         let mut ranges: BTreeMap<u64, (u64, u64)> = BTreeMap::new();
@@ -460,7 +466,7 @@ impl DiskFile for LogFile {
         Ok(())
     }
 
-    /// Truncates the file, never extends it. The table is truncated durably when this returns.
+    /// Truncates the file; never extends it. The truncation of the extent table is durable when this returns.
     fn set_len(&self, len: u64) -> Result<(), DiskError> {
         if self.own.len()? > len {
             self.lock().pending_sync.own = true;
@@ -521,8 +527,8 @@ impl DiskFile for LogFile {
 
 const TABLE: &str = "table";
 
-/// The extents of a segment and the files linked in its directory. The table is read up to the first damaged
-/// extent: what a crash tore off was not part of any state.
+/// Loads a segment's extents and linked WAL files. The table is read up to the first corrupt entry: entries
+/// torn by a crash were not part of any persisted state.
 fn load(disk: &dyn Disk, dir: &Path) -> Result<State, DiskError> {
     if !disk.exists(dir) {
         return Ok(State::default());
@@ -534,7 +540,7 @@ fn load(disk: &dyn Disk, dir: &Path) -> Result<State, DiskError> {
             let read = table.read_at(&mut bytes, 0)?;
             bytes.truncate(read);
         }
-        // A power cut took the table before anything was synced; links may be left.
+        // A power failure lost the table before anything was synced. Links may remain.
         Err(DiskError::NotFound { .. }) => {}
         Err(error) => return Err(error),
     }
@@ -591,7 +597,7 @@ mod tests {
         for (number, part) in [(1, 40..90), (2, 100..150)] {
             let path = PathBuf::from(format!("/wal/{number}"));
             let wal = disk.open(&path, options).unwrap();
-            // In the WAL the batch begins with other bytes than in the segment.
+            // In the WAL, the batch starts with different bytes than in the segment.
             wal.write_at(&[[0; HEAD].as_slice(), &whole[part.start + HEAD..part.end]].concat(), 1000)
                 .unwrap();
             let own = part.start - if number == 1 { 40 } else { 10 }..part.start;
@@ -644,7 +650,7 @@ mod tests {
             let simulated = FaultyDisk::new(seed);
             let disk: Arc<dyn Disk> = Arc::new(simulated.clone());
             let (file, whole) = mixed(&disk);
-            // Syncing the log file covers the names in its own directory.
+            // Syncing the log file also syncs the entries of its own directory.
             for dir in ["/wal", "/"] {
                 disk.sync_dir(Path::new(dir)).unwrap();
             }
@@ -664,7 +670,7 @@ mod tests {
         }
     }
 
-    /// Appends `len` bytes as an extent of a file of the write-ahead log.
+    /// Appends `bytes` as an extent in the WAL file with this number.
     fn append_in_wal(disk: &Arc<dyn Disk>, file: &LogFile, number: u64, position: u64, bytes: &[u8]) -> bool {
         let path = PathBuf::from(format!("/wal/{number}"));
         disk.open(&path, OpenOptions { create: true, write: true, ..OpenOptions::default() })
@@ -693,7 +699,7 @@ mod tests {
             let file = LogFile::open(&disk, Path::new("/log"), 0, write).unwrap();
             lost += usize::from(file.len().unwrap() == 150);
             file.set_len(150).unwrap();
-            // The write-ahead log wrote the batch again, in another file.
+            // The WAL wrote the batch again, to a different file.
             assert!(append_in_wal(&disk, &file, 4, 150, &[3; 30]));
             let mut read = [0; 30];
             file.read_exact_at(&mut read, 150).unwrap();

@@ -1,37 +1,38 @@
-//! Names of a log's files.
+//! File and directory names of a partition log.
 
 use std::path::{Path, PathBuf};
 
-/// Suffixes of the files of a segment.
+/// File name suffixes of a segment's files.
 pub(crate) const SUFFIXES: [&str; 4] = ["log", "index", "timeindex", "sealed"];
 
 pub(crate) fn segment_file(dir: &Path, base: u64, suffix: &str) -> PathBuf {
     dir.join(format!("{base:020}.{suffix}"))
 }
 
-/// Directory of a segment's files. What compaction wrote has one of its own, so that it stands beside what it replaces.
+/// Returns the directory that holds a segment's files. Each compacted segment has its own directory, so that
+/// it can coexist with the segments it replaces.
 pub(crate) fn home(dir: &Path, generation: u32) -> PathBuf {
     if generation == 0 { dir.to_path_buf() } else { dir.join(format!("{COMPACTED}{generation}")) }
 }
 
 const COMPACTED: &str = "compacted-";
 
-/// Directory for what compaction notes while it runs.
+/// Name of the directory for temporary files of a running compaction.
 pub(crate) const COMPACTING: &str = "compacting";
 
-/// Generation of the segment that a directory belongs to.
+/// Parses the generation from the name of a compacted segment's directory.
 pub(crate) fn generation_of(name: &str) -> Option<u32> {
     name.strip_prefix(COMPACTED)?.parse().ok()
 }
 
-/// Directory for a segment's links to files of the write-ahead log.
+/// Returns the directory that holds a segment's extent table and hard links to WAL files.
 pub(crate) fn extents_dir(dir: &Path, base: u64) -> PathBuf {
     segment_file(dir, base, EXTENTS)
 }
 
 const EXTENTS: &str = "extents";
 
-/// First offset of the segment that the name of a file or directory belongs to.
+/// Parses the base offset from the name of a segment's file or directory.
 pub(crate) fn base_of(name: &str) -> Option<u64> {
     let (base, suffix) = name.split_once('.')?;
     let known = SUFFIXES.contains(&suffix) || suffix == EXTENTS;
@@ -43,7 +44,7 @@ pub(crate) fn floor_file(dir: &Path) -> PathBuf {
     dir.join("log-start.floor")
 }
 
-/// The file that records when the records of each segment arrived.
+/// Returns the path of the file that stores the append times of each segment.
 pub(crate) fn taken_file(dir: &Path) -> PathBuf {
     dir.join("segments.taken")
 }

@@ -1,10 +1,10 @@
-//! The last batches of idempotent producers, so that a retry is recognised (KIP-98).
+//! Idempotent producer state: the most recent batches of each producer, used to detect retries (KIP-98).
 //!
-//! Part of the replicated state: it changes only when entries are applied, and the same entries give the same
+//! This is replicated state: it changes only when entries are applied, and the same entries produce the same
 //! state (I8).
 //!
-//! Most producers write one batch to a partition and never come back, so the table is optimised for them: one
-//! takes 48 bytes. Each flush takes a copy, which shares everything unchanged with the table.
+//! Most producers write a single batch to a partition and never return, so the table is optimised for that
+//! case: such a producer uses 48 bytes. Each flush takes a copy-on-write snapshot of the table.
 
 use std::collections::BTreeMap;
 use std::ops::Deref;
@@ -14,14 +14,14 @@ use disk::mutant::{self, Mutant};
 use wire::ids::{Offset, ProducerId};
 use wire::record::ProducerStamp;
 
-/// Batches remembered per producer, and so the most that it may have in flight. Kafka remembers five; with
-/// batches of 64 KiB that is too little to keep a disk busy.
+/// Number of recent batches tracked per producer, and therefore the maximum that a producer may have in
+/// flight. Kafka tracks five, which is too few to saturate a disk with 64 KiB batches.
 pub const BATCHES_REMEMBERED: usize = 16;
 
-/// Producers remembered per partition. Each takes at most about 300 bytes, 20 MiB in all, so a client that
-/// invents producer ids cannot exhaust the broker's memory. Above this number, the sixteenth that has been
-/// silent longest is forgotten. The broker's internal idempotency keys have a separate allowance of the same size,
-/// so that they never evict a client.
+/// Maximum number of producers tracked per partition. Each uses at most about 300 bytes (20 MiB in total), so
+/// a client that invents producer ids cannot exhaust the broker's memory. Above this limit, the sixteenth of
+/// producers that have been idle longest is evicted. The broker's internal idempotency keys have a separate
+/// limit of the same size, so they never evict a client.
 const PRODUCERS_MAX: usize = 1 << 16;
 
 /// Producer ids per chunk of the table. A chunk is copied when it first changes after a flush.
@@ -29,53 +29,53 @@ const CHUNK_IDS: u64 = 256;
 
 const SEQUENCE_MAX: u32 = i32::MAX.cast_unsigned();
 
-/// What to do with a batch of an idempotent producer.
+/// The result of checking the epoch and sequence numbers of an idempotent producer's batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verdict {
-    /// It is the next one: append and [`ProducerState::record`] it.
+    /// The batch is next in sequence: append it and call [`ProducerState::record`].
     Append,
-    /// It was appended before.
+    /// The batch was already appended.
     Duplicate {
-        /// Offset of its first record.
+        /// Base offset of the original batch.
         base_offset: Offset,
     },
-    /// An earlier batch is missing, or this one is too old to be recognised.
+    /// An earlier batch is missing, or this batch is too old to be recognised as a duplicate.
     OutOfOrder {
-        /// First sequence that would be accepted.
+        /// The next sequence number that would be accepted.
         expected: u32,
     },
-    /// A newer incarnation of the producer has written.
+    /// The producer has already written with a newer epoch.
     Fenced {
-        /// Its epoch.
+        /// The producer's current epoch.
         current: u16,
     },
     /// The producer is unknown, and this is not its first batch.
     Unknown,
 }
 
-/// One remembered batch.
+/// The sequence range and base offset of a recently appended batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RememberedBatch {
-    /// Sequence of its first record.
+    /// Sequence number of the first record.
     pub first_sequence: u32,
-    /// Sequence of its last record.
+    /// Sequence number of the last record.
     pub last_sequence: u32,
-    /// Offset of its first record.
+    /// Offset of the first record.
     pub base_offset: Offset,
 }
 
 /// State of one producer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ProducerEntry {
-    /// Its newest epoch.
+    /// The producer's latest epoch.
     pub epoch: u16,
-    /// Time of the entry that carried its last batch, in ms since 1970.
+    /// Append time of the producer's last batch, in Unix milliseconds.
     pub last_ms: i64,
-    /// Its last batches in that epoch, oldest first; between one and [`BATCHES_REMEMBERED`].
+    /// The most recent batches in that epoch, oldest first: between one and [`MAX_TRACKED_BATCHES`].
     pub batches: Batches,
 }
 
-/// The last batches of a producer: a slice that needs no allocation for a single one.
+/// A producer's most recent batches. Dereferences to a slice, and needs no allocation for a single batch.
 #[derive(Debug, Clone)]
 pub struct Batches(Kept);
 
@@ -137,21 +137,21 @@ impl PartialEq for Batches {
 
 impl Eq for Batches {}
 
-/// Producers with neighbouring ids, ascending.
+/// Producers with adjacent ids, sorted by id.
 type Chunk = Vec<(u64, ProducerEntry)>;
 
-/// The producers of a partition.
+/// The state of all idempotent producers of a partition.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ProducerState {
-    /// By id / [`CHUNK_IDS`]; no chunk is empty.
+    /// Keyed by producer id divided by [`IDS_PER_CHUNK`]. No chunk is empty.
     chunks: Arc<BTreeMap<u64, Arc<Chunk>>>,
     len: usize,
-    /// How many of them are internal idempotency keys.
+    /// Number of entries that are internal idempotency keys.
     internal_len: usize,
 }
 
 impl ProducerState {
-    /// Decides what to do with a batch; changes nothing.
+    /// Checks a batch's epoch and sequence numbers without changing any state.
     #[must_use]
     pub fn check(&self, stamp: &ProducerStamp) -> Verdict {
         let Some(known) = self.get(stamp.id.0) else {
@@ -181,8 +181,8 @@ impl ProducerState {
         }
     }
 
-    /// Remembers a batch that was appended at `base_offset` by an entry of `time_ms`. The caller must have
-    /// got [`Verdict::Append`].
+    /// Records a batch that was appended at `base_offset` at `time_ms`. [`ProducerState::check`] must have
+    /// returned [`SequenceCheck::Append`].
     pub fn record(&mut self, stamp: &ProducerStamp, base_offset: Offset, time_ms: i64) {
         let (first_sequence, last_sequence) = (stamp.first_sequence, stamp.last_sequence);
         let batch = RememberedBatch { first_sequence, last_sequence, base_offset };
@@ -211,16 +211,17 @@ impl ProducerState {
         }
     }
 
-    /// Remembers a producer that nothing is known of as one whose next batch begins at this number; one that is known stays as it is.
+    /// Registers an unknown producer so that its next batch is expected to start at sequence number
+    /// `next_sequence`. A known producer is left unchanged.
     pub fn adopt(&mut self, (id, epoch): (ProducerId, u16), next: u32, end: Offset, time_ms: i64) {
         if self.get(id.0).is_none() {
-            // No batch has these numbers, so nothing passes for a repetition of it.
+            // No real batch has this sequence range, so nothing can be mistaken for a duplicate of it.
             let stamp = ProducerStamp { id, epoch, first_sequence: next, last_sequence: before(next) };
             self.record(&stamp, end, time_ms);
         }
     }
 
-    /// Forgets producers whose last batch came in an entry before `before_ms`.
+    /// Removes the producers whose last batch was appended before `before_ms`.
     pub fn expire(&mut self, before_ms: i64) {
         self.forget(|_, entry| entry.last_ms < before_ms);
     }
@@ -246,32 +247,32 @@ impl ProducerState {
         self.iter().filter(|(id, entry)| is_internal(id.0, entry.epoch)).map(|(_, entry)| entry)
     }
 
-    /// Time of the entry with the last batch of the producer that has been silent longest; `None` if no
-    /// producer is known.
+    /// Returns the last append time of the producer that has been idle longest, or `None` if there are no
+    /// producers.
     #[must_use]
     pub fn oldest_ms(&self) -> Option<i64> {
         self.iter().map(|(_, entry)| entry.last_ms).min()
     }
 
-    /// Bytes that the producers take in a state file, counting one batch for each.
+    /// Returns the encoded size of the producers in a state file, assuming one batch per producer.
     #[must_use]
     pub fn encoded_bytes(&self) -> u64 {
         self.len as u64 * 35
     }
 
-    /// Producers known.
+    /// Returns the number of tracked producers.
     #[must_use]
     pub fn len(&self) -> usize {
         self.len
     }
 
-    /// True if no producer is known.
+    /// Returns true if no producer is tracked.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len == 0
     }
 
-    /// The producers in order of their ids.
+    /// Iterates over the producers in id order.
     pub fn iter(&self) -> impl Iterator<Item = (ProducerId, &ProducerEntry)> {
         self.chunks.values().flat_map(|chunk| chunk.iter()).map(|(id, entry)| (ProducerId(*id), entry))
     }
@@ -291,13 +292,13 @@ impl ProducerState {
         chunk.get(at).map(|(_, entry)| entry)
     }
 
-    /// The chunk of an id, for changes; copied first if a flush shares it.
+    /// Returns the chunk for `id` for modification. The chunk is copied first if a flush snapshot shares it.
     fn chunk(&mut self, id: u64) -> &mut Chunk {
         Arc::make_mut(Arc::make_mut(&mut self.chunks).entry(id / CHUNK_IDS).or_default())
     }
 
-    /// Forgets the `count` internal keys, or other producers, that have been silent longest; equal times are
-    /// ordered by id, so that every replica agrees.
+    /// Evicts the `count` longest-idle internal keys (if `internal`) or other producers. Ties are broken by
+    /// id, so that every replica evicts the same entries.
     fn forget_silent(&mut self, internal: bool, count: usize) {
         let same_kind = |id: u64, entry: &ProducerEntry| is_internal(id, entry.epoch) == internal;
         let candidates = self.iter().filter(|(id, entry)| same_kind(id.0, entry));
@@ -332,8 +333,8 @@ fn has_checksum(id: u64, epoch: u16) -> bool {
     id >= ProducerStamp::FIRST_KEY_ID && epoch == ProducerStamp::CHECKSUM_KEY_EPOCH
 }
 
-/// Checks a batch under an idempotency key that is already known. The two attempts can have different epochs if the
-/// feature level rose between them; then only their record counts can be compared.
+/// Checks a batch whose idempotency key is already known. The two attempts can have different epochs if the
+/// feature level was raised between them; in that case only their record counts can be compared.
 fn check_key(stamp: &ProducerStamp, known: &ProducerEntry) -> Verdict {
     let span = |first: u32, last: u32| last.wrapping_sub(first) & SEQUENCE_MAX;
     let is_same = |batch: &&RememberedBatch| {
@@ -365,7 +366,7 @@ fn first_of_epoch(stamp: &ProducerStamp) -> Verdict {
     if stamp.first_sequence == 0 { Verdict::Append } else { Verdict::OutOfOrder { expected: 0 } }
 }
 
-/// Sequences have 31 bits and wrap to 0.
+/// Returns the next sequence number. Sequence numbers have 31 bits and wrap to 0.
 fn following(sequence: u32) -> u32 {
     if sequence >= SEQUENCE_MAX { 0 } else { sequence + 1 }
 }

@@ -1,4 +1,5 @@
-//! Readers of a partition log. They hold a lock only for lookups, never during disk access.
+//! `LogReader`: concurrent reads from a partition log. Readers hold a lock only for lookups, never during
+//! disk I/O.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -19,32 +20,33 @@ use crate::stamped::joined;
 use crate::state::{SegmentInfo, StateSnapshot};
 use crate::written_back::WrittenBack;
 
-/// Write-back of the active segment starts once this much is dirty. So a flush finds little left to write,
-/// and the WAL's own writes are not held up.
+/// Write-back of the active segment starts once this many bytes are dirty. A flush then has little left to
+/// write and does not delay the WAL's own writes.
 pub const WRITEBACK_BYTES_MIN: u64 = 4 << 20;
-/// Bytes of a segment that are read and checked at a time.
+/// Number of bytes per read when verifying a segment's checksum.
 const CHECKED_AT_ONCE: usize = 1 << 20;
 
-/// What a read found.
+/// The result of a read.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ReadOutcome {
-    /// Whole batches in order; the first holds the wanted offset and may begin before it. Empty at the end.
+    /// Complete batches in offset order. The first contains the requested offset and may start before it.
+    /// Empty at the log end.
     Data(ReadBatches),
     /// The data is not in memory, so the read would have to wait for the disk.
     WouldBlock,
 }
 
-/// A reader of a partition log; clones are cheap. It stays usable while the log is appended to, sealed and
-/// trimmed.
+/// A reader of a partition log. Clones are cheap. It stays valid while the log is appended to, segments are
+/// sealed and the log start advances.
 #[derive(Debug, Clone)]
 pub struct LogReader {
     shared: Arc<Shared>,
 }
 
-/// A read in progress.
+/// The state of a read in progress.
 struct Read {
     out: Vec<Bytes>,
-    /// What the last of them was cut from.
+    /// The buffer that the last batches were sliced from.
     buffer: Bytes,
     at: u64,
     upto: u64,
@@ -61,7 +63,7 @@ impl Read {
         self.out.push(batch);
     }
 
-    /// Goes on behind offsets that compaction left without records.
+    /// Skips offsets that have no records because compaction removed them.
     fn pass(&mut self, next: u64) {
         assert!(
             self.at < next && next <= self.upto,
@@ -86,29 +88,30 @@ impl LogReader {
         Self { shared }
     }
 
-    /// First readable offset.
+    /// Returns the log start offset: the first readable offset.
     #[must_use]
     pub fn log_start(&self) -> Offset {
         Offset(self.shared.view().log_start)
     }
 
-    /// Offset that the next record gets.
+    /// Returns the log end offset: the offset that the next record will get.
     #[must_use]
     pub fn next_offset(&self) -> Offset {
         Offset(self.shared.view().next_offset)
     }
 
-    /// The leader epochs.
+    /// Returns the leader epoch history.
     #[must_use]
     pub fn epochs(&self) -> Arc<LeaderEpochs> {
         self.shared.view().epochs.clone()
     }
 
-    /// Reads whole batches from the one that contains `from`, or the next one if that record was compacted, of those that end at or below `upto`, up to
-    /// `max_bytes` but at least one. With `nowait`, only what is in memory: [`ReadOutcome::WouldBlock`] if
-    /// there is nothing.
+    /// Reads complete batches, starting with the one that contains `from` (or the next one, if that record
+    /// was removed by compaction). Returns only batches that end at or below `end_offset`, up to `max_bytes`
+    /// in total but at least one batch. With `nowait`, reads only from memory and returns
+    /// [`ReadOutcome::WouldBlock`] if nothing is cached.
     ///
-    /// Batches from the disk are checked first, at about 0.1 s of a core per GiB.
+    /// Batches read from disk are validated first, which costs about 0.1 s of CPU time per GiB.
     ///
     /// # Errors
     /// [`LogError::OffsetOutOfRange`], [`LogError::Corrupt`] or [`LogError::Disk`].
@@ -127,7 +130,7 @@ impl LogReader {
                 Ok(Step::More) => {}
                 Ok(Step::WouldBlock) if read.out.is_empty() => return Ok(ReadOutcome::WouldBlock),
                 Err(error) if read.out.is_empty() => return Err(error),
-                // Batches read before an error are valid; the next read meets the error again.
+                // Batches read before an error are valid. The next read will hit the error again.
                 Ok(Step::Done | Step::WouldBlock) | Err(_) => {
                     return Ok(ReadOutcome::Data(ReadBatches::cut_from(read.buffer, read.out)));
                 }
@@ -141,7 +144,7 @@ impl LogReader {
         let wanted = Offset(read.at);
         if read.at < view.log_start || read.at > view.next_offset {
             if !read.out.is_empty() {
-                // The log start moved past this read; the batches read so far are still right.
+                // The log start moved past this read, but the batches read so far are still valid.
                 return Ok(Step::Done);
             }
             let (start, end) = (Offset(view.log_start), Offset(view.next_offset));
@@ -152,7 +155,7 @@ impl LogReader {
             return Ok(Step::Done);
         }
         if let Some(found) = view.tail.collect(read.at, read.upto, read.room, read.out.is_empty()) {
-            // Batches are copied without the lock.
+            // Copy the batches without holding the lock.
             drop(view);
             read.buffer = joined(&found);
             let mut rest = read.buffer.clone();
@@ -173,9 +176,9 @@ impl LogReader {
         step
     }
 
-    /// The first record below `upto` with a timestamp of at least `timestamp_ms`, and its timestamp. Waits
-    /// for the disk, and decompresses the batch that contains the record. Transaction markers never match, nor do
-    /// batches for which `is_hidden` is true.
+    /// Returns the offset and timestamp of the first record below `end_offset` whose timestamp is at least
+    /// `timestamp_ms`. Blocks on disk I/O and decompresses the batch that contains the record. Skips
+    /// transaction markers and batches for which `is_hidden` returns true.
     ///
     /// # Errors
     /// [`LogError::Corrupt`] or [`LogError::Disk`].
@@ -214,8 +217,9 @@ impl LogReader {
         Ok(None)
     }
 
-    /// The record below `upto` with the latest timestamp, the first if several have it, and that. Waits for the disk.
-    /// Skips the same batches as [`LogReader::offset_for_time`].
+    /// Returns the offset and timestamp of the record below `end_offset` with the largest timestamp (the
+    /// first one, if there is a tie). Blocks on disk I/O. Skips the same batches as
+    /// [`LogReader::offset_for_time`].
     ///
     /// # Errors
     /// [`LogError::Corrupt`] or [`LogError::Disk`].
@@ -231,7 +235,8 @@ impl LogReader {
         };
         let Some(latest) = latest else { return Ok(None) };
         match self.offset_for_time(latest, upto, is_hidden)? {
-            // The record that a segment remembers may lie below the log start, be skipped, or not be readable yet.
+            // The record with a segment's maximum timestamp may be below the log start, skipped, or not yet
+            // readable.
             None => self.newest_by_scan(upto, is_hidden),
             found => Ok(found),
         }
@@ -266,8 +271,9 @@ impl LogReader {
         latest.map_or(Ok(None), |latest| self.offset_for_time(latest, upto, is_hidden))
     }
 
-    /// Raw bytes of the log file of a segment, by its first offset and its generation, for a replica that catches up and checks them itself.
-    /// Fewer than `len` only at the end of the segment.
+    /// Reads raw bytes from the log file of the segment with this base offset and generation, for a replica
+    /// that is catching up and validates the bytes itself. Returns fewer than `len` bytes only at the end of
+    /// the segment.
     ///
     /// # Errors
     /// [`LogError::NoSuchRange`] if the segment is gone or shorter than `position`; [`LogError::Disk`].
@@ -280,7 +286,8 @@ impl LogReader {
         let is_meant =
             |segment: &&Arc<Segment>| segment.base() == base.0 && segment.info().generation == generation;
         let segment = self.shared.view().segments.get(&base.0).filter(is_meant).cloned();
-        // The state on disk that was offered may still name it.
+        // The persisted state that was offered to the peer may still reference a segment that compaction has
+        // replaced.
         let replaced =
             || locked(&self.shared.replaced).iter().map(|(_, segment)| segment).find(is_meant).cloned();
         let segment = segment.or_else(replaced);
@@ -291,11 +298,12 @@ impl LogReader {
         found.ok_or(LogError::NoSuchRange { segment: base })
     }
 
-    /// Reads a whole segment and compares it with its recorded checksum, at about 0.1 s of a core per GiB.
-    /// Waits for the disk.
+    /// Reads an entire segment and verifies its checksum, which costs about 0.1 s of CPU time per GiB. Blocks
+    /// on disk I/O.
     ///
     /// # Errors
-    /// [`LogError::Corrupt`] if it is damaged; [`LogError::NoSuchRange`] if it is gone; [`LogError::Disk`].
+    /// [`LogError::Corrupt`] on a mismatch, [`LogError::NoSuchRange`] if the segment no longer exists, or
+    /// [`LogError::Disk`].
     pub fn check_segment(&self, base: Offset) -> Result<(), LogError> {
         let segment = self.shared.view().segments.get(&base.0).cloned();
         let segment = segment.ok_or(LogError::NoSuchRange { segment: base })?;
@@ -313,18 +321,19 @@ impl LogReader {
         }
     }
 
-    /// True if a segment with exactly this content exists here, so that it need not be pulled.
+    /// Returns true if the log has a segment with exactly this content, so that it does not need to be
+    /// downloaded.
     #[must_use]
     pub fn holds(&self, info: &SegmentInfo) -> bool {
         let held = self.shared.view().segments.get(&info.base.0).map(|segment| segment.info());
         held.is_some_and(|held| (held.next, held.len, held.crc) == (info.next, info.len, info.crc))
     }
 
-    /// Removes the files of segments that compaction had replaced before the replacement of this number, unless somebody reads them. No
-    /// state on disk may name them any more.
+    /// Deletes the files of segments whose compaction replacement number is below `before`, unless a reader
+    /// still references them. No persisted state may reference them any more.
     ///
     /// # Errors
-    /// [`LogError::Disk`]; they are removed later then.
+    /// [`LogError::Disk`]. The remaining files are then deleted by a later call.
     pub fn remove_replaced(&self, before: u64) -> Result<(), LogError> {
         let is_over =
             |(number, segment): &mut (u64, Arc<Segment>)| *number < before && Arc::strong_count(segment) == 1;
@@ -339,7 +348,8 @@ impl LogReader {
         Ok(())
     }
 
-    /// Lets a state that came from a peer name the segments that are here already as they are stored here.
+    /// Rewrites the segment generations in a state received from a peer, so that segments that already exist
+    /// locally are referenced by their local generation.
     pub fn claim(&self, state: &mut StateSnapshot) {
         let view = self.shared.view();
         let replaced = locked(&self.shared.replaced);
@@ -348,26 +358,26 @@ impl LogReader {
                 (held.base, held.next, held.len, held.crc)
                     == (segment.base, segment.next, segment.len, segment.crc)
             };
-            // A round of compaction may have replaced it after it was found here.
+            // Compaction may have replaced the segment since it was found locally.
             let held = view.segments.get(&segment.base.0).into_iter();
             let mut held = held.chain(replaced.iter().map(|(_, one)| one)).map(|one| one.info());
             segment.generation = held.find(is_meant).map_or(0, |held| held.generation);
         }
     }
 
-    /// True if a segment has bytes in this file of the write-ahead log. Does not access the disk.
+    /// Returns true if any segment has bytes in this WAL file. Does not access the disk.
     #[must_use]
     pub fn uses_wal_file(&self, file: u64) -> bool {
         self.shared.view().segments.values().any(|segment| segment.uses_wal_file(file))
     }
 
-    /// Copies what segments have in a file of the write-ahead log into their own files, and releases the
-    /// file. Used when little of the file is needed. The write-ahead log must not use it any more. Waits for
-    /// the disk. Anything that cannot be read, or for which there is no space, stays where it is.
+    /// Copies all extents in a WAL file into the segments' own files and releases the WAL file. Used when
+    /// only a small part of the file is still referenced. The WAL must no longer be using the file. Blocks on
+    /// disk I/O. Extents that cannot be read, or for which there is no space, stay in the WAL file.
     ///
     /// # Errors
-    /// After a shortage ([`LogError::is_shortage`]) it can be done later; any other error is fatal to the
-    /// broker (I3).
+    /// After resource exhaustion ([`LogError::is_resource_exhausted`]) the call can be retried. Any other
+    /// error is fatal to the broker (I3).
     pub fn copy_from_wal(&self, file: u64) -> Result<(), LogError> {
         self.shared.check()?;
         let segments: Vec<_> = self.shared.view().segments.values().cloned().collect();
@@ -375,7 +385,8 @@ impl LogReader {
         self.shared.guard(copied)
     }
 
-    /// True if a segment is open for appends; the next append needs a new file only if that segment is full.
+    /// Returns true if a segment is open for appends. The next append then needs a new file only if that
+    /// segment is full.
     #[must_use]
     pub fn is_growing(&self) -> bool {
         self.shared.view().segments.last_key_value().is_some_and(|(_, segment)| !segment.is_sealed())
@@ -390,8 +401,9 @@ impl LogReader {
             .is_some_and(|(_, segment)| segment.wants_writeback(WRITEBACK_BYTES_MIN))
     }
 
-    /// Starts write-back of the active segment without waiting, if enough was appended since the last time;
-    /// returns the range. Call it every few tens of milliseconds while the log is appended to.
+    /// Starts write-back of the active segment without waiting, if enough has been appended since the last
+    /// call, and returns the range. Call this every few tens of milliseconds while the log is being appended
+    /// to.
     ///
     /// # Errors
     /// [`LogError::Disk`].
@@ -409,7 +421,7 @@ fn segment_of(view: &View, offset: u64) -> Option<Arc<Segment>> {
     Some(segment.clone())
 }
 
-/// Takes batches of one segment as long as they fit.
+/// Reads batches from one segment for as long as they fit within the read's limits.
 fn read_segment(scan: &mut BatchScan, epochs: &LeaderEpochs, read: &mut Read) -> Result<Step, LogError> {
     scan.want(read.room);
     match scan.skip_below(read.at)? {
@@ -425,15 +437,16 @@ fn read_segment(scan: &mut BatchScan, epochs: &LeaderEpochs, read: &mut Read) ->
             Scanned::End => return Ok(Step::More),
         };
         if !read.fits(&header) {
-            // A damaged header may claim any offsets: before it ends a read that has nothing, it is checked.
+            // A corrupt header can contain any offsets, so verify the checksum before letting it end an empty
+            // read.
             if read.out.is_empty() {
                 scan.checked(&header)?;
             }
             return Ok(Step::Done);
         }
         let Some(batch) = scan.checked(&header)? else { return Ok(Step::WouldBlock) };
-        // The checksum does not cover the epoch, so it is compared with the known one. Use the last record:
-        // it is above the log start, so its epoch is still known.
+        // The checksum does not cover the leader epoch, so compare it with the epoch history. Look up the
+        // last record, because it is above the log start and its epoch is therefore still known.
         let known = epochs.epoch_at(header.last_offset());
         if known.is_none_or(|epoch| i64::from(epoch.0) != i64::from(header.leader_epoch)) {
             let (segment, at) = (scan.segment(), Offset(header.base_offset));
@@ -449,7 +462,7 @@ fn read_segment(scan: &mut BatchScan, epochs: &LeaderEpochs, read: &mut Read) ->
     }
 }
 
-/// The latest time of a batch's records from `log_start` on.
+/// Returns the largest timestamp among the batch's records at or after `log_start`.
 fn latest_from(header: &BatchHeader, batch: &Bytes, log_start: Offset) -> Option<i64> {
     let whole = Some(header.max_timestamp);
     if header.base_offset >= log_start.0 || header.has_append_time() {
@@ -460,7 +473,7 @@ fn latest_from(header: &BatchHeader, batch: &Bytes, log_start: Offset) -> Option
     left.map(|record| record.timestamp_ms).max()
 }
 
-/// The first record of a batch with a timestamp of at least `timestamp_ms`.
+/// Returns the offset and timestamp of the batch's first record whose timestamp is at least `timestamp_ms`.
 fn first_since(
     header: &BatchHeader,
     batch: &Bytes,
@@ -476,7 +489,7 @@ fn first_since(
             .into_iter()
             .find(|record| record.timestamp_ms >= timestamp_ms && record.offset >= log_start)
             .map(|record| (record.offset, record.timestamp_ms)),
-        // A batch that the producer compressed wrongly stays readable as it is.
+        // If the producer sent a batch that cannot be decompressed, fall back to its header.
         Err(_) => whole,
     }
 }

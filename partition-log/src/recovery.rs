@@ -1,4 +1,5 @@
-//! Opens a log after any kind of stop: keeps what the restored state names, and removes everything above it.
+//! Log recovery: opens a log after a clean or unclean shutdown, keeps what the restored state references and
+//! truncates everything after it.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -19,27 +20,27 @@ use crate::tail_cache::TailCache;
 use crate::taken;
 use crate::{LogConfig, LogError, footer};
 
-/// What opening a log found and changed.
+/// Statistics about the recovery performed when a log was opened.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct OpenReport {
-    /// Bytes cut from the active segment and from removed ones.
+    /// Bytes truncated from the active segment, plus the bytes of deleted segments.
     pub bytes_cut: u64,
-    /// Files removed because the restored state does not name them.
+    /// Number of files deleted because the restored state does not reference them.
     pub files_removed: usize,
-    /// Segments whose indexes or `.sealed` file were rebuilt from the log.
+    /// Number of segments whose indexes or `.sealed` file were rebuilt from the log file.
     pub segments_rescanned: usize,
 }
 
 impl PartitionLog {
     /// Opens the log in `dir`, or creates it.
     ///
-    /// Keeps what `restore` names and removes everything above it, which the WAL applies again; without
-    /// `restore` the log starts empty at offset 0. `mark`, if given, must be the one that was taken with
-    /// `restore`. Afterwards no state newer than `restore` can be restored.
+    /// Keeps what `restore` references and removes everything after it, which is then replayed from the WAL.
+    /// Without `restore`, the log starts empty at offset 0. `recovery_point`, if given, must be the one that
+    /// was taken together with `restore`. Afterwards, no state newer than `restore` can be restored.
     ///
     /// # Errors
     /// [`LogError::Unrestorable`] or [`LogError::Corrupt`] if the files do not contain everything that
-    /// `restore` names: the replica must be rebuilt from its peers. [`LogError::Disk`].
+    /// `restore` references; the replica must then be rebuilt from its peers. [`LogError::Disk`].
     pub fn open(
         disk: Arc<dyn Disk>,
         dir: &Path,
@@ -61,7 +62,8 @@ pub(crate) fn open(
     disk::create_dir_durably(&*disk, dir, 1)?;
     let fresh = restore.is_none();
     let mut state = restore.unwrap_or_default();
-    // Compaction writes a state again without a new entry. Its last segment may be another one then.
+    // Compaction rewrites the state without a new Raft entry, so its last segment may differ from the one in
+    // the recovery point.
     let is_rewritten = state.segments.last().is_some_and(|last| last.generation > 0);
     if let Some(mark) = mark
         && mark != state.mark()
@@ -73,12 +75,11 @@ pub(crate) fn open(
     let floor = if fresh { remove_floor(&*disk, dir)? } else { read_floor(&*disk, dir)? };
     let recorded = if fresh { taken::remove(&*disk, dir)? } else { taken::read(&*disk, dir)? };
     for segment in &mut state.segments {
-        // Times that came with the state are from the peer that had the segment first, so they take
-        // precedence.
+        // Append times in the state come from the peer that had the segment first, so they take precedence.
         segment.taken = segment.taken.or_else(|| recorded.get(&segment.base.0).copied());
     }
-    // Segments below the floor were removed by a committed command. This state may be older than the command,
-    // which is in the WAL and will be applied again.
+    // Segments below the floor were deleted by a committed command. This state may be older than that
+    // command, which is still in the WAL and will be applied again.
     state.segments.retain(|segment| segment.next.0 > floor);
     state.log_start = state.log_start.max(Offset(floor)).min(state.next_offset);
 
@@ -110,7 +111,7 @@ pub(crate) fn open(
     Ok((log, report))
 }
 
-/// Removes the floor of a log that starts again empty.
+/// Deletes the floor file of a log that restarts empty.
 fn remove_floor(disk: &dyn Disk, dir: &Path) -> Result<u64, DiskError> {
     match disk.remove(&floor_file(dir)) {
         Ok(()) => disk.sync_dir(dir)?,
@@ -120,8 +121,8 @@ fn remove_floor(disk: &dyn Disk, dir: &Path) -> Result<u64, DiskError> {
     Ok(0)
 }
 
-/// Removes files of segments that the state does not name, and the `.sealed` file of its last segment, which
-/// grows again.
+/// Deletes the files of segments that the state does not reference, and the `.sealed` file of its last
+/// segment, which becomes active again.
 fn remove_unnamed(place: &Place, state: &StateSnapshot, report: &mut OpenReport) -> Result<(), DiskError> {
     let mut removed = false;
     for entry in place.disk.list(&place.dir)? {
@@ -156,8 +157,8 @@ fn remove_unnamed(place: &Place, state: &StateSnapshot, report: &mut OpenReport)
             }
         }
     }
-    // Durable before anything is written: a removed file that came back after a power cut would be taken for
-    // part of the new log.
+    // Make the deletions durable before anything is written. A deleted file that reappeared after a power
+    // failure would be mistaken for part of the new log.
     if removed { place.disk.sync_dir(&place.dir) } else { Ok(()) }
 }
 
@@ -176,7 +177,7 @@ fn open_segments(
         segments.insert(info.base.0, Arc::new(segment));
     }
     if last.generation > 0 {
-        // What compaction wrote grows no more: the next batch begins a new segment.
+        // A compacted segment is never appended to, so the next batch starts a new segment.
         let segment = open_sealed(&place.of(last.generation), last, config, report)?;
         segments.insert(last.base.0, Arc::new(segment));
         return Ok((segments, None));
@@ -190,8 +191,8 @@ fn open_segments(
     Ok((segments, Some(active)))
 }
 
-/// A segment whose `.sealed` file agrees with the state is used as it is, because reads check what they
-/// return. Otherwise the whole segment is read and checked, and its indexes are rebuilt.
+/// Opens a sealed segment. If its `.sealed` file matches the state, it is used without a scan, because reads
+/// validate what they return. Otherwise the entire segment is validated and its indexes are rebuilt.
 fn open_sealed(
     place: &Place,
     info: &SegmentInfo,
@@ -209,8 +210,8 @@ fn open_sealed(
     Ok(Segment::sealed(place.clone(), reseal(place, info, config.index_interval_bytes)?, wal_bytes))
 }
 
-/// Checks a whole segment against its info, cuts what follows it, and rebuilds its indexes and `.sealed`
-/// file.
+/// Validates an entire segment against `info`, truncates any trailing bytes, and rebuilds its indexes and
+/// `.sealed` file.
 pub(crate) fn reseal(
     place: &Place,
     info: &SegmentInfo,
@@ -242,7 +243,7 @@ pub(crate) fn reseal(
     Ok(info)
 }
 
-/// The log file of a segment, if it has all of its bytes.
+/// Opens a segment's log file, and fails if it is missing or shorter than `info` says.
 fn open_whole(place: &Place, info: &SegmentInfo) -> Result<Arc<LogFile>, LogError> {
     match place.open_log(info.base.0, disk::OpenOptions::default()) {
         Ok(file) if file.len()? >= info.len => Ok(file),

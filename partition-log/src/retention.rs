@@ -1,6 +1,6 @@
-//! Computes how far time and size retention should move the log start. Pure.
+//! Pure functions that compute how far time and size retention should advance the log start offset.
 //!
-//! The age of a segment is that of its newest record, counted from when the cluster received it.
+//! A segment's age is that of its newest record, measured from its append time.
 
 use wire::ids::Offset;
 
@@ -8,15 +8,15 @@ use crate::LogConfig;
 use crate::state::SegmentInfo;
 use crate::taken::Taken;
 
-/// A segment whose time is further than this in the future got it from a wrong clock. Must be more than the
-/// margin by which recorded times are ahead.
+/// An append time further than this in the future must have come from a wrong clock. This must exceed the
+/// margin that is added to persisted append times.
 pub(crate) const AHEAD_MAX_MS: i64 = 60 * 60 * 1000;
-/// A segment without a recorded time is kept for at least this part of the retention.
+/// A segment without a recorded append time is kept for at least the retention time divided by this number.
 const GRACE_PART: i64 = 8;
 
-/// The offset below which whole segments may be removed: the end of the last of the oldest segments that are
-/// too old or exceed the size. Time retention may remove the active segment too, size retention may not.
-/// Without a time, only the size counts.
+/// Returns the offset below which segments may be deleted: the end of the leading run of segments that are
+/// too old or exceed the size limit. Time retention may delete the active segment, but size retention may
+/// not. If `now_ms` is `None`, only size retention applies.
 pub(crate) fn target(segments: &[SegmentInfo], config: &LogConfig, now_ms: Option<i64>) -> Option<Offset> {
     now_ms.and_then(|now_ms| by_time(segments, config, now_ms)).max(by_size(segments, config))
 }
@@ -31,11 +31,11 @@ fn as_ms(retention_ms: u64) -> i64 {
     i64::try_from(retention_ms).unwrap_or(i64::MAX)
 }
 
-/// Estimates times for segments that have none or a wrong one, by first offset.
+/// Estimates append times for the segments whose times are missing or wrong, and returns them by base offset.
 ///
-/// The best available guess is the timestamp that the producer gave to the newest record. It is limited, so
-/// that the estimate leaves every segment at least a part of its retention, never makes it older than the
-/// segment before it, and never younger than a later one whose time is known.
+/// The best available guess is the producer's timestamp on the newest record. It is clamped so that every
+/// segment keeps at least part of its retention time, is never older than the preceding segment, and is never
+/// newer than a later segment whose time is known.
 pub(crate) fn estimates(
     segments: &[SegmentInfo],
     retention_ms: Option<u64>,
@@ -71,7 +71,7 @@ pub(crate) fn estimates(
     found
 }
 
-/// Removes a segment only if the rest still has the size that was asked for.
+/// Deletes a segment only if the remaining segments still total at least `retention_bytes`.
 fn by_size(segments: &[SegmentInfo], config: &LogConfig) -> Option<Offset> {
     let wanted = config.retention_bytes?;
     let (_, sealed) = segments.split_last()?;
@@ -91,8 +91,8 @@ fn by_size(segments: &[SegmentInfo], config: &LogConfig) -> Option<Offset> {
 mod tests {
     use super::*;
 
-    /// Segments of ten records and 100 bytes, whose records arrived at the given times. The producers'
-    /// timestamps are arbitrary.
+    /// Builds segments of ten records and 100 bytes with the given append times. The producer timestamps are
+    /// arbitrary.
     fn segments(taken: &[Option<i64>]) -> Vec<SegmentInfo> {
         let one = |(n, taken): (u64, &Option<i64>)| SegmentInfo {
             base: Offset(10 * n),

@@ -1,4 +1,4 @@
-//! Reads the batches of a log file in order and checks them.
+//! `BatchScan`: sequentially reads and validates the batches of a log file.
 
 use std::sync::Arc;
 
@@ -9,25 +9,28 @@ use wire::record::{BATCH_HEADER_LEN, BatchHeader};
 
 use crate::LogError;
 
-/// Where the checksummed part of a batch begins (table in `wire::record`).
+/// Offset at which the checksummed part of a batch begins (see the table in `wire::record`).
 const CRC_START: usize = 21;
 
-/// Minimum size of a read: few system calls, and the data is still in the L2 cache when it is checked.
+/// Minimum read size: large enough to need few system calls, and small enough that the data is still in the
+/// L2 cache when it is validated.
 const CHUNK_MIN: usize = 64 << 10;
-/// Maximum size of a read, unless one batch is larger. It is what clients ask of a partition by default.
+/// Maximum read size, unless a single batch is larger. Matches the default per-partition fetch size of
+/// clients.
 const CHUNK_MAX: usize = 1 << 20;
-/// What a reader needs beside its batches: those between the entry of the index and the first, and the header behind the last.
+/// Extra bytes read in addition to the requested batches: the batches between the index entry and the first
+/// requested one, and the header after the last.
 const AROUND: usize = 8 << 10;
 
-/// Whether a read may wait for the disk.
+/// Whether a read may block on disk I/O.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Wait {
     Allowed,
-    /// Only read what is in the page cache or our own caches.
+    /// Read only from the page cache or the log's own caches.
     Never,
 }
 
-/// One step of a scan.
+/// The result of one scan step.
 #[derive(Debug)]
 pub(crate) enum Scanned<T> {
     Batch(T),
@@ -35,28 +38,29 @@ pub(crate) enum Scanned<T> {
     WouldBlock,
 }
 
-/// A position in a log file from which batches are read.
+/// A cursor that reads batches sequentially from a log file.
 #[derive(Debug)]
 pub(crate) struct BatchScan {
     file: Arc<dyn DiskFile>,
-    /// First offset of the segment, for errors.
+    /// Base offset of the segment, for error reporting.
     segment: u64,
     /// Offset that the next batch must have.
     expected: u64,
-    /// Position of the next batch.
+    /// File position of the next batch.
     position: u64,
-    /// End of the bytes that belong to the log.
+    /// File position at which the log's data ends.
     limit: u64,
-    /// What was read last.
+    /// The buffer filled by the last read.
     buffer: Bytes,
-    /// Its bytes from `position` on.
+    /// The unconsumed part of `buffer`, starting at `position`.
     chunk: Bytes,
     chunk_len: usize,
     wait: Wait,
 }
 
 impl BatchScan {
-    /// A scan of `file` from `position`, where the batch with first offset `expected` begins, up to `limit`.
+    /// Creates a scan of `file` from `position` up to `limit`. The batch at `position` must have base offset
+    /// `expected_offset`.
     pub(crate) fn new(
         file: Arc<dyn DiskFile>,
         segment: u64,
@@ -68,12 +72,13 @@ impl BatchScan {
         Self { file, segment, expected, position, limit, buffer: Bytes::new(), chunk, chunk_len, wait }
     }
 
-    /// Says how many bytes of batches are still wanted, so that one read brings them all, within its bounds, and little else.
+    /// Sets the read size from the number of batch bytes still needed, so that one read fetches them all
+    /// (within the size limits) and little else.
     pub(crate) fn want(&mut self, bytes: usize) {
         self.chunk_len = (bytes.min(CHUNK_MAX) + AROUND).max(CHUNK_MIN);
     }
 
-    /// What the last batches were cut from.
+    /// Returns the buffer that the last batches were sliced from.
     pub(crate) fn into_buffer(self) -> Bytes {
         self.buffer
     }
@@ -83,7 +88,7 @@ impl BatchScan {
         self
     }
 
-    /// Offset after the last batch returned or skipped.
+    /// Returns the offset after the last batch returned or skipped.
     pub(crate) fn offset(&self) -> u64 {
         self.expected
     }
@@ -92,9 +97,9 @@ impl BatchScan {
         self.position
     }
 
-    /// Skips batches that end at or below `offset`. Their headers must follow each other, but their records
-    /// are not checked; a false header would make a later offset or the checksum of the first returned batch
-    /// fail.
+    /// Skips the batches that end at or below `offset`. Their offsets must be contiguous, but their checksums
+    /// are not verified: a corrupt header would cause a later offset check or the checksum of the first
+    /// returned batch to fail.
     pub(crate) fn skip_below(&mut self, offset: u64) -> Result<Scanned<()>, LogError> {
         loop {
             match self.peek()? {
@@ -112,7 +117,7 @@ impl BatchScan {
         }
     }
 
-    /// The header of the next batch, without consuming it.
+    /// Returns the header of the next batch without consuming it.
     pub(crate) fn peek(&mut self) -> Result<Scanned<BatchHeader>, LogError> {
         if self.position == self.limit {
             return Ok(Scanned::End);
@@ -132,7 +137,7 @@ impl BatchScan {
         Ok(Scanned::Batch(header))
     }
 
-    /// The next batch, its checksum verified.
+    /// Returns the next batch after verifying its checksum.
     pub(crate) fn next(&mut self) -> Result<Scanned<(BatchHeader, Bytes)>, LogError> {
         let header = match self.peek()? {
             Scanned::Batch(header) => header,
@@ -142,7 +147,8 @@ impl BatchScan {
         Ok(self.checked(&header)?.map_or(Scanned::WouldBlock, |batch| Scanned::Batch((header, batch))))
     }
 
-    /// The batch whose header [`BatchScan::peek`] has just returned, its checksum verified; `None` if that would mean waiting.
+    /// Verifies and consumes the batch whose header [`BatchScan::peek`] just returned. Returns `None` if the
+    /// read would block.
     pub(crate) fn checked(&mut self, header: &BatchHeader) -> Result<Option<Bytes>, LogError> {
         if !self.fill(header.total_len())? {
             return Ok(None);
@@ -154,7 +160,7 @@ impl BatchScan {
         Ok(Some(self.take(header)))
     }
 
-    /// First offset of the segment.
+    /// Returns the base offset of the segment.
     pub(crate) fn segment(&self) -> Offset {
         Offset(self.segment)
     }
@@ -171,7 +177,7 @@ impl BatchScan {
         batch
     }
 
-    /// Reads until `needed` bytes are available. False if that would mean waiting.
+    /// Reads until `needed` bytes are buffered. Returns false if the read would block.
     fn fill(&mut self, needed: usize) -> Result<bool, LogError> {
         if self.chunk.len() >= needed {
             return Ok(true);

@@ -1,4 +1,4 @@
-//! One segment: its log file and its indexes, growing or sealed.
+//! A log segment, either growing or sealed: its log file and its indexes.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -22,7 +22,7 @@ use crate::wal_usage::{SegmentUsage, WalUsage};
 use crate::written_back::WrittenBack;
 use crate::{LogError, footer};
 
-/// Directory of a log, and the shared objects through which its files are used.
+/// A log's directory, together with the disk and shared caches used to access its files.
 #[derive(Debug, Clone)]
 pub(crate) struct Place {
     pub(crate) disk: Arc<dyn Disk>,
@@ -34,7 +34,7 @@ pub(crate) struct Place {
 }
 
 impl Place {
-    /// The place in this log of a segment of this generation.
+    /// Returns the directory of this log's segment with the given generation.
     pub(crate) fn of(&self, generation: u32) -> Self {
         assert_eq!(self.generation, 0, "must be called on the log's top-level directory");
         Self { dir: home(&self.dir, generation), generation, ..self.clone() }
@@ -49,7 +49,8 @@ impl Place {
     }
 }
 
-/// A segment. Readers hold it while they read, and its files exist as long as anyone holds it.
+/// A log segment. Readers hold a reference while they read, and the files are not deleted while any reference
+/// exists.
 #[derive(Debug)]
 pub(crate) struct Segment {
     place: Place,
@@ -77,27 +78,27 @@ enum Kind {
         index: SegmentIndex,
         /// Number of entries that are already in the index files.
         index_written: usize,
-        /// Log bytes whose write-back was started.
+        /// File position up to which write-back has been started.
         written_back: u64,
     },
-    /// Index and file are opened on demand.
+    /// The index and the file are opened on demand.
     Sealed(SegmentInfo),
 }
 
-/// A batch to append, and what is recorded about it.
+/// A batch to append, with the metadata that the segment records for it.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Written<'a> {
     pub(crate) batch: &'a StampedBatch,
     pub(crate) max_timestamp: i64,
-    /// Time of the entry that contains it.
+    /// Timestamp of the Raft entry that contains the batch.
     pub(crate) time_ms: i64,
     pub(crate) index_interval: u32,
-    /// Where it is already durable.
+    /// The batch's location in the WAL, if the segment may reference it there.
     pub(crate) copy: Option<&'a DurableCopy>,
 }
 
 impl Segment {
-    /// Creates the log file of a new segment. Its name is durable after a sync of the directory.
+    /// Creates the log file of a new segment. Its directory entry is durable only after a directory sync.
     pub(crate) fn create(place: Place, base: u64) -> Result<Self, DiskError> {
         let options = OpenOptions { create_new: true, write: true, lasting: true, ..OpenOptions::default() };
         let file = place.open_log(base, options)?;
@@ -113,8 +114,8 @@ impl Segment {
         })
     }
 
-    /// A segment whose `.sealed` file agrees with the state; `wal_bytes` is what it has in files of the
-    /// write-ahead log.
+    /// Creates a sealed segment whose `.sealed` file matches the state. `wal_bytes` is the number of its
+    /// bytes in each WAL file.
     pub(crate) fn sealed(place: Place, info: SegmentInfo, wal_bytes: BTreeMap<u64, u64>) -> Self {
         let key = place.cache.new_key();
         let (next, len, crc, taken) = (info.next.0, info.len, info.crc, info.taken);
@@ -123,8 +124,8 @@ impl Segment {
         Self { place, base: info.base.0, key, usage, body }
     }
 
-    /// The active segment of a restored state, cut to its recorded length, with its index loaded or rebuilt.
-    /// True if it was rebuilt.
+    /// Reopens the active segment of a restored state: truncates it to its recorded length and loads or
+    /// rebuilds its index. The returned flag is true if the index was rebuilt.
     pub(crate) fn reopen(
         place: Place,
         info: &SegmentInfo,
@@ -148,7 +149,7 @@ impl Segment {
         Ok((Self { place, base, key, usage, body }, rebuilt))
     }
 
-    /// Directory of its files.
+    /// Returns the directory that holds the segment's files.
     pub(crate) fn dir(&self) -> &Path {
         &self.place.dir
     }
@@ -157,7 +158,7 @@ impl Segment {
         self.base
     }
 
-    /// Offset after the last record.
+    /// Returns the offset after the last record.
     pub(crate) fn next(&self) -> u64 {
         self.lock().next
     }
@@ -173,7 +174,8 @@ impl Segment {
         }
     }
 
-    /// When its records arrived; `None` if it has none, or the time was not recorded.
+    /// Returns the append times of the records, or `None` if the segment is empty or the times were not
+    /// recorded.
     pub(crate) fn taken(&self) -> Option<Taken> {
         self.lock().taken
     }
@@ -221,7 +223,7 @@ impl Segment {
             }
             Body { kind: Kind::Sealed(_), .. } => return Err(LogError::Failed),
         };
-        // Without the lock, so that readers are not blocked while the page cache takes the bytes.
+        // Write without holding the lock, so that readers are not blocked during the copy to the page cache.
         let taken = match (copy, header.first_chunk()) {
             (Some(copy), Some(head)) if file.take((len, batch.len()), *head, copy)? => Some(copy.file),
             _ => None,
@@ -232,13 +234,15 @@ impl Segment {
         }
         let mut body =
             self.grow((batch.base, batch.next), (len, batch.len()), (max_timestamp, index_interval));
-        // Earlier records without a time are older, so this time is right for all of them.
+        // Any earlier records without an append time are older, so this time is a valid upper bound for them
+        // too.
         body.taken = Some(body.taken.map_or(Taken::at(time_ms), |taken| taken.and(time_ms)));
         body.crc = append_checksum(body.crc, &header, rest);
         Ok(())
     }
 
-    /// Appends batches that were stored before. Only the one who makes the segment calls this.
+    /// Appends batches that are already stamped, such as compaction output. Only the segment's creator calls
+    /// this.
     pub(crate) fn append_stored(
         &self,
         bytes: &[u8],
@@ -255,7 +259,8 @@ impl Segment {
         Ok(())
     }
 
-    /// Notes what was written at the end, all but its checksum.
+    /// Updates the index, length and next offset after a write at the end of the file. The caller updates the
+    /// checksum.
     fn grow(
         &self,
         (base, next): (u64, u64),
@@ -283,7 +288,7 @@ impl Segment {
         body
     }
 
-    /// Removes its files. Nobody may hold it any more.
+    /// Deletes the segment's files. No other reference to the segment may exist.
     pub(crate) fn remove_files(&self) -> Result<(), DiskError> {
         let Place { disk, dir, generation, .. } = &self.place;
         if *generation > 0 {
@@ -299,7 +304,7 @@ impl Segment {
         Ok(())
     }
 
-    /// Makes the log bytes durable and writes the new index entries without syncing them: they can be
+    /// Makes the log bytes durable, and writes the new index entries without syncing them, since they can be
     /// rebuilt.
     pub(crate) fn flush(&self) -> Result<(), LogError> {
         let (file, from, bytes) = match &*self.lock() {
@@ -324,8 +329,8 @@ impl Segment {
         Ok(())
     }
 
-    /// Flushes a full segment and writes its `.sealed` file. The new names are durable after a sync of the
-    /// directory.
+    /// Flushes a full segment and writes its `.sealed` file. The new directory entries are durable only after
+    /// a directory sync.
     pub(crate) fn seal(&self) -> Result<(), LogError> {
         if matches!(self.lock().kind, Kind::Sealed(_)) {
             return Ok(());
@@ -351,8 +356,7 @@ impl Segment {
         self.usage.has(file)
     }
 
-    /// Copies what the segment has in a file of the write-ahead log into its own file, and releases the WAL
-    /// file.
+    /// Copies the segment's extents from a WAL file into its own file, and releases the WAL file.
     pub(crate) fn copy_from_wal(&self, file: u64) -> Result<(), LogError> {
         if !self.uses_wal_file(file) {
             return Ok(());
@@ -366,18 +370,18 @@ impl Segment {
         if log.copy_from_wal(file)? {
             self.usage.remove(file);
         }
-        // It may keep files open that are not needed any more.
+        // The cached entry may hold WAL files open that are no longer needed.
         self.place.cache.remove(self.key);
         Ok(())
     }
 
-    /// True if at least `least` bytes were appended since write-back was last started.
+    /// Returns true if at least `min_bytes` have been appended since write-back was last started.
     pub(crate) fn wants_writeback(&self, least: u64) -> bool {
         let body = self.lock();
         matches!(body.kind, Kind::Growing { written_back, .. } if body.len - written_back >= least)
     }
 
-    /// Starts write-back of what was appended since the last start, if that is at least `least` bytes.
+    /// Starts write-back of the bytes appended since the last write-back, if there are at least `min_bytes`.
     pub(crate) fn start_writeback(&self, least: u64) -> Result<Option<WrittenBack>, DiskError> {
         let (file, from, len) = match &mut *self.lock() {
             Body { kind: Kind::Growing { file, written_back, .. }, len, .. }
@@ -392,7 +396,7 @@ impl Segment {
         Ok(Some(WrittenBack { file: Arc::downgrade(&file), from, len: len - from }))
     }
 
-    /// Bytes of the log file from `position` on, at most `len`; `None` if the segment is shorter than
+    /// Reads up to `len` bytes of the log file at `position`. Returns `None` if the segment is shorter than
     /// `position`.
     pub(crate) fn read_range(&self, position: u64, len: usize) -> Result<Option<Bytes>, LogError> {
         let body = self.lock();
@@ -410,13 +414,13 @@ impl Segment {
         Ok(Some(Bytes::from(buf)))
     }
 
-    /// A scan that starts at or before `offset`. `None` if that would mean waiting.
+    /// Returns a scan that starts at or before `offset`, or `None` if opening the segment would block.
     pub(crate) fn scan_for_offset(&self, offset: u64, wait: Wait) -> Result<Option<BatchScan>, LogError> {
         let relative = offset - self.base;
         self.scan(wait, |index| index.before_offset(relative).map(|entry| (entry.relative, entry.position)))
     }
 
-    /// A scan from a position before which everything is older than `timestamp`.
+    /// Returns a scan that starts at a position before which all records are older than `timestamp`.
     pub(crate) fn scan_for_time(&self, timestamp: i64) -> Result<Option<BatchScan>, LogError> {
         self.scan(Wait::Allowed, |index| {
             index.before_time(timestamp).map(|entry| (entry.relative, entry.position))
@@ -472,7 +476,7 @@ impl Segment {
     }
 
     fn lock(&self) -> MutexGuard<'_, Body> {
-        // Nothing panics while the lock is held; even then each field would be valid.
+        // Nothing panics while the lock is held, and every field would stay valid even if something did.
         locked(&self.body)
     }
 }
@@ -483,10 +487,10 @@ impl Drop for Segment {
     }
 }
 
-/// Interval of an index that is rebuilt for reads only.
+/// Index interval, in bytes, for an index that is rebuilt in memory to serve reads.
 const REBUILD_INTERVAL: u32 = 4096;
 
-/// Loads the index files of a segment, if they match its info.
+/// Loads a segment's index files. Returns `None` if they are missing or do not match `info`.
 pub(crate) fn load_index(place: &Place, info: &SegmentInfo) -> Result<Option<SegmentIndex>, DiskError> {
     let entries = memory_len(info.index_entries);
     let read = |suffix, entry: usize| {
@@ -508,7 +512,7 @@ pub(crate) fn load_index(place: &Place, info: &SegmentInfo) -> Result<Option<Seg
     Ok(SegmentIndex::from_bytes(&offsets, &times, checksums, info.max_timestamp))
 }
 
-/// Reads the whole segment, checks it against its info, and builds a new index.
+/// Reads the entire segment, validates it against `info` and builds a new index.
 pub(crate) fn rebuild_index(
     file: Arc<dyn DiskFile>,
     info: &SegmentInfo,
@@ -538,7 +542,7 @@ pub(crate) fn rebuild_index(
     Ok(index)
 }
 
-/// True if the log file of a segment exists and has at least the bytes that its info names.
+/// Returns true if the segment's log file exists and is at least as long as `info` says.
 pub(crate) fn has_bytes(disk: &Arc<dyn Disk>, dir: &Path, info: &SegmentInfo) -> Result<bool, DiskError> {
     match LogFile::open(disk, dir, info.base.0, OpenOptions::default()) {
         Err(DiskError::NotFound { .. }) => Ok(false),

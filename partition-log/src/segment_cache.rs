@@ -7,8 +7,8 @@ use disk::{DiskFile, locked};
 
 use crate::index::SegmentIndex;
 
-/// Segments kept open by default: 2 MiB of index each at 1 GiB, so at most about half a GiB, and far below
-/// the usual limit of open files.
+/// Default cache capacity. A 1 GiB segment has 2 MiB of index, so the cache uses at most about half a GiB and
+/// stays far below the usual limit on open files.
 const SEGMENTS_DEFAULT: usize = 256;
 
 /// A sealed segment that is ready for reads.
@@ -34,7 +34,7 @@ struct Slots {
 }
 
 impl SegmentCache {
-    /// A cache of at most `segments_max` segments, at least one.
+    /// Creates a cache that holds at most `capacity` segments (at least one).
     #[must_use]
     pub fn new(segments_max: usize) -> Self {
         let (by_key, by_use) = (BTreeMap::new(), BTreeMap::new());
@@ -42,7 +42,7 @@ impl SegmentCache {
         Self { slots: Arc::new(Mutex::new(slots)) }
     }
 
-    /// Segments that are open now.
+    /// Returns the number of open segments.
     #[must_use]
     pub fn len(&self) -> usize {
         self.lock().by_key.len()
@@ -54,7 +54,7 @@ impl SegmentCache {
         self.len() == 0
     }
 
-    /// A key that no other segment has.
+    /// Returns a new unique cache key for a segment.
     pub(crate) fn new_key(&self) -> u64 {
         let mut slots = self.lock();
         slots.next_key += 1;

@@ -17,21 +17,22 @@ use crate::taken::{self, SegmentTimes};
 pub(crate) struct Shared {
     pub(crate) place: Place,
     view: Mutex<View>,
-    /// Segments below the log start whose files are not removed yet.
+    /// Segments below the log start whose files have not been deleted yet.
     pub(crate) graveyard: Mutex<Vec<Arc<Segment>>>,
-    /// Segments that compaction replaced, each with the number of that replacement. States on disk may still name them.
+    /// Segments that compaction has replaced, each with its replacement number. Persisted states may still
+    /// reference them.
     pub(crate) replaced: Mutex<Vec<(u64, Arc<Segment>)>>,
     /// Generation of the newest segment that compaction wrote.
     pub(crate) generations: AtomicU32,
     /// True after a failed write or sync; never cleared.
     pub(crate) failed: AtomicBool,
-    /// True if files were created whose names are not durable yet.
+    /// True if files were created since the last directory sync.
     pub(crate) names_unsynced: AtomicBool,
-    /// Content of the file that records when the segments' records arrived.
+    /// The append times currently stored in the `segments.taken` file.
     recorded: Mutex<SegmentTimes>,
 }
 
-/// What readers see. The lock is held only for lookups, never during disk access.
+/// The state of the log that readers see. The lock is held only for lookups, never during disk I/O.
 #[derive(Debug)]
 pub(crate) struct View {
     pub(crate) segments: BTreeMap<u64, Arc<Segment>>,
@@ -39,7 +40,7 @@ pub(crate) struct View {
     pub(crate) next_offset: u64,
     pub(crate) epochs: Arc<LeaderEpochs>,
     pub(crate) tail: TailCache,
-    /// How often compaction replaced segments since the log was opened.
+    /// Number of times that compaction has replaced segments since the log was opened.
     pub(crate) replacements: u64,
 }
 
@@ -61,7 +62,7 @@ impl Shared {
         locked(&self.recorded)
     }
 
-    /// Records durably when the segments' records arrived.
+    /// Durably stores the append times of the segments.
     pub(crate) fn record(&self, times: &SegmentTimes) -> Result<(), LogError> {
         taken::write(&*self.place.disk, &self.place.dir, times)?;
         self.recorded().clone_from(times);
@@ -69,16 +70,17 @@ impl Shared {
     }
 
     pub(crate) fn view(&self) -> MutexGuard<'_, View> {
-        // Nothing panics while the lock is held; even then each field would be valid.
+        // Nothing panics while the lock is held, and every field would stay valid even if something did.
         locked(&self.view)
     }
 
-    /// Fails if an earlier write or sync failed.
+    /// Returns an error if an earlier write or sync failed.
     pub(crate) fn check(&self) -> Result<(), LogError> {
         if self.failed.load(Ordering::Acquire) { Err(LogError::Failed) } else { Ok(()) }
     }
 
-    /// Marks the log as failed if `result` is an error other than a shortage, which leaves it unchanged.
+    /// Marks the log as failed if `result` is an error other than resource exhaustion, which leaves the log
+    /// unchanged.
     pub(crate) fn guard<T>(&self, result: Result<T, LogError>) -> Result<T, LogError> {
         if result.as_ref().is_err_and(|error| !error.is_shortage()) {
             self.failed.store(true, Ordering::Release);

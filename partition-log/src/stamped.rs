@@ -1,19 +1,19 @@
-//! A batch with its offset and leader epoch. The fields that the log sets are kept beside the original bytes,
-//! which are shared with the write-ahead log and with replication; they are joined only when somebody reads
-//! the batch.
+//! `StampedBatch`: a batch with its assigned offset and leader epoch. These fields are kept separately from
+//! the original bytes, which are shared with the WAL and with replication. The two are combined only when the
+//! batch is read.
 
 use bytes::{Bytes, BytesMut};
 use wire::ids::{LeaderEpoch, Offset};
 use wire::record::{BATCH_HEADER_LEN, stamp};
 
-/// A batch of the log; clones share its bytes.
+/// A batch with its assigned offsets and leader epoch. Clones share the bytes.
 #[derive(Debug, Clone)]
 pub(crate) struct StampedBatch {
-    /// Offset of its first record, and the one after its last.
+    /// Offset of the first record. `next` is the offset after the last record.
     pub(crate) base: u64,
     pub(crate) next: u64,
     pub(crate) epoch: LeaderEpoch,
-    /// The batch as its producer sent it, a whole one.
+    /// The complete batch as the producer sent it.
     pub(crate) batch: Bytes,
 }
 
@@ -22,7 +22,7 @@ impl StampedBatch {
         self.batch.len()
     }
 
-    /// The header as stored in the log, and the bytes after it.
+    /// Returns the stamped header as stored in the log, and the bytes after it.
     pub(crate) fn parts(&self) -> ([u8; BATCH_HEADER_LEN], &[u8]) {
         let Some((header, rest)) = self.batch.split_first_chunk::<BATCH_HEADER_LEN>() else {
             unreachable!("a stamped batch always has a complete header");
@@ -33,7 +33,7 @@ impl StampedBatch {
     }
 }
 
-/// The bytes of batches as stored in the log, copied into one piece.
+/// Copies the batches into one contiguous buffer, in the form in which the log stores them.
 pub(crate) fn joined(batches: &[StampedBatch]) -> Bytes {
     let mut bytes = BytesMut::with_capacity(batches.iter().map(StampedBatch::len).sum());
     for (header, rest) in batches.iter().map(StampedBatch::parts) {

@@ -1,4 +1,4 @@
-//! The state of a log at one moment, as stored in state files and snapshots.
+//! `StateSnapshot`: the state of a log at one point in time, as stored in state files and snapshots.
 
 use wire::ids::{LeaderEpoch, Offset, ProducerId};
 
@@ -6,53 +6,53 @@ use crate::leader_epochs::{EpochStart, LeaderEpochs};
 use crate::producer_state::{BATCHES_REMEMBERED, ProducerEntry, ProducerState, RememberedBatch};
 use crate::taken::Taken;
 
-/// Version of the layout of logs without generations.
+/// Format version for logs without compacted segments.
 const VERSION: u8 = 1;
-/// Version of those that compaction rewrote.
+/// Format version for logs with compacted segments, which adds segment generations.
 const VERSION_COMPACTED: u8 = 2;
 const EPOCH_LEN: usize = 12;
 const SEGMENT_LEN: usize = 48;
 const PRODUCER_LEN_MIN: usize = 19;
 const BATCH_LEN: usize = 16;
 
-/// Where recovery cuts the log: everything above was not synced or not named, and is written again from the
-/// WAL.
+/// The position at which recovery truncates the log. Everything after it was not synced or is not referenced
+/// by the state, and is replayed from the WAL.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CutMark {
-    /// First offset of the active segment; the log end if there is none.
+    /// Base offset of the active segment, or the log end offset if there is none.
     pub segment_base: Offset,
-    /// Bytes of it that are durable.
+    /// Number of durable bytes in that segment.
     pub synced_len: u64,
 }
 
-/// One segment of a state. All but the last are sealed.
+/// The metadata of one segment in a state snapshot. All segments but the last are sealed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SegmentInfo {
-    /// First offset.
+    /// Base offset.
     pub base: Offset,
     /// Offset after the last record.
     pub next: Offset,
-    /// Bytes of its log file.
+    /// Length of the log file in bytes.
     pub len: u64,
-    /// Largest record timestamp in ms since 1970; `i64::MIN` if it is empty.
+    /// Largest record timestamp in Unix milliseconds, or `i64::MIN` if the segment is empty.
     pub max_timestamp: i64,
-    /// CRC-32C of those bytes.
+    /// CRC-32C of the log file.
     pub crc: u32,
-    /// Entries of its index.
+    /// Number of index entries.
     pub index_entries: u32,
-    /// CRC-32C of its offset index.
+    /// CRC-32C of the offset index.
     pub index_crc: u32,
-    /// CRC-32C of its time index.
+    /// CRC-32C of the time index.
     pub time_index_crc: u32,
-    /// When its records arrived; `None` if that was not recorded. Not part of an encoded state.
+    /// Append times of the records, or `None` if they were not recorded. Not part of the encoded state.
     pub taken: Option<Taken>,
-    /// Which rewriting of this replica made it; 0 = none.
+    /// Replica-local compaction generation that wrote this segment, or 0 if compaction did not write it.
     pub generation: u32,
 }
 
-/// The state of a log at one moment.
+/// The state of a log at one point in time.
 ///
-/// All integers little endian. The file or frame around it carries the checksum.
+/// All integers are little endian. The enclosing file or frame carries the checksum.
 ///
 /// | size | field |
 /// |---|---|
@@ -72,40 +72,40 @@ pub struct SegmentInfo {
 /// | 4 + 4 + 8 | first sequence, last sequence, base offset |
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct StateSnapshot {
-    /// First offset that is readable.
+    /// The first readable offset.
     pub log_start: Offset,
     /// Offset of the next record.
     pub next_offset: Offset,
     /// Leader epochs.
     pub epochs: LeaderEpochs,
-    /// Segments, oldest first, each beginning where the one before ends.
+    /// Segments, oldest first. Each starts where the previous one ends.
     pub segments: Vec<SegmentInfo>,
     /// Idempotent producers.
     pub producers: ProducerState,
 }
 
-/// Why bytes could not be decoded as a state.
+/// An error from decoding a state snapshot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum StateError {
-    /// Written by a newer build.
+    /// The state was written by a newer version.
     #[error(
         "unsupported partition state version {0}: this build reads versions {VERSION} and \
          {VERSION_COMPACTED}"
     )]
     Version(u8),
-    /// It ends too early.
+    /// The input ends too early.
     #[error("partition state is truncated")]
     Short,
-    /// Bytes follow it.
+    /// The input has extra bytes after the state.
     #[error("unexpected trailing bytes after the partition state")]
     Trailing,
-    /// Its parts contradict each other.
+    /// The fields contradict each other.
     #[error("partition state is inconsistent: {0}")]
     Inconsistent(&'static str),
 }
 
 impl StateSnapshot {
-    /// The mark that belongs to this state.
+    /// Returns the recovery point that corresponds to this state.
     #[must_use]
     pub fn mark(&self) -> CutMark {
         self.segments.last().map_or(CutMark { segment_base: self.next_offset, synced_len: 0 }, |active| {
@@ -145,7 +145,7 @@ impl StateSnapshot {
         out
     }
 
-    /// Decodes a state; never allocates for a count whose bytes are not there.
+    /// Decodes a state. Never allocates for a count that exceeds the remaining input.
     ///
     /// # Errors
     /// [`StateError`].
@@ -237,7 +237,7 @@ fn put_producer(out: &mut Vec<u8>, id: ProducerId, producer: &ProducerEntry) {
     }
 }
 
-/// Bytes that are still to be decoded.
+/// A cursor over the bytes that remain to be decoded.
 struct Input<'a>(&'a [u8]);
 
 impl Input<'_> {
@@ -259,7 +259,7 @@ impl Input<'_> {
         self.u64().map(Offset)
     }
 
-    /// Reads a count of items of at least `each` bytes, all of which must be present.
+    /// Reads an item count, and checks that the input has at least `min_item_len` bytes left for each item.
     fn count(&mut self, each: usize) -> Result<usize, StateError> {
         let count = usize::try_from(self.u32()?).map_err(|_| StateError::Short)?;
         if count > self.0.len() / each { Err(StateError::Short) } else { Ok(count) }

@@ -1,4 +1,5 @@
-//! Finds the records whose key has a newer one, in little memory: what it takes depends on the number of records, not on the keys.
+//! Finds the records that are superseded by a newer record with the same key. Memory use is small and depends
+//! on the number of records, not on the size of the keys.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -9,18 +10,19 @@ use twox_hash::XxHash3_128;
 
 use crate::LogError;
 
-/// Records that are kept in memory before they go to files: 48 MiB.
+/// Maximum number of entries buffered in memory (48 MiB) before they are spilled to files.
 const RECORDS_MAX: usize = 2 << 20;
-/// Files, each for a part of all hashes. One of them has to fit in memory.
+/// Number of spill files, each for one range of hashes. One file must fit in memory.
 const PARTS: usize = 64;
-/// Bytes of a record in a file.
+/// Length of an entry in a spill file, in bytes.
 const ENTRY: usize = 24;
 
-/// Both halves of a key's hash, then the record's number and whether it goes even if it is the newest. Two keys share a hash once in
-/// 10²⁰ topics of a billion keys.
+/// The two halves of a key's 128-bit hash, then the record's ordinal with a flag in the lowest bit that
+/// forces removal even if the record is the newest. A hash collision occurs once in 10²⁰ topics of a billion
+/// keys.
 type Entry = (u64, u64, u64);
 
-/// A bit for each record, by its number.
+/// A set of records, stored as a bitmap indexed by record ordinal.
 #[derive(Debug, Default)]
 pub(crate) struct Records(Vec<u64>);
 
@@ -41,7 +43,7 @@ impl Records {
         self.0[memory_len(record / 64)] >> (record % 64) & 1 == 1
     }
 
-    /// How many there are from one number up to another.
+    /// Counts the records in the set with ordinals in `from..to`.
     pub(crate) fn count(&self, from: u64, to: u64) -> u64 {
         let (mut at, mut count) = (from, 0);
         while at < to {
@@ -54,14 +56,14 @@ impl Records {
     }
 }
 
-/// The keys of a log, in the order of its records.
+/// Collects the key hashes of a log's records, and spills them to files when there are too many for memory.
 #[derive(Debug)]
 pub(crate) struct Keys {
     disk: Arc<dyn Disk>,
-    /// Directory for the files.
+    /// Directory for the spill files.
     dir: PathBuf,
     entries: Vec<Entry>,
-    /// Bytes of each file; none before the first is needed.
+    /// Length in bytes of each spill file. Empty until the first spill.
     files: Vec<u64>,
 }
 
@@ -70,7 +72,7 @@ impl Keys {
         Self { disk, dir, entries: Vec::new(), files: Vec::new() }
     }
 
-    /// Adds a record. `goes`: it is removed even if it is the newest of its key.
+    /// Adds a record. If `force_remove` is true, the record is removed even if it is the newest of its key.
     pub(crate) fn add(&mut self, key: &[u8], number: u64, goes: bool) -> Result<(), LogError> {
         let hash = XxHash3_128::oneshot(key);
         let half = |bits: u128| u64::try_from(bits & u128::from(u64::MAX)).unwrap_or_default();
@@ -78,16 +80,16 @@ impl Keys {
         if self.entries.len() >= RECORDS_MAX { self.write() } else { Ok(()) }
     }
 
-    /// Adds a record that goes, whatever its key.
+    /// Adds a record that is removed regardless of its key.
     pub(crate) fn drop(&mut self, number: u64) -> Result<(), LogError> {
-        // Among keys of its own: it must not count as newer than another record.
+        // Give the record a unique hash, so that it cannot supersede another record.
         let hash = XxHash3_128::oneshot_with_seed(1, &number.to_le_bytes());
         let half = |bits: u128| u64::try_from(bits & u128::from(u64::MAX)).unwrap_or_default();
         self.entries.push((half(hash >> 64), half(hash), number << 1 | 1));
         if self.entries.len() >= RECORDS_MAX { self.write() } else { Ok(()) }
     }
 
-    /// Moves what is in memory to the files.
+    /// Spills the buffered entries to the files.
     fn write(&mut self) -> Result<(), LogError> {
         if self.files.is_empty() {
             self.disk.remove_dir_all(&self.dir)?;
@@ -128,7 +130,7 @@ impl Keys {
             .collect())
     }
 
-    /// Begins to look for the records that go, of `count` in all.
+    /// Starts the search for the records to remove. `count` is the total number of records.
     pub(crate) fn search(mut self, count: u64) -> Result<Search, LogError> {
         if !self.files.is_empty() {
             self.write()?;
@@ -137,7 +139,7 @@ impl Keys {
     }
 }
 
-/// Finds the records that have a newer one, a part of all keys at a time.
+/// Finds the superseded records, one hash shard at a time.
 #[derive(Debug)]
 pub(crate) struct Search {
     keys: Keys,
@@ -147,7 +149,8 @@ pub(crate) struct Search {
 }
 
 impl Search {
-    /// Looks at the next part. `None` once all are done: [`Search::end`] has the records.
+    /// Processes the next shard. Returns `None` when all are done; [`SupersededSearch::finish`] then returns
+    /// the result.
     pub(crate) fn step(&mut self) -> Result<Option<()>, LogError> {
         if self.keys.files.is_empty() {
             note(&mut self.keys.entries, &mut self.found);
@@ -161,7 +164,8 @@ impl Search {
         Ok(Some(()))
     }
 
-    /// The records that go. The last of all stays whatever it is, or readers would never come to the end.
+    /// Returns the records to remove. The last record is always kept, or readers would never reach the end
+    /// offset.
     pub(crate) fn end(mut self) -> Records {
         if let Some(last) = self.count.checked_sub(1) {
             self.found.remove(last);

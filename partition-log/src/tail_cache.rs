@@ -1,4 +1,4 @@
-//! The newest batches, in memory, for consumers at the end of the log.
+//! The tail cache: keeps the newest batches in memory for consumers that read at the end of the log.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -8,15 +8,15 @@ use bytes::Bytes;
 
 use crate::stamped::StampedBatch;
 
-/// Shorter batches are copied. A slice would keep the whole buffer alive that it was read into from a peer,
-/// which is four times as large as this, and a quiet partition keeps its batches for days.
+/// Batches shorter than this are copied. A slice would keep alive the entire peer receive buffer, which is
+/// four times this size, and an idle partition keeps its batches for days.
 const COPIED_BELOW: usize = 16 << 10;
 
-/// Memory limit for the newest batches of many logs together; clones share it.
+/// A memory limit for the tail caches of many logs together. Clones share it.
 ///
-/// The first half is given to any log that asks. Beyond that, a log that is being written keeps no more than
-/// an equal part of the other half, or nothing if quiet logs hold all of the memory: its readers then use the
-/// page cache.
+/// The first half is available to any log. Beyond that, a log that is being written keeps at most an equal
+/// share of the other half, or nothing if idle logs hold all of the memory. Its readers then use the page
+/// cache.
 #[derive(Debug, Clone)]
 pub struct TailBudget(Arc<BudgetState>);
 
@@ -30,7 +30,7 @@ struct BudgetState {
 }
 
 impl TailBudget {
-    /// A budget of `bytes_max` bytes.
+    /// Creates a budget of `bytes_max` bytes.
     #[must_use]
     pub fn new(bytes_max: usize) -> Self {
         Self(Arc::new(BudgetState {
@@ -42,13 +42,13 @@ impl TailBudget {
         }))
     }
 
-    /// The limit. Unit: bytes.
+    /// Returns the limit in bytes.
     #[must_use]
     pub fn bytes_max(&self) -> usize {
         self.0.bytes_max
     }
 
-    /// Reads that found their records here, and those that went on to a segment.
+    /// Returns the number of cache hits and cache misses.
     #[must_use]
     pub fn reads(&self) -> (u64, u64) {
         (self.0.hits.load(Ordering::Relaxed), self.0.misses.load(Ordering::Relaxed))
@@ -60,7 +60,7 @@ impl TailBudget {
         self.0.bytes.load(Ordering::Relaxed)
     }
 
-    /// True if a log that holds `bytes` must release some.
+    /// Returns true if a log that caches `bytes` must evict some.
     fn is_too_much(&self, bytes: usize) -> bool {
         let (taken, half) = (self.bytes(), self.0.bytes_max / 2);
         let is_even = bytes <= half / self.0.logs.load(Ordering::Relaxed).max(1);
@@ -69,13 +69,13 @@ impl TailBudget {
 }
 
 impl Default for TailBudget {
-    /// No limit except that of each log.
+    /// An unlimited budget: only the per-log limits apply.
     fn default() -> Self {
         Self::new(usize::MAX)
     }
 }
 
-/// Consecutive batches up to the log end, bounded in bytes.
+/// A size-limited cache of the contiguous batches at the end of the log.
 #[derive(Debug)]
 pub(crate) struct TailCache {
     batches: VecDeque<StampedBatch>,
@@ -118,16 +118,16 @@ impl TailCache {
         self.shrink();
     }
 
-    /// Drops batches that end at or below an offset.
+    /// Evicts the batches that end at or below `offset`.
     pub(crate) fn drop_below(&mut self, offset: u64) {
         while self.batches.front().is_some_and(|first| first.next <= offset) {
             self.drop_first();
         }
     }
 
-    /// Batches from the one that contains `from`, as long as they end at or below `upto` and fit in `room`
-    /// bytes; with `first`, the first one is returned even if it does not fit. `None` if `from` is not
-    /// cached.
+    /// Returns the batches starting with the one that contains `from`, as long as they end at or below
+    /// `end_offset` and fit in `max_bytes`. With `at_least_one`, the first batch is returned even if it does
+    /// not fit. Returns `None` if `from` is not cached.
     pub(crate) fn collect(
         &self,
         from: u64,
@@ -173,7 +173,8 @@ mod tests {
 
     use super::*;
 
-    /// Batches of two records and ten bytes each, from offset 10 on, in a cache for three of them.
+    /// Pushes five batches of two records and ten bytes, starting at offset 10, into a cache that holds
+    /// three.
     fn example() -> TailCache {
         let mut cache = TailCache::new(35, TailBudget::default());
         for n in 0..5_u8 {
@@ -223,8 +224,8 @@ mod tests {
         assert_eq!(shared, [false, true]);
     }
 
-    /// Goal: the common limit always holds, and busy logs get their part. Method: a few logs take what they
-    /// may, many more are added, then all are written again.
+    /// The shared limit always holds, and busy logs get their share. A few logs fill their caches, many more
+    /// are added, and then all are written again.
     #[test]
     fn many_logs_stay_within_their_common_room() {
         const ROOM: usize = 10_000;

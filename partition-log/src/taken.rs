@@ -1,8 +1,9 @@
-//! When the cluster received the records of a segment, by the time in its entries. Retention and rolling
-//! count from there: the producers' timestamps are for lookups, and never cause a removal.
+//! Segment append times: when the cluster received a segment's records, according to the timestamps of their
+//! Raft entries. Retention and segment rolling use these times. Producer timestamps are used for lookups and
+//! never cause a deletion.
 //!
-//! The times are in a file of their own beside the segments, `segments.taken`, framed: for each segment 24
-//! bytes, little endian.
+//! The times are stored next to the segments in the framed file `segments.taken`, with 24 bytes per segment,
+//! little endian.
 //!
 //! | offset | size | field |
 //! |---|---|---|
@@ -10,10 +11,11 @@
 //! | 8 | 8 | time of its first entry, Unix milliseconds |
 //! | 16 | 8 | upper bound for the time of its last entry, Unix milliseconds |
 //!
-//! The upper bound is a little in the future, so that not every flush has to write the file. A replica that
-//! restarts keeps records longer by that margin, and never for a shorter time.
+//! The upper bound is set slightly in the future, so that the file does not have to be written on every
+//! flush. A replica that restarts may retain records longer by that margin, but never shorter.
 //!
-//! Behind the segments stand the spells of `arrivals.rs` in the same form, with the highest bit of the offset set.
+//! The segments are followed by the time buckets of `append_time_index.rs` in the same format, with the
+//! highest bit of the offset set.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -28,37 +30,38 @@ const MAGIC: [u8; 8] = *b"ALTRTAKN";
 const VERSION: u16 = 1;
 const ENTRY_LEN: usize = 24;
 
-/// Maximum margin of the upper bounds: this part of the retention, and at most ten minutes.
+/// The margin added to the upper bound is the retention time divided by this number, and at most
+/// `MAX_MARGIN_MS`.
 const PARTS_OF_RETENTION: u64 = 64;
 const AHEAD_MAX_MS: u64 = 10 * 60 * 1000;
 
-/// Times of the entries that brought the records of a segment. Unit: ms since 1970.
+/// The range of append times (Raft entry timestamps) of a run of records, in Unix milliseconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Taken {
-    /// Time of the first entry whose time is known.
+    /// The earliest known append time.
     pub first_ms: i64,
-    /// No entry is later than this.
+    /// An upper bound on the latest append time.
     pub last_ms: i64,
 }
 
 impl Taken {
-    /// Times of a single entry.
+    /// Returns the range that contains only `time_ms`.
     #[must_use]
     pub fn at(time_ms: i64) -> Self {
         Self { first_ms: time_ms, last_ms: time_ms }
     }
 
-    /// Times that include one more entry.
+    /// Returns the range extended to include a later append at `time_ms`.
     #[must_use]
     pub fn and(self, time_ms: i64) -> Self {
         Self { last_ms: self.last_ms.max(time_ms), ..self }
     }
 }
 
-/// Times of segments, by first offset.
+/// The append times of segments, keyed by base offset.
 pub type SegmentTimes = BTreeMap<u64, Taken>;
 
-/// The times to write so that the file covers `now`; `None` if the recorded ones already do.
+/// Returns the times to write so that the file covers `current`, or `None` if the persisted times already do.
 pub(crate) fn due(
     recorded: &SegmentTimes,
     now: &SegmentTimes,
@@ -76,7 +79,7 @@ pub(crate) fn due(
         return None;
     }
     let mut times = now.clone();
-    // Only the newest segment still grows.
+    // Only the newest segment can still grow.
     if let Some(mut newest) = times.last_entry() {
         let last_ms = &mut newest.get_mut().last_ms;
         *last_ms = last_ms.saturating_add(ahead);
@@ -84,12 +87,12 @@ pub(crate) fn due(
     Some(times)
 }
 
-/// Replaces the file, durably.
+/// Durably replaces the append times file.
 pub(crate) fn write(disk: &dyn Disk, dir: &Path, times: &SegmentTimes) -> Result<(), DiskError> {
     write_framed(disk, &taken_file(dir), MAGIC, VERSION, &encode_times(times))
 }
 
-/// Reads the file. If it is missing or damaged, no times are known.
+/// Reads the append times file. Returns no times if it is missing or corrupt.
 pub(crate) fn read(disk: &dyn Disk, dir: &Path) -> Result<SegmentTimes, LogError> {
     match read_framed(disk, &taken_file(dir), MAGIC) {
         Ok((_, payload)) => Ok(decode_times(&payload)),
@@ -102,8 +105,8 @@ pub(crate) fn read(disk: &dyn Disk, dir: &Path) -> Result<SegmentTimes, LogError
     }
 }
 
-/// Removes the file of a log that starts again empty: its new segments may have the names of old ones, whose
-/// times must not apply to them.
+/// Deletes the file of a log that restarts empty. New segments may reuse the base offsets of old ones, and
+/// must not inherit their times.
 pub(crate) fn remove(disk: &dyn Disk, dir: &Path) -> Result<SegmentTimes, DiskError> {
     match disk.remove(&taken_file(dir)) {
         Ok(()) => disk.sync_dir(dir)?,
@@ -113,7 +116,7 @@ pub(crate) fn remove(disk: &dyn Disk, dir: &Path) -> Result<SegmentTimes, DiskEr
     Ok(SegmentTimes::new())
 }
 
-/// Encodes times for the file.
+/// Encodes append times in the file format.
 #[must_use]
 pub fn encode_times(times: &SegmentTimes) -> Vec<u8> {
     let mut payload = Vec::with_capacity(times.len() * ENTRY_LEN);
@@ -125,7 +128,7 @@ pub fn encode_times(times: &SegmentTimes) -> Vec<u8> {
     payload
 }
 
-/// Decodes times; a partial one at the end is ignored.
+/// Decodes append times. A partial entry at the end is ignored.
 #[must_use]
 pub fn decode_times(payload: &[u8]) -> SegmentTimes {
     let (fields, _) = payload.as_chunks::<8>();

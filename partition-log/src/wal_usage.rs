@@ -1,5 +1,4 @@
-//! Counts how many bytes segments use of each write-ahead log file, so that a mostly unused file can be
-//! released.
+//! Tracks how many bytes of each WAL file segments reference, so that mostly unused files can be released.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -8,20 +7,20 @@ use disk::locked;
 
 type Bytes = BTreeMap<u64, u64>;
 
-/// Bytes that segments use of each write-ahead log file, by file number. Clones share the counts.
+/// The number of bytes that segments reference in each WAL file, by file number. Clones share the counts.
 #[derive(Debug, Clone, Default)]
 pub struct WalUsage {
     bytes: Arc<Mutex<Bytes>>,
 }
 
 impl WalUsage {
-    /// Bytes used in all files.
+    /// Returns the total referenced bytes in all files.
     #[must_use]
     pub fn total(&self) -> u64 {
         locked(&self.bytes).values().sum()
     }
 
-    /// Files with a number below `before` of which segments use fewer than `least` bytes.
+    /// Returns the files numbered below `before` in which segments reference fewer than `min_bytes`.
     #[must_use]
     pub fn sparse(&self, before: u64, least: u64) -> BTreeSet<u64> {
         let bytes = locked(&self.bytes);
@@ -29,7 +28,7 @@ impl WalUsage {
     }
 }
 
-/// What one segment uses of write-ahead log files; subtracted when it is dropped.
+/// The WAL bytes that one segment references. They are subtracted from the totals on drop.
 #[derive(Debug)]
 pub(crate) struct SegmentUsage {
     all: WalUsage,
@@ -46,8 +45,8 @@ impl SegmentUsage {
     }
 
     pub(crate) fn add(&self, file: u64, bytes: u64) {
-        // Both are changed under the lock of `own`, so that a concurrent `remove` finds the same bytes in the
-        // total.
+        // Update both maps while holding the `by_file` lock, so that a concurrent `remove` finds the same
+        // bytes in the totals.
         let mut own = locked(&self.own);
         *own.entry(file).or_default() += bytes;
         *locked(&self.all.bytes).entry(file).or_default() += bytes;
@@ -59,7 +58,7 @@ impl SegmentUsage {
         self.take_away(file, bytes);
     }
 
-    /// True if the segment uses this file.
+    /// Returns true if the segment references this file.
     pub(crate) fn has(&self, file: u64) -> bool {
         locked(&self.own).contains_key(&file)
     }

@@ -1,4 +1,4 @@
-//! Ranges of a log whose write-back was started and whose page cache is to be released later.
+//! Log ranges whose write-back has been started and that will later be evicted from the page cache.
 
 use std::sync::Weak;
 
@@ -6,7 +6,7 @@ use disk::DiskFile;
 
 use crate::LogError;
 
-/// A part of a segment whose write-back was started. It does not keep the file open.
+/// A byte range of a segment whose write-back has been started. It does not keep the file open.
 #[derive(Debug, Clone)]
 pub struct WrittenBack {
     pub(crate) file: Weak<dyn DiskFile>,
@@ -21,8 +21,8 @@ impl WrittenBack {
         self.len
     }
 
-    /// Releases the range from the page cache, as far as it is on disk by now. Does nothing if the file is
-    /// closed.
+    /// Evicts the pages of the range that have reached the disk from the page cache. Does nothing if the file
+    /// is closed.
     ///
     /// # Errors
     /// [`LogError::Disk`].

@@ -1,4 +1,5 @@
-//! A lagging or new replica installs the segments of a peer, and readers keep working during retention.
+//! Tests segment installation on lagging or new replicas, retention, and reads that run concurrently with
+//! retention.
 
 #![expect(clippy::unwrap_used, reason = "a failed step should fail the test")]
 
@@ -42,7 +43,7 @@ fn write(log: &mut PartitionLog, numbers: std::ops::Range<u32>) {
     }
 }
 
-/// A leader with 40 records, 7 of them trimmed.
+/// Creates a leader with 40 records and log start offset 7.
 fn leader() -> (Host, PartitionLog, StateSnapshot) {
     let host = host(1);
     let (mut log, _) = host.open().unwrap();
@@ -54,7 +55,7 @@ fn leader() -> (Host, PartitionLog, StateSnapshot) {
     (host, log, state)
 }
 
-/// Pulls a segment in small pieces, continuing with what is already there.
+/// Downloads a segment in small chunks up to `end_position`, resuming any partial download.
 fn pull(from: &PartitionLog, to: &Host, info: &SegmentInfo, upto: u64) -> SegmentWriter {
     let writer = SegmentWriter::open(Arc::new(to.disk.clone()), &to.dir, info.base).unwrap();
     let mut at = writer.collected().unwrap();
@@ -82,7 +83,7 @@ fn a_new_replica_holds_what_its_peer_held() {
     let follower = host(2);
     drop(follower.open().unwrap());
     for info in &state.segments {
-        // The process dies halfway, and the pull is continued.
+        // The process dies halfway, and the download is resumed.
         drop(pull(&leader, &follower, info, info.len / 2));
         follower.disk.kill();
         pull(&leader, &follower, info, info.len).finish(info).unwrap();
@@ -93,7 +94,7 @@ fn a_new_replica_holds_what_its_peer_held() {
     assert_eq!(log.state(), state);
     assert_eq!(log.producers().check(&stamp_of(39)), Verdict::Duplicate { base_offset: Offset(39) });
     assert!(!follower.disk.exists(&follower.dir.join("incoming")));
-    // The new log takes records and survives a power cut.
+    // The new log accepts appends and survives a power failure.
     follower.flush(&mut log).unwrap();
     write(&mut log, 40..50);
     follower.flush(&mut log).unwrap();
@@ -124,8 +125,8 @@ fn segments_that_are_held_need_not_be_pulled() {
     assert_eq!(read_all(&log).unwrap(), read_all(&leader).unwrap());
 }
 
-// A held segment may only be in the page cache. The checkpoint after the installation releases the log
-// entries, so a power cut could take those records.
+// A local segment may exist only in the page cache. The checkpoint after the installation releases the Raft
+// entries, so a power failure could otherwise lose those records.
 #[test]
 fn held_segments_are_on_disk_once_they_are_installed() {
     let (_, leader, state) = leader();
@@ -143,7 +144,7 @@ fn held_segments_are_on_disk_once_they_are_installed() {
     }
 }
 
-/// A host with a write-ahead log, and a log with extents in it.
+/// Creates a host with a WAL, and a log that has extents in that WAL.
 fn with_extents(seed: u64, config: LogConfig) -> (Host, PartitionLog) {
     let host = Host::with_wal(FaultyDisk::new(seed), LogConfig { tail_cache_bytes: 0, ..config });
     host.prepare().unwrap();
@@ -163,7 +164,7 @@ fn segments_with_extents_are_whole_until_those_of_a_peer_replace_them() {
     let state = leader.state();
     for cut in 1.. {
         let (follower, log) = with_extents(cut, LogConfig { index_interval_bytes: 4096, ..small(0) });
-        // Not read before, so that the reader has no files open.
+        // Take the expected data from the leader, so that the follower's reader has no files open.
         let before = &read_all(&leader).unwrap()[..25];
         for info in &state.segments {
             pull(&leader, &follower, info, info.len).finish(info).unwrap();
@@ -186,8 +187,9 @@ fn segments_with_extents_are_whole_until_those_of_a_peer_replace_them() {
     }
 }
 
-/// The peer has trimmed segments that the previous state names, and the other segments replace local ones with
-/// extents. The power fails at each operation in turn, and once more while the installation is resumed.
+/// The peer has deleted segments that the previous state references, and its other segments replace local
+/// segments that have extents. The power fails at each operation in turn, and again while the installation is
+/// resumed.
 #[test]
 fn power_cut_during_a_journaled_installation_leaves_the_old_or_the_new_log() {
     let (_, mut leader, _) = leader();
@@ -212,7 +214,7 @@ fn power_cut_during_a_journaled_installation_leaves_the_old_or_the_new_log() {
             );
             continue;
         };
-        // The broker's encoding of a snapshot has no times.
+        // The broker's snapshot encoding does not include append times.
         let mut decoded = StateSnapshot::decode(&snapshot).unwrap();
         decoded.segments.iter_mut().for_each(|info| info.taken = None);
         let resume = || installation(&follower, &decoded).resume();
@@ -234,8 +236,8 @@ fn power_cut_during_a_journaled_installation_leaves_the_old_or_the_new_log() {
     }
 }
 
-/// Each operation of an installation meets a shortage once. The previous segments have extents: if any were
-/// left, they would hide the bytes of the peer.
+/// Each operation of an installation fails once with resource exhaustion. The previous segments have extents;
+/// any that were left behind would shadow the peer's bytes.
 #[test]
 fn an_installation_that_a_shortage_stopped_goes_on_where_it_stopped() {
     let (_, leader, state) = leader();
@@ -290,10 +292,10 @@ fn a_segment_that_is_not_what_the_peer_named_is_refused() {
     let writer = pull(&leader, &follower, info, info.len);
     writer.write_at(info.len / 2, b"?").unwrap();
     assert!(matches!(writer.finish(info), Err(LogError::Corrupt { .. })));
-    // A segment with another checksum than the peer's is another segment.
+    // A segment whose checksum differs from the peer's is rejected too.
     let other = SegmentInfo { crc: info.crc ^ 1, ..*info };
     assert!(matches!(pull(&leader, &follower, info, info.len).finish(&other), Err(LogError::Corrupt { .. })));
-    // The rejected bytes were removed, so that the segment is pulled from the start.
+    // The rejected bytes were deleted, so the segment is downloaded from the start.
     let writer = SegmentWriter::open(Arc::new(follower.disk.clone()), &follower.dir, info.base).unwrap();
     assert_eq!(writer.collected().unwrap(), 0);
     pull(&leader, &follower, info, info.len).finish(info).unwrap();
@@ -337,7 +339,7 @@ fn files_below_the_log_start_go_at_a_flush_and_stay_gone() {
     assert!(host.disk.exists(&first), "no file should be deleted before the flush");
     host.flush(&mut log).unwrap();
     assert!(!host.disk.exists(&first) && log.size_bytes() < used);
-    // The previous state still names the removed segments, and can be restored all the same.
+    // The previous state still references the deleted segments, but can be restored anyway.
     host.disk.crash();
     host.fall_back().unwrap();
     let (log, _) = host.open().unwrap();
@@ -350,7 +352,7 @@ fn removing_an_older_segment_last_does_not_lower_the_floor() {
     let host = host(1);
     let (mut log, _) = host.open().unwrap();
     write(&mut log, 0..2);
-    // A plan holds the first segment, as a slow reader would.
+    // A flush plan references the first segment, as a slow reader would.
     let holder = log.flush_plan().unwrap();
     write(&mut log, 2..40);
     log.flush().unwrap();
@@ -397,8 +399,8 @@ fn retention_names_whole_old_segments_and_slow_trickles_are_rolled() {
     assert_eq!(log.retention_target(Some(100_000)), Some(Offset(20)));
 }
 
-/// The records have arbitrary timestamps: the first is from 1969, the second from the far future. They
-/// arrived at 1000 and 2000.
+/// The records have arbitrary timestamps: the first is from 1969 and the second from the far future. Their
+/// append times are 1000 and 2000.
 #[test]
 fn age_counts_from_when_the_records_were_taken_on_every_replica_and_after_a_restart() {
     let host = Host { config: LogConfig { retention_ms: Some(640), ..small(0) }, ..host(1) };
@@ -425,7 +427,7 @@ fn age_counts_from_when_the_records_were_taken_on_every_replica_and_after_a_rest
 
     host.flush(&mut log).unwrap();
     host.disk.crash();
-    // A little later, because the recorded times are ahead by a part of the retention.
+    // Expiry is slightly later, because the persisted times include a margin of part of the retention time.
     let (mut log, _) = host.open().unwrap();
     let later = [None, Some(1), Some(1), Some(1), Some(2)].map(|offset| offset.map(Offset));
     assert_eq!(goes_at(&log), later);
@@ -434,7 +436,8 @@ fn age_counts_from_when_the_records_were_taken_on_every_replica_and_after_a_rest
     assert!(log.estimate_times(9000, Some(1900..=2100)));
     assert_eq!([9640, 9641].map(|now| log.retention_target(Some(now)).map(|to| to.0)), [Some(1), Some(2)]);
 
-    // An old build leaves no such file: nothing may be removed at once, and nothing may stay for ever.
+    // An older version does not write this file. Nothing may be deleted immediately, and nothing may be
+    // retained forever.
     host.disk.remove(&host.dir.join("segments.taken")).unwrap();
     let (mut log, _) = host.open().unwrap();
     assert_eq!(log.retention_target(Some(i64::MAX)), None);
@@ -447,7 +450,7 @@ fn age_counts_from_when_the_records_were_taken_on_every_replica_and_after_a_rest
 
 #[test]
 fn readers_live_through_appends_seals_and_retention() {
-    // A reader thread reads the log repeatedly while the writer appends, flushes and trims.
+    // A reader thread reads the log repeatedly while the writer appends, flushes and advances the log start.
     let host = host(3);
     let (mut log, _) = host.open().unwrap();
     let mut model = Model::default();
@@ -466,7 +469,7 @@ fn readers_live_through_appends_seals_and_retention() {
                     at = Offset(stored.next);
                     batches += 1;
                     if batches == 1 {
-                        // If the writer failed, nobody waits for this message, and the writer reports the
+                        // If the writer failed, the receiver has been dropped, and the writer reports the
                         // failure itself.
                         let _ = first_read.send(());
                     }

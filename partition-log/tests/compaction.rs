@@ -1,4 +1,4 @@
-//! Logs that keep the newest record of each key, against a model of what must be left.
+//! Tests log compaction against a model of the records that must remain.
 
 #![expect(clippy::unwrap_used, reason = "a failed step should fail the test")]
 
@@ -15,7 +15,7 @@ use wire::ids::{LeaderEpoch, Offset, ProducerId};
 use wire::limits::INFLATED_BYTES_MAX;
 use wire::record::{Compression, RecordBatchBuilder, decode_records, marker};
 
-/// Key and value of a record; neither has to be there.
+/// The key and value of a record. Both are optional.
 type Pair = (Option<u8>, Option<u16>);
 type Left = BTreeMap<u64, Pair>;
 
@@ -45,7 +45,7 @@ fn append(log: &mut PartitionLog, records: &[Pair], all: &mut Left) {
     all.extend((appended.base_offset.0..).zip(records.iter().copied()));
 }
 
-/// What a reader gets that reads on from where each answer ends.
+/// Reads the entire log like a consumer, continuing from the end of each response.
 fn read(log: &PartitionLog) -> Left {
     let (reader, end) = (log.reader(), log.next_offset());
     let (mut at, mut left) = (log.log_start(), Left::new());
@@ -76,7 +76,7 @@ fn compact(log: &mut PartitionLog, bounds: Bounds) -> u64 {
     }
 }
 
-/// The rules, over all records that there ever were.
+/// The model: applies the compaction rules to all records that were ever appended.
 fn wanted(all: &Left, bounds: Bounds) -> Left {
     let below = || all.iter().filter(|(offset, _)| **offset < bounds.upto.0);
     let newest: BTreeMap<u8, u64> =
@@ -93,10 +93,10 @@ fn wanted(all: &Left, bounds: Bounds) -> Left {
         .collect()
 }
 
-/// What a broker has on disk of a log: its last state, and how many records that has.
+/// What a broker has persisted for a log: its last state, and that state's end offset.
 type Saved = (StateSnapshot, u64);
 
-/// Flushes, and removes what no state names any more.
+/// Flushes the log and deletes the replaced segments that no state references any more.
 fn save(log: &mut PartitionLog) -> Saved {
     let (replacements, state) = (log.replacements(), log.state());
     log.flush().unwrap();
@@ -109,7 +109,8 @@ fn save(log: &mut PartitionLog) -> Saved {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
-    /// Rounds with rising bounds, also broken off halfway, appends between them, and power cuts: what is left is what the last bounds say.
+    /// Mixes compaction rounds with increasing bounds (some interrupted), appends and power failures. The
+    /// remaining records must match the last bounds.
     #[test]
     fn after_any_rounds_and_power_cuts_the_newest_of_each_key_is_left(
         steps in proptest::collection::vec((records(), 0_u8..12), 10..60),
@@ -139,7 +140,7 @@ proptest! {
                 6 => {
                     disk.crash();
                     log = open(&disk, segment_bytes, Some(saved.0.clone()));
-                    // The write-ahead log has the rest.
+                    // Replay the rest, as the WAL would.
                     let mut again = all.range(..saved.1).map(|(offset, pair)| (*offset, *pair)).collect();
                     since.iter().for_each(|records| append(&mut log, records, &mut again));
                     prop_assert_eq!(&again, &all);
@@ -195,7 +196,7 @@ fn a_log_of_few_keys_takes_little_room_once_no_state_names_the_rest() {
 fn records_expire_on_time_however_often_their_segments_are_rewritten() {
     let mut log = open(&FaultyDisk::new(1), 1 << 20, None);
     log.configure(LogConfig { retention_ms: Some(8_000), ..config(1 << 20) });
-    // Each batch has a key of its own, and one that makes the next round rewrite its segment.
+    // Each batch has a unique key, plus a shared key that makes the next round rewrite its segment.
     for step in 0..100_u8 {
         let now_ms = i64::from(step) * 250;
         let records = [(Some(step), Some(1)), (Some(255), Some(1))];

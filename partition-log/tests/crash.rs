@@ -1,5 +1,5 @@
-//! Cuts the power before every disk operation of a run. Everything that the newest state names must survive,
-//! and the rest must be writable again from the WAL.
+//! Crash tests: cuts the power before each disk operation of a workload. Everything that the newest state
+//! references must survive, and the rest must be replayable from the WAL.
 
 #![expect(clippy::unwrap_used, reason = "a failed step should fail the test")]
 
@@ -26,7 +26,7 @@ fn inputs() -> Vec<Input> {
     (0..APPENDS).map(input).collect()
 }
 
-/// The log start that the entries before number `n` requested.
+/// Returns the log start offset that the entries before entry `n` requested.
 fn log_start_before(n: u64) -> u64 {
     match n {
         0..=18 => 0,
@@ -55,7 +55,7 @@ fn model(batches: u64) -> Model {
 
 type Make = fn(FaultyDisk, LogConfig) -> Host;
 
-/// Logs that write all of their bytes, and logs with most of them in files of the write-ahead log.
+/// Both kinds of log: one that writes all bytes itself, and one that keeps most of them in WAL files.
 const KINDS: [Make; 2] = [Host::new, Host::with_wal];
 
 fn start(seed: u64) -> Host {
@@ -68,7 +68,7 @@ fn start_as(make: Make, seed: u64) -> Host {
     host
 }
 
-/// Recovers, checks, replays from the WAL, and finishes the run.
+/// Recovers the log, verifies it, replays from the WAL and finishes the workload.
 fn recover_and_go_on(host: &Host) -> Result<(), LogError> {
     let state = host.load("state");
     let (mut log, _) = host.open()?;
@@ -176,7 +176,7 @@ fn after_a_failed_sync_or_write_the_log_takes_nothing_more() {
     host.disk.fail_write(1);
     assert!(matches!(append(&mut log, &input(1)), Err(LogError::Disk(_))));
     assert!(matches!(log.flush(), Err(LogError::Failed)));
-    // What could be read before stays readable.
+    // Data that was readable before the failure stays readable.
     assert_eq!(read_all(&log).unwrap(), model(1).read(0, 99, usize::MAX).unwrap());
 }
 

@@ -1,4 +1,5 @@
-//! Flips one bit anywhere in a segment: reads must report the damage or return the right bytes.
+//! Corruption tests: flips one bit anywhere in a segment. Reads must either report the corruption or return
+//! the correct bytes.
 
 #![expect(clippy::unwrap_used, reason = "a failed step should fail the test")]
 
@@ -11,8 +12,8 @@ use partition_log::{LogConfig, LogError, PartitionLog, ReadOutcome, SegmentCache
 use wire::ids::Offset;
 
 fn written() -> (Host, PartitionLog, Model) {
-    // Without a tail cache every read goes to the disk; with a cache for one segment, sealed ones are opened
-    // again and again.
+    // Without a tail cache, every read goes to the disk. With a segment cache of one entry, sealed segments
+    // are reopened repeatedly.
     let config = LogConfig { cache: SegmentCache::new(1), ..small(0) };
     let host = Host::new(FaultyDisk::new(1), config);
     host.prepare().unwrap();

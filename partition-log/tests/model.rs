@@ -1,5 +1,5 @@
-//! Any sequence of appends, flushes, trims, crashes and reopenings gives the same content as a vector of
-//! batches.
+//! Model-based test: after any sequence of appends, flushes, log start changes, crashes and reopens, the log
+//! must have the same content as a vector of batches.
 
 #![expect(clippy::unwrap_used, reason = "a failed step should fail the test")]
 
@@ -20,11 +20,11 @@ enum Op {
         new_epoch: bool,
     },
     Flush,
-    /// A power cut, then recovery from the newest state (or the one before) and replay of the rest.
+    /// A power failure, then recovery from the newest state (or the previous one) and replay of the rest.
     Crash {
         from_before: bool,
     },
-    /// The process dies, the page cache survives.
+    /// The process dies, but the page cache survives.
     Kill,
     SetLogStart(prop::sample::Index),
     Read {
@@ -132,7 +132,7 @@ impl Run {
         self.host.disk.set_cold(false);
         match (found, self.model.read(from, upto, max_bytes)) {
             (Ok(ReadOutcome::Data(found)), Some(wanted)) if nowait => {
-                // A part is fine, unless nothing was returned although something is stored.
+                // A partial result is fine, but it must not be empty if there is data to read.
                 assert!(wanted.starts_with(&found));
                 assert!(wanted.is_empty() || !found.is_empty());
             }
@@ -183,7 +183,7 @@ fn what_is_read_from_memory_or_from_a_segment_is_joined_without_a_copy() {
             batch.push(1, None, Some(&[7; 100]), &[]);
             log.append(batch.build().unwrap(), LeaderEpoch(1), 1).unwrap();
         }
-        // From between two entries of the index, and not to the end.
+        // Start between two index entries, and stop before the log end.
         let read = log.reader().read(Offset(10), log.next_offset(), 100 << 10, false);
         let Ok(ReadOutcome::Data(batches)) = read else { panic!("{read:?}") };
         assert_eq!(batches.len(), (100 << 10) / batches[0].len());

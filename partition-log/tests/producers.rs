@@ -1,5 +1,5 @@
-//! Compares the producer state with a table that forgets nothing, and tests it with a network that delays,
-//! repeats and loses packets.
+//! Compares the producer state with a naive reference model, and tests it against a network that delays,
+//! duplicates and loses packets.
 
 #![expect(clippy::unwrap_used, reason = "a failed step should fail the test")]
 
@@ -10,7 +10,7 @@ use proptest::prelude::*;
 use wire::ids::{Offset, ProducerId};
 use wire::record::ProducerStamp;
 
-/// Everything that a producer ever wrote in its newest epoch: first and last sequence, base offset.
+/// All batches that a producer wrote in its latest epoch, as (first sequence, last sequence, base offset).
 #[derive(Debug, Default)]
 struct Known {
     epoch: u16,
@@ -18,7 +18,7 @@ struct Known {
     last_ms: i64,
 }
 
-/// The naive table.
+/// The reference model, which keeps every batch of each producer.
 #[derive(Debug, Default)]
 struct Table(BTreeMap<u64, Known>);
 
@@ -56,13 +56,13 @@ impl Table {
 
 #[derive(Debug, Clone)]
 enum Step {
-    /// A batch of some producer, at or near its current epoch and its next sequence.
+    /// A batch from some producer, at or near its current epoch and next sequence number.
     Batch { id: u64, epoch: i32, at: i64, len: u32 },
-    /// One of its latest batches again.
+    /// A retry of one of the producer's latest batches.
     Again { id: u64, back: usize },
-    /// Silence for this long, after which silent producers are forgotten.
+    /// Expires the producers that have been idle for this long.
     Expire { silence_ms: i64 },
-    /// The state goes through a snapshot: a restart, or an install on another replica.
+    /// The state round-trips through a snapshot, as in a restart or an installation on another replica.
     Snapshot,
 }
 
@@ -98,8 +98,8 @@ fn stamp_of(table: &Table, step: &Step) -> Option<ProducerStamp> {
     }
 }
 
-/// Snapshots carry the producers without the log that they wrote, because retention may have removed all of
-/// it.
+/// Round-trips the producers through a snapshot with an empty log, since retention may have deleted all of
+/// their records.
 fn through_a_snapshot(producers: ProducerState, next: u64) -> ProducerState {
     let empty = StateSnapshot {
         log_start: Offset(next),
@@ -141,8 +141,8 @@ proptest! {
         }
     }
 
-    /// A producer has up to sixteen batches in flight and sends each again, with the same sequence, until it
-    /// is answered. The network delivers copies in any order, some long after they were answered.
+    /// A producer has up to sixteen batches in flight and retries each with the same sequence number until it
+    /// is acknowledged. The network delivers copies in any order, some long after they were acknowledged.
     #[test]
     fn held_packets_neither_duplicate_nor_reorder_nor_leave_a_hole(
         choices in prop::collection::vec((0..6_u8, any::<prop::sample::Index>()), 50..400),
@@ -154,15 +154,15 @@ proptest! {
         let mut sent = 0;
         for (choice, index) in choices {
             match choice {
-                // Sends something new, if the window allows it.
+                // Send a new batch if the window allows it.
                 0 | 1 if window.len() < BATCHES_REMEMBERED => {
                     window.push_back(sent);
                     held.push(sent);
                     sent += 1;
                 }
-                // Repeats something unanswered.
+                // Retry an unacknowledged batch.
                 2 if !window.is_empty() => held.push(window[index.index(window.len())]),
-                // A copy arrives; another may still be held.
+                // One copy arrives; another may still be in the network.
                 3..=5 if !held.is_empty() => {
                     let at = index.index(held.len());
                     let number = if choice == 5 { held[at] } else { held.swap_remove(at) };
@@ -180,7 +180,7 @@ proptest! {
                             prop_assert_eq!(base_offset, Offset(u64::from(number) * 2));
                             window.retain(|waiting| *waiting != number);
                         }
-                        // Before its turn, or so late that it was answered long ago.
+                        // The batch arrived too early, or so late that it was acknowledged long ago.
                         Verdict::OutOfOrder { .. } | Verdict::Unknown => {}
                         Verdict::Fenced { current } => panic!("unexpectedly fenced by epoch {current}"),
                     }

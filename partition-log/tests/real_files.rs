@@ -1,4 +1,4 @@
-//! The log on the operating system's files: append, roll, flush, reopen, trim.
+//! Tests the log on real files: append, roll, flush, reopen and advance the log start.
 
 #![expect(clippy::unwrap_used, reason = "a failed step should fail the test")]
 
@@ -22,7 +22,7 @@ fn a_log_on_real_files_is_reopened_and_trimmed() {
     }
     let (state, mark) = (log.state(), log.flush().unwrap());
     let all = read_all(&log).unwrap();
-    // The state does not name this record, so it is removed.
+    // The state does not reference this record, so recovery truncates it.
     append(&mut log, &Input { epoch: 1, timestamps: vec![60], value_len: 2000 }).unwrap();
     drop(log);
     let (mut log, report) =

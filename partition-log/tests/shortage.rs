@@ -1,4 +1,5 @@
-//! A log that runs out of disk space or descriptors is unchanged by the failed call and continues later.
+//! Resource exhaustion tests: when disk space or file descriptors run out, the failed call leaves the log
+//! unchanged and can be retried.
 
 #![expect(clippy::unwrap_used, reason = "a failed step should fail the test")]
 
@@ -13,7 +14,7 @@ use disk::faulty::{FaultyDisk, OpKind, Verdict};
 use partition_log::PartitionLog;
 use wire::ids::Offset;
 
-/// Each operation is tried first under `verdict`, and then again without it.
+/// Each operation is first tried with `fault` injected, and then retried without it.
 #[test]
 fn what_a_shortage_refused_is_done_later_and_nothing_is_there_twice() {
     for verdict in [Verdict::Full, Verdict::TooManyOpen] {
@@ -23,7 +24,7 @@ fn what_a_shortage_refused_is_done_later_and_nothing_is_there_twice() {
         let mut refused = 0;
         for n in 0..60 {
             let input = Input { epoch: 1, timestamps: vec![n], value_len: 200 };
-            // The shortage begins one operation later each time, until nothing fails any more.
+            // The fault starts one operation later on each attempt, until the append succeeds.
             for passed in 0.. {
                 let counted = std::sync::atomic::AtomicU64::new(0);
                 simulated.set_hook(move |op| match op.kind {

@@ -1,41 +1,43 @@
-//! From bytes to UTF-8, piece by piece.
+//! A streaming decoder that converts bytes to UTF-8, chunk by chunk.
 
 use encoding_rs::{DecoderResult, Encoding, UTF_8, UTF_16BE, UTF_16LE};
 
-/// Bytes after which it is known whether a text is UTF-16 or UTF-32 without a mark.
+/// Number of leading bytes needed to detect UTF-16 or UTF-32 without a byte-order mark.
 const HEAD: usize = 4;
 
-/// Why bytes are no text.
+/// The reason why input is not valid text.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NotText {
-    /// A byte that the encoding does not have at this place.
+    /// A byte that is invalid at this position in the encoding.
     #[error("byte 0x{byte:02X} is not valid {encoding}")]
     Byte {
-        /// The byte.
+        /// The invalid byte.
         byte: u8,
-        /// What the text would be.
+        /// The name of the expected encoding.
         encoding: &'static str,
     },
-    /// Bytes that the encoding does not have, the first of which came earlier.
+    /// An invalid byte sequence in the named encoding. Used if the encoding is not UTF-8 or the sequence
+    /// began in an earlier chunk.
     #[error("input is not valid {0}")]
     Bytes(&'static str),
-    /// The last character is not whole.
+    /// The last character is incomplete.
     #[error("input ends in the middle of a character")]
     Cut,
-    /// An encoding that no editor writes by itself.
+    /// The input is UTF-32, which is not supported because editors do not write it by default.
     #[error("UTF-32 is not supported")]
     Utf32,
-    /// A byte that no text has.
+    /// The input contains a NUL character, which does not occur in text files.
     #[error("input contains a NUL character")]
     Nul,
 }
 
-/// Decodes a text that comes in pieces.
+/// Decodes text that arrives in chunks.
 ///
-/// A byte-order mark says what follows it and belongs to no text. Without one, UTF-16 is known by its first two characters if
-/// they are ASCII, and everything else is UTF-8 or what [`named`](Self::named) says.
+/// A byte-order mark determines the encoding and is not part of the output. Without one, UTF-16 is detected
+/// if the first two characters are ASCII. Anything else is decoded as UTF-8, or as the encoding passed to
+/// [`for_label`](Self::for_label).
 pub struct Decoder {
-    /// The first bytes, until the encoding is known.
+    /// The leading bytes, buffered until the encoding is known.
     head: Vec<u8>,
     chosen: Option<encoding_rs::Decoder>,
 }
@@ -47,22 +49,24 @@ impl Default for Decoder {
 }
 
 impl Decoder {
-    /// For a text that says itself what it is.
+    /// Creates a decoder that detects the encoding from the input.
     pub fn new() -> Self {
         Self { head: Vec::new(), chosen: None }
     }
 
-    /// For a text in an encoding with one of the names of the [Encoding Standard](https://encoding.spec.whatwg.org/#names-and-labels),
-    /// such as `windows-1252`. `None` if it has no such name.
+    /// Creates a decoder for a label from the [Encoding
+    /// Standard](https://encoding.spec.whatwg.org/#names-and-labels), such as `windows-1252`. Returns `None`
+    /// if the label is unknown.
     pub fn named(name: &str) -> Option<Self> {
         let encoding = Encoding::for_label_no_replacement(name.as_bytes())?;
         Some(Self { head: Vec::new(), chosen: Some(encoding.new_decoder()) })
     }
 
-    /// Takes the next bytes and appends their text: all of it up to a byte that is none.
+    /// Decodes the next chunk and appends the result to `text`. On an error, the valid text before the
+    /// invalid byte is still appended.
     ///
     /// # Errors
-    /// What is no text. Nothing may be pushed after that.
+    /// Fails if the input is invalid. The decoder must not be used after an error.
     pub fn push(&mut self, bytes: &[u8], text: &mut String) -> Result<(), NotText> {
         if let Some(decoder) = &mut self.chosen {
             return decode(decoder, bytes, text, false);
@@ -71,10 +75,10 @@ impl Decoder {
         if is_enough(&self.head) { self.begin(text) } else { Ok(()) }
     }
 
-    /// Appends what was held back. The text is at its end.
+    /// Signals the end of the input and appends any buffered text.
     ///
     /// # Errors
-    /// As [`push`](Self::push).
+    /// See [`push`](Self::push).
     pub fn finish(&mut self, text: &mut String) -> Result<(), NotText> {
         if self.chosen.is_none() {
             self.begin(text)?;
@@ -89,13 +93,14 @@ impl Decoder {
     }
 }
 
-/// True if the encoding is known from these bytes. Plain text never waits for more than its second byte.
+/// Returns true if `head` is long enough to detect the encoding. UTF-8 text never needs more than two bytes.
 fn is_enough(head: &[u8]) -> bool {
     let may_be_wide = matches!(head, [0 | 0xfe | 0xff, ..] | [_, 0, ..]);
     head.len() >= if may_be_wide { HEAD } else { 2 }
 }
 
-/// The encoding of a text by its first bytes; of UTF-16 and UTF-8 with a mark the decoder takes care itself.
+/// Detects the encoding from the leading bytes. UTF-8 and UTF-16 byte-order marks are handled by the
+/// `encoding_rs` decoder itself.
 fn detect(head: &[u8]) -> Result<&'static Encoding, NotText> {
     if head.starts_with(&[0xff, 0xfe, 0, 0]) || head.starts_with(&[0, 0, 0xfe, 0xff]) {
         return Err(NotText::Utf32);

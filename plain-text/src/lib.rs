@@ -1,7 +1,8 @@
-//! Text out of files as people save them: with a byte-order mark, in UTF-16, in an older encoding, with the line ends of any
-//! system.
+//! Decodes text files as editors save them: with or without a byte-order mark, in UTF-8, UTF-16 or a legacy
+//! encoding, and with any line endings.
 //!
-//! What a file says of itself is followed. What is no text is refused with its place; nothing is replaced or left out.
+//! A byte-order mark determines the encoding. Invalid input is rejected with its position, and is never
+//! replaced or skipped.
 
 mod decoder;
 mod place;
@@ -9,20 +10,20 @@ mod place;
 pub use decoder::{Decoder, NotText};
 pub use place::Place;
 
-/// A file that is no text.
+/// An error from decoding a file, with the position of the invalid input.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{reason}")]
 pub struct Misread {
-    /// Where the text ends.
+    /// The position at which the valid text ends.
     pub place: Place,
-    /// What stands there.
+    /// Why the input at that position is invalid.
     pub reason: NotText,
 }
 
-/// Reads a whole file that was saved as text. Its lines end with `\n` then, and it has no byte-order mark.
+/// Decodes a whole text file. The result has `\n` line endings and no byte-order mark.
 ///
 /// # Errors
-/// With the place of the first byte that is no text; NUL is none.
+/// Returns the position of the first invalid byte. A NUL character counts as invalid.
 pub fn read(bytes: &[u8]) -> Result<String, Misread> {
     let mut decoder = Decoder::new();
     let mut text = String::new();
@@ -44,7 +45,7 @@ mod tests {
 
     use super::*;
 
-    /// The forms in which a text of lines is saved.
+    /// Returns `text` in each encoding and line-ending style that editors produce.
     fn forms(text: &str) -> Vec<(&'static str, Vec<u8>)> {
         let wide =
             |text: &str, order: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(order).collect::<Vec<u8>>();

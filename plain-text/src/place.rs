@@ -1,33 +1,33 @@
-//! Lines and columns as editors count them.
+//! Tracks line and column numbers in text, counted as editors do.
 
-/// A place in a text.
+/// A line and column in a text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Place {
     line: u64,
     column: u64,
-    /// A `\n` now belongs to the line end before it.
+    /// True if the previous character was `\r`, so that a following `\n` is part of the same line ending.
     after_return: bool,
 }
 
 impl Default for Place {
-    /// The first character.
+    /// Returns the position of the first character.
     fn default() -> Self {
         Self { line: 1, column: 1, after_return: false }
     }
 }
 
 impl Place {
-    /// From 1.
+    /// Returns the line number, starting at 1.
     pub fn line(self) -> u64 {
         self.line
     }
 
-    /// From 1, in characters.
+    /// Returns the column number in characters, starting at 1.
     pub fn column(self) -> u64 {
         self.column
     }
 
-    /// Moves on behind a character. Lines end with `\n`, `\r\n` or `\r`.
+    /// Advances the position past a character. Lines end with `\n`, `\r\n` or `\r`.
     pub fn pass(&mut self, c: char) {
         let is_second = c == '\n' && self.after_return;
         self.after_return = c == '\r';

@@ -1,11 +1,12 @@
-//! Figures of the WAL on this machine's disk: `cargo bench -p raft-store`.
+//! Measures WAL performance on this machine's disk: `cargo bench -p raft-store`.
 //!
-//! 1. One group with one append of 1 KiB in flight, against the bare rate of a 4 KiB write and `fdatasync` in
-//!    a zeroed file, in turns, so that both see the same machine.
+//! 1. Append rate of one group with a single 1 KiB append in flight, compared with the raw rate of a 4 KiB
+//!    write plus `fdatasync` on a zeroed file. The two measurements alternate so that both run under the same
+//!    conditions.
 //! 2. Appends per `fdatasync` with 1,000 groups that each have one append in flight.
 //! 3. Time to recover 1 GiB of WAL.
 //!
-//! The directory is a fresh one under `ALTAIR_BENCH_DIR`, or under the system's temporary directory.
+//! The benchmark uses a new directory under `ALTAIR_BENCH_DIR`, or under the system's temporary directory.
 #![expect(clippy::print_stdout, reason = "benchmarks print their results to stdout")]
 #![expect(clippy::unwrap_used, reason = "benchmarks should panic at the point of failure")]
 
@@ -54,7 +55,7 @@ async fn log_of(wal: &Wal, group: u64) -> Log {
 async fn one_group(root: &Path) {
     let (wal, _thread) = open(root, WalConfig::default());
     let mut log = log_of(&wal, 1).await;
-    // The first file was created without zeroing it in advance; the figure is for zeroed ones.
+    // The first WAL file is not pre-zeroed. Fill it first, so that the measurement runs on zeroed files.
     let body = vec![7; 1 << 20];
     for index in 0..64 {
         append(&mut log, vec![entry(1, index, &body)]).await.unwrap();
@@ -79,7 +80,8 @@ async fn one_group(root: &Path) {
     );
 }
 
-/// Rate of a 4 KiB write and `fdatasync` in a zeroed file, with direct I/O where it is available.
+/// Measures how many 4 KiB writes plus `fdatasync` a zeroed file sustains per second, using direct I/O if
+/// available.
 fn bare_rate(root: &Path) -> f64 {
     let disk = OsDisk::new();
     let path = root.join("bare");

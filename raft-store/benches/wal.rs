@@ -1,6 +1,6 @@
-//! One append of the write-ahead log, from the call until it is durable: `cargo bench -p raft-store --bench
-//! wal`. The directory is a fresh one under `ALTAIR_BENCH_DIR`, or under the system's temporary directory.
-//! `append.rs` has the ratios to the bare disk.
+//! Measures the latency of one WAL append, from the call until the entry is durable:
+//! `cargo bench -p raft-store --bench wal`. The benchmark uses a new directory under `ALTAIR_BENCH_DIR`, or
+//! under the system's temporary directory. See `append.rs` for a comparison with raw disk performance.
 #![expect(clippy::unwrap_used, reason = "benchmarks should panic at the point of failure")]
 
 #[path = "../tests/common/mod.rs"]
@@ -19,7 +19,7 @@ fn wal(criterion: &mut Criterion) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let parent = std::env::var_os("ALTAIR_BENCH_DIR").map_or_else(std::env::temp_dir, Into::into);
     let root = tempfile::tempdir_in(parent).unwrap();
-    // Nothing is purged here, so there must be room for everything the bench writes.
+    // The benchmark never purges, so the limit must be large enough for everything it writes.
     let config = WalConfig { outstanding_max: 64 << 30, ..WalConfig::default() };
     let (wal, writer, _) =
         Wal::open(Arc::new(OsDisk::new()), Io::inline(), root.path(), config, common::salts(1)).unwrap();

@@ -1,8 +1,9 @@
-//! Lets one replica go on alone, after most replicas of its group were lost for good.
+//! Unclean recovery: forces one replica to become the only voter after a majority of its group is permanently
+//! lost.
 //!
-//! No majority can agree on that change of members, so it is written into the log of the one that stays: a vote
-//! for itself in a term that nobody reached, and behind the last entry one that makes it the only member. What the
-//! log has before stays, committed or not.
+//! Without a quorum the membership change cannot be committed normally, so it is written directly into the
+//! surviving replica's log: a vote for itself in a term that no replica has reached, followed by a membership
+//! entry that makes it the only member. All existing entries are kept, whether or not they were committed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,20 +14,22 @@ use crate::observe::GroupReplica;
 use crate::types::{BrokerRef, Entry, EntryData, LogPosition, Membership, Payload, Vote};
 use crate::wal::{Wal, WalError};
 
-/// The new term is so far above every known one, for the lost replicas may have held elections that nobody else
-/// heard of.
+/// Amount added to the highest known term. The lost replicas may have held elections that no surviving
+/// replica observed.
 const TERMS_AHEAD: u64 = 1_000;
 
 impl Wal {
-    /// Makes a replica the only member of its group, durably, and returns the position of the entry that says so.
-    /// The group must not run meanwhile; when it is opened again it elects itself.
+    /// Durably makes a replica the only member of its group and returns the position of the new membership
+    /// entry. The group must not be running. When it is reopened, the replica elects itself.
     ///
-    /// `known` is the highest term that anybody told of, and the last entry that the replica's state machine has.
-    /// `then` is the first entry behind the change, before any that a leader may propose.
-    /// A crash on the way leaves the group as it was, but for its term; calling this again is always right.
+    /// `known` holds the highest term that any replica reported and the index of the last entry in this
+    /// replica's state machine. `next_entry` is appended directly after the membership entry, before any
+    /// entry that a leader may propose. A crash during this call leaves the group unchanged except for its
+    /// term, and the call is always safe to retry.
     ///
     /// # Errors
-    /// [`WalError::UnknownGroup`], [`WalError::OtherReplica`] or [`WalError::Damaged`], or that the WAL failed.
+    /// [`WalError::UnknownGroup`], [`WalError::ReplicaMismatch`], [`WalError::Corrupt`], or
+    /// [`WalError::Failed`] if the WAL has failed.
     pub async fn go_on_alone(
         &self,
         of: GroupReplica,
@@ -37,7 +40,7 @@ impl Wal {
         let log: GroupLog<()> = self.any_log(of.group, of.replica)?;
         let (vote, mut last) = log.end();
         if last.map_or(0, |last| last.index) < known.index {
-            // A snapshot was installed, and the entries that it replaces were not purged yet.
+            // A snapshot was installed, but the entries it replaces have not been purged yet.
             log.purge_upto(known)?;
             last = Some(known);
         }
@@ -48,7 +51,7 @@ impl Wal {
         let nodes = BTreeMap::from([(of.replica, broker)]);
         let alone = Membership::new(vec![BTreeSet::from([of.replica])], nodes);
         let alone = alone.map_err(|error| WalError::Failed { reason: error.to_string() })?;
-        // The vote first, as in any election (I2).
+        // Persist the vote first, as in any election (I2).
         log.set_vote(Vote::new(term, of.replica)).await?;
         let after = LogPosition { index: position.index + 1, ..position };
         let entry = Entry { log_id: position.log_id(), payload: Payload::Membership(alone) };
@@ -57,11 +60,12 @@ impl Wal {
         Ok(position)
     }
 
-    /// Begins the log of a group with its first members, durably, as Raft does when it is told to. Raft refuses that to a replica that has voted,
-    /// also if whoever asked for its vote is lost. The group must not run meanwhile.
+    /// Durably writes the initial membership entry of a group, like openraft's `initialize`. openraft refuses
+    /// to initialize a replica that has already voted, even if the candidate it voted for is permanently
+    /// lost. The group must not be running.
     ///
     /// # Errors
-    /// As [`Wal::go_on_alone`]; [`WalError::Failed`] if the log has entries.
+    /// Same as [`Wal::force_single_voter`]. Returns [`WalError::Failed`] if the log already has entries.
     pub async fn begin_group(
         &self,
         of: GroupReplica,

@@ -1,4 +1,4 @@
-//! The first step of a broker's start on a data directory.
+//! The first step of broker startup: records the start in the identity file of the data directory.
 
 use std::path::Path;
 
@@ -8,9 +8,10 @@ use crate::node_identity::{FORMAT, IdentityError, NodeIdentity};
 use crate::set_aside::set_aside;
 
 impl NodeIdentity {
-    /// Registers a new start on a data directory whose identity is `found`, durably. Call it before the
-    /// broker speaks to anyone. Without an identity, a new broker is created; an old copy is set aside and
-    /// replaced by a new broker. `random` gives random numbers.
+    /// Durably records a new broker start in the data directory whose stored identity is `existing`. Must be
+    /// called before the broker contacts any peer or client. If there is no identity, a new one is created.
+    /// If the directory is marked as an outdated copy, its contents are quarantined and a new identity is
+    /// created. `random` is the source of random numbers.
     ///
     /// # Errors
     /// [`IdentityError::Disk`].
@@ -31,14 +32,15 @@ impl NodeIdentity {
                 );
                 Self::create(broker_id, &mut random)
             }
-            // From the first new write on, an older version would destroy what is here.
+            // Upgrade the format now: after the first write by this version, an older version would destroy
+            // the data.
             Some(found) => Self { format: FORMAT, ..found },
             None => Self::create(broker_id, &mut random),
         };
         identity.starts.begin(random());
         match (identity.save(disk, root), on_disk) {
-            // A broker must start in order to free space. The next start will detect copies made before this
-            // one.
+            // The broker must be able to start in order to free disk space. The next recorded start will
+            // still detect copies that were made before this one.
             (Err(IdentityError::Disk(error)), Some(known)) if error.is_shortage() => {
                 tracing::warn!(%error, "failed to record this start in meta.properties");
                 Ok(known)

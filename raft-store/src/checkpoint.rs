@@ -1,21 +1,22 @@
-//! Checkpoints: what every group was at one LSN, so that the WAL behind it can be released.
+//! WAL checkpoints. A checkpoint records the state of every group at one log sequence number (LSN), so that
+//! older WAL files can be released.
 //!
-//! A checkpoint is a framed file (`disk::frame`, magic `ALTRCKPT`). The newest two are kept, and WAL files
-//! are released only behind the older of them: if the newest turns out damaged, the older one and the WAL
-//! still give everything.
+//! A checkpoint is a framed file (`disk::frame`, magic `ALTRCKPT`). The two newest checkpoints are kept, and
+//! a WAL file is only released once the older of them no longer needs it. If the newest checkpoint is
+//! corrupt, the full state can still be recovered from the older one and the WAL.
 //!
 //! Payload, little endian:
 //!
 //! | size | field |
 //! |---|---|
 //! | 8 | id |
-//! | 8 | LSN: the checkpoint holds the effect of every frame up to here |
+//! | 8 | LSN: the checkpoint includes the effect of every frame up to this LSN |
 //! | 8 | sequence number of the oldest WAL file that is needed |
 //! | 8 | LSN of the first frame of that file |
 //! | 4 | number of groups |
 //! | … | groups |
 //!
-//! One group:
+//! Layout of each group:
 //!
 //! | size | field |
 //! |---|---|
@@ -24,11 +25,11 @@
 //! | 16 | topic UUID |
 //! | 4 | partition |
 //! | 8 | LSN of the group's creation |
-//! | 1 | flags: bit 0 vote, 1 purged, 2 committed, 3 mark present; bit 4 damaged |
+//! | 1 | flags: bit 0 has vote, bit 1 has purged, bit 2 has committed, bit 3 has flush mark, bit 4 corrupt |
 //! | 17 | vote |
 //! | 16 | purged: term, index |
 //! | 16 | committed: term, index |
-//! | 48 | mark: applied term, applied index, next offset, segment base, synced length, state index |
+//! | 48 | flush mark: applied term, applied index, next offset, segment base, synced length, state index |
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -43,33 +44,34 @@ use crate::layout;
 use crate::observe::{CheckpointMark, GroupReplica, WalEvent};
 use crate::types::{LogPosition, Vote};
 
-/// Magic of a checkpoint file.
+/// Magic bytes of a checkpoint file.
 pub(crate) const MAGIC: [u8; 8] = *b"ALTRCKPT";
-/// Version of the payload.
+/// Format version of the checkpoint payload.
 pub(crate) const VERSION: u16 = 1;
 
 const GROUP_LEN: usize = 8 + 8 + 16 + 4 + 8 + 1 + entry::VOTE_LEN + 16 + 16 + 48;
 
-/// How much of a replica's own files is durable: where it starts from after a restart.
+/// Records how far a replica's segment and state files have been flushed to disk. After a restart, the
+/// replica resumes from this point.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct GroupMark {
-    /// Group.
+    /// The Raft group ID.
     pub group: u64,
-    /// Replica.
+    /// The replica ID.
     pub replica: u64,
-    /// Entries up to here are in the replica's fsynced files.
+    /// The last entry that is contained in the replica's fsynced files.
     pub applied: LogPosition,
-    /// Offset that the next record gets.
+    /// The offset that will be assigned to the next record.
     pub next_offset: u64,
     /// Base offset of the active segment.
     pub segment_base: u64,
-    /// Bytes of the active segment that are fsynced.
+    /// Number of bytes of the active segment that have been fsynced.
     pub synced_len: u64,
-    /// Raft index in the name of the state file `state-<index>.snap`; 0 for none.
+    /// The Raft index in the name of the state file `state-<index>.snap`, or 0 if there is no state file.
     pub state_index: u64,
 }
 
-/// One group in a checkpoint.
+/// The state of one Raft group in a checkpoint.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct CheckpointGroup {
     pub(crate) group: u64,
@@ -84,7 +86,7 @@ pub(crate) struct CheckpointGroup {
     pub(crate) damaged: bool,
 }
 
-/// A checkpoint.
+/// The state of all Raft groups in the WAL at one LSN.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Checkpoint {
     pub(crate) id: u64,
@@ -100,7 +102,7 @@ impl Checkpoint {
         for field in [self.id, self.lsn, self.floor_file, self.floor_lsn] {
             out.put_u64_le(field);
         }
-        // `u32` cannot overflow here: that many groups do not fit in memory.
+        // The count always fits in a `u32`, because that many groups would not fit in memory.
         out.put_u32_le(u32::try_from(self.groups.len()).unwrap_or(u32::MAX));
         for group in self.groups.values() {
             group.encode(&mut out);
@@ -131,7 +133,7 @@ impl Checkpoint {
         Some(Self { id, lsn, floor_file, floor_lsn, groups })
     }
 
-    /// The checkpoint as an event for the observer.
+    /// Converts the checkpoint into an event for the WAL observer.
     pub(crate) fn event(&self) -> WalEvent {
         let mark = |group: &CheckpointGroup| CheckpointMark {
             of: GroupReplica { group: group.group, replica: group.replica },
@@ -142,15 +144,15 @@ impl Checkpoint {
         WalEvent::Checkpoint { id: self.id, marks: self.groups.values().map(mark).collect() }
     }
 
-    /// Writes the checkpoint durably.
+    /// Writes the checkpoint file and syncs it to disk.
     pub(crate) fn save(&self, disk: &dyn Disk, root: &Path) -> Result<(), DiskError> {
         frame::write_framed(disk, &layout::checkpoint_file(root, self.id), MAGIC, VERSION, &self.encode())
     }
 
-    /// Reads a checkpoint; `None` if it is damaged or of a version that this build does not know.
+    /// Reads a checkpoint. Returns `None` if it is corrupt or has a version that this build does not support.
     ///
     /// # Errors
-    /// Only a shortage, which does not mean that the checkpoint is bad.
+    /// Fails only on resource exhaustion, which does not imply that the checkpoint is corrupt.
     pub(crate) fn load(disk: &dyn Disk, root: &Path, id: u64) -> Result<Option<Self>, DiskError> {
         match frame::read_framed(disk, &layout::checkpoint_file(root, id), MAGIC) {
             Err(FrameError::Disk(error)) if error.is_shortage() => Err(error),

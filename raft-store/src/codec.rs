@@ -1,5 +1,5 @@
-//! Versioned envelope around bincode: commands and snapshots of state machines, nothing that a client sees
-//! and no records. The only file that names bincode.
+//! A versioned, checksummed envelope around bincode, used for state machine commands and snapshots. It is
+//! never used for records or for data that clients see. This is the only module that uses bincode directly.
 //!
 //! | offset | size | field |
 //! |---|---|---|
@@ -13,43 +13,43 @@
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-/// Longest payload in bytes, at encoding and at decoding.
+/// Maximum payload size in bytes, enforced when encoding and when decoding.
 pub const PAYLOAD_MAX: usize = 16 << 20;
 
 const MAGIC: [u8; 2] = *b"AC";
 const HEADER: usize = 12;
 
-/// Why bytes could not be encoded or decoded.
+/// An error while encoding or decoding an envelope.
 #[derive(Debug, thiserror::Error)]
 pub enum CodecError {
-    /// The bytes end before the envelope does, or go on after it.
+    /// The input is shorter or longer than the length that the envelope declares.
     #[error("envelope length mismatch: declared {declared} bytes, got {there}")]
     Length {
-        /// Bytes that the envelope declares, with its header.
+        /// The length declared by the envelope in bytes, including its header.
         declared: usize,
-        /// Bytes that were given.
+        /// The actual length of the input in bytes.
         there: usize,
     },
-    /// The magic bytes are wrong.
+    /// The input does not start with the envelope's magic bytes.
     #[error("invalid envelope magic bytes")]
     Magic,
-    /// The checksum is wrong.
+    /// The stored checksum does not match the contents.
     #[error("envelope checksum mismatch")]
     Checksum,
-    /// Another kind of payload.
+    /// The envelope contains a different kind of payload than expected.
     #[error("unexpected envelope kind {found}, expected {wanted}")]
     Kind {
-        /// Kind found.
+        /// The kind stored in the envelope.
         found: u8,
-        /// Kind wanted.
+        /// The kind that the caller expected.
         wanted: u8,
     },
-    /// A version of the payload that is not known here.
+    /// The payload version is not supported by this build.
     #[error("unsupported envelope payload version {found}, expected {known}")]
     Version {
-        /// Version found.
+        /// The version stored in the envelope.
         found: u8,
-        /// Version known.
+        /// The version that this build supports.
         known: u8,
     },
     /// The payload is longer than [`PAYLOAD_MAX`].
@@ -58,7 +58,7 @@ pub enum CodecError {
     /// The value cannot be encoded.
     #[error("failed to encode the value")]
     Encode(#[source] bincode::error::EncodeError),
-    /// The payload is no value of the wanted type.
+    /// The payload is not a valid value of the expected type.
     #[error("failed to decode the payload")]
     Decode(#[source] bincode::error::DecodeError),
 }
@@ -67,11 +67,11 @@ fn config() -> impl bincode::config::Config {
     bincode::config::standard().with_limit::<PAYLOAD_MAX>()
 }
 
-/// A value in its envelope.
+/// Encodes a value and wraps it in an envelope.
 ///
 /// # Errors
-/// [`CodecError::TooLong`], or [`CodecError::Encode`] for a value that serde cannot write (a sequence of
-/// unknown length).
+/// [`CodecError::TooLong`], or [`CodecError::Encode`] if serde cannot serialize the value (for example, a
+/// sequence of unknown length).
 pub fn encode<T: Serialize>(kind: u8, version: u8, value: &T) -> Result<Vec<u8>, CodecError> {
     let mut out = vec![0; HEADER];
     bincode::serde::encode_into_std_write(value, &mut out, config()).map_err(CodecError::Encode)?;
@@ -90,26 +90,27 @@ pub fn encode<T: Serialize>(kind: u8, version: u8, value: &T) -> Result<Vec<u8>,
     Ok(out)
 }
 
-/// Version and value of an envelope that holds `kind`.
+/// Decodes an envelope of the given `kind` and returns its version and value.
 ///
 /// # Errors
-/// [`CodecError`]; nothing is allocated for lengths that the bytes cannot hold.
+/// [`CodecError`] if the input is invalid. No memory is allocated for declared lengths that exceed the input.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8], kind: u8) -> Result<(u8, T), CodecError> {
     let envelope = open(bytes, kind)?;
     let value = envelope.decode()?;
     Ok((envelope.version, value))
 }
 
-/// A checked envelope whose payload is not decoded yet: for kinds whose type depends on the version.
+/// A validated envelope whose payload has not been decoded yet. Used for kinds whose payload type depends on
+/// the version.
 #[derive(Debug, Clone, Copy)]
 pub struct Envelope<'a> {
-    /// Version of the payload's type.
+    /// The version of the payload's type.
     pub version: u8,
     payload: &'a [u8],
 }
 
 impl Envelope<'_> {
-    /// The same envelope if its payload has the known version.
+    /// Returns the envelope unchanged if its payload has the supported version.
     ///
     /// # Errors
     /// [`CodecError::Version`].
@@ -117,7 +118,7 @@ impl Envelope<'_> {
         if self.version == known { Ok(self) } else { Err(CodecError::Version { found: self.version, known }) }
     }
 
-    /// The payload as a `T`.
+    /// Decodes the payload as a `T`.
     ///
     /// # Errors
     /// [`CodecError::Decode`], including when bytes are left over.
@@ -132,7 +133,8 @@ impl Envelope<'_> {
     }
 }
 
-/// Splits the first envelope off a sequence of them, by the length in its header. Nothing else is checked.
+/// Splits the first envelope off a sequence of concatenated envelopes, using the length in its header.
+/// Nothing else is validated.
 ///
 /// # Errors
 /// [`CodecError::Length`] or [`CodecError::TooLong`].
@@ -148,16 +150,16 @@ pub fn split_first(bytes: &[u8]) -> Result<(&[u8], &[u8]), CodecError> {
     Ok(bytes.split_at(declared))
 }
 
-/// The length that a header declares.
+/// Returns the payload length that a header declares.
 fn declared(header: &[u8; HEADER]) -> Result<usize, CodecError> {
     let length = u32::from_le_bytes([header[4], header[5], header[6], header[7]]);
     usize::try_from(length).ok().filter(|length| *length <= PAYLOAD_MAX).ok_or(CodecError::TooLong)
 }
 
-/// Checks an envelope that must hold `kind`.
+/// Validates an envelope of the given `kind` without decoding its payload.
 ///
 /// # Errors
-/// All of [`CodecError`] but `Encode` and `Decode`.
+/// Any [`CodecError`] except `Encode` and `Decode`.
 pub fn open(bytes: &[u8], kind: u8) -> Result<Envelope<'_>, CodecError> {
     let Some((header, payload)) = bytes.split_first_chunk::<HEADER>() else {
         return Err(CodecError::Length { declared: HEADER, there: bytes.len() });
@@ -178,7 +180,8 @@ pub fn open(bytes: &[u8], kind: u8) -> Result<Envelope<'_>, CodecError> {
     Ok(Envelope { version: header[2], payload })
 }
 
-/// Checksum of an envelope of at least [`HEADER`] bytes: all but its own field.
+/// Computes the checksum over all bytes of an envelope except the checksum field. The envelope must be at
+/// least [`HEADER_LEN`] bytes long.
 fn checksum(envelope: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(&envelope[..8]), &envelope[HEADER..])
 }
@@ -209,7 +212,7 @@ mod tests {
 
     #[test]
     fn a_huge_declared_length_is_refused_before_it_is_allocated() {
-        // A vector that declares 2^62 numbers in a payload of ten bytes.
+        // The payload is only a few bytes long but declares a vector of 2^62 numbers.
         let mut payload = vec![1, 0, 253];
         payload.extend_from_slice(&(1_u64 << 62).to_le_bytes());
         let mut bytes = vec![b'A', b'C', 1, 7, 11, 0, 0, 0, 0, 0, 0, 0];

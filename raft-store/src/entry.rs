@@ -1,7 +1,7 @@
-//! Bytes of openraft's types: our own fixed layouts, little endian, used in the WAL, in checkpoints and
-//! between brokers.
+//! Binary encoding of openraft's types. These fixed little-endian layouts are used in the WAL, in checkpoints
+//! and in peer RPCs.
 //!
-//! openraft's serde forms change between its releases, so nothing of them is stored or sent.
+//! openraft's serde representations change between releases, so they are never stored or sent.
 //!
 //! | type | layout |
 //! |---|---|
@@ -19,7 +19,7 @@ use crate::types::{BrokerRef, EntryData, LeaderId, LogId, LogPosition, Membershi
 
 /// Kind byte of a blank payload.
 pub const KIND_BLANK: u8 = 0;
-/// Kind byte of a payload of the state machine.
+/// Kind byte of a normal payload, which carries state machine data.
 pub const KIND_NORMAL: u8 = 1;
 /// Kind byte of a membership change.
 pub const KIND_MEMBERSHIP: u8 = 2;
@@ -33,43 +33,44 @@ pub const OPTIONAL_LOG_ID_LEN: usize = 17;
 
 const MEMBERSHIP_VERSION: u8 = 1;
 
-/// Why bytes could not be decoded.
+/// An error while decoding a Raft type.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum EntryError {
-    /// The bytes end before the layout does.
+    /// The input ends before the value is complete.
     #[error("{what} is truncated")]
     Short {
-        /// What was being read.
+        /// The name of the type being decoded.
         what: &'static str,
     },
-    /// Bytes are left after the end of the layout.
+    /// The input has extra bytes after the value.
     #[error("{left} trailing bytes after {what}")]
     Trailing {
-        /// What was being read.
+        /// The name of the type being decoded.
         what: &'static str,
-        /// Bytes left.
+        /// The number of extra bytes.
         left: usize,
     },
-    /// A payload kind that this version does not know.
+    /// The payload kind is not supported by this build.
     #[error("unknown payload kind {0}")]
     UnknownKind(u8),
-    /// A version that this build does not know.
+    /// The encoding version is not supported by this build.
     #[error("unsupported {what} version {version}")]
     UnknownVersion {
-        /// What was being read.
+        /// The name of the type being decoded.
         what: &'static str,
-        /// Its version byte.
+        /// The version byte that was read.
         version: u8,
     },
-    /// A flag byte that is neither 0 nor 1, or a membership whose parts contradict each other.
+    /// A flag byte is neither 0 nor 1, or the fields of the value are inconsistent.
     #[error("invalid {what}: its fields are inconsistent")]
     Invalid {
-        /// What was being read.
+        /// The name of the type being decoded.
         what: &'static str,
     },
 }
 
-/// Kind and body of a payload. The body of a normal payload is the entry's own bytes, shared and not copied.
+/// Returns the kind byte and body of a payload. The body of a normal payload shares the entry's buffer and is
+/// not copied.
 #[must_use]
 pub fn encode_payload(payload: &Payload) -> (u8, Bytes) {
     match payload {
@@ -83,17 +84,17 @@ pub fn encode_payload(payload: &Payload) -> (u8, Bytes) {
     }
 }
 
-/// Digest of an entry: its kind and the CRC-32C of the body that [`encode_payload`] gives it. Entries at the
-/// same position must have the same digest.
+/// Computes the digest of an entry from its kind and the CRC-32C of the body that [`encode_payload`] returns.
+/// Entries at the same log position must have the same digest.
 #[must_use]
 pub const fn digest(kind: u8, body_crc: u32) -> u32 {
     body_crc.rotate_left(8) ^ kind as u32
 }
 
-/// The payload with this kind and body; a normal body is not decoded.
+/// Decodes a payload from its kind byte and body. The body of a normal payload is passed through unchanged.
 ///
 /// # Errors
-/// [`EntryError::UnknownKind`], or what is wrong with a blank or membership body.
+/// [`EntryError::UnknownKind`], or another [`EntryError`] if a blank or membership body is malformed.
 pub fn decode_payload(kind: u8, body: Bytes) -> Result<Payload, EntryError> {
     match kind {
         KIND_BLANK if body.is_empty() => Ok(Payload::Blank),
@@ -112,10 +113,11 @@ pub fn decode_payload(kind: u8, body: Bytes) -> Result<Payload, EntryError> {
     }
 }
 
-/// Appends a membership.
+/// Encodes a membership and appends it to `out`.
 ///
 /// # Panics
-/// If a membership has more than 65,535 configs or 4 billion nodes: openraft uses two configs at most.
+/// Panics if the membership has more than 65,535 configs or 4 billion nodes. openraft uses at most two
+/// configs.
 pub fn encode_membership(membership: &Membership, out: &mut impl BufMut) {
     let configs = membership.get_joint_config();
     let nodes: Vec<_> = membership.nodes().collect();
@@ -134,15 +136,17 @@ pub fn encode_membership(membership: &Membership, out: &mut impl BufMut) {
     }
 }
 
-/// The count cannot occur, so our own state is corrupt: stop rather than spread it.
+/// Panics on a count that is too large to encode. Such a count means that in-memory state is corrupt, so
+/// stopping is safer than persisting or replicating it.
 fn unreachable_size<T>(what: &str) -> T {
     panic!("cannot encode membership: too many {what}")
 }
 
-/// Takes a membership off the front of `bytes`.
+/// Decodes a membership from the start of `bytes` and advances the slice.
 ///
 /// # Errors
-/// [`EntryError`] if the bytes are no membership. Nothing is allocated for counts that the bytes cannot hold.
+/// [`EntryError`] if the input is not a valid membership. No memory is allocated for counts that exceed the
+/// input.
 pub fn decode_membership(bytes: &mut &[u8]) -> Result<Membership, EntryError> {
     let what = "membership";
     let short = |_| EntryError::Short { what };
@@ -177,17 +181,17 @@ pub fn decode_membership(bytes: &mut &[u8]) -> Result<Membership, EntryError> {
     Membership::new(configs, nodes).map_err(|_| EntryError::Invalid { what })
 }
 
-/// Appends a log id.
+/// Encodes a log ID and appends it to `out`.
 pub fn encode_log_id(log_id: &LogId, out: &mut impl BufMut) {
     let position = LogPosition::of(log_id);
     out.put_u64_le(position.term);
     out.put_u64_le(position.index);
 }
 
-/// Takes a log id off the front of `bytes`.
+/// Decodes a log ID from the start of `bytes` and advances the slice.
 ///
 /// # Errors
-/// [`EntryError::Short`].
+/// [`EntryError::Truncated`].
 pub fn decode_log_id(bytes: &mut &[u8]) -> Result<LogId, EntryError> {
     let short = |_| EntryError::Short { what: "log id" };
     let term = bytes.try_get_u64_le().map_err(short)?;
@@ -195,7 +199,7 @@ pub fn decode_log_id(bytes: &mut &[u8]) -> Result<LogId, EntryError> {
     Ok(LogPosition { term, index }.log_id())
 }
 
-/// Appends an optional log id.
+/// Encodes an optional log ID and appends it to `out`.
 pub fn encode_optional_log_id(log_id: Option<&LogId>, out: &mut impl BufMut) {
     let position = log_id.map(LogPosition::of);
     out.put_u8(u8::from(position.is_some()));
@@ -204,10 +208,10 @@ pub fn encode_optional_log_id(log_id: Option<&LogId>, out: &mut impl BufMut) {
     out.put_u64_le(position.index);
 }
 
-/// Takes an optional log id off the front of `bytes`.
+/// Decodes an optional log ID from the start of `bytes` and advances the slice.
 ///
 /// # Errors
-/// [`EntryError::Short`], or [`EntryError::Invalid`] for a presence byte that is neither 0 nor 1.
+/// [`EntryError::Truncated`], or [`EntryError::Invalid`] if the presence byte is neither 0 nor 1.
 pub fn decode_optional_log_id(bytes: &mut &[u8]) -> Result<Option<LogId>, EntryError> {
     let what = "optional log id";
     let present = flag(bytes, what)?;
@@ -219,17 +223,17 @@ pub fn decode_optional_log_id(bytes: &mut &[u8]) -> Result<Option<LogId>, EntryE
     }
 }
 
-/// Appends a vote.
+/// Encodes a vote and appends it to `out`.
 pub fn encode_vote(vote: &Vote, out: &mut impl BufMut) {
     out.put_u64_le(vote.leader_id.term);
     out.put_u64_le(vote.leader_id.voted_for);
     out.put_u8(u8::from(vote.committed));
 }
 
-/// Takes a vote off the front of `bytes`.
+/// Decodes a vote from the start of `bytes` and advances the slice.
 ///
 /// # Errors
-/// [`EntryError::Short`], or [`EntryError::Invalid`] for a committed byte that is neither 0 nor 1.
+/// [`EntryError::Truncated`], or [`EntryError::Invalid`] if the committed byte is neither 0 nor 1.
 pub fn decode_vote(bytes: &mut &[u8]) -> Result<Vote, EntryError> {
     let short = |_| EntryError::Short { what: "vote" };
     let term = bytes.try_get_u64_le().map_err(short)?;

@@ -1,22 +1,24 @@
-//! How often a cluster went on without the majority of its metadata group.
+//! The recovery epoch, which counts how often a cluster was recovered after losing the quorum of its metadata
+//! group.
 //!
-//! What the lost majority knew is no part of the cluster any more. So each such step begins an era, and brokers of an
-//! earlier one begin their metadata anew before they take part again.
+//! State that only the lost majority had is no longer part of the cluster. Each unclean recovery therefore
+//! starts a new epoch, and brokers from an earlier epoch must reset their metadata before they rejoin.
 
 use std::fmt;
 use std::str::FromStr;
 
-/// An era of a cluster. The first is the default; of two, the greater one counts.
+/// The recovery epoch of a cluster. The default value is the initial epoch. If two epochs differ, the greater
+/// one wins.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Era {
-    /// Grows by one each time.
+    /// Incremented by each unclean recovery.
     pub number: u64,
-    /// Random: two halves of a cluster may each have gone on without the other.
+    /// A random tie-breaker, because two halves of a cluster may each have been recovered independently.
     pub token: u64,
 }
 
 impl Era {
-    /// The era after this one.
+    /// Returns the epoch that follows this one.
     #[must_use]
     pub fn next(self, token: u64) -> Self {
         Self { number: self.number + 1, token }

@@ -1,7 +1,7 @@
-//! Read-only views of a stopped data directory, for inspection tools.
+//! Read-only views of a stopped broker's data directory, for inspection tools.
 //!
-//! Nothing is repaired and nothing is written. A running broker's directory can be inspected too, but the end
-//! of its active file then looks torn.
+//! This module never repairs or writes anything. It also works on the directory of a running broker, but the
+//! end of the active WAL file may then look like a torn write.
 
 use std::path::Path;
 
@@ -15,89 +15,89 @@ use crate::wal::WalError;
 use crate::wal::frame::{BLOCK, FileHeader, FrameHeader, FrameKind, GroupStart};
 use crate::wal::scan::{Candidate, FileImage};
 
-/// A WAL file.
+/// Summary of one WAL file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WalFileView {
-    /// Sequence number in its name.
+    /// The sequence number in the file name.
     pub seq: u64,
-    /// Length in bytes.
+    /// The file size in bytes.
     pub len: u64,
-    /// LSN of its first frame; `None` if no copy of its header is whole.
+    /// The LSN of the first frame, or `None` if no copy of the file header is valid.
     pub first_lsn: Option<u64>,
-    /// Written by direct I/O.
+    /// Whether the file was written with direct I/O.
     pub direct: bool,
 }
 
-/// A frame.
+/// A decoded WAL frame and its location.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FrameView {
-    /// Offset in the file.
+    /// The byte offset of the frame in its file.
     pub offset: u64,
-    /// LSN.
+    /// The log sequence number of the frame.
     pub lsn: u64,
-    /// Group; 0 also for frames of no group.
+    /// The Raft group ID. Frames that do not belong to a group also have 0 here.
     pub group: u64,
-    /// Length with header and padding.
+    /// The frame length in bytes, including header and padding.
     pub len: u64,
-    /// Content.
+    /// The decoded contents of the frame.
     pub content: FrameContent,
 }
 
-/// Content of a frame.
+/// The decoded contents of a WAL frame.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum FrameContent {
-    /// A write begins.
+    /// Marks the start of a write.
     GroupStart {
-        /// Everything up to here was on disk before.
+        /// All frames up to this LSN were durable before this write started.
         durable_lsn: u64,
     },
-    /// A log entry.
+    /// A Raft log entry.
     Entry {
-        /// Term and index.
+        /// The term and index of the entry.
         position: LogPosition,
-        /// "blank", "normal", "membership" or "unknown".
+        /// The payload kind: "blank", "normal", "membership" or "unknown".
         kind: &'static str,
-        /// The payload.
+        /// The encoded payload.
         body: Vec<u8>,
-        /// True if it repeats an older frame.
+        /// Whether this frame is a relocated copy of an entry from an older file.
         relocated: bool,
     },
-    /// A vote.
+    /// A Raft vote, or `None` if the vote cannot be decoded.
     Vote(Option<Vote>),
-    /// The log ends before this index.
+    /// Removes the entries at and after an index.
     Truncate {
-        /// First index removed.
+        /// The index of the first removed entry.
         from: u64,
     },
-    /// The log begins after this position.
+    /// Removes the entries up to and including this position.
     Purge(LogPosition),
-    /// Committed up to here.
+    /// Records that entries up to this position are committed.
     Committed(LogPosition),
-    /// A group begins.
+    /// Creates the log of a group.
     GroupCreate {
-        /// Its replica here.
+        /// The ID of the group's replica on this broker.
         replica: u64,
     },
-    /// A group ends.
+    /// Deletes the log of a group.
     GroupDelete,
-    /// Padding.
+    /// Padding up to the next block boundary.
     Pad,
 }
 
-/// A checkpoint.
+/// Summary of one checkpoint file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CheckpointView {
-    /// Id in its name.
+    /// The checkpoint ID in the file name.
     pub id: u64,
-    /// LSN that the checkpoint covers; `None` if it is damaged.
+    /// The last LSN that the checkpoint covers, or `None` if the checkpoint is corrupt.
     pub lsn: Option<u64>,
-    /// Oldest WAL file that it needs.
+    /// The sequence number of the oldest WAL file that the checkpoint needs.
     pub floor_file: u64,
-    /// Group, replica and mark of every group.
+    /// The group ID, replica ID and flush mark of every group.
     pub groups: Vec<(u64, u64, Option<GroupMark>)>,
 }
 
-/// The WAL files of a data directory, by sequence number.
+/// Lists the WAL files of a data directory, ordered by sequence number.
 ///
 /// # Errors
 /// [`WalError::Disk`].
@@ -117,7 +117,7 @@ pub fn wal_files(disk: &dyn Disk, root: &Path) -> Result<Vec<WalFileView>, WalEr
     Ok(files)
 }
 
-/// The checkpoints of a data directory, oldest first.
+/// Lists the checkpoints of a data directory, oldest first.
 ///
 /// # Errors
 /// [`WalError::Disk`].
@@ -134,8 +134,8 @@ pub fn checkpoints(disk: &dyn Disk, root: &Path) -> Result<Vec<CheckpointView>, 
     .collect()
 }
 
-/// Walks the frames of one WAL file in order until `visit` returns false or no valid frame follows. Returns
-/// the offset at which it ended.
+/// Calls `visit` for each frame of one WAL file in order, until it returns `false` or no valid frame follows.
+/// Returns the byte offset at which the scan stopped.
 ///
 /// # Errors
 /// [`WalError::Disk`].

@@ -1,4 +1,4 @@
-//! What was counted during the last minute, in a few bytes: for people who look now.
+//! Compact counters over a rolling one-minute window, for live diagnostics.
 
 use std::sync::Mutex;
 use std::time::Duration;
@@ -8,16 +8,17 @@ use tokio::time::Instant;
 
 const MINUTE: Duration = Duration::from_secs(60);
 
-/// Sums of the last minute. What came before it fades out evenly.
+/// `N` counters summed over approximately the last minute. Counts from the previous one-minute bucket decay
+/// linearly.
 #[derive(Debug)]
 pub struct LastMinute<const N: usize>(Mutex<Window<N>>);
 
-/// Sums, and the largest of the single numbers that were told.
+/// The counter sums and the peak value of a time window.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Sums<const N: usize> {
-    /// In the order in which they are added.
+    /// The sum of each counter, in the order in which they are passed to [`RollingMinute::add`].
     pub counts: [u64; N],
-    /// The largest.
+    /// The largest `peak` value that was recorded.
     pub peak: u64,
 }
 
@@ -39,7 +40,7 @@ impl<const N: usize> Default for LastMinute<N> {
 }
 
 impl<const N: usize> LastMinute<N> {
-    /// Adds to the sums. `peak` is one number of which the largest is kept.
+    /// Adds `counts` to the counters, and records `peak` if it is the largest value so far.
     pub fn add(&self, counts: [u64; N], peak: u64) {
         let mut window = locked(&self.0);
         window.turn();
@@ -47,7 +48,7 @@ impl<const N: usize> LastMinute<N> {
         window.now.peak = window.now.peak.max(peak);
     }
 
-    /// The sums.
+    /// Returns the sums for the last minute.
     #[must_use]
     pub fn sums(&self) -> Sums<N> {
         let mut window = locked(&self.0);
@@ -62,7 +63,8 @@ impl<const N: usize> LastMinute<N> {
 }
 
 impl<const N: usize> Window<N> {
-    /// Begins another minute if this one is over. Returns how old it is.
+    /// Starts a new bucket if the current one is at least a minute old. Returns the age of the current
+    /// bucket.
     fn turn(&mut self) -> Duration {
         let now = Instant::now();
         let begun = *self.begun.get_or_insert(now);

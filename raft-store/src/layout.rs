@@ -1,90 +1,91 @@
-//! Where things stand in a data directory. Nothing here touches a disk.
+//! Paths and file names inside a data directory. This module does no I/O.
 //!
 //! ```text
 //! <root>/
-//!   meta.properties                        who this directory belongs to
+//!   meta.properties                        identity of the broker that owns this directory
 //!   LOCK                                   locked by the running broker
-//!   founding                               promises to founders; removed once the broker has a cluster
-//!   last-time                              when the broker was last sure of the time
-//!   audit-trail                            entries that could not be written before the broker stopped
+//!   founding                               bootstrap (Paxos) promises; removed once the broker has a cluster
+//!   last-time                              the last time at which the broker trusted its clock
+//!   audit-trail                            audit entries that could not be written before shutdown
 //!   wal/<file_seq, 20 digits>.wal          the shared write-ahead log
-//!   wal/recycle-<number, 6 digits>.wal     zeroed or used files, ready for use
-//!   checkpoint/<id, 16 digits>.ckpt        the newest two are kept
-//!   groups/<shard>/<group>-<replica>/      one directory a replica; shard = low byte of the group id, all in hex
-//!   groups/<shard>/<group>-<replica>.<topic>.retired   empty: this replica never runs again, its files are to be removed
+//!   wal/recycle-<number, 6 digits>.wal     spare WAL files, either zeroed or recycled
+//!   checkpoint/<id, 16 digits>.ckpt        WAL checkpoints; the newest two are kept
+//!   groups/<shard>/<group>-<replica>/      one directory per replica; shard = low byte of the group ID, all in hex
+//!   groups/<shard>/<group>-<replica>.<topic>.retired   empty marker: the replica is retired and its files must be removed
 //!   metadata/<index>.snap                  snapshots of the metadata group
-//!   keyed/                                 what earlier versions kept of the metadata a second time
-//!   lost+quarantine/                       what recovery set aside; never deleted by the broker
+//!   keyed/                                 legacy second copy of the metadata, written by earlier versions
+//!   lost+quarantine/                       files quarantined by recovery; never deleted by the broker
 //! ```
 
 use std::path::{Path, PathBuf};
 
 use uuid::Uuid;
 
-/// Directory of the WAL.
+/// Returns the directory that contains the WAL files.
 #[must_use]
 pub fn wal_dir(root: &Path) -> PathBuf {
     root.join("wal")
 }
 
-/// The WAL file with this sequence number.
+/// Returns the path of the WAL file with this sequence number.
 #[must_use]
 pub fn wal_file(root: &Path, seq: u64) -> PathBuf {
     wal_dir(root).join(format!("{seq:020}.wal"))
 }
 
-/// A WAL file that waits to be used.
+/// Returns the path of a spare WAL file, which is preallocated or recycled and not yet in use.
 #[must_use]
 pub fn recycle_file(root: &Path, number: u64) -> PathBuf {
     wal_dir(root).join(format!("recycle-{number:06}.wal"))
 }
 
-/// Sequence number in the name of a WAL file, `None` for any other name.
+/// Parses the sequence number from the name of a WAL file. Returns `None` for any other name.
 #[must_use]
 pub fn parse_wal_name(name: &str) -> Option<u64> {
     let digits = name.strip_suffix(".wal")?;
     if digits.len() == 20 && digits.bytes().all(|b| b.is_ascii_digit()) { digits.parse().ok() } else { None }
 }
 
-/// Number in the name of a waiting WAL file, `None` for any other name.
+/// Parses the number from the name of a spare WAL file. Returns `None` for any other name.
 #[must_use]
 pub fn parse_recycle_name(name: &str) -> Option<u64> {
     let digits = name.strip_prefix("recycle-")?.strip_suffix(".wal")?;
     if digits.len() >= 6 && digits.bytes().all(|b| b.is_ascii_digit()) { digits.parse().ok() } else { None }
 }
 
-/// Directory of the checkpoints.
+/// Returns the directory that contains the checkpoints.
 #[must_use]
 pub fn checkpoint_dir(root: &Path) -> PathBuf {
     root.join("checkpoint")
 }
 
-/// The checkpoint with this id.
+/// Returns the path of the checkpoint with this ID.
 #[must_use]
 pub fn checkpoint_file(root: &Path, id: u64) -> PathBuf {
     checkpoint_dir(root).join(format!("{id:016}.ckpt"))
 }
 
-/// Id in the name of a checkpoint, `None` for any other name.
+/// Parses the ID from the name of a checkpoint file. Returns `None` for any other name.
 #[must_use]
 pub fn parse_checkpoint_name(name: &str) -> Option<u64> {
     let digits = name.strip_suffix(".ckpt")?;
     if digits.len() == 16 && digits.bytes().all(|b| b.is_ascii_digit()) { digits.parse().ok() } else { None }
 }
 
-/// Directory that holds every group's directories, by shard.
+/// Returns the directory that contains all replica directories, grouped into shard subdirectories.
 #[must_use]
 pub fn groups_dir(root: &Path) -> PathBuf {
     root.join("groups")
 }
 
-/// Directory of one replica.
+/// Returns the directory of one replica.
 #[must_use]
 pub fn group_dir(root: &Path, group: u64, replica: u64) -> PathBuf {
     groups_dir(root).join(format!("{:02x}", group & 0xff)).join(format!("{group:016x}-{replica:016x}"))
 }
 
-/// Group and replica in the name of a replica's directory, `None` for any other name.
+/// Parses the group ID and replica ID from the name of a replica directory. Returns `None` for any other
+/// name.
 #[must_use]
 pub fn parse_group_name(name: &str) -> Option<(u64, u64)> {
     let (group, replica) = name.split_once('-')?;
@@ -96,7 +97,7 @@ pub fn parse_group_name(name: &str) -> Option<(u64, u64)> {
     Some((hex(group)?, hex(replica)?))
 }
 
-/// The marker file which says that a replica never runs again.
+/// Returns the path of the marker file that records that a replica is retired and must never run again.
 #[must_use]
 pub fn retired_note(root: &Path, group: u64, replica: u64, topic: Uuid) -> PathBuf {
     let mut note = group_dir(root, group, replica).into_os_string();
@@ -104,7 +105,8 @@ pub fn retired_note(root: &Path, group: u64, replica: u64, topic: Uuid) -> PathB
     note.into()
 }
 
-/// Group, replica and topic in the name of such a marker, `None` for any other name.
+/// Parses the group ID, replica ID and topic ID from the name of a retired marker. Returns `None` for any
+/// other name.
 #[must_use]
 pub fn parse_retired_name(name: &str) -> Option<(u64, u64, Uuid)> {
     let (ids, topic) = name.strip_suffix(".retired")?.split_once('.')?;
@@ -112,49 +114,49 @@ pub fn parse_retired_name(name: &str) -> Option<(u64, u64, Uuid)> {
     Some((group, replica, Uuid::parse_str(topic).ok()?))
 }
 
-/// Directory of the metadata group's snapshots.
+/// Returns the directory that contains the metadata group's snapshots.
 #[must_use]
 pub fn metadata_dir(root: &Path) -> PathBuf {
     root.join("metadata")
 }
 
-/// Directory in which earlier versions kept the metadata a second time.
+/// Returns the legacy directory in which earlier versions stored a second copy of the metadata.
 #[must_use]
 pub fn keyed_dir(root: &Path) -> PathBuf {
     root.join("keyed")
 }
 
-/// Directory for what recovery sets aside.
+/// Returns the directory into which recovery moves quarantined files.
 #[must_use]
 pub fn quarantine_dir(root: &Path) -> PathBuf {
     root.join("lost+quarantine")
 }
 
-/// The file that says whose directory this is.
+/// Returns the path of the file that identifies the broker that owns this directory.
 #[must_use]
 pub fn meta_properties(root: &Path) -> PathBuf {
     root.join("meta.properties")
 }
 
-/// The file with the promises made to founders of a cluster.
+/// Returns the path of the file that stores this broker's promises during cluster bootstrap.
 #[must_use]
 pub fn founding_file(root: &Path) -> PathBuf {
     root.join("founding")
 }
 
-/// The file that says when the broker was last sure of the time.
+/// Returns the path of the file that stores the last time at which the broker trusted its clock.
 #[must_use]
 pub fn last_time_file(root: &Path) -> PathBuf {
     root.join("last-time")
 }
 
-/// The file with entries of the audit trail that the next start writes.
+/// Returns the path of the file that holds unwritten audit log entries until the next start writes them.
 #[must_use]
 pub fn audit_trail_file(root: &Path) -> PathBuf {
     root.join("audit-trail")
 }
 
-/// The file that the running broker holds locked.
+/// Returns the path of the lock file that a running broker holds.
 #[must_use]
 pub fn lock_file(root: &Path) -> PathBuf {
     root.join("LOCK")

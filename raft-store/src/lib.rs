@@ -1,4 +1,4 @@
-//! Raft's own log: one write-ahead log that all Raft groups of a broker share.
+//! Raft log storage: a single write-ahead log (WAL) that is shared by all Raft groups of a broker.
 
 mod alone;
 mod begin;

@@ -1,7 +1,8 @@
-//! One group's log as openraft sees it.
+//! openraft's log storage interface for one Raft group, implemented on top of the shared WAL.
 //!
-//! Appends and votes go to the shared WAL in one order; reads come from memory, or from the WAL's files for
-//! entries that were evicted. Handles are cheap to clone and share their group.
+//! Appends and votes are written to the WAL in submission order. Reads are served from memory, or from the
+//! WAL files for entries that were evicted. Handles are cheap to clone, and clones share the same group
+//! state.
 
 use std::fmt::Debug;
 use std::io;
@@ -23,14 +24,14 @@ use crate::wal::group::{Group, Slot, body_of};
 use crate::wal::queue::{Callback, Done, Op, Request};
 use crate::wal::{Shared, WalError};
 
-/// Approximate size of the entries that one read for replication or apply returns. Unit: bytes.
+/// Approximate maximum number of bytes that one read for replication or apply returns.
 const READ_BYTES_MAX: u64 = 1 << 20;
 
-/// The log of one group: openraft's log storage and log reader.
+/// The log of one Raft group. Implements openraft's log storage and log reader traits.
 pub struct GroupLog<C> {
     shared: Arc<Shared>,
     group: Arc<Group>,
-    /// True if openraft is not told how far the group was committed before this start.
+    /// If `true`, the stored commit index is hidden from openraft.
     forgets_committed: bool,
     config: PhantomData<fn() -> C>,
 }
@@ -52,7 +53,7 @@ impl<C> Debug for GroupLog<C> {
     }
 }
 
-/// An entry on its way into the log.
+/// An entry that has been encoded and checksummed and is ready to be appended.
 struct Incoming {
     position: LogPosition,
     payload: Payload,
@@ -64,7 +65,7 @@ struct Incoming {
 }
 
 impl Incoming {
-    /// The entry as an event for the observer.
+    /// Builds the observer's `Appended` event for this entry.
     fn appended(&self, of: GroupReplica) -> WalEvent {
         let voters = match &self.payload {
             Payload::Membership(membership) => Some(membership.get_joint_config().clone()),
@@ -80,32 +81,35 @@ impl<C> GroupLog<C> {
         Self { shared, group, forgets_committed: false, config: PhantomData }
     }
 
-    /// The same log, for a start that cannot apply what was committed: openraft then starts from the state
-    /// machine's position, and applies the rest once a leader says how far the group is committed.
+    /// Returns the same log with its stored commit index hidden, for a startup that cannot apply the
+    /// committed entries yet. openraft then starts from the state machine's position, and applies the
+    /// remaining entries once a leader reports the commit index.
     #[must_use]
     pub fn without_committed(self) -> Self {
         Self { forgets_committed: true, ..self }
     }
 
-    /// Group of this log.
+    /// Returns the ID of the Raft group that this log belongs to.
     #[must_use]
     pub fn group(&self) -> u64 {
         self.group.group
     }
 
-    /// Replica of this log.
+    /// Returns the ID of the replica that this log belongs to.
     #[must_use]
     pub fn replica(&self) -> u64 {
         self.group.replica
     }
 
-    /// The last vote, and the last entry or the last purged one.
+    /// Returns the latest vote and the position of the last entry, or of the last purged entry if the log is
+    /// empty.
     pub(crate) fn end(&self) -> (Option<Vote>, Option<LogPosition>) {
         let state = self.group.lock();
         (state.vote, state.last())
     }
 
-    /// Appends entries. They are readable when this returns; `done` is called when they are durable.
+    /// Appends entries. They are readable when this function returns, and the callback in `completion` is
+    /// called once they are durable.
     pub(crate) fn append_entries(
         &self,
         entries: impl IntoIterator<Item = Entry>,
@@ -147,8 +151,8 @@ impl<C> GroupLog<C> {
         self.shared.queue.push(requests)
     }
 
-    /// Encodes entries. The checksum is computed here, on the group's own thread, to take work off the single
-    /// WAL writer.
+    /// Encodes entries. The checksum is computed here, on the group's own thread, to offload the single WAL
+    /// writer.
     fn prepare(
         &self,
         entries: impl IntoIterator<Item = Entry>,
@@ -162,7 +166,7 @@ impl<C> GroupLog<C> {
             let (mut known, mut is_own) = (None, false);
             if let Payload::Normal(data) = &mut payload {
                 (known, is_own) = (data.crc, data.durable.is_some());
-                // The token is not part of the entry: readers of the log must not see it.
+                // The token is not part of the entry, so readers of the log must not see it.
                 tokens.extend(data.durable.take().map(|token| (position, token)));
             }
             let (kind, body) = body_of(&payload);
@@ -235,8 +239,8 @@ impl<C> GroupLog<C> {
         Ok(entries)
     }
 
-    /// Fails unless the log ends before `next`: openraft takes the end of a stream for the end of the entries
-    /// to apply.
+    /// Fails unless the log ends before index `next`. openraft interprets the end of a stream as the end of
+    /// the entries to apply, so a stream must not end early.
     fn check_end(&self, next: u64) -> io::Result<()> {
         match self.group.lock().last() {
             Some(last) if next <= last.index => {
@@ -277,10 +281,10 @@ impl<C> GroupLog<C> {
         self.submit(Op::Purge { group: Arc::clone(&self.group), upto })
     }
 
-    /// The last log id of each term in the range.
+    /// Returns the last log ID of each term in the range.
     ///
-    /// That is what openraft's own search returns in the pinned version; its documentation still says the
-    /// first.
+    /// This matches what openraft's default implementation returns in the pinned version, although its
+    /// documentation says that the first log ID is returned.
     fn key_log_ids(&self, first: u64, last: u64) -> Result<Vec<LogId>, WalError> {
         let state = self.group.lock();
         let mut keys = Vec::new();
@@ -324,9 +328,9 @@ impl<C: StoreConfig> RaftLogReader<C> for GroupLog<C> {
             return Ok(Vec::new());
         }
         let mut entries = self.read_range(start, end, READ_BYTES_MAX).await?;
-        // Starting later would leave a hole in a follower's log. After an empty answer openraft sends a
-        // heartbeat and asks again: a deposed leader may still be sending while its log is truncated, and
-        // learns that it was deposed next.
+        // Returning entries that start after `start` would leave a gap in a follower's log. On an empty
+        // result, openraft sends a heartbeat and retries. This happens when a deposed leader is still
+        // replicating while its log is truncated, just before it learns that it was deposed.
         if entries.first().is_some_and(|first| first.log_id.index != start) {
             entries.clear();
         }
@@ -341,7 +345,7 @@ impl<C: StoreConfig> RaftLogReader<C> for GroupLog<C> {
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
         let (start, end) = bounds(&range);
-        // In pieces: the entries to apply after a restart may not fit in memory.
+        // Read in chunks, because the entries to apply after a restart may not fit in memory.
         let pieces = futures::stream::try_unfold((self.clone(), start), move |(log, next)| async move {
             if next >= end {
                 return Ok::<_, io::Error>(None);
@@ -410,8 +414,8 @@ impl<C: StoreConfig> RaftLogStorage<C> for GroupLog<C> {
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        // Notifications are watermarks, so only the newest one matters; any other callback has its own
-        // waiter.
+        // `Notify` callbacks act as watermarks, so only the newest one needs to be called. Every other
+        // callback has its own waiter.
         let coalesce = matches!(callback, IOFlushed::Notify(_));
         let callback: Callback = Box::new(move |result| callback.io_completed(result));
         Ok(self.append_entries(entries, (coalesce, callback))?)

@@ -1,4 +1,4 @@
-//! Metrics of the WAL.
+//! Prometheus metrics of the write-ahead log.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -10,35 +10,35 @@ use prometheus_client::registry::{Registry, Unit};
 
 use crate::last_minute::LastMinute;
 
-/// A gauge of bytes or files.
+/// A gauge that counts bytes or files.
 type Level = Gauge<u64, AtomicU64>;
 
-/// Metrics of the WAL. Cheap to clone; all clones count together.
+/// Metrics of the WAL. Cheap to clone; all clones update the same values.
 #[derive(Debug, Clone)]
 pub struct WalMetrics {
-    /// Time of each `fdatasync`, in seconds.
+    /// Duration of each `fdatasync` call, in seconds.
     pub sync_seconds: Histogram,
-    /// Those of the last minute: how many, and their time. Unit: µs.
+    /// Number and total duration (in microseconds) of the `fdatasync` calls in the last minute.
     pub syncs: Arc<LastMinute<2>>,
-    /// Frames of groups in each write: shows how well group commit works.
+    /// Number of Raft group frames per write. Shows how effective group commit is.
     pub frames_per_write: Histogram,
-    /// Writes, each with one `fdatasync`.
+    /// Number of writes. Each write has one `fdatasync`.
     pub writes: Counter,
-    /// Entries written.
+    /// Number of entries written.
     pub entries: Counter,
-    /// Bytes written, with headers and padding.
+    /// Number of bytes written, including headers and padding.
     pub written_bytes: Counter,
-    /// Entries written again because they held an old file back.
+    /// Number of entries that were rewritten so that an old file could be released.
     pub relocated: Counter,
-    /// Bytes in WAL files that are not released.
+    /// Total bytes in WAL files that have not been released yet.
     pub outstanding_bytes: Level,
-    /// WAL files that are not released.
+    /// Number of WAL files that have not been released yet.
     pub files: Level,
-    /// Files that wait to be used.
+    /// Number of spare files that are ready for use.
     pub pool_files: Level,
-    /// Bytes of entries kept in memory.
+    /// Total bytes of entries cached in memory.
     pub cached_bytes: Level,
-    /// Checkpoints written.
+    /// Number of checkpoints written.
     pub checkpoints: Counter,
 }
 
@@ -62,7 +62,7 @@ impl Default for WalMetrics {
 }
 
 impl WalMetrics {
-    /// Names the metrics in a registry.
+    /// Registers all WAL metrics in `registry`.
     pub fn register(&self, registry: &mut Registry) {
         let wal = registry.sub_registry_with_prefix("altair_wal");
         wal.register_with_unit(

@@ -1,8 +1,8 @@
-//! Whose data directory this is: `meta.properties`.
+//! The `meta.properties` file, which identifies the broker that owns a data directory.
 //!
-//! A text file of `key=value` lines, replaced as a whole (write, sync, rename, sync of the directory). Its
-//! last line is a CRC-32C of all that stands before it: a flipped bit in a replica id would make this broker
-//! vote as another replica.
+//! It is a text file of `key=value` lines that is replaced atomically (write, fsync, rename, fsync the
+//! directory). The last line is a CRC-32C of all preceding lines, because a flipped bit in the replica ID
+//! would make this broker vote as a different replica.
 //!
 //! ```text
 //! format=2
@@ -14,10 +14,11 @@
 //! crc32c=0123abcd
 //! ```
 //!
-//! `cluster.id` is missing until the broker has joined a cluster, `starts` until a build that counts them ran
-//! here (see [`Starts`]). `outdated=true` stands only in a directory that is about to be set aside. Unknown
-//! keys are ignored. `era` is missing in the first one, and `alone=true` stands there until the metadata group has
-//! gone on with this broker alone.
+//! `cluster.id` is absent until the broker has joined a cluster. `starts=…` is absent until a build that
+//! records starts has used the directory (see [`StartHistory`]). `outdated=true` only appears in a directory
+//! that is about to be quarantined. `era=…` holds the recovery epoch and is absent in the initial epoch.
+//! `alone=true` is present until unclean recovery has made this broker the only voter of the metadata group.
+//! Unknown keys are ignored.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -30,43 +31,45 @@ use crate::era::Era;
 use crate::layout;
 use crate::starts::Starts;
 
-/// Format of the data directory that this build writes. Since format 2, segments may have batches in files of
-/// the write-ahead log. An older build would overwrite those files, so it must refuse the directory.
+/// The data directory format version that this build writes. From format 2 on, segments may keep batches in
+/// WAL files. An older build would overwrite those files, so it must refuse to open the directory.
 pub const FORMAT: u16 = 2;
 
-/// Longest `meta.properties` that is read, in bytes.
+/// Maximum size of `meta.properties` in bytes.
 const LENGTH_MAX: u64 = 64 << 10;
 
-/// Who a data directory belongs to.
+/// The identity of the broker that owns a data directory, as stored in `meta.properties`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeIdentity {
-    /// Number of the broker (`node.id`).
+    /// The broker ID (`node.id`).
     pub broker_id: u32,
-    /// The cluster, once the broker has joined one.
+    /// The cluster ID, or `None` until the broker has joined a cluster.
     pub cluster_id: Option<Uuid>,
-    /// Created once with the directory: a broker that comes back without its disk has another one.
+    /// A random ID generated when the directory is created. A broker that restarts with an empty disk gets a
+    /// new one.
     pub incarnation: Uuid,
-    /// Replica id of this directory in the metadata group: random, never 0.
+    /// The replica ID of this directory in the metadata group. It is random and never 0.
     pub metadata_replica: u64,
-    /// Format of the directory.
+    /// The format version of the directory.
     pub format: u16,
-    /// The starts recorded in the directory.
+    /// The broker starts recorded in this directory.
     pub starts: Starts,
-    /// True if the directory turned out to be an old copy: nothing in it may be used.
+    /// Whether the directory was found to be an outdated copy. If so, none of its contents may be used.
     pub outdated: bool,
-    /// The era of the cluster that the metadata in the directory belongs to.
+    /// The recovery epoch that the metadata in this directory belongs to.
     pub era: Era,
-    /// True if that era begins with this broker: its metadata group has yet to go on alone.
+    /// Whether this broker started the recovery epoch and has yet to become the only voter of the metadata
+    /// group.
     pub alone: bool,
 }
 
-/// Why the identity could not be read or written.
+/// An error while reading or writing `meta.properties`.
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityError {
-    /// The file exists but is not what this build wrote: the directory must not be used.
+    /// The file exists but its contents are invalid. The directory must not be used.
     #[error("meta.properties is corrupt: {reason}")]
     Damaged {
-        /// What is wrong.
+        /// A description of the corruption.
         reason: &'static str,
     },
     /// The directory was written by a newer version.
@@ -75,16 +78,16 @@ pub enum IdentityError {
              run the version that wrote it, or a newer one"
     )]
     Format {
-        /// Its format.
+        /// The format version of the directory.
         found: u16,
     },
-    /// The disk failed.
+    /// A disk operation failed.
     #[error("failed to read or write meta.properties")]
     Disk(#[from] DiskError),
 }
 
 impl NodeIdentity {
-    /// A fresh identity. `random` gives random numbers.
+    /// Generates a new identity. `random` is the source of random numbers.
     #[must_use]
     pub fn create(broker_id: u32, mut random: impl FnMut() -> u64) -> Self {
         let high = u128::from(random());
@@ -108,7 +111,7 @@ impl NodeIdentity {
         }
     }
 
-    /// Reads the identity of a data directory; `None` if it has none yet.
+    /// Reads the identity of a data directory. Returns `None` if the directory has no identity yet.
     ///
     /// # Errors
     /// [`IdentityError`].
@@ -128,7 +131,7 @@ impl NodeIdentity {
         Self::parse(&text).map(Some)
     }
 
-    /// Writes the identity, durably, in place of the one that was there.
+    /// Atomically and durably replaces the stored identity.
     ///
     /// # Errors
     /// [`IdentityError::Disk`].
@@ -282,7 +285,7 @@ mod tests {
         for bit in 0..good.len() * 8 {
             let mut bad = good.clone();
             bad[bit / 8] ^= 1 << (bit % 8);
-            // Upper and lower case of a hex digit in the checksum are the same number.
+            // A flip that only changes the case of a hex digit in the checksum leaves its value unchanged.
             let same = NodeIdentity::parse(&bad).is_ok_and(|parsed| parsed == identity());
             assert!(same || NodeIdentity::parse(&bad).is_err(), "bit {bit}");
         }

@@ -1,6 +1,7 @@
-//! Events of the WAL for an observer: a simulation that checks invariants while it runs.
+//! WAL events, and the observer that receives them. The simulator uses them to check invariants while it
+//! runs.
 //!
-//! In production there is no observer, and no events are built.
+//! In production there is no observer, and no events are constructed.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -8,12 +9,13 @@ use std::sync::Arc;
 
 use crate::types::{LogPosition, ReplicaId, Vote};
 
-/// One replica of one Raft group: a replica id is never used again, so this names a log for good.
+/// Identifies one replica of one Raft group. Replica IDs are never reused, so this permanently identifies a
+/// log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct GroupReplica {
-    /// The group.
+    /// The Raft group ID.
     pub group: u64,
-    /// Its replica.
+    /// The replica ID.
     pub replica: ReplicaId,
 }
 
@@ -23,176 +25,176 @@ impl fmt::Display for GroupReplica {
     }
 }
 
-/// An entry that recovery found.
+/// An entry that was found during WAL recovery.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RecoveredEntry {
-    /// Its position.
+    /// The term and index of the entry.
     pub position: LogPosition,
-    /// As [`crate::entry::digest`].
+    /// The entry's digest, as computed by [`crate::entry::digest`].
     pub digest: u32,
-    /// The WAL file in which it stands.
+    /// The sequence number of the WAL file that contains the entry.
     pub file: u64,
 }
 
-/// What a durable checkpoint says of one replica.
+/// The state of one replica as recorded in a durable checkpoint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CheckpointMark {
-    /// The replica.
+    /// The replica that owns the log.
     pub of: GroupReplica,
-    /// Its vote.
+    /// The replica's latest vote.
     pub vote: Option<Vote>,
-    /// Last purged entry.
+    /// The last purged entry.
     pub purged: Option<LogPosition>,
-    /// Last entry that its own files hold durably.
+    /// The last entry that has been flushed to the replica's own files.
     pub applied: Option<LogPosition>,
 }
 
-/// Something that happened in the WAL. The events of one replica come in the order in which things happened.
+/// An event in the WAL. The events of each replica are delivered in the order in which they occurred.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum WalEvent {
-    /// The WAL was opened and contains this log.
+    /// A replica's log was recovered while opening the WAL.
     Recovered {
-        /// The replica.
+        /// The replica that owns the log.
         of: GroupReplica,
-        /// Its last vote.
+        /// The replica's latest vote.
         vote: Option<Vote>,
-        /// Last purged entry.
+        /// The last purged entry.
         purged: Option<LogPosition>,
-        /// Last entry known to be committed.
+        /// The last entry known to be committed.
         committed: Option<LogPosition>,
-        /// Last entry that the replica's own files hold durably.
+        /// The last entry that has been flushed to the replica's own files.
         applied: Option<LogPosition>,
-        /// Durable frames of it were lost: the replica does not take part again.
+        /// Whether the log lost durable frames. If so, the replica must not rejoin its group.
         damaged: bool,
-        /// The entries that are there, in order, without gaps.
+        /// The recovered entries, in order and without gaps.
         entries: Vec<RecoveredEntry>,
     },
-    /// The WAL is open: `Recovered` was sent for every log in it.
+    /// The WAL is open, and a `Recovered` event has been sent for every log in it.
     Opened,
-    /// A log was created, durably.
+    /// The creation of a log is durable.
     Created {
-        /// The replica.
+        /// The replica that owns the log.
         of: GroupReplica,
     },
-    /// A log is about to be deleted: if the write fails, nobody knows whether it is there.
+    /// A log is about to be deleted. If the write fails, the log may or may not exist afterwards.
     Deleting {
-        /// The replica.
+        /// The replica that owns the log.
         of: GroupReplica,
     },
-    /// A log was deleted, durably.
+    /// The deletion of a log is durable.
     Deleted {
-        /// The replica.
+        /// The replica that owned the log.
         of: GroupReplica,
     },
-    /// A vote is about to be made durable.
+    /// A vote is about to be persisted.
     Vote {
-        /// The replica.
+        /// The replica that owns the log.
         of: GroupReplica,
-        /// Its vote.
+        /// The vote being persisted.
         vote: Vote,
     },
     /// A vote is durable.
     VoteDurable {
-        /// The replica.
+        /// The replica that owns the log.
         of: GroupReplica,
-        /// Its vote.
+        /// The persisted vote.
         vote: Vote,
     },
-    /// An entry was appended and can be read; it is not durable yet.
+    /// An entry was appended and is readable, but is not durable yet.
     Appended {
-        /// The replica.
+        /// The replica that owns the log.
         of: GroupReplica,
-        /// The entry.
+        /// The term and index of the entry.
         position: LogPosition,
-        /// As [`crate::entry::digest`].
+        /// The entry's digest, as computed by [`crate::entry::digest`].
         digest: u32,
-        /// The voters, if the entry is a membership change: one set, or two while it is joint.
+        /// The voters, if the entry is a membership change: one set, or two sets during joint consensus.
         voters: Option<Vec<BTreeSet<ReplicaId>>>,
     },
     /// An entry is durable.
     EntryDurable {
-        /// The replica.
+        /// The replica that owns the log.
         of: GroupReplica,
-        /// The entry.
+        /// The term and index of the entry.
         position: LogPosition,
-        /// As [`crate::entry::digest`].
+        /// The entry's digest, as computed by [`crate::entry::digest`].
         digest: u32,
-        /// The WAL file in which it stands.
+        /// The sequence number of the WAL file that contains the entry.
         file: u64,
-        /// True if the entry was durable before and only moved.
+        /// Whether the entry was already durable and has only been relocated to a newer file.
         relocated: bool,
     },
-    /// Entries from this index on were removed from the log.
+    /// The log was truncated: all entries at or after `from` were removed.
     Truncated {
-        /// The replica.
+        /// The replica that owns the log.
         of: GroupReplica,
-        /// First index removed.
+        /// The index of the first removed entry.
         from: u64,
     },
-    /// The removal is durable.
+    /// A truncation is durable.
     TruncateDurable {
-        /// The replica.
+        /// The replica that owns the log.
         of: GroupReplica,
-        /// First index removed.
+        /// The index of the first removed entry.
         from: u64,
     },
-    /// Entries up to this one were removed from the log because they are no longer needed.
+    /// The entries up to and including `upto` were purged because they are no longer needed.
     Purged {
-        /// The replica.
+        /// The replica that owns the log.
         of: GroupReplica,
-        /// Last entry removed.
+        /// The last purged entry.
         upto: LogPosition,
     },
     /// Raft reported that the log is committed up to this entry.
     Committed {
-        /// The replica.
+        /// The replica that owns the log.
         of: GroupReplica,
-        /// Last committed entry.
+        /// The last committed entry.
         upto: LogPosition,
     },
     /// The recorded committed position is durable.
     CommittedDurable {
-        /// The replica.
+        /// The replica that owns the log.
         of: GroupReplica,
-        /// Last committed entry.
+        /// The last committed entry.
         upto: LogPosition,
     },
     /// A checkpoint is durable.
     Checkpoint {
-        /// Its number; the newest two are kept.
+        /// The checkpoint ID. The two newest checkpoints are kept.
         id: u64,
-        /// Its content for each replica.
+        /// The state that the checkpoint records for each replica.
         marks: Vec<CheckpointMark>,
     },
-    /// A WAL file was released: nothing in it can be read any more.
+    /// A WAL file was released, so its entries can no longer be read.
     FileReleased {
-        /// The file.
+        /// The sequence number of the released file.
         file: u64,
     },
 }
 
 type Listener = dyn Fn(&WalEvent) + Send + Sync;
 
-/// Observer of a WAL; by default there is none. Cheap to clone.
+/// An optional listener for WAL events. The default has no listener. Cheap to clone.
 ///
-/// The listener is called from the tasks of the groups and from the writer's thread. It must not call the
-/// WAL.
+/// The listener is called from the Raft group tasks and from the writer thread. It must not call back into
+/// the WAL.
 #[derive(Clone, Default)]
 pub struct Observer(Option<Arc<Listener>>);
 
 impl Observer {
-    /// An observer that hands every event to `listener`.
+    /// Creates an observer that passes every event to `listener`.
     pub fn new(listener: impl Fn(&WalEvent) + Send + Sync + 'static) -> Self {
         Self(Some(Arc::new(listener)))
     }
 
-    /// True if there is a listener.
+    /// Returns `true` if a listener is installed.
     #[must_use]
     pub fn listens(&self) -> bool {
         self.0.is_some()
     }
 
-    /// Sends an event; it is built only if there is a listener.
+    /// Emits an event. The event is only constructed if a listener is installed.
     pub(crate) fn note(&self, event: impl FnOnce() -> WalEvent) {
         if let Some(listener) = &self.0 {
             listener(&event());

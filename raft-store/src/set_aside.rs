@@ -1,4 +1,4 @@
-//! Sets the contents of a data directory aside, so that its broker starts with an empty one. Nothing is
+//! Quarantines the contents of a data directory so that the broker can start with an empty one. Nothing is
 //! deleted.
 
 use std::path::{Path, PathBuf};
@@ -8,13 +8,14 @@ use disk::{Disk, DiskError};
 use crate::layout;
 use crate::node_identity::NodeIdentity;
 
-/// Moves everything but the lock into a new directory below `lost+quarantine`, and returns that directory.
+/// Moves the broker's data into a new directory under `lost+quarantine` and returns that directory. The lock
+/// file stays in place.
 ///
-/// `meta.properties` is moved last: a start that finds it with [`NodeIdentity::outdated`] after a crash
-/// continues the interrupted move.
+/// `meta.properties` is moved last. After a crash, the next start still finds it with
+/// [`NodeIdentity::outdated`] set and resumes the interrupted move.
 ///
 /// # Errors
-/// The disk's.
+/// [`DiskError`] if a disk operation fails.
 pub fn set_aside(disk: &dyn Disk, root: &Path, identity: &NodeIdentity) -> Result<PathBuf, DiskError> {
     let start = identity.starts.newest().map_or(0, |start| start.token);
     let quarantine = layout::quarantine_dir(root);
@@ -40,11 +41,12 @@ pub fn set_aside(disk: &dyn Disk, root: &Path, identity: &NodeIdentity) -> Resul
     Ok(aside)
 }
 
-/// Moves what a directory has of the metadata group's state aside, and returns where to. `replica`: whose it was. A
-/// move that was interrupted goes on.
+/// Moves the metadata group's state into a directory under `lost+quarantine` and returns that directory.
+/// `replica` is the ID of the metadata replica that the state belonged to. Calling this again resumes an
+/// interrupted move.
 ///
 /// # Errors
-/// The disk's.
+/// [`DiskError`] if a disk operation fails.
 pub fn set_metadata_aside(disk: &dyn Disk, root: &Path, replica: u64) -> Result<PathBuf, DiskError> {
     let aside = layout::quarantine_dir(root).join(format!("metadata-{replica:016x}"));
     disk::create_dir_durably(disk, &aside, 2)?;
@@ -86,7 +88,7 @@ mod tests {
             disk.open(file, OpenOptions { create: true, write: true, ..OpenOptions::default() }).unwrap();
         }
         identity.save(&disk, root).unwrap();
-        // As if the move had been interrupted after the first directory.
+        // Simulate an interrupted move by moving some of the files back.
         let aside = set_aside(&disk, root, &identity).unwrap();
         disk.rename(&layout::meta_properties(&aside), &layout::meta_properties(root)).unwrap();
         disk.rename(&layout::groups_dir(&aside), &layout::groups_dir(root)).unwrap();

@@ -1,10 +1,9 @@
-//! The starts recorded in a data directory. They tell an old copy of it from the directory that its broker
-//! last ran on.
+//! The history of broker starts in a data directory. It distinguishes an outdated copy of the directory from
+//! the one that the broker last ran on.
 //!
-//! Each start of a broker writes a fresh random token, durably, before the broker speaks to anyone. The
-//! metadata group keeps the number and the token of the last registered start. A directory that does not
-//! contain that start is older than votes and acknowledgements that its broker gave, and must not be used
-//! (I4).
+//! On every start, the broker durably writes a new random token before it contacts any peer or client. The
+//! metadata group stores the number and token of the last registered start. A directory that does not contain
+//! that start predates votes and acknowledgements that the broker has sent, and must not be used (I4).
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -12,14 +11,14 @@ use std::fmt;
 /// One start of a broker on one data directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Start {
-    /// Increases by one with each start, beginning at 1.
+    /// The sequence number of the start, counted from 1.
     pub number: u64,
-    /// Random.
+    /// A random value that distinguishes starts with the same number on different copies of the directory.
     pub token: u64,
 }
 
-/// Consecutive starts: the last one known to be registered, and all since. Empty if the directory was last
-/// used by a build that did not record them.
+/// A sequence of consecutive broker starts: the last one known to be registered, and all later ones. Empty if
+/// the directory was last used by a build that did not record starts.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Starts {
     first: u64,
@@ -27,12 +26,13 @@ pub struct Starts {
 }
 
 impl Starts {
-    /// Starts that are kept. A broker registers as soon as its cluster has a metadata leader, so this many
-    /// starts in a row go unregistered only while there is none. Copies made before the oldest kept start
-    /// cannot be told apart.
+    /// Maximum number of starts in the history. A broker registers its start as soon as the cluster has a
+    /// metadata leader, so this many unregistered starts only accumulate while there is no leader. Copies
+    /// made before the oldest retained start cannot be distinguished.
     pub const KEPT_MAX: usize = 256;
 
-    /// Starts with these tokens, numbered from `first`; `None` if that is not valid.
+    /// Creates a history from `tokens`, numbered from `first`. Returns `None` if there are too many tokens or
+    /// the numbering is invalid.
     #[must_use]
     pub fn new(first: u64, tokens: impl IntoIterator<Item = u64>) -> Option<Self> {
         let tokens: VecDeque<u64> = tokens.into_iter().take(Self::KEPT_MAX + 1).collect();
@@ -41,18 +41,18 @@ impl Starts {
         (fits && first.checked_add(count).is_some()).then_some(Self { first, tokens })
     }
 
-    /// Number of the first start that is kept; 0 if there is none.
+    /// Returns the number of the oldest retained start, or 0 if the history is empty.
     #[must_use]
     pub fn first(&self) -> u64 {
         self.first
     }
 
-    /// Tokens of the starts from [`Starts::first`] on.
+    /// Returns the tokens of all retained starts, beginning with [`StartHistory::first`].
     pub fn tokens(&self) -> impl ExactSizeIterator<Item = u64> + '_ {
         self.tokens.iter().copied()
     }
 
-    /// The newest start.
+    /// Returns the most recent start.
     #[must_use]
     pub fn newest(&self) -> Option<Start> {
         let token = *self.tokens.back()?;
@@ -60,7 +60,7 @@ impl Starts {
         Some(Start { number: self.first + behind, token })
     }
 
-    /// Adds a new start.
+    /// Records a new start. Does nothing if the history is full.
     pub fn begin(&mut self, token: u64) {
         if self.tokens.is_empty() {
             self.first = 1;
@@ -71,8 +71,8 @@ impl Starts {
         assert!(self.first > 0, "start numbers must begin at 1");
     }
 
-    /// Forgets the starts before a registered one: a directory that contains the registered start also went
-    /// through those before it.
+    /// Discards the starts before a registered one. A directory that contains the registered start must also
+    /// have gone through all earlier starts.
     pub fn forget_before(&mut self, registered: Start) {
         while self.first < registered.number && self.tokens.len() > 1 {
             self.tokens.pop_front();
@@ -84,8 +84,9 @@ impl Starts {
         );
     }
 
-    /// True if these are the starts of a directory that is older than a registered start. A registered start
-    /// before all that are kept proves nothing: the peer that sent it has not heard of the later ones.
+    /// Returns `true` if this history is missing the registered start, which means that the directory is an
+    /// outdated copy. A registered start that predates the whole history proves nothing, because the peer
+    /// that sent it has not seen the later starts yet.
     #[must_use]
     pub fn lack(&self, registered: Start) -> bool {
         let Some(at) = registered.number.checked_sub(self.first) else { return false };
@@ -94,7 +95,7 @@ impl Starts {
     }
 }
 
-/// `<first>:<token>,<token>…`, tokens in hex.
+/// Formats the history as `<first>:<token>,<token>…`, with the tokens in hex.
 impl fmt::Display for Starts {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}:", self.first)?;

@@ -1,5 +1,5 @@
-//! Types that the Raft groups of this broker share: the content of an entry, node ids, and the aliases for
-//! openraft.
+//! Types shared by all Raft groups of a broker: entry data, node IDs and aliases for openraft's generic
+//! types.
 
 use std::fmt;
 use std::sync::{Arc, Mutex};
@@ -11,37 +11,38 @@ use openraft::impls::leader_id_std;
 use openraft::vote::RaftLeaderId;
 use tokio::sync::oneshot;
 
-/// A replica of one Raft group: unique in the cluster and never used again (I4). It is openraft's node id.
+/// The ID of one replica of a Raft group, used as openraft's node ID. It is unique in the cluster and never
+/// reused (I4).
 pub type ReplicaId = u64;
 
-/// openraft's id of a leader: one leader a term.
+/// openraft's leader ID, in the standard Raft variant that allows one leader per term.
 pub type LeaderId = leader_id_std::LeaderId<u64, u64>;
 
-/// The part of a leader id that a log id keeps: the term.
+/// The part of a leader ID that is stored in a log ID: the term.
 pub type CommittedLeaderId = <LeaderId as RaftLeaderId>::Committed;
 
-/// openraft's log id.
+/// openraft's log ID: the term and index of an entry.
 pub type LogId = openraft::LogId<CommittedLeaderId>;
 
-/// A vote of a replica.
+/// The Raft vote of a replica.
 pub type Vote = openraft::impls::Vote<LeaderId>;
 
-/// Members of a group.
+/// The membership configuration of a Raft group.
 pub type Membership = openraft::Membership<u64, BrokerRef>;
 
-/// Members of a group with the log id of the entry that set them.
+/// A membership configuration together with the log ID of the entry that introduced it.
 pub type StoredMembership = openraft::StoredMembership<CommittedLeaderId, u64, BrokerRef>;
 
-/// What an entry carries.
+/// The payload of a Raft entry: blank, state machine data, or a membership change.
 pub type Payload = openraft::EntryPayload<EntryData, u64, BrokerRef>;
 
 /// One entry of a Raft log.
 pub type Entry = openraft::Entry<CommittedLeaderId, Payload>;
 
-/// Where a replica lives; openraft's `Node`.
+/// The broker that hosts a replica. Used as openraft's `Node` type.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct BrokerRef {
-    /// Number of the broker (`node.id`).
+    /// The broker ID (`node.id`).
     pub broker: u32,
 }
 
@@ -51,23 +52,23 @@ impl fmt::Display for BrokerRef {
     }
 }
 
-/// Term and index of an entry: openraft's log id without its wrappers.
+/// The term and index of an entry: a plain equivalent of openraft's log ID.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct LogPosition {
     /// Term of the leader that proposed the entry.
     pub term: u64,
-    /// Raft index.
+    /// The index of the entry in the Raft log.
     pub index: u64,
 }
 
 impl LogPosition {
-    /// Position of a log id.
+    /// Extracts the term and index from an openraft log ID.
     #[must_use]
     pub fn of(log_id: &LogId) -> Self {
         Self { term: log_id.leader_id.term, index: log_id.index }
     }
 
-    /// The log id at this position.
+    /// Converts this position into an openraft log ID.
     #[must_use]
     pub fn log_id(self) -> LogId {
         LogId::new(LeaderId { term: self.term, voted_for: 0 }.to_committed(), self.index)
@@ -80,28 +81,27 @@ impl fmt::Display for LogPosition {
     }
 }
 
-/// Content of a state machine's entry: bytes that the proposer encodes once, and that are never encoded
-/// again.
+/// The state machine data in a Raft entry. The proposer encodes it once, and it is never re-encoded.
 #[derive(Clone, Default)]
 pub struct EntryData {
     /// The encoded command or record batches.
     pub body: Bytes,
-    /// CRC-32C of the body, if the proposer knows it; otherwise the log computes it.
+    /// The CRC-32C of the body, if the proposer has already computed it. Otherwise the log computes it.
     pub crc: Option<u32>,
-    /// Fired when the proposer's own log has the entry on disk. It is not part of the entry: it is never
-    /// encoded, and an entry that was read back or replicated has none. So the log knows a leader's entries by it, which it
-    /// keeps in the page cache.
+    /// Fired when the entry is durable in the proposer's local log. The token is not part of the entry: it is
+    /// never encoded, so entries that were read back or replicated have none. The log also uses its presence
+    /// to recognize locally proposed entries, which it keeps in the page cache.
     pub durable: Option<Arc<DurableToken>>,
 }
 
 impl EntryData {
-    /// An entry without a token.
+    /// Creates entry data without a durability token.
     #[must_use]
     pub fn new(body: Bytes) -> Self {
         Self { body, crc: None, durable: None }
     }
 
-    /// An entry that reports to `token`'s receiver when it is durable on this broker.
+    /// Creates entry data that notifies the receiver of `token` once the entry is durable on this broker.
     #[must_use]
     pub fn with_token(body: Bytes, token: Arc<DurableToken>) -> Self {
         Self { durable: Some(token), ..Self::new(body) }
@@ -128,28 +128,28 @@ impl fmt::Display for EntryData {
     }
 }
 
-/// Tells one waiter that the leader's own log has an entry on disk (`acks=leader`).
+/// Notifies one waiter that an entry is durable in the leader's local log (`acks=leader`).
 ///
-/// The token travels with the entry from the proposer to the log store of the same process. The WAL fires it
-/// after the `fdatasync` that covers the entry; if the entry is never written, the receiver sees a closed
-/// channel.
+/// The token is passed along with the entry from the proposer to the log store in the same process. The WAL
+/// fires it after the `fdatasync` that covers the entry. If the entry is never written, the receiver sees a
+/// closed channel.
 pub struct DurableToken {
     sender: Mutex<Option<oneshot::Sender<LogPosition>>>,
 }
 
 impl DurableToken {
-    /// A token and the receiver that learns the position of the durable entry.
+    /// Creates a token and the receiver that gets the entry's position once it is durable.
     #[must_use]
     pub fn new() -> (Arc<Self>, oneshot::Receiver<LogPosition>) {
         let (sender, receiver) = oneshot::channel();
         (Arc::new(Self { sender: Mutex::new(Some(sender)) }), receiver)
     }
 
-    /// Fires the token; only the first call has an effect. The WAL calls it.
+    /// Notifies the receiver. Called by the WAL; only the first call has an effect.
     pub fn fire(&self, position: LogPosition) {
         let sender = locked(&self.sender).take();
         if let Some(sender) = sender {
-            // The waiter may have gone away, which is fine.
+            // The receiver may have been dropped, which is not an error.
             let _ = sender.send(position);
         }
     }
@@ -161,8 +161,8 @@ impl fmt::Debug for DurableToken {
     }
 }
 
-/// openraft type configurations that this crate can store: they may differ only in the reply, the responder
-/// and the runtime.
+/// The openraft type configurations that this crate supports. They may differ only in their response,
+/// responder and runtime types.
 pub trait StoreConfig:
     RaftTypeConfig<
         D = EntryData,

@@ -1,5 +1,6 @@
-//! Cuts the power at every operation of the disk. Nothing acknowledged is lost, nothing is invented, votes
-//! never go back, and no torn write is taken for damage.
+//! Crash recovery tests that simulate a power failure at every disk operation. They check that no
+//! acknowledged data is lost, no phantom entries appear, votes never regress, and torn writes are not
+//! mistaken for corruption.
 #![allow(
     clippy::unwrap_used,
     clippy::cast_possible_truncation,
@@ -21,10 +22,10 @@ use openraft::type_config::TypeConfigExt as _;
 use raft_store::{Payload, Wait, WalConfig};
 use sim::Sim;
 
-/// Operations of one trace.
+/// Number of random operations in one workload.
 const ACTS: usize = 90;
 
-/// Runs a trace until it ends or the power is cut.
+/// Runs a random workload until it finishes or the power fails.
 fn run(sim: &mut Sim) {
     for _ in 0..ACTS {
         if !sim.act() {
@@ -33,7 +34,7 @@ fn run(sim: &mut Sim) {
     }
 }
 
-/// Number of disk operations in the whole trace that change something.
+/// Returns the number of mutating disk operations in the complete workload for this seed.
 fn operations(seed: u64) -> u64 {
     let disk = FaultyDisk::new(seed);
     let (mut sim, _) = Sim::open(&disk, seed).unwrap();
@@ -46,14 +47,14 @@ fn crash_at(seed: u64, nth: u64) {
     let disk = FaultyDisk::new(seed.wrapping_mul(1_000_003) ^ nth);
     disk.power_off_at(nth);
     let Ok((mut sim, _)) = Sim::open(&disk, seed) else {
-        // The first start itself was interrupted: the next one must succeed.
+        // The initial open was interrupted. The next one must succeed.
         disk.crash();
         Sim::open(&disk, seed).unwrap();
         return;
     };
     run(&mut sim);
     let mut sim = sim.crash(seed + 1);
-    // The run continues and must survive the next crash as well, including one during recovery.
+    // The workload continues and must also survive further crashes, including crashes during recovery.
     for _ in 0..20 {
         sim.act();
     }
@@ -119,8 +120,8 @@ fn many_crashes_of_one_directory_lose_nothing_acknowledged() {
     }
 }
 
-/// A killed process leaves writes that were not synced, and a failed fsync leaves pages that the cache takes
-/// for durable. The next start reads both and reports them as durable.
+/// A killed process leaves unsynced writes, and a failed fsync leaves unwritten pages marked as clean in the
+/// page cache. Recovery reads both and reports them as durable, so it must also make them durable.
 #[test]
 fn what_a_restart_finds_survives_the_next_loss_of_power() {
     for seed in 0..150 {
@@ -142,7 +143,8 @@ fn what_a_restart_finds_survives_the_next_loss_of_power() {
     }
 }
 
-/// A leader's large entry is submitted first, and shares its write with a follower's, which goes past the page cache.
+/// A leader's large entry, which goes through the page cache, is submitted first and shares a write with a
+/// follower's entry, which uses direct I/O.
 #[tokio::test]
 async fn a_write_in_two_parts_is_acknowledged_only_with_both_and_torn_without_damage() {
     let reopen = |disk: &FaultyDisk| {
@@ -172,7 +174,7 @@ async fn a_write_in_two_parts_is_acknowledged_only_with_both_and_torn_without_da
                 drop(log.append(vec![entry], IOFlushed::signal(sender)).await);
                 answers.push(answer);
             }
-            // Later steps may begin a file as well.
+            // Only the first step is checked, because later steps may also start a new file.
             let before = disk.stats().writes;
             writer.step(Wait::No);
             assert!(

@@ -1,4 +1,5 @@
-//! Damage to durable data is told from a torn tail, and attributed to the groups that lost frames.
+//! Tests that corruption of durable data is distinguished from a torn tail and is attributed to the groups
+//! that lost frames.
 #![allow(
     clippy::unwrap_used,
     clippy::cast_possible_truncation,
@@ -21,7 +22,7 @@ use sim::{ROOT, Sim, State};
 const GROUPS: u64 = 4;
 const BLOCK: u64 = 4096;
 
-/// A cleanly closed directory with some history, and the final state of each group.
+/// Runs a random workload and closes the WAL cleanly. Returns the disk and the final state of each group.
 fn history(seed: u64) -> (FaultyDisk, Vec<State>) {
     let disk = FaultyDisk::new(seed);
     let (mut sim, _) = Sim::open(&disk, seed).unwrap();
@@ -36,7 +37,8 @@ fn history(seed: u64) -> (FaultyDisk, Vec<State>) {
     (disk, states)
 }
 
-/// Extents of the frames of a file: offset, length, and the group whose durable state the body holds, if any.
+/// Returns the offset and length of each frame in a file, and the group whose durable state the frame's body
+/// holds, if any.
 fn extents(disk: &FaultyDisk, seq: u64) -> Vec<(u64, u64, Option<u64>)> {
     let mut extents = Vec::new();
     let visit = |frame: inspect::FrameView| {
@@ -75,7 +77,7 @@ fn a_flipped_bit_damages_at_most_the_group_whose_frame_it_hit() {
         if *last <= BLOCK {
             continue;
         }
-        // Not in the last write: nothing can prove that it was durable.
+        // Avoid the last write, because nothing can prove that it was durable.
         let offset = random() % last;
         let bit = u8::try_from(random() % 8).unwrap();
         assert!(disk.flip_bit(&layout::wal_file(Path::new(ROOT), file), offset, bit));
@@ -175,7 +177,7 @@ fn a_damaged_newest_checkpoint_costs_nothing() {
         assert!(disk.flip_bit(&layout::checkpoint_file(Path::new(ROOT), newest.id), 60, 3));
         let opened = Sim::open(&disk, 5);
         if checkpoints.len() < 2 {
-            // Nothing was released yet, because there was only one checkpoint.
+            // No file has been released yet, because there was only one checkpoint.
             assert!(opened.is_ok());
         }
         let (sim, recovery) = opened.unwrap();
@@ -183,7 +185,7 @@ fn a_damaged_newest_checkpoint_costs_nothing() {
         assert!(recovery.report.damaged_groups.is_empty());
         for (group, state) in (0..GROUPS).zip(&states) {
             let found = Sim::state_of(&sim.wal, &recovery, group);
-            // Entries that were purged after the older checkpoint may come back.
+            // Entries that were purged after the older checkpoint may reappear.
             assert!(found.entries.ends_with(&state.entries), "seed {seed}, group {group}");
             assert!(found.purged <= state.purged, "seed {seed}, group {group}");
             assert_eq!(
@@ -199,7 +201,7 @@ fn a_damaged_newest_checkpoint_costs_nothing() {
 fn losing_both_checkpoints_after_a_release_is_refused() {
     let disk = FaultyDisk::new(1);
     let (mut sim, _) = Sim::open(&disk, 1).unwrap();
-    // Until the first file is gone.
+    // Run until the first WAL file has been released.
     while inspect::wal_files(&disk, Path::new(ROOT)).unwrap()[0].seq == 1 {
         assert!(sim.act());
     }

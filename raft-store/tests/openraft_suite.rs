@@ -1,5 +1,5 @@
-//! openraft's own conformance suite for log stores, on the real disk and on the simulated one, with several
-//! groups on one WAL.
+//! Runs openraft's conformance suite for log stores on the real disk and on the simulated disk, with several
+//! groups sharing one WAL.
 #![allow(
     clippy::unwrap_used,
     clippy::cast_possible_truncation,
@@ -18,7 +18,7 @@ use openraft::StorageError;
 use openraft::testing::log::{StoreBuilder, Suite};
 use raft_store::{DirectMode, Wal, WalConfig};
 
-/// Gives each test of the suite a fresh group on the one WAL.
+/// Creates a new group on the shared WAL for each test of the suite.
 struct Groups {
     wal: Wal,
     next: AtomicU64,
@@ -33,7 +33,7 @@ impl StoreBuilder<Types, Log, Machine> for Groups {
 }
 
 async fn suite_passes(wal: Wal) {
-    // Two runs at once, so that their groups share the WAL's writes.
+    // Run the suite twice concurrently, so that different groups share WAL writes.
     let one = Groups { wal: wal.clone(), next: AtomicU64::new(1) };
     let two = Groups { wal, next: AtomicU64::new(1_000_000) };
     let (one, two) = tokio::join!(Suite::test_all(one), Suite::test_all(two));

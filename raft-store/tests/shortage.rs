@@ -1,4 +1,5 @@
-//! A full disk and missing descriptors delay the WAL; they neither end it nor lose anything.
+//! Tests that running out of disk space or file descriptors stalls the WAL, but neither fails it nor loses
+//! data.
 #![allow(clippy::unwrap_used, reason = "tests should panic on unexpected errors")]
 
 mod common;
@@ -20,7 +21,7 @@ use tokio::time::Instant;
 const ROOT: &str = "/data/broker-1";
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// Makes these operations fail as `verdict` says, and counts them.
+/// Injects `fault` into all disk operations of these kinds. Returns a counter of the failed operations.
 fn refuse(disk: &FaultyDisk, kinds: &'static [OpKind], verdict: Verdict) -> Arc<AtomicU64> {
     let refused = Arc::new(AtomicU64::new(0));
     let count = refused.clone();
@@ -53,7 +54,7 @@ async fn writes_without_room_or_descriptors_wait_and_are_all_there_afterwards() 
         let mut log: Log = wal.log(1, 101).unwrap();
         append(&mut log, vec![entry(1, 0, b"before")]).await.unwrap();
         let refused = refuse(&disk, kinds, verdict);
-        // Larger than a file, so that another one is needed.
+        // The entries add up to more than one file, so a new file is needed.
         let body = vec![7; 50 << 10];
         let mut others = log.clone();
         let mut written = Box::pin(async {
@@ -119,7 +120,7 @@ async fn files_that_wait_leave_the_reserve_and_go_when_room_is_short() {
     let mut log: Log = wal.log(1, 101).unwrap();
     let free = |disk: &FaultyDisk| disk.space(Path::new(ROOT)).unwrap().free;
     let mut index = 0;
-    // Nothing is purged, so each full file requires another one.
+    // Nothing is purged, so each full file requires a new one.
     while !wal.pressure().disk_full {
         append(&mut log, vec![entry(1, index, &[7; 50 << 10])]).await.unwrap();
         index += 1;
@@ -131,8 +132,8 @@ async fn files_that_wait_leave_the_reserve_and_go_when_room_is_short() {
     }
     let before = free(&disk);
     wal.set_disk_short(true).await.unwrap();
-    // The simulated disk keeps removed files until the directory is synced, because a power cut could bring
-    // them back.
+    // The simulated disk keeps removed files until the directory is synced, because a power failure could
+    // restore them.
     disk.sync_dir(&Path::new(ROOT).join("wal")).unwrap();
     assert!(free(&disk) > before + (1 << 20), "{before} bytes were free before");
     assert!(wal.budget().available() > 0);
@@ -153,7 +154,7 @@ async fn a_log_that_lacks_entries_is_not_taken_for_one_that_ends() {
     );
     let whole: Vec<_> = log.entries_stream(3..9).await.collect().await;
     assert!(whole.len() == 3 && whole.iter().all(Result::is_ok));
-    // A leader that is deposed while it reads gets an empty answer and asks again; meanwhile it learns that
+    // A leader that is deposed during a read gets an empty result and retries. In the meantime it learns that
     // it was deposed.
     assert!(log.limited_get_log_entries(1, 5).await.unwrap().is_empty());
     log.truncate_after(Some(LogPosition { term: 1, index: 3 }.log_id())).await.unwrap();

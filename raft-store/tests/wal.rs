@@ -1,4 +1,4 @@
-//! Guarantees of the WAL other than surviving crashes.
+//! Tests of WAL guarantees other than crash recovery.
 #![allow(
     clippy::unwrap_used,
     clippy::cast_possible_truncation,
@@ -53,7 +53,7 @@ async fn failed_sync_of_a_spare_file_ends_the_wal() {
     disk.set_hook(move |op| {
         let is_spare =
             op.kind == disk::faulty::OpKind::Sync && op.path.to_string_lossy().contains("recycle-");
-        // The active file has a spare file's name until its header is synced.
+        // Skip the first sync: the active file also has a spare file's name until its header is synced.
         match is_spare && syncs.fetch_add(1, std::sync::atomic::Ordering::SeqCst) == 1 {
             true => disk::faulty::Verdict::Fail,
             false => disk::faulty::Verdict::Proceed,
@@ -96,7 +96,7 @@ async fn a_commit_that_came_before_its_entries_says_nothing_of_those_of_older_le
         let mut log: Log = wal.log(group, group + 100).unwrap();
         append(&mut log, vec![entry(3, 0, b"a"), entry(3, 1, b"b")]).await.unwrap();
         if group == 5 {
-            // Written before the next entry, and it still holds.
+            // This commit hint is written before the next entry and remains valid after recovery.
             log.save_committed(Some(told(3, 1))).await.unwrap();
         }
         append(&mut log, vec![entry(3, 2, b"c")]).await.unwrap();
@@ -203,7 +203,7 @@ async fn a_full_disk_refuses_new_bytes_and_not_votes() {
     let disk = FaultyDisk::new(1);
     let config = WalConfig { tail_cache_bytes: 1 << 20, ..sim_config() };
     let (wal, writer, _) = open(Arc::new(disk.clone()), root(), config, 1).unwrap();
-    // No space for another file beyond the ready ones.
+    // Leave no space for any file beyond the existing spare files.
     disk.set_capacity(disk.bytes_used());
     let driver = drive_in_task(writer);
     let work = async {
@@ -217,7 +217,7 @@ async fn a_full_disk_refuses_new_bytes_and_not_votes() {
         }
         assert!(wal.pressure().disk_full);
         log.save_vote(&Vote::new(9, 1)).await.unwrap();
-        // Once there is space again, producers are accepted again.
+        // Producers are accepted again once space is available.
         disk.set_capacity(1 << 40);
         wal.ask_for_files();
         assert!(wal.budget().try_acquire(1000).is_some());
@@ -241,7 +241,7 @@ async fn a_token_fires_when_the_entry_is_durable_and_is_not_stored() {
     with_token.payload = Payload::Normal(EntryData::with_token(bytes::Bytes::from_static(b"x"), token));
     let (sender, receiver) = Types::oneshot();
     log.append(vec![with_token], IOFlushed::signal(sender)).await.unwrap();
-    // Readable at once, reported as durable later.
+    // The entry is readable immediately, but is only reported as durable after the write.
     let read = log.try_get_log_entries(0..).await.unwrap();
     let Payload::Normal(data) = &read[0].payload else { panic!("expected a normal entry") };
     assert!(data.durable.is_none());
@@ -288,7 +288,8 @@ async fn reads_are_bounded_and_begin_where_they_shall_or_bring_nothing() {
     }
 }
 
-// The entries just written must stay in memory for followers and the state machine, even when a file is full.
+// Recently written entries must stay in memory for followers and the state machine, even when a file fills
+// up.
 #[tokio::test]
 async fn new_entries_stay_in_memory_when_a_file_is_full() {
     let disk = Arc::new(FaultyDisk::new(1));
@@ -309,8 +310,8 @@ async fn new_entries_stay_in_memory_when_a_file_is_full() {
     assert!(disk.stats().reads > before, "the oldest entries should have been evicted");
 }
 
-// If creating the group was still under way, a second caller must wait for it: an early yes could be undone
-// by a power cut.
+// While the creation of a group is in flight, a second caller must wait for it. An early success could be
+// undone by a power failure.
 #[test]
 fn a_group_asked_for_twice_is_there_for_nobody_before_it_is_durable() {
     for fails in [false, true] {
@@ -393,7 +394,8 @@ async fn a_replica_that_goes_on_alone_keeps_its_entries_and_is_the_only_member_a
     assert_eq!(membership.voter_ids().collect::<Vec<_>>(), [101]);
     assert_eq!(membership.get_node(&101), Some(&broker));
 
-    // Its state may be ahead of the log: a snapshot was installed, and nothing purged yet.
+    // The state machine may be ahead of the log if a snapshot was installed and the log has not been purged
+    // yet.
     let ahead = LogPosition { term: 9, index: 50 };
     assert_eq!(wal.go_on_alone(of, broker, ahead, None).await.unwrap().index, 51);
     let other = GroupReplica { replica: 102, ..of };

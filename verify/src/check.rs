@@ -1,23 +1,24 @@
-//! Decides whether a history is possible for a cluster that keeps its guarantees.
+//! The history checker: decides whether a cluster that upholds its guarantees could have produced a history.
 //!
-//! [`check`] is a pure function: the same history and expectations give the same verdict, line for line. It
-//! looks at what clients saw and at nothing else, so that wrong reports of brokers cannot hide anything. What
-//! is unknown stays unknown: a send with the outcome `info` may be there or not, early or late; what was seen
-//! of it once must stay.
+//! [`check`] is a pure function: the same history and expectations always produce an identical result. It
+//! uses only what clients observed, so a broker that misreports its own state cannot hide a violation. A send
+//! with the outcome `info` is indeterminate: its record may be written early, late or never, but once it has
+//! been observed it must not disappear.
 //!
-//! What is promised depends on the level of a send's acknowledgement:
+//! The guarantees depend on the `acks` level of the send:
 //!
-//! | `acks` | must be in the final reads | its receipt has an offset | other checks |
+//! | `acks` | Must be in the final reads | Receipt has an offset | Other checks |
 //! |---|---|---|---|
-//! | `all` | once acknowledged, at the offset of the receipt | yes | all |
-//! | `leader` | only once a consumer saw it | no | not lost after it was seen, no duplicate or reorder of an idempotent producer, never seen after `fail` |
-//! | `none` | only once a consumer saw it | no | the same |
+//! | `all` | once acknowledged, at the offset in the receipt | yes | all |
+//! | `leader` | only once a consumer has read it | no | not lost after being read, no duplicates or reordering for an idempotent producer, never read after `fail` |
+//! | `none` | only once a consumer has read it | no | same as `leader` |
 //!
-//! Each family of checks has a file and a row in the table `CHECKS`. A new family is a file, a row, its names and
-//! their meanings in [`Anomaly`], and a function in `tests/planted/mutate.rs` that plants what it must find into the
-//! sound histories of `generate.rs` beside it. The check must find it by its own name, and nothing in 1,000 sound histories. What
-//! is newly asked or answered is a variant of `Op` and `Answer` in `history/event.rs` and a line in `line.rs`; a
-//! line that older code must not pass over raises `VERSION`.
+//! Each family of checks has its own module and an entry in `CHECKS`. To add a family, also add its anomaly
+//! names and descriptions to [`Anomaly`], and add a mutator under `tests/` that injects each anomaly into the
+//! generated valid histories. The check must report the injected anomaly under its name, and must report
+//! nothing for 1,000 valid histories. A new request or response needs a variant of `Op` and `Answer` in
+//! `history/event.rs` and support in `history/parse.rs`. Increment `VERSION` if older code must not ignore
+//! the new event.
 
 mod delays;
 mod evidence;
@@ -40,10 +41,10 @@ use crate::history::History;
 pub use self::findings::{Anomaly, Finding, Verdict};
 pub use crate::history::Expectations;
 
-/// A family of checks, which looks at all the evidence once.
+/// A family of checks. It runs once over the indexed history.
 type Check = fn(&Evidence<'_>);
 
-/// All checks. Their order does not matter, because a verdict sorts findings by name.
+/// All checks. Their order does not matter because the result sorts findings by anomaly.
 const CHECKS: &[Check] = &[
     values::check,
     offsets::check,
@@ -58,7 +59,7 @@ const CHECKS: &[Check] = &[
     delays::check,
 ];
 
-/// Judges a history. The time grows as n log n with the number of its lines and records.
+/// Checks a history for anomalies. Takes O(n log n) time in the number of events and records.
 pub fn check(history: &History, expectations: &Expectations) -> Verdict {
     let evidence = Evidence::gather(history, *expectations);
     for check in CHECKS {

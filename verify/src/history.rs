@@ -1,8 +1,9 @@
-//! The calls of a cluster's clients and their answers: the history that the checks judge.
+//! The history: a log of client requests and their outcomes, which is the input of the checker.
 //!
 //! # Format
-//! JSON Lines, one [`Event`] a line, in the order in which things happened. Every line has `t` (ns since the
-//! harness began, one monotonic clock for all files), `w` (the worker, a number) and `e` (the kind of line):
+//! JSON Lines, with one [`Event`] per line in chronological order. Every line has `t` (nanoseconds since the
+//! harness started, from one monotonic clock shared by all files), `w` (the worker number) and `e` (the event
+//! type):
 //!
 //! ```json
 //! {"t":0,"w":0,"e":"begin","version":1}
@@ -25,17 +26,18 @@
 //! {"t":999,"w":0,"e":"end","events":17}
 //! ```
 //!
-//! The first line is `begin`. `expect` contains the assumptions for the checks ([`Expectations`]), so that a
-//! history judged again elsewhere gets the same verdict; it may be left out, and stands at most once in all
-//! files of a run.
+//! The first line is `begin`. The optional `expect` line stores the assumptions of the checks
+//! ([`Expectations`]), so that checking the history again elsewhere gives the same result. It may appear at
+//! most once across all files of a run.
 //!
-//! A call is one `invoke`, then at most one of `ok` (it happened), `fail` (it certainly did not happen) and
-//! `info` (nobody knows). An `invoke` with no outcome counts as `info`. Ids count the calls of a file from 1,
-//! so that a missing line is noticed; `end` is written when a recording is finished and counts the lines
-//! before it. A file without it was cut off at a line's end, which is still a history.
+//! A call is one `invoke` followed by at most one of `ok` (it took effect), `fail` (it definitely had no
+//! effect) and `info` (the outcome is unknown). An `invoke` without an outcome counts as `info`. Call IDs are
+//! consecutive from 1 in each file, so a missing line is detected. `end` is written when the recording
+//! finishes and holds the number of preceding lines. A file without `end` was truncated at a line boundary
+//! and is still a valid history.
 //!
-//! Values identify records: `worker << 40 | n`, each sent once ([`value`]). A record that is not of this
-//! workload is read as [`FOREIGN`].
+//! Each record is identified by a unique value, `worker << 40 | n`, which is sent only once ([`value`]). A
+//! record that this workload did not write is read as [`FOREIGN`].
 
 mod event;
 mod files;
@@ -59,19 +61,20 @@ pub use self::queue::{
 };
 pub use self::recorder::{Clock, Recorder};
 
-/// The value of a record that this workload did not write: its content is not 16 hex digits with optional
-/// padding.
+/// Sentinel value for a record that this workload did not write, meaning that its payload is not 16 hex
+/// digits followed by optional padding.
 pub const FOREIGN: u64 = u64::MAX;
 
-/// Number of bits for the values of one worker; the bits above contain the worker's number.
+/// Number of low bits that hold a value's per-worker counter. The higher bits hold the worker number.
 const VALUE_BITS: u32 = 40;
 
-/// The `n`-th value of a worker, different from every other worker's. `n` is below 2^40, `worker` below 2^24.
+/// Returns the `n`-th value of `worker`, which is unique across workers. `n` must be below 2^40 and `worker`
+/// below 2^24.
 pub const fn value(worker: u32, n: u64) -> u64 {
     ((worker as u64) << VALUE_BITS) | (n & ((1 << VALUE_BITS) - 1))
 }
 
-/// The worker of a value, and the number of its earlier values.
+/// Splits a value into its worker number and its per-worker counter.
 pub fn value_parts(value: u64) -> (u64, u64) {
     (value >> VALUE_BITS, value & ((1 << VALUE_BITS) - 1))
 }

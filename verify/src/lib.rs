@@ -1,8 +1,8 @@
-//! Workloads, histories and checks, to decide whether a cluster kept its guarantees.
+//! Workloads, histories and consistency checks that verify whether a cluster upheld its guarantees.
 //!
-//! The simulator, the chaos harness and `altair-cli verify` run the same workload, write the same kind of
-//! history and use the same checks: [`history`] has the calls and answers, [`check`](mod@check) judges them,
-//! [`report`] presents the result.
+//! The simulator, the chaos harness and `altair-cli verify` run the same workload, record the same history
+//! format and apply the same checks. [`history`] records client requests and responses, [`check`](mod@check)
+//! finds anomalies in them, and [`report`] formats the result.
 
 pub mod check;
 pub mod history;

@@ -1,4 +1,4 @@
-//! Summary of a run and its violations: one screen of text for people, and one line of JSON for scripts.
+//! The report of a run and its violations, as one screen of text or as one line of JSON for scripts.
 //!
 //! ```no_run
 //! use verify::history::History;
@@ -10,8 +10,8 @@
 //! # Ok::<(), verify::history::HistoryError>(())
 //! ```
 //!
-//! However long the run and however broken the cluster, the report stays short: it shows a few findings of
-//! each kind with their evidence, the rest are counted.
+//! The report stays short regardless of the length of the run or the number of violations: it shows the
+//! evidence for a few findings of each anomaly and only counts the rest.
 
 mod counts;
 mod gaps;
@@ -27,55 +27,55 @@ use crate::history::{Expectations, History};
 pub use self::counts::{Calls, Counts, FaultCounts, GroupCounts, QueueCounts, Reads, Sends, SentRecords};
 pub use self::gaps::{Gap, Gaps, WINDOW_MIN_MS, percentile};
 
-/// Maximum number of findings of one kind in a report, with their evidence; others are only counted.
+/// Maximum number of findings per anomaly that a report includes with evidence. The rest are only counted.
 const SHOWN_OF_A_KIND: usize = 5;
 
-/// The report of a run. Its JSON has the same fields.
+/// The report of a run. Its JSON form has the same fields.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct Report {
     /// `clean` or `violated`.
     pub verdict: &'static str,
     /// Total number of violations.
     pub violations: u64,
-    /// Acknowledged records that are lost.
+    /// Number of acknowledged records that were lost.
     pub lost: u64,
-    /// Records of idempotent producers that are stored twice.
+    /// Number of records from idempotent producers that were stored twice.
     pub duplicated: u64,
-    /// How often each anomaly was found; those not found are left out.
+    /// Number of findings per anomaly. Anomalies without findings are omitted.
     pub findings: BTreeMap<Anomaly, u64>,
     /// The first findings of each anomaly.
     pub evidence: Vec<Finding>,
-    /// What could not be checked, and why.
+    /// Notes on what could not be checked, and why.
     pub notes: Vec<String>,
-    /// Files that were merged.
+    /// Number of history files that were merged.
     pub files: usize,
-    /// Lines in them.
+    /// Total number of lines in those files.
     pub lines: u64,
-    /// From the first line to the last. Unit: ms.
+    /// Time from the first event to the last, in milliseconds.
     pub duration_ms: u64,
-    /// Topics that were written or read.
+    /// Number of topics that were written or read.
     pub topics: usize,
-    /// Partitions that were written or read.
+    /// Number of partitions that were written or read.
     pub partitions: usize,
-    /// Records with a receipt, of all levels.
+    /// Number of acknowledged records, at any `acks` level.
     pub acked: u64,
-    /// What clients did, by kind, and the faults.
+    /// Counts of client operations and injected faults, by type.
     #[serde(flatten)]
     pub counts: Counts,
-    /// Times in which a partition accepted no write although one was waiting.
+    /// Periods in which a partition acknowledged no write although one was pending.
     pub without_ack: Gaps,
-    /// The expectations that were used.
+    /// The expectations that the history was checked against.
     pub expectations: Expectations,
 }
 
 impl Report {
-    /// Checks a history and reports on it.
+    /// Checks a history and builds its report.
     #[must_use]
     pub fn judge(history: &History, expectations: &Expectations) -> Self {
         Self::new(history, expectations, check(history, expectations))
     }
 
-    /// Creates a report from a history and the verdict of [`check`].
+    /// Builds a report from a history and the result of [`check`].
     #[must_use]
     pub fn new(history: &History, expectations: &Expectations, verdict: Verdict) -> Self {
         let counts = Counts::of(history);
@@ -110,16 +110,16 @@ impl Report {
         }
     }
 
-    /// True if nothing is wrong.
+    /// Returns true if no violation was found.
     #[must_use]
     pub fn is_clean(&self) -> bool {
         self.violations == 0
     }
 
-    /// The report as one line of JSON, without its line end.
+    /// Returns the report as one line of JSON, without a trailing newline.
     #[must_use]
     pub fn json_line(&self) -> String {
-        // This cannot fail: maps with strings as keys, and numbers, always have a JSON form.
+        // Serialization cannot fail: numbers and maps with string keys are always valid JSON.
         serde_json::to_string(self).unwrap_or_else(|error| format!("{{\"error\":\"{error}\"}}"))
     }
 }

@@ -1,4 +1,4 @@
-//! The judge against histories whose verdict is known.
+//! Tests the checker against generated histories with known results.
 
 mod planted;
 #[path = "planted/write.rs"]
@@ -10,9 +10,9 @@ use verify::check::{Anomaly, Expectations, Verdict, check};
 use verify::history::{Answer, History, Op, Outcome};
 use verify::report::Report;
 
-/// Number of clean histories that must pass.
+/// Number of valid histories that must pass.
 const CLEAN: u64 = 1_000;
-/// Number of histories into which each anomaly is planted; most are suitable.
+/// Number of histories into which each anomaly is injected. Most of them are suitable for it.
 const PLANTED: u64 = 40;
 const STEPS: u64 = 600;
 
@@ -139,7 +139,8 @@ fn an_empty_history_is_clean_and_one_without_final_reads_says_what_it_cannot_sho
 #[test]
 fn however_much_is_wrong_the_report_stays_short() {
     let (mut history, _) = planted::clean(5, 40_000);
-    // Every replica loses all records although nothing may be removed: thousands of findings of several kinds.
+    // Every replica loses all its records although retention is disabled, which causes thousands of findings
+    // of several types.
     for call in &mut history.calls {
         if let Outcome::Ok(Answer::FinalRead(answer)) = &mut call.outcome {
             answer.recs.clear();
@@ -153,7 +154,7 @@ fn however_much_is_wrong_the_report_stays_short() {
     assert!(report.json_line().len() < 20_000, "{} bytes", report.json_line().len());
 }
 
-/// Unit: s. Only checked in optimised builds.
+/// Time limit for checking a million events, in seconds. Enforced only in optimized builds.
 const MILLION_MAX: f64 = 5.0;
 
 #[test]

@@ -1,4 +1,4 @@
-//! What is told in the end: causes in order, and what it is not.
+//! The result of `explain`: the ranked causes and the causes that were ruled out.
 
 use std::cmp::Reverse;
 
@@ -8,28 +8,28 @@ use crate::facts::Facts;
 use crate::rules::Found;
 use crate::{Cause, Code, Kind, Subject, Weight};
 
-/// Causes in one answer; who has more troubles than that begins with the first.
+/// Maximum number of causes in one diagnosis. The lowest-ranked ones are dropped.
 const CAUSES_MAX: usize = 20;
-/// Things that are named which it is not.
+/// Maximum number of ruled-out causes in one diagnosis.
 const RULED_OUT_MAX: usize = 2;
 
-/// How a thing is.
+/// The overall state of a subject.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum State {
-    /// Nothing is wrong.
+    /// No problems were found.
     Ok,
-    /// It works, and something may fail next.
+    /// Working, but at risk of failing.
     Threatened,
-    /// It works slower than it could.
+    /// Working, but slower than it could be.
     Slowed,
-    /// A part of it does not work, or records are lost.
+    /// Partly or completely unavailable, or losing records.
     Stopped,
 }
 
 impl State {
-    /// The word for it.
+    /// Returns the name shown to users.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -41,42 +41,43 @@ impl State {
     }
 }
 
-/// What is wrong with a thing, and why.
+/// The diagnosis of a subject: what is wrong with it and why.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Answer {
-    /// What was asked about.
+    /// The kind of subject.
     pub kind: Kind,
-    /// Its name; empty for the cluster.
+    /// The name of the subject; empty for the cluster.
     pub name: String,
-    /// When the facts were gathered. Unit: ms since 1970.
+    /// When the facts were gathered, as Unix time in milliseconds.
     pub time_ms: i64,
-    /// How it is.
+    /// The overall state of the subject.
     pub state: State,
-    /// What is the case, in at most four sentences.
+    /// A summary of the situation, in at most four sentences.
     pub lines: Vec<String>,
-    /// The most important first.
+    /// The causes, most important first.
     pub causes: Vec<Cause>,
-    /// What it is not, with numbers.
+    /// Causes that were ruled out, with the supporting measurements.
     pub ruled_out: Vec<String>,
-    /// What could not be asked, so that more may be wrong.
+    /// Facts that could not be gathered. If this is not empty, there may be further problems.
     pub unknown: Vec<String>,
 }
 
-/// A thing of a list, with its worst cause.
+/// The state and top cause of one subject in a list.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Thing {
-    /// Its name.
+    /// The name of the subject.
     pub name: String,
-    /// How it is.
+    /// The overall state of the subject.
     pub state: State,
-    /// Why, if something is wrong.
+    /// The most important cause, if there is a problem.
     pub cause: Option<Cause>,
 }
 
 impl Answer {
-    /// Puts a cause first that was first before, if it is still one, and weighs as much: nobody trusts an answer that blinks.
+    /// Moves the cause with the given code to the front, if it is still present and has the same impact as
+    /// the current top cause. This keeps repeated diagnoses from flapping.
     pub fn keep_first(&mut self, code: &str) {
         let weight = self.causes.first().map(|cause| cause.weight);
         let known = self.causes.iter().position(|cause| cause.code == code && Some(cause.weight) == weight);
@@ -86,7 +87,8 @@ impl Answer {
     }
 }
 
-/// What stops everything, then what slows, then what threatens; within these what explains the most, by how sure it is.
+/// Ranks the findings and builds the diagnosis. Causes are ordered by impact (stopped, slowed, at risk), then
+/// by the share of the problem that they explain, weighted by certainty.
 pub(crate) fn put_in_order(facts: &Facts, subject: &Subject, found: Found) -> Answer {
     let Found { lines, mut causes, mut ruled_out } = found;
     let place = |cause: &Cause| Code::ALL.iter().position(|code| code.name() == cause.code);
@@ -100,7 +102,7 @@ pub(crate) fn put_in_order(facts: &Facts, subject: &Subject, found: Found) -> An
         Some(Weight::Stops) => State::Stopped,
     };
     if causes.is_empty() {
-        // Nobody asks what it is not if it is nothing.
+        // Ruled-out causes are irrelevant if there is no problem.
         ruled_out.clear();
     }
     ruled_out.truncate(RULED_OUT_MAX);

@@ -1,44 +1,45 @@
-//! Causes, and the table of their kinds.
+//! The [`Cause`] type and the table of cause codes.
 
 use serde::{Deserialize, Serialize};
 
-/// What a cause does to whoever uses the thing; the worst first.
+/// The impact of a cause on the clients of a subject, most severe first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Weight {
-    /// Something does not work, or records are lost.
+    /// Something is unavailable, or records are lost.
     Stops,
-    /// It works, and slower than it could.
+    /// The subject works, but slower than it could.
     Slows,
-    /// It works, and something may fail next.
+    /// The subject works, but is at risk of failing.
     Threatens,
 }
 
-/// One row: kind of cause, name, what it does, and what it means in one sentence.
+/// Defines [`Code`]. Each row has the variant, its stable name, its default impact and a one-sentence
+/// description.
 macro_rules! causes {
     ($($kind:ident: $name:literal, $weight:ident, $meaning:literal;)+) => {
-        /// A kind of cause.
+        /// Identifies a kind of cause.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
         pub enum Code {
             $(#[doc = $meaning] $kind,)+
         }
 
         impl Code {
-            /// All kinds, those first that stop the most.
+            /// All codes, most disruptive first.
             pub const ALL: &[Self] = &[$(Self::$kind,)+];
 
-            /// Its name, which never changes.
+            /// Returns the stable name of the code.
             #[must_use]
             pub const fn name(self) -> &'static str {
                 match self { $(Self::$kind => $name,)+ }
             }
 
-            /// What it means, in one sentence.
+            /// Returns a one-sentence description of the code.
             #[must_use]
             pub const fn meaning(self) -> &'static str {
                 match self { $(Self::$kind => $meaning,)+ }
             }
 
-            /// What it usually does.
+            /// Returns the default impact of causes with this code.
             #[must_use]
             pub const fn default_impact(self) -> Impact {
                 match self { $(Self::$kind => Impact::$weight,)+ }
@@ -82,21 +83,21 @@ causes! {
     ReplicaLimit: "replica-limit", Threatens, "A broker hosts at least 90% of the replicas that its limit allows.";
 }
 
-/// How sure a cause is.
+/// How certain a cause is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum Certainty {
-    /// The facts leave nothing else.
+    /// The facts allow no other explanation.
     Proven,
-    /// Most facts speak for it.
+    /// Most of the facts support this cause.
     Likely,
-    /// It fits.
+    /// The facts are consistent with this cause.
     Possible,
 }
 
 impl Certainty {
-    /// The word for it.
+    /// Returns the name shown to users.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -115,27 +116,27 @@ impl Certainty {
     }
 }
 
-/// Why something is as it is.
+/// One cause of a problem.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Cause {
-    /// Name of its kind, a [`Code`]; one that only a newer broker knows may stand here.
+    /// The name of the cause's [`Code`]. A newer broker may return a code that this version does not know.
     pub code: String,
-    /// The thing that has it, such as `group billing`, where several were asked about.
+    /// The affected subject, such as `group billing`, if the diagnosis covers several.
     pub about: Option<String>,
-    /// What it is, with numbers.
+    /// A description of the cause, with measurements.
     pub text: String,
-    /// How much of the trouble it explains; `None` where that has no measure. Unit: percent.
+    /// The percentage of the problem that this cause explains; `None` if that cannot be measured.
     pub share: Option<u64>,
-    /// How sure it is.
+    /// How certain the cause is.
     pub certainty: Certainty,
-    /// Since when. Unit: ms since 1970.
+    /// When the cause began, as Unix time in milliseconds.
     pub since_ms: Option<i64>,
-    /// A command that helps, or shows more.
+    /// A command that fixes the problem or shows more detail.
     pub next: Option<String>,
-    /// What follows from it.
+    /// The consequences of the cause.
     pub effects: Vec<String>,
-    /// What it does here.
+    /// The impact of the cause on this subject.
     #[serde(skip, default = "slows")]
     pub(crate) weight: Weight,
 }
@@ -145,7 +146,7 @@ fn slows() -> Weight {
 }
 
 impl Cause {
-    /// A cause that is proven.
+    /// Creates a cause with the certainty `Proven` and the default impact of its code.
     pub(crate) fn new(code: Code, text: impl Into<String>) -> Self {
         Self {
             code: code.name().to_owned(),
@@ -188,7 +189,7 @@ impl Cause {
         Self { weight, ..self }
     }
 
-    /// What orders causes of one weight: how much it explains, by how sure it is.
+    /// Returns the score that orders causes of equal impact: the share explained, weighted by certainty.
     pub(crate) fn rank(&self) -> u64 {
         self.share.unwrap_or(100) * self.certainty.percent()
     }

@@ -1,4 +1,4 @@
-//! What is known of a cluster at one moment. Brokers gather it, `altair-cli debug bundle` saves it.
+//! A snapshot of the state of a cluster. Brokers gather it, and `altair-cli debug bundle` saves it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,10 +7,11 @@ use serde_json::Value;
 
 use crate::{Kind, Subject};
 
-/// Marks a document as facts, by its version.
+/// The format version, which also identifies a JSON document as a facts document.
 const VERSION: u32 = 1;
 
-/// Structs of facts. Each field may be missing in a document: it is unknown then, or there is none.
+/// Defines the fact structs. Any field may be missing from a document, which means that it is unknown or
+/// empty.
 macro_rules! facts {
     ($($(#[$about:meta])* $name:ident { $($(#[$field_about:meta])* $field:ident: $type:ty,)* })+) => {$(
         $(#[$about])*
@@ -31,29 +32,29 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 }
 
 facts! {
-    /// Facts about a cluster, or about the part of it that was asked for.
+    /// Facts about a cluster, or about the part of it that is being diagnosed.
     Facts {
-        /// Version of the document.
+        /// The format version of the document.
         facts: u32,
-        /// When. Unit: ms since 1970.
+        /// When the facts were gathered, as Unix time in milliseconds.
         time_ms: i64,
-        /// Why the brokers that decide about topics and leaders have no majority; `None` = they have one.
+        /// Why the metadata quorum is unavailable; `None` if it is available.
         undecided: Option<String>,
-        /// By their numbers.
+        /// The brokers, by id.
         brokers: BTreeMap<u32, Broker>,
-        /// How many partitions stand how, of all that there are.
+        /// The number of partitions with each status, across the whole cluster.
         standings: BTreeMap<Standing, u64>,
-        /// Those that the question is about, and those that are not whole: `orders/7`.
+        /// The partitions being diagnosed and all unhealthy ones, by name (such as `orders/7`).
         partitions: BTreeMap<String, Partition>,
-        /// Consumer groups by their ids.
+        /// The consumer groups, by id.
         groups: BTreeMap<String, Group>,
-        /// Queues by their names.
+        /// The queues, by name.
         queues: BTreeMap<String, Queue>,
-        /// What clients were refused during the last minutes.
+        /// Client requests that were rejected or throttled during the last few minutes.
         troubles: Vec<Trouble>,
         /// Overdue delayed records that their topic rejects, by topic.
         rejected_delayed: BTreeMap<String, RejectedRecords>,
-        /// What could not be asked.
+        /// Descriptions of the facts that could not be gathered.
         unknown: Vec<String>,
     }
 
@@ -67,87 +68,87 @@ facts! {
         error: String,
     }
 
-    /// A broker.
+    /// Facts about a broker.
     Broker {
-        /// Whether it is there.
+        /// Whether the broker is alive, draining or down.
         presence: Presence,
-        /// Since when that is so. Unit: ms since 1970.
+        /// When the broker entered that state, as Unix time in milliseconds.
         since_ms: Option<i64>,
-        /// Why it takes no records.
+        /// Why the broker rejects writes, if it does.
         refuses: Option<String>,
-        /// Partitions that it leads.
+        /// Number of partitions that the broker leads.
         leaders: Option<u64>,
-        /// Partitions that would take no writes if it failed now, too.
+        /// Number of partitions that would reject writes if this broker failed now.
         carries_alone: Option<u64>,
-        /// Whether others could have its replicas, should it not come back.
+        /// Whether other brokers could host this broker's replicas if it does not return.
         replaceable: Option<bool>,
-        /// When they begin to build them anew by themselves. Unit: ms since 1970.
+        /// When other brokers automatically start rebuilding its replicas, as Unix time in milliseconds.
         replaced_ms: Option<i64>,
-        /// Its disk.
+        /// The broker's disk usage.
         disk: Option<Disk>,
-        /// How quick that is.
+        /// The fsync latency of the broker's disk.
         syncs: Option<Syncs>,
-        /// Time of a question and its answer, by the broker that was asked. Unit: µs.
+        /// The round-trip time to each other broker, by broker id, in microseconds.
         round_trips_us: BTreeMap<u32, u64>,
-        /// How far its clock is from that of the others. Unit: ms.
+        /// The skew of the broker's clock relative to the other brokers, in milliseconds.
         clock_off_ms: Option<i64>,
-        /// When its certificate ends. Unit: ms since 1970.
+        /// When the broker's TLS certificate expires, as Unix time in milliseconds.
         certificate_ends_ms: Option<i64>,
-        /// Bytes that were written to it during the last minute.
+        /// Bytes produced to the broker during the last minute.
         bytes_in: Option<u64>,
-        /// The replicas that it hosts and its limit, if it is near that limit or above it.
+        /// The number of replicas that the broker hosts and its limit, if it is near or above that limit.
         replicas_near_limit: Option<(u64, u64)>,
     }
 
-    /// The disk of a broker.
+    /// The disk usage of a broker.
     Disk {
-        /// Bytes that are free.
+        /// Free space, in bytes.
         free: u64,
-        /// Bytes that there are.
+        /// Total capacity, in bytes.
         total: u64,
-        /// Fewer free bytes than this, and no records are taken.
+        /// The broker rejects writes if fewer than this many bytes are free.
         reserve: u64,
-        /// Bytes by topic, of those that have the most.
+        /// Bytes used by each of the largest topics.
         topics: BTreeMap<String, u64>,
-        /// Bytes of all topics.
+        /// Bytes used by all topics together.
         all_topics: u64,
-        /// Bytes of deleted topics that may come back.
+        /// Bytes used by deleted topics that can still be restored.
         deleted: u64,
-        /// Bytes of the write-ahead log.
+        /// Bytes used by the write-ahead log.
         log: u64,
     }
 
-    /// Syncs of a broker's write-ahead log during the last minute.
+    /// Statistics of the fsync calls on a broker's write-ahead log during the last minute.
     Syncs {
-        /// How many.
+        /// Number of fsync calls.
         count: u64,
-        /// Their mean time. Unit: µs.
+        /// Mean latency, in microseconds.
         mean_us: u64,
-        /// That of the slowest. Unit: µs.
+        /// Maximum latency, in microseconds.
         slowest_us: u64,
     }
 
-    /// A partition.
+    /// Facts about a partition.
     Partition {
-        /// The broker that leads it.
+        /// The id of the leader broker.
         leader: Option<u32>,
-        /// Brokers with a replica.
+        /// The ids of the brokers that host a replica.
         replicas: Vec<u32>,
-        /// How it does.
+        /// The replication status of the partition.
         standing: Standing,
-        /// Replicas that must be in sync for a write.
+        /// The partition's `min_insync_replicas`.
         min_in_sync: Option<u64>,
-        /// Records that were written during the last minute.
+        /// Number of records produced during the last minute.
         written: Option<u64>,
-        /// Where the time of these writes went.
+        /// The latency breakdown of those writes.
         writes: Option<Writes>,
-        /// Reads during the last minute that had to wait for the disk.
+        /// Number of reads during the last minute that had to wait for the disk.
         cold_reads: u64,
-        /// Who reads it, by its leader.
+        /// The clients that fetch from the partition, as seen by its leader.
         readers: Vec<Reader>,
-        /// The most frequent keys among its newest records, or among those that a group has not read.
+        /// The most frequent keys among the newest records, or among those that a group has not consumed.
         keys: Vec<Key>,
-        /// The open transaction whose first record comes first.
+        /// The open transaction with the lowest first offset.
         transaction: Option<Transaction>,
     }
 
@@ -167,195 +168,199 @@ facts! {
         blocked: u64,
     }
 
-    /// Writes to a partition during the last minute. Times are means of an entry of its log, which holds what came together.
+    /// Statistics of the writes to a partition during the last minute. Latencies are means per Raft log
+    /// entry, and one entry holds all batches that arrived together.
     Writes {
-        /// How many entries.
+        /// Number of Raft log entries.
         entries: u64,
-        /// Batches of producers in them.
+        /// Number of producer batches in those entries.
         batches: u64,
-        /// From the request to the log. Unit: µs.
+        /// Time from the request until the append to the log, in microseconds.
         queued_us: u64,
-        /// Until the leader's disk has it. Unit: µs.
+        /// Time until the entry is on the leader's disk, in microseconds.
         disk_us: u64,
-        /// Until a majority has it and it is applied. Unit: µs.
+        /// Time until the entry is committed and applied, in microseconds.
         done_us: u64,
     }
 
-    /// Who reads a partition.
+    /// A client that fetches from a partition.
     Reader {
-        /// What it calls itself.
+        /// The client id.
         client: String,
-        /// Where it asks from.
+        /// The client's address.
         host: String,
-        /// Offset behind what it got last.
+        /// The offset after the last record that the client received.
         read: u64,
-        /// When it asked last. Unit: ms since 1970.
+        /// When the client last fetched, as Unix time in milliseconds.
         asked_ms: i64,
-        /// Of its time during the last minutes, what it spent on records instead of asking for more. Unit: percent.
+        /// The percentage of the last few minutes that the client spent processing records rather than
+        /// fetching.
         busy: u64,
-        /// Where it began last, which is not behind what it had got before.
+        /// The offset at which the client last started or restarted reading, as opposed to continuing from
+        /// its previous fetch.
         began: u64,
-        /// How often it has begun again there.
+        /// How many times the client has restarted from that same offset.
         again: u64,
     }
 
-    /// A key and its part of the records that were looked at.
+    /// A record key and its share of the sampled records.
     Key {
-        /// The key; empty where it may not be told.
+        /// The key; empty if it was redacted.
         key: String,
-        /// Unit: percent.
+        /// The percentage of the sampled records that have this key.
         share: u64,
     }
 
-    /// A consumer group.
+    /// Facts about a consumer group.
     Group {
-        /// Its members shall not read.
+        /// Whether the group is paused.
         paused: bool,
-        /// What its members call themselves, and where they are.
+        /// The client id and host of each member.
         members: Vec<(String, String)>,
-        /// What it reads: `orders/7`.
+        /// The group's progress in each partition, by name (such as `orders/7`).
         partitions: BTreeMap<String, Reading>,
-        /// Its last changes of members or topics, oldest first.
+        /// The group's recent membership changes, oldest first.
         moves: Vec<Move>,
-        /// Records that were written to its topics in each of the last steps of 10 s, oldest first.
+        /// Records produced to the group's topics in each recent 10-second step, oldest first.
         written: Vec<u64>,
-        /// Records that were committed in these steps.
+        /// Records that the group committed in the same steps.
         read: Vec<u64>,
     }
 
-    /// Where a group or a queue stands in a partition.
+    /// The progress of a group or queue in one partition.
     Reading {
-        /// What the member calls itself that reads it.
+        /// The client id of the member that the partition is assigned to.
         owner: Option<String>,
-        /// The next record to read, by what was committed.
+        /// The committed offset, which is the next record to consume.
         committed: Option<u64>,
-        /// When that was committed. Unit: ms since 1970.
+        /// When the offset was committed, as Unix time in milliseconds.
         committed_ms: Option<i64>,
-        /// Offset behind the last record.
+        /// The offset after the last record.
         end: Option<u64>,
-        /// Records that are not read yet.
+        /// Number of records not consumed yet.
         lag: u64,
-        /// Age of the oldest of them. Unit: ms.
+        /// Age of the oldest unconsumed record, in milliseconds.
         lag_ms: u64,
-        /// Records that were removed before they were read.
+        /// Number of records that retention deleted before they were consumed.
         removed: u64,
-        /// When the last of them was removed, as Unix time in milliseconds; `None` if that is unknown or the group has not moved on.
+        /// When the last of those records was deleted, as Unix time in milliseconds; `None` if that is
+        /// unknown or the group has not committed past them.
         removed_ms: Option<i64>,
-        /// Why nobody knows where it stands.
+        /// Why the progress is unknown, if it is.
         error: Option<String>,
     }
 
-    /// A change of a group's members or topics.
+    /// A member joining or leaving a group.
     Move {
-        /// When. Unit: ms since 1970.
+        /// When the change was observed, as Unix time in milliseconds.
         time_ms: i64,
-        /// The client that came, went or was silent.
+        /// The client id of the member.
         client: String,
-        /// What happened.
+        /// A human-readable description of the change.
         text: String,
     }
 
-    /// A queue.
+    /// Facts about a queue.
     Queue {
-        /// It hands out nothing.
+        /// Whether delivery is paused.
         paused: bool,
-        /// The topics that it reads.
+        /// The topics that the queue consumes.
         topics: Vec<String>,
-        /// Where its records go; `None` = to workers that ask.
+        /// The destination to which records are pushed; `None` if workers pull them.
         endpoint: Option<Endpoint>,
-        /// Records that are not done.
+        /// The backlog: the number of unacknowledged records.
         open: u64,
-        /// Those of them that somebody works on.
+        /// Number of backlog records that are leased to a worker (in flight).
         leased: u64,
-        /// Those that wait for their next attempt.
+        /// Number of backlog records that are awaiting a retry.
         waiting: u64,
-        /// Age of the oldest open one. Unit: ms.
+        /// Age of the oldest unacknowledged record, in milliseconds.
         oldest_ms: u64,
-        /// Records that were given up.
+        /// Number of dead-lettered records.
         dead: u64,
-        /// Records that were removed before they were done.
+        /// Number of records that retention deleted before they were acknowledged.
         removed: u64,
-        /// Why it is not known where it stands somewhere.
+        /// Why the queue's state is unknown in at least one partition, if it is.
         error: Option<String>,
     }
 
-    /// An HTTP endpoint.
+    /// The destination of a subscription: a webhook endpoint or a topic.
     Endpoint {
-        /// Scheme, host and port, or the topic.
+        /// The endpoint's scheme, host and port, or the destination topic.
         address: String,
-        /// Records go to a topic.
+        /// True if the destination is a topic.
         is_topic: bool,
-        /// Nothing is sent but a probe now and then.
+        /// True if the circuit breaker is open, so that only occasional probes are sent.
         is_open: bool,
-        /// Since when that is so. Unit: ms since 1970.
+        /// When the failures began, as Unix time in milliseconds.
         since_ms: Option<i64>,
-        /// What went wrong with the last request.
+        /// The error of the most recent request, if it failed.
         error: Option<String>,
-        /// Of what kind that was.
+        /// The kind of that error.
         fault: Option<String>,
-        /// Requests that were answered well since the broker started.
+        /// Number of successful requests since the broker started.
         delivered: u64,
-        /// Requests that were not.
+        /// Number of failed requests since the broker started.
         failed: u64,
     }
 
-    /// What a client was refused, again and again.
+    /// A repeated rejection of a client's requests.
     Trouble {
-        /// Name of the error.
+        /// The name of the error code.
         error: String,
-        /// Whether it was about a topic, a group or something else.
+        /// The kind of resource involved, such as `topic` or `group`.
         kind: String,
-        /// The name of that; may be empty.
+        /// The name of the resource; may be empty.
         about: String,
-        /// What the client calls itself.
+        /// The client id.
         client: String,
-        /// Who it has logged in as.
+        /// The authenticated user.
         user: String,
-        /// Where it asks from.
+        /// The client's address.
         host: String,
-        /// How often it was refused.
+        /// Number of rejections.
         times: u64,
-        /// When first. Unit: ms since 1970.
+        /// The time of the first rejection, as Unix time in milliseconds.
         since_ms: i64,
-        /// When last. Unit: ms since 1970.
+        /// The time of the latest rejection, as Unix time in milliseconds.
         last_ms: i64,
-        /// More about it.
+        /// Details of the rejection.
         text: String,
     }
 }
 
-/// Whether a broker is there.
+/// Whether a broker is alive, draining or down.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Presence {
-    /// It is.
+    /// The broker is running.
     #[default]
     Alive,
-    /// An operator empties it.
+    /// An operator is draining the broker.
     Draining,
-    /// It does not answer.
+    /// The broker is not responding.
     Down,
 }
 
-/// How a partition does.
+/// The replication status of a partition.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Standing {
-    /// All replicas are in sync, or nobody says otherwise.
+    /// All replicas are in sync, or nothing indicates otherwise.
     #[default]
     Whole,
     /// Some replicas are not in sync.
     Behind,
-    /// Fewer replicas are in sync than must be.
+    /// Fewer replicas are in sync than `min_insync_replicas` requires.
     TooFew,
-    /// It has no leader that answers.
+    /// The partition has no reachable leader.
     Leaderless,
-    /// Most replicas are missing.
+    /// A majority of the replicas is unavailable.
     NoMajority,
 }
 
 impl Facts {
-    /// Empty facts of a moment.
+    /// Creates empty facts with the given timestamp.
     #[must_use]
     pub fn at(time_ms: i64) -> Self {
         Self { facts: VERSION, time_ms, ..Self::default() }
@@ -364,7 +369,7 @@ impl Facts {
     /// Puts together what several brokers know: where two know the same, the first counts.
     ///
     /// # Errors
-    /// A part holds no facts.
+    /// Fails if a part cannot be serialized or the merged value is not a valid facts document.
     pub fn join(parts: impl IntoIterator<Item = Self>) -> Result<Self, String> {
         let mut whole = Value::Null;
         for part in parts {
@@ -376,7 +381,7 @@ impl Facts {
     /// Reads a document.
     ///
     /// # Errors
-    /// It holds no facts, or those of a later version; in words.
+    /// Returns a message if the text is not a facts document or has a newer format version.
     pub fn read(text: &str) -> Result<Self, String> {
         let facts: Self =
             serde_json::from_str(text).map_err(|error| format!("not a valid facts document: {error}"))?;
@@ -389,14 +394,14 @@ impl Facts {
         }
     }
 
-    /// The document.
+    /// Serializes the facts as JSON.
     #[must_use]
     pub fn write(&self) -> String {
-        // Plain values, which can always be written.
+        // Serializing these plain values cannot fail.
         serde_json::to_string_pretty(self).unwrap_or_default()
     }
 
-    /// True if they tell of a thing.
+    /// Returns true if the facts contain information about `subject`.
     #[must_use]
     pub fn knows(&self, subject: &Subject) -> bool {
         let name = &subject.name;
@@ -416,7 +421,7 @@ impl Facts {
         }
     }
 
-    /// Takes the keys of records out, which nobody may learn from facts alone.
+    /// Redacts all record keys, which must not be exposed through the facts.
     #[must_use]
     pub fn without_keys(mut self) -> Self {
         let keys = self.partitions.values_mut().flat_map(|partition| &mut partition.keys);
@@ -424,13 +429,13 @@ impl Facts {
         self
     }
 
-    /// Brokers that do not answer.
+    /// Returns the ids of the brokers that are down.
     pub(crate) fn down(&self) -> BTreeSet<u32> {
         let down = self.brokers.iter().filter(|(_, broker)| broker.presence == Presence::Down);
         down.map(|(id, _)| *id).collect()
     }
 
-    /// The partitions of a topic.
+    /// Returns the partitions of a topic.
     pub(crate) fn of_topic<'a>(
         &'a self,
         topic: &'a str,
@@ -440,7 +445,8 @@ impl Facts {
     }
 }
 
-/// Objects get each other's fields, lists one behind the other.
+/// Merges `part` into `target` recursively: objects are combined, arrays are concatenated, and existing
+/// scalars are kept.
 fn merge(whole: &mut Value, part: Value) {
     match (whole, part) {
         (Value::Object(whole), Value::Object(part)) => {
@@ -454,7 +460,7 @@ fn merge(whole: &mut Value, part: Value) {
     }
 }
 
-/// The topic of a partition.
+/// Returns the topic name from a partition name such as `orders/7`.
 pub(crate) fn topic_of(partition: &str) -> &str {
     partition.rsplit_once('/').map_or(partition, |(topic, _)| topic)
 }

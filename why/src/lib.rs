@@ -1,9 +1,10 @@
-//! Says why: pure rules that turn [`Facts`] about a cluster into an [`Answer`].
+//! Root cause analysis: pure rules that turn [`Facts`] about a cluster into a [`Diagnosis`].
 //!
-//! There is neither clock nor network here, so that last night can be explained on a laptop. Each fact may be missing: unknown is not
-//! 0, and a rule that lacks one stays silent. Without a symptom there is no cause, only what threatens.
+//! This crate uses neither a clock nor the network, so saved facts can be analyzed offline. Any fact may be
+//! missing. A missing fact is unknown rather than zero, and a rule that needs it reports nothing. Without a
+//! symptom, the rules report only risks, not causes.
 //!
-//! `rules` has a file for each kind of thing; `answer` puts what they find in order.
+//! `rules` has one file for each kind of subject, and `diagnosis` ranks their findings.
 
 mod answer;
 mod cause;
@@ -20,13 +21,13 @@ pub use facts::{
 };
 pub use subject::{Kind, Subject};
 
-/// What is wrong with a thing, why, and what to do next.
+/// Diagnoses a subject: what is wrong with it, why, and what to do next.
 #[must_use]
 pub fn explain(facts: &Facts, subject: &Subject) -> Answer {
     answer::put_in_order(facts, subject, rules::found(facts, subject))
 }
 
-/// The worst cause of each thing of a kind.
+/// Returns the state and top cause of every subject of the given kind.
 #[must_use]
 pub fn each(facts: &Facts, kind: Kind) -> Vec<Thing> {
     let things = rules::names(facts, kind).into_iter().map(|name| {

@@ -1,33 +1,34 @@
-//! What is asked about.
+//! The subject of a diagnosis: the cluster, a broker, a topic, a partition, a group, a queue or a
+//! subscription.
 
 use std::fmt;
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-/// A kind of thing that can be explained.
+/// The kind of subject that can be diagnosed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum Kind {
-    /// All of it.
+    /// The whole cluster.
     Cluster,
-    /// A broker, by its number.
+    /// A broker, identified by its id.
     Broker,
     /// A topic.
     Topic,
     /// A partition, such as `orders/7`.
     Partition,
-    /// A consumer group; also that of a queue.
+    /// A consumer group, or the group that backs a queue.
     Group,
     /// A queue.
     Queue,
-    /// A queue whose records go to an HTTP endpoint.
+    /// A subscription: a queue whose records are pushed to a webhook endpoint or a topic.
     Subscription,
 }
 
 impl Kind {
-    /// All of them.
+    /// All kinds.
     pub const ALL: [Self; 7] = [
         Self::Cluster,
         Self::Broker,
@@ -38,7 +39,7 @@ impl Kind {
         Self::Subscription,
     ];
 
-    /// The word for it.
+    /// Returns the name shown to users.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -63,12 +64,12 @@ impl FromStr for Kind {
     }
 }
 
-/// A thing that is asked about.
+/// The entity to diagnose.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Subject {
-    /// Its kind.
+    /// The kind of subject.
     pub kind: Kind,
-    /// Its name; empty for the cluster.
+    /// The name of the subject; empty for the cluster.
     pub name: String,
 }
 

@@ -1,14 +1,14 @@
-//! Numbers as people read them.
+//! Human-readable formatting of sizes, durations, counts, rates and lists.
 
 use std::time::Duration;
 
-/// Bytes for people.
+/// Formats a size in bytes with binary units, such as `1.5 KiB`.
 #[must_use]
 pub fn size_text(bytes: u64) -> String {
     if bytes < 1 << 10 { format!("{bytes} B") } else { bytesize::ByteSize(bytes).display().iec().to_string() }
 }
 
-/// A duration in ms for people, to at most two units.
+/// Formats a duration in milliseconds with at most two units, such as `1m 30s`.
 #[must_use]
 pub fn duration_text(ms: u64) -> String {
     const DAY: u64 = 86_400_000;
@@ -19,7 +19,7 @@ pub fn duration_text(ms: u64) -> String {
     text.split(' ').take(2).collect::<Vec<_>>().join(" ")
 }
 
-/// A count with thousands separated.
+/// Formats a count with thousands separators.
 #[must_use]
 pub fn count_text(n: u64) -> String {
     let digits = n.to_string();
@@ -33,13 +33,13 @@ pub fn count_text(n: u64) -> String {
     out
 }
 
-/// A count of things: `1 record`, `1,204 records`.
+/// Formats a count with a singular or plural noun: `1 record`, `1,204 records`.
 #[must_use]
 pub fn counted(n: u64, thing: &str) -> String {
     format!("{} {thing}{}", count_text(n), if n == 1 { "" } else { "s" })
 }
 
-/// A count a minute as a rate: `450/s`, or `12/min` where a second has less than two.
+/// Formats a per-minute count as a rate: `450/s`, or `12/min` if it is below two per second.
 #[must_use]
 pub fn rate_text(per_minute: u64) -> String {
     match per_minute {
@@ -48,14 +48,14 @@ pub fn rate_text(per_minute: u64) -> String {
     }
 }
 
-/// A time of the day, `01:52 UTC`.
+/// Formats a Unix time in milliseconds as a time of day, such as `01:52 UTC`.
 pub(crate) fn clock_text(ms: i64) -> String {
     const DAY: i64 = 86_400_000;
     let minutes = ms.rem_euclid(DAY) / 60_000;
     format!("{:02}:{:02} UTC", minutes / 60, minutes % 60)
 }
 
-/// A short time in µs for people.
+/// Formats a latency given in microseconds.
 pub(crate) fn time_text(us: u64) -> String {
     match us {
         0..1_000 => format!("{us} µs"),
@@ -64,18 +64,18 @@ pub(crate) fn time_text(us: u64) -> String {
     }
 }
 
-/// A name as one word of a shell, whatever is in it.
+/// Quotes a name so that a shell treats it as a single argument.
 pub(crate) fn word(name: &str) -> String {
     let is_plain = |letter: char| letter.is_alphanumeric() || "-_./@:".contains(letter);
     if !name.is_empty() && !name.starts_with('-') && name.chars().all(is_plain) {
         return name.to_owned();
     }
-    // It would be taken for a flag, however it is quoted.
+    // A leading dash would be parsed as a flag even when quoted, so insert `--` before it.
     let before = if name.starts_with('-') { "-- " } else { "" };
     format!("{before}'{}'", name.replace('\'', "'\\''"))
 }
 
-/// Names in a sentence: `2`, `2 and 3`, `2, 3 and 5`, `2, 3, 5 and 14 more`.
+/// Formats a list for use in a sentence: `2`, `2 and 3`, `2, 3 and 5`, `2, 3, 5 and 14 more`.
 pub(crate) fn listed<T: ToString>(all: &[T]) -> String {
     const SHOWN: usize = 3;
     let names: Vec<String> = all.iter().take(SHOWN).map(ToString::to_string).collect();
@@ -87,12 +87,12 @@ pub(crate) fn listed<T: ToString>(all: &[T]) -> String {
     }
 }
 
-/// `broker 2 is`, `brokers 2 and 3 are`.
+/// Formats the subject and verb of a sentence: `broker 2 is` or `brokers 2 and 3 are`.
 pub(crate) fn brokers_are(ids: &[u32]) -> String {
     if let [one] = ids { format!("broker {one} is") } else { format!("brokers {} are", listed(ids)) }
 }
 
-/// How many of a hundred.
+/// Returns `part` as a percentage of `total`, capped at 100. Returns 0 if `total` is 0.
 pub(crate) fn percent(part: u64, whole: u64) -> u64 {
     part.saturating_mul(100).checked_div(whole).unwrap_or(0).min(100)
 }

@@ -1,4 +1,4 @@
-//! The manual lists each kind of cause.
+//! Checks that the manual lists every cause code.
 
 use why::Code;
 

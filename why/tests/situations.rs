@@ -1,4 +1,5 @@
-//! Facts and the cause that must come first: written by hand with what matters only, and saved from real clusters.
+//! Checks that the expected cause ranks first, using minimal handwritten facts and facts saved from real
+//! clusters.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -7,7 +8,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use why::{Answer, Code, Facts, Kind, Subject, explain};
 
-/// When all situations are, in `situations.yaml`.
+/// The timestamp of all scenarios in `situations.yaml`.
 const NOW_MS: i64 = 1_000_000;
 
 #[derive(Debug, Deserialize)]
@@ -15,11 +16,11 @@ const NOW_MS: i64 = 1_000_000;
 struct Situation {
     explain: String,
     expect: String,
-    /// Causes that may stand below the first one; without this any may.
+    /// Causes that may follow the first one. If this is absent, any are allowed.
     also: Option<Vec<String>>,
     state: Option<String>,
     next: Option<String>,
-    /// Parts of the lines, or of the text of the first cause.
+    /// Substrings expected in the summary lines or in the text of the first cause.
     #[serde(default)]
     says: Vec<String>,
     facts: Value,
@@ -74,7 +75,7 @@ fn each_kind_of_cause_has_a_situation() {
     assert_eq!(missing, ["disk-low"], "only these codes may lack a scenario");
 }
 
-/// What `cluster-test/why/matrix.py --save` kept of real clusters.
+/// Uses the facts that `cluster-test/why/matrix.py --save` captured from real clusters.
 #[test]
 fn clusters_that_were_are_explained_as_then() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/clusters");

@@ -1,5 +1,5 @@
-//! Encoding, checking and decoding of record batches: `cargo bench -p altair-wire`. A batch has 64 records of 1 KiB, half of each
-//! record noise and half text, so that compression has something to do.
+//! Benchmarks for encoding, validating and decoding record batches: `cargo bench -p altair-wire`. Each batch
+//! has 64 records of 1 KiB. Every record is half random bytes and half text, so it is partly compressible.
 #![expect(clippy::unwrap_used, reason = "a benchmark that cannot run should panic at the failing line")]
 
 use std::hint::black_box;
@@ -12,7 +12,7 @@ const RECORDS: usize = 64;
 const RECORD: usize = 1 << 10;
 const INFLATED_MAX: usize = 1 << 20;
 
-/// Values of records, the same in every run (xorshift64).
+/// Generates deterministic record values with xorshift64.
 fn values() -> Vec<Vec<u8>> {
     let mut state = 0x9E37_79B9_7F4A_7C15_u64;
     let mut noise = || {

@@ -1,5 +1,5 @@
-//! The one error that crosses borders: from the broker's core to every frontend, over the wire, into the SDK and onto the
-//! terminal.
+//! [`ApiError`], the error type shared by the broker core, the protocol frontends, the wire protocol, the SDK
+//! and the CLI.
 
 use std::fmt;
 
@@ -7,11 +7,13 @@ use crate::error_code::ErrorCode;
 use crate::ids::{BrokerId, LeaderEpoch};
 use crate::record::RecordError;
 
-/// An error as a user sees it: what, why, and what to do.
+/// A user-facing error: what went wrong, why, and how to fix it.
 ///
-/// Its words fit every client. Whoever shows it adds what its own users do, as `altair-cli` adds [`ErrorCode::command`].
+/// The texts are not specific to any client. A tool that displays the error can add its own advice; for
+/// example, `altair-cli` adds [`ErrorCode::command`].
 ///
-/// [`fmt::Display`] prints the shape that every Altair tool prints; the alternate form (`{:#}`) is one line, for logs:
+/// [`fmt::Display`] prints the multi-line format that all Altair tools use. The alternate form (`{:#}`) is a
+/// single line for logs.
 ///
 /// ```
 /// use altair_wire::{api_error::ApiError, error_code::ErrorCode};
@@ -25,33 +27,33 @@ use crate::record::RecordError;
 /// ```
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ApiError {
-    /// The row of the table.
+    /// The error code.
     pub code: ErrorCode,
-    /// What happened, one sentence, no full stop.
+    /// What went wrong, as one sentence without a final period.
     pub message: String,
-    /// Why, if there is more to say; may be empty.
+    /// Additional detail about the cause; may be empty.
     pub reason: String,
-    /// What to do next; empty = the row's [`ErrorCode::next_step`].
+    /// How to fix the error. If empty, the code's default [`ErrorCode::next_step`] applies.
     pub hint: String,
-    /// Wait at least this long before a retry; 0 = no advice.
+    /// Minimum time to wait before retrying, in milliseconds; 0 if unspecified.
     pub retry_after_ms: u32,
-    /// Where to go instead, with [`ErrorCode::NotLeader`].
+    /// The current leader, if known. Set with [`ErrorCode::NotLeader`].
     pub leader: Option<LeaderHint>,
 }
 
-/// Where the leader of a partition is, as far as the answering broker knows.
+/// The leader of a partition, according to the responding broker.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LeaderHint {
-    /// The leader.
+    /// The leader's broker ID.
     pub broker: BrokerId,
-    /// Its gRPC address for clients, `host:port`.
+    /// The leader's client-facing gRPC address, as `host:port`.
     pub address: String,
-    /// Its epoch.
+    /// The leader epoch.
     pub epoch: LeaderEpoch,
 }
 
 impl ApiError {
-    /// An error with a message and the table's own next step.
+    /// Creates an error with a message and the code's default next step.
     #[must_use]
     pub fn new(code: ErrorCode, message: impl Into<String>) -> Self {
         Self {
@@ -64,47 +66,47 @@ impl ApiError {
         }
     }
 
-    /// Says why.
+    /// Sets the detail that explains the cause.
     #[must_use]
     pub fn reason(mut self, reason: impl Into<String>) -> Self {
         self.reason = reason.into();
         self
     }
 
-    /// Says what to do next.
+    /// Sets a hint on how to fix the error, overriding the code's default next step.
     #[must_use]
     pub fn hint(mut self, hint: impl Into<String>) -> Self {
         self.hint = hint.into();
         self
     }
 
-    /// Advises when to retry.
+    /// Sets the minimum time to wait before retrying.
     #[must_use]
     pub fn retry_after_ms(mut self, ms: u32) -> Self {
         self.retry_after_ms = ms;
         self
     }
 
-    /// Says where the leader is.
+    /// Sets the leader that the client should retry against.
     #[must_use]
     pub fn leader(mut self, leader: LeaderHint) -> Self {
         self.leader = Some(leader);
         self
     }
 
-    /// True if the same request may succeed later or elsewhere.
+    /// Returns true if the same request may succeed later or on another broker.
     #[must_use]
     pub fn retriable(&self) -> bool {
         self.code.retriable()
     }
 
-    /// True if the request certainly had no effect.
+    /// Returns true if the request is guaranteed to have had no effect.
     #[must_use]
     pub fn definite(&self) -> bool {
         self.code.definite()
     }
 
-    /// What to do next: the error's own hint or the table's.
+    /// Returns the error's hint or, if it has none, the code's default next step.
     #[must_use]
     pub fn next_step(&self) -> &str {
         if self.hint.is_empty() { self.code.next_step() } else { &self.hint }

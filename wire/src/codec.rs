@@ -1,5 +1,5 @@
-//! How gRPC messages are encoded: into memory that is taken once, as large as the message. Otherwise one with a megabyte of records moves
-//! each time its buffer doubles.
+//! A gRPC codec that reserves the full encoded size of a message up front. Otherwise a message with a
+//! megabyte of records would be copied each time the buffer doubles.
 
 use std::marker::PhantomData;
 
@@ -33,7 +33,7 @@ impl<T: Message + 'static, U: Message + Default + 'static> Codec for GrpcCodec<T
     }
 }
 
-/// Encodes messages of one kind.
+/// Encodes gRPC messages of type `T`.
 #[derive(Debug)]
 pub struct GrpcEncoder<T>(PhantomData<T>);
 

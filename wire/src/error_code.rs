@@ -1,7 +1,8 @@
-//! The one table of errors: every error that a user can see is a row here.
+//! Error codes. Every user-visible error has an entry in the table in this module.
 //!
-//! Numbers: 1xxx the request, 2xxx topics and metadata, 3xxx produce, 4xxx fetch, 5xxx cluster and leadership, 6xxx
-//! storage, 7xxx the client's side, 8xxx consumer groups, 9xxx own faults. A number is never given a second meaning.
+//! Code ranges: 1xxx requests, 2xxx topics and metadata, 3xxx produce, 4xxx fetch, 5xxx cluster and
+//! leadership, 6xxx storage, 7xxx client-side errors, 8xxx consumer groups, 9xxx internal errors. A code is
+//! never reused with a different meaning.
 
 mod table;
 
@@ -10,7 +11,7 @@ use std::fmt;
 pub use table::ErrorCode;
 
 impl ErrorCode {
-    /// The row with this code, for example `ALT-2107`; `2107` and lower case are understood too.
+    /// Looks up an error by its code, for example `ALT-2107`. The prefix is optional and case-insensitive.
     #[must_use]
     pub fn from_code(code: &str) -> Option<Self> {
         let digits = match code.get(..4) {
@@ -20,7 +21,7 @@ impl ErrorCode {
         Self::ALL.iter().copied().find(|row| row.code().get(4..) == Some(digits))
     }
 
-    /// The row with this name, for example `not_enough_brokers`.
+    /// Looks up an error by its name, for example `not_enough_brokers`.
     #[must_use]
     pub fn from_name(name: &str) -> Option<Self> {
         Self::ALL.iter().copied().find(|row| row.name() == name)

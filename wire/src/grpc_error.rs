@@ -1,4 +1,5 @@
-//! Errors on gRPC: the same [`ApiError`] in a status' details and in per-partition results.
+//! Conversions between [`ApiError`] and its gRPC forms: the details of a status, and per-partition error
+//! details.
 
 use prost::Message;
 use tonic::{Code, Status};
@@ -8,8 +9,9 @@ use crate::error_code::ErrorCode;
 use crate::ids::{BrokerId, LeaderEpoch};
 use crate::pb;
 
-/// Texts of a status travel as HTTP/2 headers, which peers bound: 8 KiB for all of them is common. The texts get this much of it, as
-/// they are encoded; the rest is for names, codes and what proxies add.
+/// Maximum encoded size of the message, reason and hint in a gRPC status. A status is sent as HTTP/2 headers,
+/// which peers commonly limit to 8 KiB in total. The remainder is reserved for names, codes and headers added
+/// by proxies.
 const STATUS_TEXTS_MAX: usize = 7 << 10;
 
 impl From<ApiError> for pb::ErrorDetail {
@@ -49,7 +51,8 @@ impl From<pb::ErrorDetail> for ApiError {
     }
 }
 
-/// A newer broker may send a code that this side does not know; what matters to the caller travels beside it.
+/// Returns the error code of `detail`. An unknown code from a newer broker maps to a generic code with the
+/// same `definite` and `retriable` flags.
 fn known_code(detail: &pb::ErrorDetail) -> ErrorCode {
     ErrorCode::from_code(&detail.code).unwrap_or(match (detail.definite, detail.retriable) {
         (false, true) => ErrorCode::OutcomeUnknown,
@@ -61,8 +64,9 @@ fn known_code(detail: &pb::ErrorDetail) -> ErrorCode {
 
 impl From<ApiError> for Status {
     fn from(mut error: ApiError) -> Self {
-        // In thirds of a byte, since base64 makes four bytes of three. The message stands in the details and, percent-encoded, in a
-        // header of its own. What a short text leaves is for the next ones.
+        // Sizes are in thirds of a byte, because base64 encodes three bytes as four. The message is sent
+        // twice: in the details, and percent-encoded in its own header. Budget that one text does not use is
+        // available to the following ones.
         let in_details = |char: char| 4 * char.len_utf8();
         let in_both = |char: char| {
             in_details(char) + 3 * if char.is_ascii_alphanumeric() { 1 } else { 3 * char.len_utf8() }
@@ -77,7 +81,8 @@ impl From<ApiError> for Status {
     }
 }
 
-/// Cuts a text that takes more than `most` when each character is as long as `encoded` says; returns how much it takes.
+/// Truncates `text` so that its encoded size is at most `limit`, using `encoded_size` for each character.
+/// Returns the resulting size.
 fn cut(text: &mut String, most: usize, encoded: impl Fn(char) -> usize) -> usize {
     let mut taken = 0;
     for (at, char) in text.char_indices() {
@@ -93,9 +98,10 @@ fn cut(text: &mut String, most: usize, encoded: impl Fn(char) -> usize) -> usize
 }
 
 impl ApiError {
-    /// Reads an error back from a status; one that carries no details (a proxy's, the transport's) is judged by its code.
+    /// Converts a gRPC status to an error. A status without details (from a proxy or the transport) is
+    /// classified by its status code.
     ///
-    /// Where it is not certain that the request had no effect, the result is not [definite](Self::definite).
+    /// If the request may have taken effect, the result is not [definite](Self::definite).
     #[must_use]
     pub fn from_status(status: &Status) -> Self {
         if let Ok(detail) = pb::ErrorDetail::decode(status.details())
@@ -104,14 +110,14 @@ impl ApiError {
             return detail.into();
         }
         let code = match status.code() {
-            // What HTTP/2 or a proxy says of a stream that it cut off, whatever it blames: too many pings, too many requests, an
-            // error of its own.
+            // HTTP/2 or a proxy reset the stream. The stated cause (too many pings, too many requests, an
+            // internal error) makes no difference.
             Code::Unavailable | Code::ResourceExhausted | Code::Internal | Code::Unknown => {
                 ErrorCode::ConnectionLost
             }
             Code::DeadlineExceeded | Code::Cancelled | Code::Aborted => ErrorCode::OutcomeUnknown,
             Code::Unimplemented => ErrorCode::UnsupportedVersion,
-            // tonic's own answer to a message above the limit, on either side.
+            // tonic returns this code, on the client or the server, when a message exceeds the size limit.
             Code::OutOfRange => ErrorCode::RequestTooLarge,
             Code::InvalidArgument => ErrorCode::InvalidRequest,
             _ => ErrorCode::Internal,
@@ -160,7 +166,7 @@ mod tests {
         assert_eq!((error.retriable(), error.definite()), (true, false));
     }
 
-    /// All headers of the answer, as HTTP/2 counts them.
+    /// The total size of the response headers, as HTTP/2 calculates it.
     fn header_bytes(status: Status) -> usize {
         let answer = status.into_http::<tonic::body::Body>();
         answer.headers().iter().map(|(name, value)| name.as_str().len() + value.len() + 32).sum()

@@ -1,4 +1,4 @@
-//! Ids and quantities that must not be mixed up, each its own type.
+//! Newtypes for IDs, offsets and epochs, so that they cannot be confused with each other.
 
 use std::fmt;
 
@@ -33,46 +33,48 @@ macro_rules! number {
 }
 
 number! {
-    /// A broker, as the operator numbers it (`node.id`); at least 1.
+    /// The ID of a broker, chosen by the operator (`node.id`); at least 1.
     BrokerId(u32)
 }
 number! {
-    /// A replica of one Raft group: unique in the cluster, given by the metadata group, never used again (I4).
-    /// In the metadata group it is the data directory's own random number.
+    /// The ID of a replica in a Raft group. It is assigned by the metadata group, unique in the cluster, and
+    /// never reused (I4). Replicas of the metadata group itself use the random ID of their data directory.
     ReplicaId(u64)
 }
 number! {
-    /// A Raft group; 0 is the metadata group.
+    /// The ID of a Raft group; 0 is the metadata group.
     RaftGroupId(u64)
 }
 number! {
-    /// Position of an entry in a Raft log; never an offset.
+    /// The index of an entry in a Raft log. This is not a record offset.
     RaftIndex(u64)
 }
 number! {
-    /// Number of a partition within its topic, from 0.
+    /// The zero-based index of a partition within its topic.
     PartitionIndex(u32)
 }
 number! {
-    /// Position of a record in a partition, dense from 0, the same on every replica (I6).
+    /// The offset of a record in a partition. Offsets are assigned consecutively from 0 and are identical on
+    /// every replica (I6).
     Offset(u64)
 }
 number! {
-    /// Raft term under which a record was appended, as clients see it.
+    /// The leader epoch that clients see: the Raft term in which a record was appended.
     LeaderEpoch(u32)
 }
 number! {
-    /// An idempotent producer's id; given by the metadata group, never used again. Ids start at 1.
+    /// The ID of an idempotent producer. IDs are assigned by the metadata group, start at 1, and are never
+    /// reused.
     ProducerId(u64)
 }
 
 number! {
-    /// Counts the rebalances of a consumer group; grows with each.
+    /// The generation of a consumer group, which increases with each rebalance.
     Generation(u64)
 }
 number! {
-    /// Counts the changes of a consumer group's assignment. A member returns the one it was last told, which fences
-    /// what it sends.
+    /// The epoch of a group member, which increases with each change of the group's assignment. A member
+    /// sends the last epoch it received with its requests, so that stale requests can be fenced.
     MemberEpoch(u64)
 }
 
@@ -81,7 +83,7 @@ impl RaftGroupId {
     pub const METADATA: Self = Self(0);
 }
 
-/// Identity of a topic; its name is an alias that may be used again after a deletion.
+/// The unique ID of a topic. Unlike the ID, a topic's name can be reused after the topic is deleted.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct TopicId(pub Uuid);
@@ -106,7 +108,7 @@ impl std::str::FromStr for TopicId {
     }
 }
 
-/// A partition by its topic's identity.
+/// A partition identified by topic ID and partition index.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct TopicIdPartition {
     /// The topic.
@@ -115,7 +117,7 @@ pub struct TopicIdPartition {
     pub partition: PartitionIndex,
 }
 
-/// A consumer group, as its users name it.
+/// The user-chosen ID of a consumer group.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct GroupId(pub String);
@@ -132,7 +134,7 @@ impl fmt::Debug for GroupId {
     }
 }
 
-/// A member of a consumer group: drawn at random when it joins, never used again.
+/// The ID of a consumer group member. It is generated randomly on joining and never reused.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct MemberId(pub Uuid);
@@ -149,7 +151,7 @@ impl fmt::Debug for MemberId {
     }
 }
 
-/// A partition by the name that users know.
+/// A partition identified by topic name and partition index.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct TopicPartition {
     /// Name of the topic.

@@ -1,4 +1,5 @@
-//! What goes between brokers only, generated from `proto/altair/internal/v1`: questions that no client asks.
+//! Inter-broker gRPC messages and services, generated from `proto/altair/internal/v1`. Clients never use
+//! them.
 
 #![allow(
     missing_docs,

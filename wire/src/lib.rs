@@ -1,4 +1,5 @@
-//! Altair's vocabulary: ids, record batches, error codes, places in a log and the gRPC schema. No I/O and no runtime.
+//! Types shared by Altair's brokers and clients: IDs, record batches, error codes, log positions and the gRPC
+//! schema. This crate performs no I/O and needs no async runtime.
 
 pub mod api_error;
 #[cfg(feature = "grpc")]

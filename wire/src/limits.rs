@@ -1,61 +1,64 @@
-//! Bounds that both sides of a connection know. What an operator may change is a config key of
-//! the broker; these are its defaults and hard ends.
+//! Protocol limits shared by clients and brokers. For limits that operators can configure on the broker,
+//! these constants are the defaults and the hard bounds.
 
-/// Largest gRPC message or peer frame.
+/// Maximum size of a gRPC message or peer frame.
 pub const MESSAGE_BYTES_MAX: usize = 16 << 20;
 
-/// Largest record batch a topic takes unless it says otherwise (`max_batch_bytes`).
+/// Default maximum size of a record batch (the topic setting `max_batch_bytes`).
 pub const BATCH_BYTES_DEFAULT: usize = 1 << 20;
 
-/// Largest `max_batch_bytes` a topic may set: half a message, so that a batch always travels with room for its envelope.
+/// Upper bound of a topic's `max_batch_bytes`. It is half the message size limit, so that a batch and its
+/// enclosing message always fit.
 pub const BATCH_BYTES_MAX: usize = 8 << 20;
 
-/// Largest Raft entry that carries more than one batch.
+/// Maximum size of a Raft entry that contains more than one batch.
 pub const ENTRY_BYTES_MAX: usize = 1 << 20;
 
-/// Most that one batch may inflate to.
+/// Maximum decompressed size of one batch.
 pub const INFLATED_BYTES_MAX: usize = 16 << 20;
 
-/// Most that all batches of one request to write may inflate to: the largest request of well-compressed records, and about a
-/// second of work.
+/// Maximum total decompressed size of the batches in one produce request. It allows the largest request of
+/// well-compressed records, and takes about a second to decompress.
 pub const INFLATED_REQUEST_BYTES_MAX: usize = 1 << 30;
 
-/// A compressed block may always inflate to this much; beyond it [`INFLATE_RATIO_MAX`] holds.
+/// Decompressed size that is allowed regardless of the compression ratio. Above it, [`INFLATE_RATIO_MAX`]
+/// applies.
 pub const INFLATE_FLOOR_BYTES: usize = 1 << 20;
 
-/// Most bytes per compressed byte, above [`INFLATE_FLOOR_BYTES`].
+/// Maximum ratio of decompressed to compressed size, for output larger than [`INFLATE_FLOOR_BYTES`].
 pub const INFLATE_RATIO_MAX: usize = 100;
 
-/// Longest topic name, as in Kafka: it must fit in a file name with a suffix.
+/// Maximum length of a topic name. As in Kafka, the name plus a suffix must fit in a file name.
 pub const TOPIC_NAME_LEN_MAX: usize = 249;
 
-/// Most partitions of one topic.
+/// Maximum number of partitions per topic.
 pub const PARTITIONS_MAX: u32 = 10_000;
 
-/// Partitions in which delayed records wait, by the hash of their keys. Clients send those together that wait in one.
+/// Number of partitions of the internal topic for delayed records, which are partitioned by key hash. Clients
+/// batch delayed records that map to the same partition.
 pub const SCHEDULE_PARTITIONS: u32 = 12;
 
-/// Most replicas of one partition that any version may allow.
+/// Upper bound of the replication factor in any version.
 ///
-/// Kept for programs that name it: brokers of this version allow fewer, and say so.
+/// Retained for source compatibility. Current brokers enforce a lower limit and state it in their error.
 pub const REPLICATION_FACTOR_MAX: u32 = 9;
 
-/// Connections that a broker accepts.
+/// Maximum number of connections that a broker accepts.
 ///
-/// Kept for programs that name it: no broker of this version looks at it.
+/// Retained for source compatibility. Current brokers do not use it.
 pub const CONNECTIONS_MAX: usize = 10_000;
 
-/// Requests in flight on one connection.
+/// Maximum number of in-flight requests per connection.
 ///
-/// Kept for programs that name it: no broker of this version looks at it.
+/// Retained for source compatibility. Current brokers do not use it.
 pub const IN_FLIGHT_REQUESTS_MAX: usize = 100;
 
-/// Bytes of requests in flight on one connection.
+/// Maximum total size of the in-flight requests per connection.
 ///
-/// Kept for programs that name it: no broker of this version looks at it.
+/// Retained for source compatibility. Current brokers do not use it.
 pub const IN_FLIGHT_BYTES_MAX: usize = 64 << 20;
 
-/// Longest wait of a fetch.
+/// Maximum long-poll duration of a fetch, in milliseconds.
 pub const FETCH_WAIT_MS_MAX: u32 = 60_000;
 
 const _: () = {

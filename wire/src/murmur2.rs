@@ -1,4 +1,4 @@
-//! Kafka's key hash, so that a key lands in the same partition whichever client wrote it.
+//! Kafka's key hash (MurmurHash2), so that every client maps a key to the same partition.
 
 use crate::ids::PartitionIndex;
 
@@ -7,13 +7,13 @@ const SEED: u32 = 0x9747_b28c;
 const MULTIPLIER: u32 = 0x5bd1_e995;
 const SHIFT: u32 = 24;
 
-/// MurmurHash2, 32 bits, with Kafka's seed; signed as Kafka returns it.
+/// Computes the 32-bit MurmurHash2 with Kafka's seed. The result is signed, as in Kafka.
 ///
-/// Source of the algorithm: Austin Appleby's public-domain MurmurHash2; of the seed and vectors: Kafka's
+/// The algorithm is Austin Appleby's public-domain MurmurHash2. The seed and test vectors come from Kafka's
 /// `org.apache.kafka.common.utils.Utils`.
 #[must_use]
 pub fn murmur2(data: &[u8]) -> i32 {
-    // Keys are shorter than 4 GiB; the length is mixed in modulo 2³² as everywhere.
+    // Keys are shorter than 4 GiB. As in other implementations, the length is mixed in modulo 2³².
     let length = u32::try_from(data.len() & 0xffff_ffff).unwrap_or(u32::MAX);
     let mut hash = SEED ^ length;
     let mut words = data.chunks_exact(4);
@@ -35,10 +35,10 @@ pub fn murmur2(data: &[u8]) -> i32 {
     (hash ^ (hash >> 15)).cast_signed()
 }
 
-/// The partition of a key in a topic of `partitions` partitions: the positive hash modulo their number.
+/// Returns the partition for a key: its non-negative hash modulo the number of partitions.
 ///
 /// # Panics
-/// If `partitions` is 0: there is no such topic.
+/// If `partitions` is 0.
 #[must_use]
 pub fn partition_for_key(key: &[u8], partitions: u32) -> PartitionIndex {
     assert!(partitions > 0, "a topic has at least one partition");

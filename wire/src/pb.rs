@@ -1,6 +1,6 @@
 //! The public gRPC schema, generated from `proto/altair/v1`. `bytes` fields are [`bytes::Bytes`], maps are ordered.
 
-// `unused` only fires in some builds of generated code, so these cannot be expectations.
+// These are `allow` rather than `expect` because the lints fire only in some builds of the generated code.
 #![allow(
     missing_docs,
     unreachable_pub,

@@ -1,40 +1,41 @@
-//! How people write places in a log, the same in every interface: `earliest | latest | 4711 | -100 | @2026-11-20T10:00Z | @-15m`, ranges `a..b`.
+//! The text syntax for log positions, shared by all interfaces: `earliest | latest | 4711 | -100 |
+//! @2026-11-20T10:00Z | @-15m`, and ranges `a..b`.
 
 use std::fmt;
 use std::str::FromStr;
 use std::time::{Duration, UNIX_EPOCH};
 
-/// A place in every partition that is read.
+/// A position in a log, resolved separately for each partition that is read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Place {
-    /// The first record there is.
+    /// The oldest retained record.
     Earliest,
-    /// After the last record.
+    /// The end of the log, after the last record.
     Latest,
-    /// This offset.
+    /// An explicit offset.
     Offset(u64),
     /// This many records before the end.
     Before(u64),
-    /// The first record at or after this time, ms since the Unix epoch.
+    /// The first record at or after this timestamp (Unix time in milliseconds).
     Time(i64),
-    /// The first record at or after this long before now, ms.
+    /// The first record at or after the time this many milliseconds ago.
     Ago(u64),
 }
 
-/// From a place up to another, which is not included.
+/// A half-open range of log positions: `from` is inclusive and `to` is exclusive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Range {
-    /// Where it begins; `None` = nothing is said.
+    /// The start of the range; `None` if unspecified.
     pub from: Option<Place>,
-    /// Where it ends; `None` = nothing is said.
+    /// The end of the range; `None` if unspecified.
     pub to: Option<Place>,
 }
 
-/// What a place may look like; the hint of every error here.
+/// A description of the accepted syntax, included in every parse error.
 pub const GRAMMAR: &str = "earliest, latest, an offset (4711), -100 (the last 100 records), a time in UTC (@2026-11-20T10:00Z), \
      a relative time (@-15m), or a range (100..200)";
 
-/// A text is no place in a log.
+/// The error returned when a string is not a valid log position or range.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("invalid log position {word:?}: {reason}; expected {GRAMMAR}")]
 pub struct PlaceError {
@@ -43,7 +44,8 @@ pub struct PlaceError {
 }
 
 impl Place {
-    /// True if no partition has anything between the two, whatever is in it.
+    /// Returns true if this position is after `end` regardless of a partition's contents, so that the range
+    /// between them is always empty.
     #[must_use]
     pub fn is_behind(self, end: Self) -> bool {
         match (self, end) {
@@ -79,7 +81,8 @@ impl FromStr for Place {
     }
 }
 
-/// An offset: digits only (a sign or a space would be a typing error), in the range of offsets.
+/// Parses an offset of at most `i64::MAX`. Only digits are accepted, because a sign or a space is probably a
+/// typo.
 fn digits(text: &str) -> Option<u64> {
     if text.is_empty() || !text.bytes().all(|b| b.is_ascii_digit()) {
         return None;
@@ -99,7 +102,7 @@ fn parse_time(text: &str) -> Result<Place, &'static str> {
     i64::try_from(since.as_millis()).map(Place::Time).map_err(|_| "the time is out of range")
 }
 
-/// Completes a date or a time without seconds; all times are UTC.
+/// Expands a date, or a time without seconds, to a full RFC 3339 timestamp in UTC.
 fn full_time(text: &str) -> String {
     let plain = text.strip_suffix(['Z', 'z']).unwrap_or(text);
     match plain.len() {
@@ -130,7 +133,8 @@ impl FromStr for Range {
     }
 }
 
-/// Ms since the Unix epoch as RFC 3339; what lies before it or after the year 9999 as the number.
+/// Formats a Unix time in milliseconds as RFC 3339. Times before 1970 or after the year 9999 are printed as
+/// plain numbers.
 #[must_use]
 pub fn time_text(ms: i64) -> String {
     const YEAR_10000: u64 = 253_402_300_800_000;
@@ -220,7 +224,8 @@ mod tests {
         {
             assert!(range.parse::<Range>().is_err(), "{range}");
         }
-        // Where the second one lies, only the partition knows.
+        // These ranges are valid because they are either in order or their order depends on the partition's
+        // contents.
         for range in ["5..5", "5..-2", "-5..-2", "@-2m..@-1m", "latest..5"] {
             assert!(range.parse::<Range>().is_ok(), "{range}");
         }

@@ -1,9 +1,11 @@
-//! Record batches in the layout of Kafka's message format v2: how records travel and rest.
+//! Record batches in Kafka's message format v2, used both on the wire and on disk.
 //!
-//! A batch is encoded once, by the SDK or at the edge, checked once at the edge ([`admit_batch`]) and never encoded
-//! again. Only the base offset and the leader epoch are written later ([`stamp`]); both lie outside the checksum.
+//! A batch is encoded once, by the SDK or a protocol frontend, validated once when it enters the broker
+//! ([`admit_batch`]), and never re-encoded. Only the base offset and the leader epoch are written later
+//! ([`stamp`]); the checksum covers neither.
 //!
-//! Producers number their records without gaps. A compacted log has gaps inside of batches, and [fillers](filler) between them.
+//! Producers assign consecutive offset deltas. A compacted log has offset gaps inside batches, and empty
+//! [filler batches](filler) between them.
 //!
 //! All integers are big endian; `varint` and `varlong` are zigzag base-128 as in protocol buffers. Source of the layout:
 //! <https://kafka.apache.org/documentation/#messageformat> and KIP-98.
@@ -25,7 +27,7 @@
 //! | 57 | 4 | record count | at least 1 from producers |
 //! | 61 | … | records | compressed as one block if the attributes say so |
 //!
-//! One record, inside the (inflated) record section:
+//! The layout of one record in the (decompressed) record section:
 //!
 //! | Field | Type | Note |
 //! |---|---|---|
@@ -70,13 +72,14 @@ pub use null::{is_null, null};
 pub use thin::{KeyOf, dense, filler, keys, passed_over, thinned};
 pub use validate::validate_batch;
 
-/// Length of everything before the records.
+/// Length in bytes of the batch header, which precedes the records.
 pub const BATCH_HEADER_LEN: usize = 61;
 
-/// The only batch format there is here; 0 and 1 are Kafka's message sets of before 2017.
+/// The only supported batch format version. Versions 0 and 1 are Kafka's legacy message sets (before 2017).
 pub const MAGIC: i8 = 2;
 
-/// Shortest record there can be: length, attributes, two deltas, two lengths of −1, header count, one byte each.
+/// Minimum encoded size of a record: one byte each for the length, the attributes, two deltas, two null
+/// lengths and the header count.
 pub(crate) const RECORD_LEN_MIN: usize = 7;
 
 #[cfg(test)]

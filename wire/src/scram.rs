@@ -1,4 +1,5 @@
-//! SCRAM (RFC 5802 and 7677): a login in which neither side sends the password, and the server keeps only what checks it.
+//! SCRAM authentication (RFC 5802 and RFC 7677). The password is never sent, and the server stores only a
+//! verifier.
 //!
 //! ```text
 //! client → n,,n=alice,r=NONCE                      client first
@@ -7,7 +8,8 @@
 //! server → v=SIGNATURE                             server last
 //! ```
 //!
-//! Pure: nonces and salts come from the caller. Passwords are taken as the bytes that they are, as Kafka's clients take them.
+//! This module is deterministic: the caller supplies nonces and salts. As in Kafka clients, passwords are
+//! used as raw bytes, without SASLprep normalization.
 
 use std::num::NonZeroU32;
 use std::ops::RangeInclusive;
@@ -17,24 +19,25 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use serde::{Deserialize, Serialize};
 
-/// No message of a login is longer.
+/// Maximum size of a SCRAM message.
 pub const MESSAGE_BYTES_MAX: usize = 4 << 10;
-/// Iterations of the key derivation for new passwords: three times what RFC 7677 asks for, and some milliseconds of the client's time.
+/// The PBKDF2 iteration count for new passwords. It is over three times the RFC 7677 minimum and costs the
+/// client a few milliseconds.
 pub const ITERATIONS: u32 = 15_000;
-/// A server that asks for more would only keep its client busy.
+/// Maximum iteration count that a client accepts, so that a server cannot make it waste CPU time.
 const ITERATIONS_MAX: u32 = 1_000_000;
-/// Iterations of a password that somebody else has salted, as many as Kafka takes.
+/// Allowed iteration counts for a password salted by the client, the same range as in Kafka.
 const SALTED_ITERATIONS: RangeInclusive<u32> = 4_096..=16_384;
-/// Length of the salts that brokers make.
+/// Length in bytes of the salts that brokers generate.
 pub const SALT_BYTES: usize = 16;
-/// Longest salt of such a password. Unit: bytes.
+/// Maximum salt length in bytes for a password salted by the client.
 const SALT_BYTES_MAX: usize = 256;
-/// What stands before each client first message: no channel binding, and no other name to act for.
+/// The GS2 header of the client-first message: no channel binding and no authorization identity.
 const HEADER: &str = "n,,";
-/// The same in base64, as the last message repeats it.
+/// The GS2 header in base64, as repeated in the client-final message.
 const HEADER_AGAIN: &str = "biws";
 
-/// The hash that a login uses.
+/// The hash function of a SCRAM mechanism.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Hash {
@@ -45,7 +48,7 @@ pub enum Hash {
 }
 
 impl Hash {
-    /// Name of the mechanism, as SASL registers it.
+    /// The registered SASL mechanism name.
     #[must_use]
     pub const fn mechanism(self) -> &'static str {
         match self {
@@ -54,7 +57,7 @@ impl Hash {
         }
     }
 
-    /// The hash of a mechanism.
+    /// Returns the hash function for a SASL mechanism name.
     #[must_use]
     pub fn of_mechanism(name: &str) -> Option<Self> {
         [Self::Sha256, Self::Sha512].into_iter().find(|hash| hash.mechanism() == name)
@@ -95,10 +98,10 @@ impl Hash {
     }
 }
 
-/// Why a login ends. What is wrong with a name or password is not told apart.
+/// A SCRAM authentication failure. An unknown user and a wrong password are deliberately indistinguishable.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ScramError {
-    /// A message breaks the rules.
+    /// A message violates the protocol.
     #[error("malformed SCRAM message: {0}")]
     Malformed(&'static str),
     /// The proof or the signature is wrong.
@@ -106,12 +109,13 @@ pub enum ScramError {
     Wrong,
 }
 
-/// What checks a password. It does not tell the password, and nobody can log in with it.
+/// The stored credential that a server uses to verify a password. It does not reveal the password and cannot
+/// be used to authenticate.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Verifier {
-    /// The hash that it belongs to.
+    /// The hash function that the keys were derived with.
     pub hash: Hash,
-    /// How often the password was hashed.
+    /// The PBKDF2 iteration count.
     pub iterations: u32,
     #[serde(with = "base64_bytes")]
     salt: Vec<u8>,
@@ -128,15 +132,16 @@ impl std::fmt::Debug for Verifier {
 }
 
 impl Verifier {
-    /// The verifier of a new password. Takes some milliseconds.
+    /// Derives the verifier for a password. Takes a few milliseconds.
     #[must_use]
     pub fn new(hash: Hash, password: &str, salt: Vec<u8>, iterations: u32) -> Self {
         let salted = hash.salted(password.as_bytes(), &salt, iterations);
         Self::with(hash, &salted, salt, iterations)
     }
 
-    /// The verifier of a password that its owner has salted; `None` if it does not have the length of the hash, has no salt or a very long
-    /// one, or was hashed fewer than 4,096 or more than 16,384 times.
+    /// Creates a verifier from a password that the client has already salted. Returns `None` if its length
+    /// differs from the hash length, the salt is empty or longer than 256 bytes, or the iteration count is
+    /// outside 4,096 to 16,384.
     #[must_use]
     pub fn of_salted(hash: Hash, salted: &[u8], salt: Vec<u8>, iterations: u32) -> Option<Self> {
         let is_fine = salted.len() == hash.bytes()
@@ -150,36 +155,37 @@ impl Verifier {
         Self { hash, iterations, salt, stored_key, server_key: hash.hmac(salted, b"Server Key") }
     }
 
-    /// One that no password fits, for names that nobody has: who asks cannot tell.
+    /// Creates a dummy verifier that matches no password. It is used for unknown users, so that clients
+    /// cannot tell whether a user exists.
     #[must_use]
     pub fn of_nobody(hash: Hash, salt: Vec<u8>, iterations: u32) -> Self {
         let (stored_key, server_key) = (vec![0; hash.bytes()], vec![0; hash.bytes()]);
         Self { hash, iterations, salt, stored_key, server_key }
     }
 
-    /// Length of its salt.
+    /// The length of the salt in bytes.
     #[must_use]
     pub fn salt_bytes(&self) -> usize {
         self.salt.len()
     }
 
-    /// True if it is this password's. Takes some milliseconds.
+    /// Returns true if `password` matches this verifier. Takes a few milliseconds.
     #[must_use]
     pub fn fits(&self, password: &str) -> bool {
         let other = Self::new(self.hash, password, self.salt.clone(), self.iterations);
         constant_time::verify_slices_are_equal(&other.stored_key, &self.stored_key).is_ok()
     }
 
-    /// The server's first message, for a nonce that begins with the client's.
+    /// Builds the server-first message. `nonce` must start with the client's nonce.
     #[must_use]
     pub fn server_first(&self, nonce: &str) -> String {
         format!("r={nonce},s={},i={}", BASE64.encode(&self.salt), self.iterations)
     }
 
-    /// Checks the client's last message, and makes the server's.
+    /// Verifies the proof in the client-final message and returns the server-final message.
     ///
     /// # Errors
-    /// [`ScramError`]; the caller has to check the nonce itself.
+    /// [`ScramError`] if the proof is wrong. The caller must check the nonce itself.
     pub fn finish(&self, first: &ClientFirst<'_>, last: &ClientLast<'_>) -> Result<String, ScramError> {
         let agreed = format!("{},{},{}", first.bare, self.server_first(last.nonce), last.without_proof);
         let signature = self.hash.hmac(&self.stored_key, agreed.as_bytes());
@@ -193,10 +199,10 @@ impl Verifier {
     }
 }
 
-/// The first message of a client.
+/// A parsed SCRAM client-first message.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClientFirst<'m> {
-    /// Who wants to log in.
+    /// The name of the user to authenticate.
     pub user: String,
     /// The client's nonce.
     pub nonce: &'m str,
@@ -204,7 +210,7 @@ pub struct ClientFirst<'m> {
 }
 
 impl<'m> ClientFirst<'m> {
-    /// Reads the message.
+    /// Parses a client-first message.
     ///
     /// # Errors
     /// [`ScramError::Malformed`].
@@ -212,7 +218,7 @@ impl<'m> ClientFirst<'m> {
         if message.len() > MESSAGE_BYTES_MAX {
             return Err(ScramError::Malformed("the message is too long"));
         }
-        // `y` says that the client could bind the login to the channel, and that the server cannot.
+        // The `y` flag means that the client supports channel binding but believes that the server does not.
         let bare = message.strip_prefix(HEADER).or_else(|| message.strip_prefix("y,,"));
         let bare = bare
             .ok_or(ScramError::Malformed("channel binding and authorization identities are not supported"))?;
@@ -225,17 +231,17 @@ impl<'m> ClientFirst<'m> {
     }
 }
 
-/// The last message of a client.
+/// A parsed SCRAM client-final message.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClientLast<'m> {
-    /// The nonce of both sides.
+    /// The combined client and server nonce.
     pub nonce: &'m str,
     proof: Vec<u8>,
     without_proof: &'m str,
 }
 
 impl<'m> ClientLast<'m> {
-    /// Reads the message.
+    /// Parses a client-final message.
     ///
     /// # Errors
     /// [`ScramError::Malformed`].
@@ -257,16 +263,16 @@ impl<'m> ClientLast<'m> {
     }
 }
 
-/// A password as it was hashed last. The server names the same salt until the password changes, so a client that keeps this hashes
-/// it once (RFC 5802, section 5.1).
+/// A cache of the most recent salted password. The server sends the same salt until the password changes, so
+/// a client that keeps this cache derives the key only once (RFC 5802, section 5.1).
 #[derive(Clone, Default)]
 pub struct SaltedPassword {
-    /// What it was made of: hash, password, salt and iterations.
+    /// The inputs that `salted` was derived from: hash function, password, salt and iteration count.
     of: Option<(Hash, String, Vec<u8>, u32)>,
     salted: Vec<u8>,
 }
 
-/// The client's side of a login.
+/// The client side of a SCRAM exchange.
 pub struct Login {
     hash: Hash,
     bare: String,
@@ -275,7 +281,7 @@ pub struct Login {
 }
 
 impl Login {
-    /// Begins a login. `nonce` is printable text without commas that nobody can guess.
+    /// Starts an exchange. `nonce` must be unpredictable printable text without commas.
     #[must_use]
     pub fn new(hash: Hash, user: &str, password: &str, nonce: &str) -> Self {
         let name = user.replace('=', "=3D").replace(',', "=2C");
@@ -287,13 +293,14 @@ impl Login {
         }
     }
 
-    /// The first message.
+    /// Returns the client-first message.
     #[must_use]
     pub fn first(&self) -> String {
         format!("{HEADER}{}", self.bare)
     }
 
-    /// The answer to the server's first message, and what the server's last one must be. Takes some milliseconds.
+    /// Processes the server-first message. Returns the client-final message and the expected server-final
+    /// message. Takes a few milliseconds.
     ///
     /// # Errors
     /// [`ScramError::Malformed`].
@@ -301,7 +308,8 @@ impl Login {
         self.last_with(server_first, &mut SaltedPassword::default())
     }
 
-    /// As [`Login::last`], in microseconds if an earlier login with this password and salt has left `known`.
+    /// Like [`Login::last`], but takes only microseconds if `cache` holds the result of an earlier exchange
+    /// with the same password and salt.
     ///
     /// # Errors
     /// [`ScramError::Malformed`].
@@ -337,7 +345,7 @@ impl Login {
     }
 }
 
-/// A field that has to come now, and what stands behind it.
+/// Parses the attribute `name` at the start of `message`. Returns its value and the rest of the message.
 fn field<'m>(message: &'m str, name: &str) -> Option<(&'m str, &'m str)> {
     let value = message.strip_prefix(name)?;
     Some(value.split_once(',').unwrap_or((value, "")))

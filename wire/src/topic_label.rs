@@ -1,21 +1,22 @@
-//! Labels of topics: short texts under names that users choose, such as `team=shop`.
+//! Topic labels: user-defined key-value pairs such as `team=shop`.
 
 use std::collections::BTreeMap;
 
 use crate::api_error::ApiError;
 use crate::error_code::ErrorCode;
 
-/// Most labels of one topic.
+/// Maximum number of labels per topic.
 pub const LABELS_MAX: usize = 32;
-/// Longest name of a label, in bytes.
+/// Maximum length of a label key, in bytes.
 pub const KEY_BYTES_MAX: usize = 63;
-/// Longest value of a label, in bytes.
+/// Maximum length of a label value, in bytes.
 pub const VALUE_BYTES_MAX: usize = 255;
 
-/// Characters of a refused text that an error shows.
+/// Maximum number of characters of invalid input that an error message quotes.
 const SHOWN: usize = 60;
 
-/// Checks the name of a label: 1 to 63 characters of `[a-zA-Z0-9._/-]`, the first and the last a letter or digit.
+/// Validates a label key: 1 to 63 characters of `[a-zA-Z0-9._/-]`, starting and ending with a letter or
+/// digit.
 ///
 /// # Errors
 /// [`ErrorCode::InvalidConfig`], with the reason.
@@ -37,7 +38,7 @@ pub fn validate_key(key: &str) -> Result<(), ApiError> {
     Err(refused(format!("invalid label key {:?}", shown(key)), reason))
 }
 
-/// Checks the value of a label: up to 255 bytes of text on one line; it may be empty.
+/// Validates a label value: up to 255 bytes without control characters. The value may be empty.
 ///
 /// # Errors
 /// [`ErrorCode::InvalidConfig`], with the reason.
@@ -59,7 +60,7 @@ fn refused(message: String, reason: String) -> ApiError {
     )
 }
 
-/// The beginning of a text that may be megabytes long.
+/// Truncates text for an error message, because the input may be megabytes long.
 fn shown(text: &str) -> String {
     match text.char_indices().nth(SHOWN) {
         Some((end, _)) => format!("{}…", text.get(..end).unwrap_or_default()),
@@ -67,7 +68,7 @@ fn shown(text: &str) -> String {
     }
 }
 
-/// Which topics are meant: those with a label, or with one value of it.
+/// A label selector, which matches topics that have a label key and, optionally, a specific value.
 ///
 /// ```
 /// use altair_wire::topic_label::Selector;
@@ -84,10 +85,10 @@ pub struct Selector {
 }
 
 impl Selector {
-    /// Reads `team=shop`, or `team` for any value.
+    /// Parses `team=shop`, or `team` to match any value.
     ///
     /// # Errors
-    /// [`ErrorCode::InvalidConfig`] if no label can be like that.
+    /// [`ErrorCode::InvalidConfig`] if the key or value is not valid for a label.
     pub fn parse(text: &str) -> Result<Self, ApiError> {
         let (key, value) = match text.split_once('=') {
             Some((key, value)) => (key, Some(value.to_owned())),
@@ -98,7 +99,7 @@ impl Selector {
         Ok(Self { key: key.to_owned(), value })
     }
 
-    /// True if a topic with these labels is meant.
+    /// Returns true if a topic with these labels matches the selector.
     #[must_use]
     pub fn matches(&self, labels: &BTreeMap<String, String>) -> bool {
         labels.get(&self.key).is_some_and(|value| self.value.as_ref().is_none_or(|wanted| wanted == value))

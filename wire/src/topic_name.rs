@@ -1,20 +1,21 @@
-//! What a topic may be called.
+//! Topic name validation and reserved topic names.
 
 use crate::api_error::ApiError;
 use crate::error_code::ErrorCode;
 use crate::limits::TOPIC_NAME_LEN_MAX;
 
-/// What names of the brokers' own topics and queues begin with. Other programs have topics with such names, too: [`is_own`] tells whose
-/// a topic is.
+/// The name prefix of the brokers' internal topics and queues. Other applications also use this prefix, so
+/// call [`is_internal`] to identify an internal topic.
 pub const INTERNAL_PREFIX: &str = "__";
 
-/// The audit trail: who did what.
+/// The internal topic that stores the audit log.
 pub const AUDIT: &str = "__audit";
-/// Records that appear later.
+/// The internal topic that stores delayed records.
 pub const SCHEDULE: &str = "__schedule";
-/// Beginning of names that are kept for the brokers' own topics to come.
+/// The name prefix reserved for future internal topics.
 const OWN_PREFIX: &str = "__altair";
-/// What Kafka's brokers keep for themselves. Programs take topics of these names for theirs.
+/// The names of Kafka's internal topics. They are reserved because tools assume that topics with these names
+/// are Kafka's.
 const OF_KAFKA: [&str; 5] = [
     "__cluster_metadata",
     "__consumer_offsets",
@@ -23,14 +24,14 @@ const OF_KAFKA: [&str; 5] = [
     "__transaction_state",
 ];
 
-/// True if a topic of this name is the brokers' own.
+/// Returns true if the name belongs to one of Altair's internal topics.
 #[must_use]
 pub fn is_own(name: &str) -> bool {
     matches!(name, AUDIT | SCHEDULE) || name.starts_with(OWN_PREFIX)
 }
 
-/// Checks a name that a user gives to a new topic: 1 to 249 characters of `[a-zA-Z0-9._-]`, neither `.` nor `..`, and none that brokers
-/// keep for themselves.
+/// Validates the name of a new user topic: 1 to 249 characters of `[a-zA-Z0-9._-]`, not `.` or `..`, and not
+/// reserved for an internal topic.
 ///
 /// # Errors
 /// [`ErrorCode::InvalidTopicName`], with the reason.
@@ -56,7 +57,7 @@ fn allowed(c: char) -> bool {
     c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-')
 }
 
-/// A refused name can be megabytes long; its beginning is enough to recognise it.
+/// Truncates a name for an error message, because an invalid name may be megabytes long.
 fn shown(name: &str) -> String {
     match name.char_indices().nth(60) {
         Some((end, _)) => format!("{}…", &name[..end]),

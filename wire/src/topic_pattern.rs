@@ -1,4 +1,5 @@
-//! Patterns over topic names: `orders.*` is any one part, `orders.>` is one part or more.
+//! Wildcard patterns for topic names. In `orders.*` the wildcard matches exactly one dot-separated segment,
+//! and in `orders.>` it matches one or more.
 
 use std::fmt;
 
@@ -9,19 +10,20 @@ use crate::error_code::ErrorCode;
 use crate::limits::TOPIC_NAME_LEN_MAX;
 use crate::topic_name;
 
-/// Any one part.
+/// The wildcard that matches exactly one segment.
 const ONE: &str = "*";
-/// One part or more, at the end only.
+/// The wildcard that matches one or more segments. It is only allowed as the last segment.
 const REST: &str = ">";
 
-/// A checked pattern. Parts are what stands between dots.
+/// A validated topic pattern, made of segments separated by dots.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct TopicPattern(String);
 
 impl TopicPattern {
-    /// Checks a pattern: 1 to 249 bytes, no empty part, `*` alone in its part, `>` alone in the last part, everything
-    /// else as in topic names.
+    /// Parses and validates a pattern. It must have 1 to 249 bytes and no empty segment. `*` must be a whole
+    /// segment, and `>` must be the whole last segment. Other segments use the same characters as topic
+    /// names.
     ///
     /// # Errors
     /// [`ErrorCode::InvalidTopicPattern`], with the reason.
@@ -36,13 +38,13 @@ impl TopicPattern {
         }
     }
 
-    /// True if a text is meant as a pattern: it has a wildcard, which no topic name has.
+    /// Returns true if the text contains a wildcard character, which a topic name never does.
     #[must_use]
     pub fn is_pattern(text: &str) -> bool {
         text.contains(['*', '>'])
     }
 
-    /// True if a topic's name fits. The brokers' own topics fit no pattern.
+    /// Returns true if the topic name matches the pattern. Internal topics never match.
     #[must_use]
     pub fn matches(&self, name: &str) -> bool {
         if topic_name::is_own(name) {

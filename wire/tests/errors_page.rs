@@ -1,6 +1,6 @@
-//! The error table is complete, and `docs/errors.md` is what it says.
+//! Checks that the error table is complete and that `docs/errors.md` matches it.
 //!
-//! The page is generated: `ALTAIR_BLESS=1 cargo test -p altair-wire --test errors_page` writes it anew.
+//! To regenerate the page, run `ALTAIR_BLESS=1 cargo test -p altair-wire --test errors_page`.
 
 #![expect(clippy::unwrap_used, reason = "a panic in a test helper fails the test")]
 
@@ -68,7 +68,7 @@ fn every_row_has_all_its_forms() {
     }
 }
 
-/// Goal: what a row says is shown to clients of every kind, which have neither our commands nor their flags.
+/// Error texts are shown to all kinds of clients, so they must not mention CLI commands or flags.
 #[test]
 fn only_the_command_of_a_row_speaks_of_the_command_line() {
     for row in ErrorCode::ALL {
@@ -80,7 +80,7 @@ fn only_the_command_of_a_row_speaks_of_the_command_line() {
     }
 }
 
-/// Goal: whoever is sent to a page finds it, with what the row promises.
+/// Every documentation page that an error refers to must exist and cover the relevant settings.
 #[test]
 fn pages_that_rows_name_are_there() {
     let root: PathBuf = [env!("CARGO_MANIFEST_DIR"), ".."].iter().collect();
@@ -161,7 +161,7 @@ fn page() -> String {
     out
 }
 
-/// A phrase as the beginning of a sentence.
+/// Capitalizes the first character of a phrase.
 fn capitalized(phrase: &str) -> String {
     let mut letters = phrase.chars();
     letters.next().into_iter().flat_map(char::to_uppercase).chain(letters).collect()

@@ -1,5 +1,5 @@
-//! No byte from outside crashes, hangs or bloats the process (I14): every decoder is tried with garbage of three kinds,
-//! random, a valid batch damaged, and a valid batch that lies with a correct checksum.
+//! Checks that no untrusted input can cause a crash, a hang or excessive memory use (I14). Every decoder is
+//! tested with random bytes, corrupted batches, and invalid batches with a correct checksum.
 
 #![expect(clippy::unwrap_used, reason = "a panic in a test helper fails the test")]
 
@@ -12,7 +12,7 @@ use bytes::Bytes;
 use proptest::prelude::*;
 
 const LIMIT: usize = 4 << 20;
-/// What readers inflate unless they are told otherwise.
+/// The default decompression limit of consumers.
 const READERS: usize = altair_wire::limits::INFLATED_BYTES_MAX;
 
 fn codec() -> impl Strategy<Value = Compression> {
@@ -40,7 +40,7 @@ fn build(compression: Compression, records: &[PlainRecord]) -> Bytes {
     builder.build().unwrap()
 }
 
-/// Makes length and checksum true again, so that the damage is met behind them.
+/// Recomputes the length and checksum, so that the corruption reaches the later validation steps.
 fn reseal(batch: &mut [u8]) {
     let length = i32::try_from(batch.len() - 12).unwrap();
     batch[8..12].copy_from_slice(&length.to_be_bytes());
@@ -48,7 +48,7 @@ fn reseal(batch: &mut [u8]) {
     batch[17..21].copy_from_slice(&crc.to_be_bytes());
 }
 
-/// A sealed batch with this record section, whatever it is.
+/// Builds a batch with a valid checksum around an arbitrary record section.
 fn batch_with(compression: Compression, count: i32, section: &[u8]) -> Vec<u8> {
     let mut batch = build(Compression::None, &[(0, None, None, Vec::new())]).to_vec();
     batch.truncate(BATCH_HEADER_LEN);
@@ -71,8 +71,9 @@ fn try_everything(bytes: &[u8]) {
     is_admitted_if_readers_take_it(bytes);
 }
 
-/// A broker takes exactly what readers can read, and tells the time of its newest record. Only brokers write markers, and a
-/// transaction has a producer: readers meet neither from anybody else.
+/// Asserts that a broker admits exactly the batches that consumers can decode, and corrects their max
+/// timestamp. The exceptions are control batches, which only brokers write, and transactional batches without
+/// a producer: both are always rejected.
 fn is_admitted_if_readers_take_it(bytes: &[u8]) {
     let ours =
         |header: BatchHeader| header.is_control() || header.is_transactional() && header.producer().is_none();
@@ -183,10 +184,10 @@ fn a_count_that_the_bytes_cannot_hold_is_refused_without_inflating() {
 
 #[test]
 fn a_snappy_block_that_declares_gigabytes_is_refused() {
-    // Varint of 2^32 - 1 as the declared length, then nothing worth inflating.
+    // The block declares a length of 2^32 - 1 as a varint, followed by meaningless data.
     let batch = batch_with(Compression::Snappy, 1, &[0xff, 0xff, 0xff, 0xff, 0x0f, 0, 0]);
     assert!(matches!(decode_records(&batch, LIMIT), Err(RecordError::InflatedTooLarge { .. })));
-    // 1 MiB is within the limit, but seven bytes cannot make it.
+    // A declared length of 1 MiB is within the limit, but seven bytes cannot decompress to that size.
     let batch = batch_with(Compression::Snappy, 1, &[0x80, 0x80, 0x40, 0, 0, 0, 0]);
     assert!(matches!(decode_records(&batch, LIMIT), Err(RecordError::Inflate { .. })));
 }
@@ -235,7 +236,7 @@ fn largest_time_of_a_header_is_made_that_of_the_newest_record() {
 
 #[test]
 fn a_bomb_stops_at_the_limit() {
-    // 64 MiB of zeros in a few KiB: what each codec makes of it, as the section of a batch.
+    // Compress 64 MiB of zeros with each codec and use the result as the record section of a batch.
     use std::io::Write;
     let zeros = vec![0; 64 << 20];
     let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::default());
@@ -274,7 +275,7 @@ fn batches_of_one_request_share_what_they_may_inflate_to() {
 
 #[test]
 fn what_the_builder_writes_is_never_taken_for_a_bomb() {
-    // 5 MiB of zeros compress a thousandfold; the builder then keeps them as they are.
+    // 5 MiB of zeros would compress by a factor of about 1,000, so the builder stores them uncompressed.
     for compression in Compression::ALL {
         let zeros = vec![0; 5 << 20];
         let batch = build(compression, &[(0, None, Some(zeros.clone()), Vec::new())]);

@@ -1,4 +1,5 @@
-//! Formats do not move: bytes written by other encoders and by earlier versions are read the same for ever.
+//! Golden-file tests for format stability: data written by other encoders or by earlier versions must always
+//! decode the same way.
 
 #![expect(clippy::unwrap_used, reason = "a panic in a test helper fails the test")]
 
@@ -21,7 +22,8 @@ fn golden(name: &str) -> Vec<u8> {
     std::fs::read(path(name)).unwrap_or_else(|e| panic!("{name}: {e}"))
 }
 
-/// Compares with a golden file; a missing one is written when `ALTAIR_BLESS` is set, an existing one never.
+/// Compares `bytes` with a golden file. A missing file is created if `ALTAIR_BLESS` is set; an existing file
+/// is never overwritten.
 fn expect_golden(name: &str, bytes: &[u8]) {
     if std::env::var_os("ALTAIR_BLESS").is_some() && !path(name).exists() {
         std::fs::write(path(name), bytes).unwrap();
@@ -29,7 +31,7 @@ fn expect_golden(name: &str, bytes: &[u8]) {
     assert_eq!(golden(name), bytes, "{name}");
 }
 
-/// The records in every file here.
+/// The records that every golden batch contains.
 fn expected(append_time: bool) -> Vec<OwnedRecord> {
     (0..12_u64)
         .map(|i| OwnedRecord {
@@ -93,7 +95,8 @@ fn append_time_replaces_the_time_of_every_record() {
 fn our_uncompressed_batch_is_the_other_encoders_byte_for_byte() {
     let theirs = golden("kafka-python-none.bin");
     let ours = built(Compression::None);
-    // kafka-python leaves the leader epoch 0, Java's producer and we write -1; it is outside the checksum.
+    // kafka-python writes leader epoch 0, while the Java producer and Altair write -1. The checksum does not
+    // cover this field.
     assert_eq!(ours[..12], theirs[..12]);
     assert_eq!(ours[12..16], (-1_i32).to_be_bytes());
     assert_eq!(ours[16..], theirs[16..]);

@@ -1,7 +1,8 @@
-//! Backups in a bucket of S3 or of a server that speaks its protocol.
+//! A backup store in Amazon S3 or an S3-compatible server.
 //!
-//! Only what all of these servers know is used: get, put, delete and list. No object is larger than a file of records, so that none
-//! needs parts. Credentials come from the environment, and nothing shows them.
+//! It uses only operations that all such servers support: get, put, delete and list. No object is larger than
+//! a record file, so multipart uploads are not needed. Credentials come from the environment and are never
+//! logged.
 
 use std::fmt;
 use std::sync::OnceLock;
@@ -25,33 +26,34 @@ use super::proxy::Proxy;
 use super::sign::{Unsigned, encoded, headers};
 use crate::store::{Store, StoreError, Stored};
 
-/// Attempts of a request that failed in a way that may pass: with their pauses they take a minute.
+/// Maximum attempts for a request that fails with a transient error. With backoff, they take about one
+/// minute.
 const ATTEMPTS: u32 = 12;
-/// Attempts at a server that has never answered: its address may be wrong.
+/// Maximum attempts if the server has never responded, because its address may be wrong.
 const FIRST_ATTEMPTS: u32 = 7;
-/// Errors that pass although their status does not say so.
+/// S3 error codes that are transient even if the HTTP status does not indicate it.
 const PASSING: [&str; 4] = ["RequestTimeout", "SlowDown", "Throttling", "OperationAborted"];
 const PAUSE_MIN: Duration = Duration::from_millis(200);
 const PAUSE_MAX: Duration = Duration::from_secs(10);
 const REGION: &str = "us-east-1";
 
-/// A bucket, and the folder in it.
+/// A backup store under a key prefix of an S3 bucket.
 pub(super) struct Bucket {
     name: String,
-    /// Scheme, host and port of the server.
+    /// The server's URL scheme. `host` includes the port.
     scheme: Scheme,
     host: String,
-    /// Path of the bucket there, without a `/` at its end.
+    /// URL path of the bucket, without a trailing `/`.
     path: String,
     region: String,
     purse: Purse,
-    /// Ends with a `/` unless it is empty.
+    /// Key prefix of the store. Ends with `/` unless it is empty.
     folder: String,
     http: Http,
     /// Number of responses from the server so far.
     responses: AtomicU64,
-    /// Whether the server takes checksums of objects, once it is known. Buckets with Object Lock want them, and some servers refuse
-    /// whatever has one.
+    /// Whether the server accepts object checksums, once that is known. Buckets with Object Lock require
+    /// them, and some servers reject any request that has one.
     takes_checksums: OnceLock<bool>,
 }
 
@@ -62,10 +64,10 @@ impl fmt::Debug for Bucket {
 }
 
 impl Bucket {
-    /// A bucket at Amazon, or at another server. `variable` reads the environment.
+    /// Opens a bucket in Amazon S3 or at a custom endpoint. `env_var` reads an environment variable.
     ///
     /// # Errors
-    /// `InvalidRequest` if the names or addresses make no sense.
+    /// `InvalidRequest` if the endpoint, proxy or credential settings are invalid.
     pub(super) fn open(
         (bucket, folder): (&str, &str),
         endpoint: Option<&str>,
@@ -83,7 +85,8 @@ impl Bucket {
             ApiError::new(ErrorCode::InvalidRequest, message)
                 .hint("use a URL such as https://s3.example.com:9000")
         };
-        // Amazon wants the bucket in the host's name, where no other dot fits its certificates. Other servers often have one name.
+        // Amazon expects virtual-hosted-style URLs, but its certificates do not cover bucket names with a
+        // dot. Other servers often have a single host name, so they get path-style URLs.
         let is_path = endpoint.is_some() || bucket.contains('.');
         let endpoint = endpoint.unwrap_or_else(|| match is_path {
             true => format!("https://s3.{region}.amazonaws.com"),
@@ -91,7 +94,7 @@ impl Bucket {
         });
         let uri: Uri = endpoint.parse().map_err(|_| wrong(&endpoint))?;
         let scheme = uri.scheme().filter(|scheme| [Scheme::HTTP, Scheme::HTTPS].contains(scheme));
-        // A user in an address would be a secret on a command line.
+        // Reject user info in the URL, because it would put a secret on the command line.
         let host = uri.authority().filter(|host| !host.as_str().contains('@'));
         let (scheme, host) = scheme.zip(host).ok_or_else(|| wrong(&endpoint))?;
         let path = uri.path().trim_end_matches('/');
@@ -105,7 +108,8 @@ impl Bucket {
         Ok(Self { name, scheme, host, path, region, purse, folder, http, responses, takes_checksums })
     }
 
-    /// Sends a request until it succeeds, or fails in a way that lasts. The body, or `None` where there is no such object.
+    /// Sends a request and retries transient errors. Returns the response body, or `None` if the object does
+    /// not exist.
     async fn call(&self, what: &str, ask: Ask<'_>) -> Result<Option<Bytes>, StoreError> {
         let mut pause = PAUSE_MIN;
         let (mut responses, mut responded) = (self.responses.load(Ordering::Relaxed), Instant::now());
@@ -154,7 +158,7 @@ impl Bucket {
 
     async fn send(&self, ask: &Ask<'_>, has_checksum: bool) -> Result<Option<Bytes>, Trouble> {
         let path = match ask.key {
-            // The bucket itself.
+            // An empty key addresses the bucket itself.
             "" => format!("{}/", self.path),
             key => format!("{}/{}", self.path, encoded(key, true)),
         };
@@ -190,7 +194,8 @@ impl Bucket {
         Err(self.trouble(&answer, code, words))
     }
 
-    /// What an error says, in its own words where nobody has better ones.
+    /// Converts an error response. Region and credential problems get a hint; other errors keep the server's
+    /// message.
     fn trouble(&self, answer: &Response<Bytes>, code: String, words: String) -> Trouble {
         let status = answer.status();
         let passing = [StatusCode::REQUEST_TIMEOUT, StatusCode::TOO_MANY_REQUESTS];
@@ -215,13 +220,14 @@ impl Bucket {
         Trouble { reason, may_pass }
     }
 
-    /// Everything below a folder, page by page: objects, and folders if they are wanted.
+    /// Lists the objects under `dir`, following pagination. If `with_dirs` is true, lists one level only and
+    /// also returns its subdirectories.
     async fn list(&self, below: &str, folders: bool) -> Result<(Vec<Stored>, Vec<String>), StoreError> {
         let below = below.trim_matches('/');
         let prefix = if below.is_empty() { self.folder.clone() } else { format!("{}{below}/", self.folder) };
         let (mut files, mut found, mut token) = (Vec::new(), Vec::new(), None::<String>);
         loop {
-            // Sorted by name, as it is signed.
+            // Signing requires the query parameters to be sorted by name.
             let mut query = Vec::new();
             query.extend(token.map(|token| format!("continuation-token={}", encoded(&token, false))));
             query.extend(folders.then(|| "delimiter=%2F".to_owned()));
@@ -260,7 +266,7 @@ impl<'a> Ask<'a> {
     }
 }
 
-/// A page of a list.
+/// One page of a `ListObjectsV2` response.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Page {
     files: Vec<Stored>,
@@ -269,7 +275,8 @@ struct Page {
 }
 
 impl Page {
-    /// Reads the XML of `ListObjectsV2`, in which no element that is of interest stands within another of its name.
+    /// Parses a `ListObjectsV2` response. Relies on the fact that none of the relevant XML elements is nested
+    /// in another of the same name.
     fn read(text: &str) -> Option<Self> {
         let (_, text) = text.split_once("<ListBucketResult")?;
         let file = |part: &str| {
@@ -280,12 +287,13 @@ impl Page {
         let folders = parts(text, "CommonPrefixes").filter_map(|part| element(part, "Prefix")).collect();
         let is_cut = element(text, "IsTruncated").is_some_and(|cut| cut.trim() == "true");
         let next = element(text, "NextContinuationToken").filter(|_| is_cut);
-        // A cut list that does not say where it goes on would pass for a whole one.
+        // Reject a truncated page without a continuation token, which would otherwise look like a complete
+        // listing.
         (is_cut == next.is_some()).then_some(Self { files, folders, next })
     }
 }
 
-/// The pause after this one.
+/// Returns the next exponential backoff.
 fn longer(pause: Duration) -> Duration {
     (pause * 2).min(PAUSE_MAX)
 }
@@ -380,7 +388,8 @@ mod tests {
         }
     }
 
-    /// Goal: an object is written with its checksum, which buckets with Object Lock want, and without it where the server refuses that.
+    /// Goal: an object is written with its checksum, which buckets with Object Lock require, and without it
+    /// if the server rejects checksums.
     #[tokio::test]
     async fn a_write_goes_on_over_errors_that_pass() {
         let error = |status, code: &str| (status, format!("<Error><Code>{code}</Code></Error>"));

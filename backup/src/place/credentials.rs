@@ -1,4 +1,4 @@
-//! Where the credentials for a bucket come from. The first of these that the environment names counts:
+//! Provides AWS credentials for S3. The first of these sources that the environment configures is used:
 //!
 //! | variables | credentials |
 //! |---|---|
@@ -7,8 +7,8 @@
 //! | `AWS_CONTAINER_CREDENTIALS_FULL_URI` or `…_RELATIVE_URI` | from the container credential endpoint (ECS, EKS) |
 //! | `AWS_EC2_METADATA_SERVICE_ENDPOINT` | from the instance metadata service at this address |
 //!
-//! **Invariant:** without such a variable nobody is asked. Off Amazon's machines the usual address of instance metadata belongs to
-//! somebody else, or keeps everyone waiting.
+//! **Invariant:** no endpoint is contacted unless one of these variables is set. Outside AWS, the default
+//! instance metadata address may belong to someone else, or requests to it may hang.
 
 use std::net::IpAddr;
 use std::sync::{Mutex, PoisonError};
@@ -26,21 +26,22 @@ use wire::error_code::ErrorCode;
 use super::http::{Http, Trouble, element, words};
 use super::sign::{Credentials, encoded};
 
-/// Lent credentials are renewed so long before their end. Unit: ms.
+/// Temporary credentials are refreshed this many milliseconds before they expire.
 const EARLY_MS: i64 = 300_000;
-/// Time for whoever lends them.
+/// Timeout for fetching temporary credentials.
 const LENT_WITHIN: Duration = Duration::from_secs(10);
-/// Where ECS answers: a relative address is one of this host.
+/// The ECS credential endpoint, against which a relative URI is resolved.
 const ECS: &str = "http://169.254.170.2";
-/// Who may be asked without TLS beside this machine itself: the agents of ECS and EKS, which are on the same host.
+/// Hosts that may be contacted without TLS, in addition to loopback: the ECS and EKS agents, which run on the
+/// same machine.
 const AGENTS: [&str; 3] = ["169.254.170.2", "169.254.170.23", "fd00:ec2::23"];
-/// How long a proof for instance metadata is good. Unit: s.
+/// Lifetime of an IMDSv2 session token, in seconds.
 const PROOF_SECS: u32 = 300;
 
-/// Reads the environment: the first of these variables that says something.
+/// Reads the environment: returns the value of the first given variable that is not empty.
 pub(super) type Variables<'a> = &'a dyn Fn(&[&str]) -> Option<String>;
 
-/// Has credentials, or borrows them.
+/// Holds static credentials, or fetches and caches temporary ones.
 pub(super) struct Purse {
     source: Source,
     lent: Mutex<Option<Lent>>,
@@ -61,7 +62,7 @@ enum Source {
     Machine { endpoint: String },
 }
 
-/// The shape in which containers' hosts and machines lend credentials.
+/// The JSON format in which container endpoints and the instance metadata service return credentials.
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct Document {
@@ -72,10 +73,10 @@ struct Document {
 }
 
 impl Purse {
-    /// Looks for credentials, and asks nobody yet.
+    /// Selects the credential source from the environment without making a request.
     ///
     /// # Errors
-    /// `InvalidRequest` if they would come over a network that anybody could read.
+    /// `InvalidRequest` if credentials would be fetched from a remote host without TLS.
     pub(super) fn new(variable: Variables<'_>, region: &str) -> Result<Self, ApiError> {
         let key = variable(&["AWS_ACCESS_KEY_ID"]).zip(variable(&["AWS_SECRET_ACCESS_KEY"]));
         let own = key.map(|(key, secret)| Lent {
@@ -86,12 +87,12 @@ impl Purse {
         Ok(Self { source, lent: Mutex::new(own) })
     }
 
-    /// True if there is nothing to sign requests with.
+    /// Returns true if no credentials are configured, so requests are sent unsigned.
     pub(super) fn is_empty(&self) -> bool {
         self.source == Source::Nobody
     }
 
-    /// Credentials that are good for a while; `None` if nobody has any.
+    /// Returns credentials, refreshing them if they expire soon. Returns `None` if none are configured.
     pub(super) async fn credentials(&self, http: &Http) -> Result<Option<Credentials>, Trouble> {
         let now_ms = Clock::system().now_ms();
         let known = self.lent.lock().unwrap_or_else(PoisonError::into_inner).clone();
@@ -156,7 +157,7 @@ impl Source {
     }
 }
 
-/// True if nobody on the way to this address can read what it says.
+/// Returns true if traffic to `uri` cannot be intercepted: it uses TLS or stays on this machine.
 fn is_private(uri: &str) -> bool {
     let Ok(uri) = uri.parse::<Uri>() else { return false };
     let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
@@ -171,14 +172,14 @@ fn is_private(uri: &str) -> bool {
     }
 }
 
-/// `AssumeRoleWithWebIdentity` of STS: a token that the cluster signed, for credentials of a role.
+/// Exchanges a web identity token for the credentials of a role, using `AssumeRoleWithWebIdentity` of STS.
 async fn of_role(
     http: &Http,
     sts: &str,
     [role, session]: [&String; 2],
     token_file: &str,
 ) -> Result<Lent, Trouble> {
-    // Written anew while this program runs.
+    // Read the file every time, because the token is rotated while this process runs.
     let token = read(token_file)?;
     let [role, session, token] = [role, session, &token].map(|text| encoded(text, false));
     let form = format!(
@@ -201,7 +202,7 @@ async fn of_role(
     })
 }
 
-/// Version 2 of the instance metadata service, which wants a proof that the request is no stranger's.
+/// Fetches credentials from the instance metadata service (IMDSv2), which requires a session token.
 async fn of_machine(http: &Http, endpoint: &str) -> Result<Lent, Trouble> {
     let latest = format!("{}/latest", endpoint.trim_end_matches('/'));
     let seconds = PROOF_SECS.to_string();
@@ -246,7 +247,7 @@ fn read(file: &str) -> Result<String, Trouble> {
 }
 
 fn document(text: &[u8]) -> Result<Lent, Trouble> {
-    // An error could repeat a secret.
+    // Discard the parse error, because it could quote a secret.
     lent(
         serde_json::from_slice(text)
             .map_err(|_| Trouble::lasts("the response contains no valid credentials"))?,

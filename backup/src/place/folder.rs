@@ -1,4 +1,4 @@
-//! Backups in a folder.
+//! A backup store in a local directory.
 
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -9,10 +9,10 @@ use futures::future::BoxFuture;
 
 use crate::store::{Store, StoreError, Stored};
 
-/// End of the name under which a file is written before it has its own.
+/// Suffix of the temporary name under which a file is written before it is renamed.
 const UNFINISHED: &str = ".part";
 
-/// A folder of the operator's own.
+/// A backup store in a local or mounted directory.
 #[derive(Debug)]
 pub(super) struct Folder {
     root: PathBuf,
@@ -23,7 +23,7 @@ impl Folder {
         Self { root }
     }
 
-    /// Does something that waits for the disk beside the runtime's threads.
+    /// Runs a file system operation on the blocking thread pool and converts its error.
     fn work<T: Send + 'static>(
         &self,
         (does, name): (&'static str, String),
@@ -91,7 +91,8 @@ impl Store for Folder {
     }
 }
 
-/// Writes beside the place and moves the file there, so that a crash leaves nothing half under its name.
+/// Writes to a temporary file and renames it, so that a crash never leaves a partial file under the final
+/// name.
 #[expect(
     clippy::disallowed_types,
     reason = "writes to the operator's backup directory; the Disk abstraction is only for broker data"
@@ -107,18 +108,19 @@ fn put(root: &Path, name: &str, content: &[u8]) -> io::Result<()> {
         file.sync_all()
     });
     if let Err(error) = written.and_then(|()| std::fs::rename(&unfinished, &path)) {
-        // The first error says what is wrong; the rest is only in the way.
+        // Report the original error. The cleanup is best effort.
         let _ = std::fs::remove_file(&unfinished);
         return Err(error);
     }
-    // The folders above may be new as well.
+    // Sync the parent directories too, because they may have just been created.
     for folder in folder.ancestors().take_while(|folder| folder.starts_with(root)) {
         std::fs::File::open(folder)?.sync_all()?;
     }
     Ok(())
 }
 
-/// What is in a folder; nothing if there is none. Hidden names are no files of a backup.
+/// Lists a directory, skipping hidden entries, which are not backup files. A missing directory is treated as
+/// empty.
 fn entries(folder: &Path) -> io::Result<Vec<(String, std::fs::FileType)>> {
     let listed = match std::fs::read_dir(folder) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),

@@ -1,4 +1,4 @@
-//! Requests to the servers that backups need.
+//! The HTTP client for S3 and credential endpoints, and minimal XML parsing of their responses.
 
 use std::time::Duration;
 
@@ -18,15 +18,17 @@ use wire::error_code::ErrorCode;
 
 use super::proxy::Proxy;
 
-/// Largest answer: a file of records, and the batch that made it full.
+/// Maximum size of a response body. It must fit a record file, including the batch that took it over the
+/// target size.
 const ANSWER_BYTES_MAX: usize = 256 << 20;
-/// What is shown of a server's own words.
+/// Maximum number of characters of a server's error message to display.
 const WORDS_MAX: usize = 300;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// The progress of an upload is not visible, so it gets extra time as if it ran at this rate.
+/// Upload progress is not observable, so the timeout is extended by the time that the upload would take at
+/// this rate.
 const UPLOAD_BYTES_PER_SECOND_MIN: u64 = 100_000;
 
-/// What was wrong with one attempt.
+/// The error of one request attempt.
 #[derive(Debug)]
 pub(super) struct Trouble {
     pub(super) reason: String,
@@ -43,7 +45,7 @@ impl Trouble {
     }
 }
 
-/// Open connections.
+/// An HTTP client with connection pools for direct and proxied requests.
 #[derive(Clone)]
 pub(super) struct Http {
     direct: HttpsClient<HttpConnector>,
@@ -55,7 +57,8 @@ pub(super) struct Http {
 type HttpsClient<C> = Client<HttpsConnector<C>, Full<Bytes>>;
 
 impl Http {
-    /// A client that trusts whom this machine trusts. Without any root certificates it still reaches servers without TLS.
+    /// Creates a client that trusts the system's root certificates. Without any, it can still reach plain
+    /// HTTP servers.
     pub(super) fn new(proxy: Option<Proxy>, timeout: Duration) -> Result<Self, ApiError> {
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
@@ -78,7 +81,7 @@ impl Http {
         Ok(Self { direct: builder.build(tls().wrap_connector(tcp)), proxied, timeout })
     }
 
-    /// Sends a request, and reads the whole answer whatever its status.
+    /// Sends a request and reads the complete response, whatever its status.
     pub(super) async fn exchange(&self, request: Request<Full<Bytes>>) -> Result<Response<Bytes>, Trouble> {
         let timed_out = |_| Trouble::passes("the request timed out");
         let length = request.headers().get("content-length").and_then(|length| length.to_str().ok());
@@ -99,7 +102,7 @@ impl Http {
     }
 }
 
-/// The innermost error has the reason.
+/// Returns the message of the innermost error, which is the most specific one.
 fn cause(error: &dyn std::error::Error) -> String {
     let mut cause = error;
     while let Some(inner) = cause.source() {
@@ -108,7 +111,7 @@ fn cause(error: &dyn std::error::Error) -> String {
     cause.to_string()
 }
 
-/// Code and message of an error, as Amazon's services put them into XML.
+/// Extracts the code and message from the XML error response of an AWS service.
 pub(super) fn words(body: &[u8]) -> (String, String) {
     let text = String::from_utf8_lossy(body);
     let shown = |name: &str| {
@@ -118,7 +121,7 @@ pub(super) fn words(body: &[u8]) -> (String, String) {
     (shown("Code"), shown("Message"))
 }
 
-/// The contents of all elements of a name, none of which stands within another of its name.
+/// Returns the contents of all XML elements with this name. They must not be nested in each other.
 pub(super) fn parts<'t>(text: &'t str, name: &str) -> impl Iterator<Item = &'t str> {
     let (begin, end) = (format!("<{name}>"), format!("</{name}>"));
     let mut rest = text;
@@ -130,7 +133,7 @@ pub(super) fn parts<'t>(text: &'t str, name: &str) -> impl Iterator<Item = &'t s
     })
 }
 
-/// The text of the first element of a name.
+/// Returns the unescaped text of the first XML element with this name.
 pub(super) fn element(text: &str, name: &str) -> Option<String> {
     let part = parts(text, name).next()?;
     let plain = [
@@ -143,7 +146,7 @@ pub(super) fn element(text: &str, name: &str) -> Option<String> {
         ("&#43;", "+"),
     ];
     let text = plain.iter().fold(part.to_owned(), |text, (escaped, plain)| text.replace(escaped, plain));
-    // Last: what it makes is no escape.
+    // Replace `&amp;` last, so that the resulting `&` is not unescaped again.
     Some(text.replace("&amp;", "&"))
 }
 

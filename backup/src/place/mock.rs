@@ -1,11 +1,11 @@
-//! A server of these tests on loopback, which answers one request on each connection.
+//! A mock HTTP server on loopback for tests. It serves one request per connection.
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
 use std::sync::mpsc::{Receiver, channel};
 
-/// Answers requests with the statuses and bodies that `answer` has for them, heads and bodies included. Returns its address, and what it
-/// was asked.
+/// Starts a server that passes each raw request (head and body) to `handler` and responds with the returned
+/// status and body. Returns the server's URL and a channel of the received requests.
 pub(super) fn serve(answer: impl Fn(&str) -> (u16, String) + Send + 'static) -> (String, Receiver<String>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
@@ -14,7 +14,7 @@ pub(super) fn serve(answer: impl Fn(&str) -> (u16, String) + Send + 'static) -> 
         for mut stream in listener.incoming().flatten() {
             let request = read(&stream);
             let (status, body) = answer(&request);
-            // A test that has seen enough is gone.
+            // The test may already have dropped the receiver.
             let _ = tell.send(request);
             let length = body.len();
             let _ = write!(

@@ -1,4 +1,5 @@
-//! The proxy that `HTTPS_PROXY` and `NO_PROXY` name. It applies to `https` only, and never to this machine.
+//! Proxy configuration from `HTTPS_PROXY` and `NO_PROXY`. The proxy applies only to `https` URLs, and never
+//! to loopback.
 
 use std::net::IpAddr;
 
@@ -18,7 +19,7 @@ pub(super) struct Proxy {
 }
 
 impl Proxy {
-    /// Reads the environment through `variable`. Lower-case names take precedence, as they do for brokers.
+    /// Reads the proxy settings through `env_var`. Lower-case names take precedence, as they do for brokers.
     ///
     /// # Errors
     /// `InvalidRequest` if the proxy's address is invalid. The message omits the address, which may contain a password.
@@ -59,7 +60,8 @@ impl Proxy {
     }
 }
 
-/// `None` unless `network` is in CIDR notation and of the same family as `address`.
+/// Returns whether `network` contains `address`, or `None` if it is not in CIDR notation or has a different
+/// address family.
 fn network_contains(network: &str, address: IpAddr) -> Option<bool> {
     let (base, prefix) = network.split_once('/')?;
     let common_bits = match (base.parse().ok()?, address) {

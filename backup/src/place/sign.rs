@@ -1,4 +1,4 @@
-//! Signs requests to buckets: AWS Signature Version 4, in headers.
+//! Signs S3 requests with AWS Signature Version 4, using the `Authorization` header.
 //!
 //! <https://docs.aws.amazon.com/AmazonS3/latest/API/sig-v4-header-based-auth.html>
 
@@ -10,12 +10,12 @@ use base64::prelude::{BASE64_STANDARD, Engine as _};
 
 const SERVICE: &str = "s3";
 
-/// Who asks.
+/// AWS credentials: an access key ID and its secret.
 #[derive(Clone)]
 pub(super) struct Credentials {
     pub(super) key: String,
     pub(super) secret: String,
-    /// Of credentials that are lent for a while.
+    /// The session token of temporary credentials.
     pub(super) token: Option<String>,
 }
 
@@ -30,19 +30,19 @@ impl fmt::Debug for Credentials {
 pub(super) struct Unsigned<'a> {
     pub(super) method: &'a str,
     pub(super) host: &'a str,
-    /// As it is sent.
+    /// The percent-encoded path, exactly as it is sent.
     pub(super) path: &'a str,
-    /// As it is sent: sorted by name, without `?`.
+    /// The query string exactly as it is sent: sorted by name, without the leading `?`.
     pub(super) query: &'a str,
     pub(super) body: &'a [u8],
     pub(super) region: &'a str,
-    /// The server checks the body before it keeps it.
+    /// Whether to send a checksum header, so that the server verifies the body before storing it.
     pub(super) has_checksum: bool,
-    /// Unit: ms since 1970.
+    /// Time of the request, in Unix milliseconds.
     pub(super) time_ms: i64,
 }
 
-/// The headers that prove who asks, and that the body is the one that was sent; without credentials only the latter.
+/// Returns the signature and body digest headers of a request. Without credentials, the signature is omitted.
 pub(super) fn headers(
     request: &Unsigned<'_>,
     credentials: Option<&Credentials>,
@@ -50,7 +50,7 @@ pub(super) fn headers(
     let time = time(request.time_ms);
     let digest = digest::digest(&digest::SHA256, request.body);
     let body = hex(digest.as_ref());
-    // Sorted by name, as they are signed.
+    // Signing requires the headers to be sorted by name.
     let mut signed = vec![("host", request.host.to_owned())];
     signed.extend(request.has_checksum.then(|| ("x-amz-checksum-sha256", BASE64_STANDARD.encode(digest))));
     signed.extend([("x-amz-content-sha256", body.clone()), ("x-amz-date", time.clone())]);
@@ -61,7 +61,7 @@ pub(super) fn headers(
     let Unsigned { method, path, query, region, .. } = request;
     let mut canonical = format!("{method}\n{path}\n{query}\n");
     for (name, value) in &signed {
-        // Memory that grows takes any text.
+        // Writing to a `String` cannot fail.
         let _ = writeln!(canonical, "{name}:{}", value.trim());
     }
     let _ = write!(canonical, "\n{names}\n{body}");
@@ -81,7 +81,7 @@ pub(super) fn headers(
     signed
 }
 
-/// A text as it stands in an address; a `/` stays where it parts a path.
+/// Percent-encodes text for a URL. If `keeps_slash` is true, `/` is preserved as a path separator.
 pub(super) fn encoded(text: &str, keeps_slash: bool) -> String {
     let mut out = String::with_capacity(text.len());
     for byte in text.bytes() {
@@ -94,7 +94,7 @@ pub(super) fn encoded(text: &str, keeps_slash: bool) -> String {
     out
 }
 
-/// `20130524T000000Z`.
+/// Formats a time for `x-amz-date`, such as `20130524T000000Z`.
 fn time(time_ms: i64) -> String {
     let since = Duration::from_millis(u64::try_from(time_ms).unwrap_or_default());
     humantime::format_rfc3339_seconds(UNIX_EPOCH + since).to_string().replace(['-', ':'], "")
@@ -115,7 +115,8 @@ fn hex(bytes: &[u8]) -> String {
 mod tests {
     use super::*;
 
-    /// "GET Bucket (List Objects)" of the page above, with its published example credentials.
+    /// Uses the "GET Bucket (List Objects)" example and its credentials from the AWS page linked in the
+    /// module documentation.
     #[test]
     fn the_published_example_has_its_signature() {
         let credentials = Credentials {

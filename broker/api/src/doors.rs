@@ -1,10 +1,12 @@
-//! How clients come in: a door is a crate that says how one connection is served, and everything else is here.
+//! Accepts client connections for all protocol frontends. A frontend crate only defines how one connection is
+//! served.
 //!
-//! A program lists its [`Door`]s. Each is bound, then opened over an [`Api`], and closed by ending its scope of tasks:
+//! A binary lists its [`Frontend`]s. Each is bound, then opened on an [`Api`], and closed by shutting down
+//! its task scope:
 //!
 //! ```text
-//! accept loop → a place for the connection → (the stream may be wrapped) → Serve::serve, in a task of its own
-//!                                      none → Serve::refusal, and the end
+//! accept loop → connection permit → (optional TLS handshake) → ConnectionHandler::serve, in its own task
+//!               no permit         → ConnectionHandler::rejection_response, then close
 //! ```
 
 use std::error::Error;
@@ -24,59 +26,62 @@ use wire::api_error::ApiError;
 use crate::Api;
 use crate::access::connections::{Admission, Connections};
 
-/// Refused clients that are being told why, for each door. More are cut off without a word: refusing must stay cheap.
+/// Maximum number of rejection responses in progress per frontend. Further clients are disconnected without a
+/// response, so that rejecting stays cheap.
 const REFUSALS_MAX: usize = 64;
-/// Time in which a refused client must have asked, and have taken its answer.
+/// Time that a rejected client has to send its request and read the response.
 const REFUSAL_WITHIN: Duration = Duration::from_secs(2);
 
-/// Why a door does not open.
+/// The error returned when a frontend fails to start.
 pub type DoorError = Box<dyn Error + Send + Sync>;
 
-/// What a door does with its clients. SEAM: one implementation for each protocol.
+/// Serves the client connections of a frontend. Extension point: each protocol has one implementation.
 pub trait Serve: Send + Sync + 'static {
-    /// Serves a client until it leaves. Once the scope of its tasks is cancelled, only what is in progress goes on.
+    /// Serves a client until it disconnects. After the task scope is cancelled, only in-flight requests
+    /// continue.
     fn serve(&self, client: Client) -> BoxFuture<'static, ()>;
 
-    /// What is spoken over its streams, as TLS names protocols.
+    /// The ALPN protocol ID to negotiate in the TLS handshake.
     fn protocol(&self) -> &'static str {
         "http/1.1"
     }
 
-    /// What a client without a place is told after its first words; nothing closes the connection at once.
+    /// The response sent to a rejected client after its first bytes arrive. If it is empty, the connection is
+    /// closed immediately.
     fn refusal(&self, _why: &ApiError) -> Bytes {
         Bytes::new()
     }
 }
 
-/// A client's connection that has its place.
+/// A client connection that was admitted under the connection limits.
 pub struct Client {
-    /// What it says, and where the answers go.
+    /// The byte stream to and from the client.
     pub stream: BoxStream,
-    /// Where it comes from.
+    /// The client's socket address.
     pub from: SocketAddr,
-    /// Name of the listener that it came to.
+    /// Name of the listener that accepted the connection.
     pub listener: &'static str,
-    /// Its place, to be held until the connection ends.
+    /// The connection permit, which must be held until the connection closes.
     pub admission: Admission,
-    /// Scope of the door, for everything that is spawned for this client.
+    /// The frontend's task scope, in which all tasks for this client are spawned.
     pub tasks: Tasks,
-    /// Who can read the connection, and who has proved to be at its other end.
+    /// Whether the connection is encrypted, and the user that its client certificate identifies.
     pub safety: Safety,
 }
 
-/// What TLS says of a connection.
+/// The TLS properties of a connection.
 #[derive(Debug, Clone, Default)]
 pub struct Safety {
-    /// True if nobody else can read it.
+    /// True if third parties cannot read the connection.
     pub is_private: bool,
-    /// The user that the client's certificate names.
+    /// The user named in the client certificate.
     pub user: Option<Arc<str>>,
 }
 
-/// Builds what serves clients, once the broker is there.
+/// Builds the connection handler once the broker has started.
 type Build = Box<dyn FnOnce(&Api, &Tasks) -> Result<Arc<dyn Serve>, DoorError> + Send>;
 
-/// A door that is not open yet.
+/// A protocol frontend that is configured but not yet listening.
 pub struct Door {
     name: &'static str,
     address: SocketAddr,
@@ -86,7 +91,8 @@ pub struct Door {
 }
 
 impl Door {
-    /// A door called `name` that is to listen on `address`. `build` makes what serves its clients.
+    /// Creates a frontend called `name` that will listen on `address`. `build` creates its connection
+    /// handler.
     pub fn new(
         name: &'static str,
         address: SocketAddr,
@@ -95,21 +101,21 @@ impl Door {
         Self { name, address, advertise: String::new(), is_optional: false, build: Box::new(build) }
     }
 
-    /// Says under which `host:port` clients reach it, where that is not the address that it listens on.
+    /// Sets the `host:port` advertised to clients, if it differs from the listen address.
     #[must_use]
     pub fn advertise(mut self, advertise: &str) -> Self {
         advertise.clone_into(&mut self.advertise);
         self
     }
 
-    /// Lets the broker start without this door if somebody else has the address.
+    /// Allows the broker to start without this frontend if its address is already in use.
     #[must_use]
     pub fn optional(mut self, is_optional: bool) -> Self {
         self.is_optional = is_optional;
         self
     }
 
-    /// True if the broker starts without it where it has to.
+    /// True if the broker may start without this frontend.
     pub fn is_optional(&self) -> bool {
         self.is_optional
     }
@@ -119,15 +125,15 @@ impl Door {
         self.name
     }
 
-    /// Where it is to listen; port 0 takes a free one.
+    /// The configured listen address. Port 0 selects a free port.
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// Takes the address. Clients can connect, and wait until the door opens.
+    /// Binds the listen address. Clients can then connect, but are not served until the frontend is opened.
     ///
     /// # Errors
-    /// As the operating system says, for example when the port is taken.
+    /// Returns the operating system's error, for example if the port is in use.
     pub fn bind(self, net: &dyn Net) -> BoxFuture<'_, io::Result<BoundDoor>> {
         async move {
             let listener = net.listen(self.address).await?;
@@ -138,7 +144,7 @@ impl Door {
     }
 }
 
-/// A door whose address is taken.
+/// A frontend that has bound its address but is not serving clients yet.
 pub struct BoundDoor {
     name: &'static str,
     address: SocketAddr,
@@ -153,27 +159,28 @@ impl BoundDoor {
         self.name
     }
 
-    /// The address that is listened on.
+    /// The bound listen address.
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// Where clients reach it, if its settings say so.
+    /// The configured advertised address, or an empty string if there is none.
     pub fn advertised(&self) -> &str {
         &self.advertise
     }
 
-    /// Serves clients of `api` from now on. Everything runs in the scope `tasks`, which is this door's own.
+    /// Starts serving clients with `api`. All tasks run in `tasks`, a scope that belongs to this frontend
+    /// alone.
     ///
     /// # Errors
-    /// As the door says.
+    /// Fails if the connection handler cannot be built or the listener's address cannot be read.
     pub fn open(self, api: &Api, tls: Option<Arc<Tls>>, tasks: Tasks) -> Result<OpenDoor, DoorError> {
         let serve = (self.build)(api, &tasks)?;
         Ok(OpenDoor::start((self.name, self.listener), (serve, tls), api.connections().clone(), tasks)?)
     }
 }
 
-/// A door that clients come in by.
+/// A frontend that is accepting clients.
 #[derive(Debug)]
 pub struct OpenDoor {
     name: &'static str,
@@ -182,10 +189,10 @@ pub struct OpenDoor {
 }
 
 impl OpenDoor {
-    /// Serves what comes to a named listener, within the bounds of `connections`.
+    /// Starts accepting clients on a named listener, within the limits of `connections`.
     ///
     /// # Errors
-    /// As the operating system says about the listener's address.
+    /// Fails if the listener's local address cannot be read.
     pub fn start(
         (name, listener): (&'static str, Box<dyn Listener>),
         (serve, tls): (Arc<dyn Serve>, Option<Arc<Tls>>),
@@ -205,22 +212,24 @@ impl OpenDoor {
         self.name
     }
 
-    /// The address that is listened on.
+    /// The bound listen address.
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// Stops accepting, lets requests in progress end, and cuts off what is left at the deadline.
+    /// Stops accepting connections, lets in-flight requests finish, and aborts whatever remains at the
+    /// deadline.
     pub fn shutdown(&self, deadline: Duration) -> BoxFuture<'_, bool> {
         self.tasks.shutdown(deadline).boxed()
     }
 }
 
-/// What stands between a listener and those who serve its clients.
+/// Accepts connections from a listener, applies the connection limits and TLS, and passes them to the
+/// handler.
 struct Entrance {
     name: &'static str,
     serve: Arc<dyn Serve>,
-    /// What wraps its streams.
+    /// The TLS configuration, or `None` for plaintext.
     tls: Option<Arc<Tls>>,
     connections: Connections,
     tasks: Tasks,
@@ -241,7 +250,8 @@ impl Entrance {
         let (serve, tasks, listener) = (self.serve.clone(), self.tasks.clone(), self.name);
         let (tls, stop) = (self.tls.clone(), self.tasks.token());
         self.tasks.spawn("connection", 0, async move {
-            // Within the connection's place and task, and before a door reads the first byte.
+            // The handshake runs in the connection's own task and under its permit, before the handler reads
+            // the first byte.
             let (stream, safety) = match tls {
                 None => (stream, Safety::default()),
                 Some(tls) => {
@@ -275,23 +285,24 @@ impl Entrance {
         }
         let Ok(turn) = self.refusals.clone().try_acquire_owned() else { return };
         self.tasks.spawn("refusal", 0, async move {
-            // Whether the client hears it is its own affair.
+            // Best effort: it does not matter whether the client receives the response.
             let _ = tokio::time::timeout(REFUSAL_WITHIN, tell(stream, answer)).await;
             drop(turn);
         });
     }
 }
 
-/// Answers a client's first words, and closes.
+/// Waits for the client's first bytes, sends `response` and closes the connection.
 async fn tell(mut stream: BoxStream, answer: Bytes) -> io::Result<()> {
     let mut heard = [0; 1024];
-    // An answer that comes before the question is none to most clients.
+    // Most clients ignore a response that arrives before they have sent a request.
     if stream.read(&mut heard).await? == 0 {
         return Ok(());
     }
     stream.write_all(&answer).await?;
     stream.shutdown().await?;
-    // Closing a socket with unread bytes resets it, and the client would lose the answer.
+    // Drain the socket: closing it with unread bytes resets the connection, and the client would lose the
+    // response.
     while stream.read(&mut heard).await? > 0 {}
     Ok(())
 }

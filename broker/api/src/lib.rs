@@ -1,23 +1,26 @@
-//! What a request means: decided here and below, once for all doors.
+//! Protocol-independent request handling, shared by all protocol frontends.
 //!
-//! [`Api`] is a struct: there is one implementation, and doors are tested against a real broker in process.
+//! [`Api`] is a struct, not a trait: it has a single implementation, and frontends are tested against a real
+//! in-process broker.
 //!
-//! # How a door is written
-//! A door is a crate that makes a [`Door`]: it serves one connection and translates. For each request it
-//! 1. fills a [`RequestContext`]: who asks, from where, until when;
-//! 2. makes the request's type out of its protocol's bytes. Names and ids stay as the client sent them: whether they can be is
-//!    decided here. Records are batches as they are stored, or plain ones with key, value and headers;
-//! 3. calls the method, and writes the answer in its protocol. An error of the whole request is the `Err` of the call; where a
-//!    request names several topics, partitions or groups, each has a result of its own.
-//!    An error that sends the client to a leader names the broker; where this door's clients reach it stands in the
-//!    [`ClusterMap`], by the name of the listener.
+//! # Writing a frontend
+//! A frontend is a crate that provides a [`Frontend`]. It serves one connection at a time per task and
+//! translates its protocol. For each request it:
+//! 1. fills in a [`RequestContext`] with the principal, the client address and the deadline;
+//! 2. decodes the protocol's bytes into the request type. Names and IDs are passed on unchanged, because this
+//!    crate validates them. Records are either batches in the storage format or plain records with a key, a
+//!    value and headers;
+//! 3. calls the method and encodes the response. An error that affects the whole request is returned as
+//!    `Err`. If a request names several topics, partitions or groups, each has its own result. An error that
+//!    redirects the client to a leader names the broker, whose address for this listener is in the
+//!    [`ClusterMap`].
 //!
-//! A new kind of request is a method of its floor with a row in the table of [`Operation`]s.
+//! To add a request type, add a method to the appropriate layer and a row to the [`Operation`] table.
 //!
-//! # Floors
-//! Each stands on those before it, and can do all that they can:
-//! [`Access`], [`Routes`], [`Records`], [`ConsumerGroups`], [`Queues`], [`Api`]. What a floor remembers stands in files of its own, below those
-//! that answer requests.
+//! # Layers
+//! Each layer builds on the previous ones and exposes all of their methods: [`Access`], [`Routing`],
+//! [`Records`], [`ConsumerGroups`], [`Queues`], [`Api`]. A layer's state is defined in separate modules,
+//! which its request handlers depend on.
 
 mod access;
 mod classic;

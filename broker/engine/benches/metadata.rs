@@ -1,5 +1,5 @@
-//! What one command costs the metadata state machine: `cargo bench -p broker`. Everything that the cluster knows goes through
-//! it, one command at a time.
+//! Benchmarks applying a single command to the metadata state machine (`cargo bench -p broker`). All cluster
+//! metadata passes through the state machine, one command at a time.
 #![expect(clippy::unwrap_used, reason = "a benchmark that fails should panic with its location")]
 
 use std::collections::BTreeSet;
@@ -13,7 +13,7 @@ use uuid::Uuid;
 use wire::ids::{BrokerId, LeaderEpoch, ReplicaId, TopicId};
 
 const BROKERS: u32 = 3;
-/// Partitions of the cluster that commands come to.
+/// Number of partitions in the cluster that the commands are applied to.
 const PARTITIONS: u32 = 1_000;
 
 fn registration(id: u32) -> BrokerRegistration {
@@ -40,7 +40,8 @@ fn create(id: u128, partitions: u32) -> Command {
     })
 }
 
-/// A cluster with a topic of 1,000 partitions, and the index of its last entry.
+/// Builds a cluster with one topic of 1,000 partitions. Returns its state and the index of the last applied
+/// entry.
 fn cluster() -> (MetadataState, u64) {
     let (mut state, mut index) = (MetadataState::default(), 0);
     let form = Command::FormCluster { cluster_id: Uuid::from_u128(77), name: "altair".into() };

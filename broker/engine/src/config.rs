@@ -1,4 +1,4 @@
-//! What can be set on the engine, a section for each part.
+//! Engine configuration, with one section per component.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -11,73 +11,86 @@ use settings::kind::{
 use settings::{DAY, GIB, HOUR, KIB, MIB, MINUTE, Range, Raw, SECOND, section};
 use settings::{Secret, SecretText};
 
-/// All settings of the engine.
+/// The complete engine configuration.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct EngineConfig {
-    /// Who this broker is.
+    /// Broker identity and process settings.
     pub node: NodeConfig,
-    /// How it finds its cluster.
+    /// Cluster discovery, bootstrap and balancing.
     pub cluster: ClusterConfig,
-    /// Broker to broker.
+    /// Inter-broker communication.
     pub peer: PeerConfig,
-    /// Where and how records are kept.
+    /// Record storage.
     pub storage: StorageConfig,
-    /// Defaults of topics.
+    /// Topic defaults.
     pub topics: TopicsConfig,
-    /// When a replica counts as in sync.
+    /// Replication: ISR thresholds and throttling.
     pub replica: ReplicaConfig,
     /// Consumer groups.
     pub groups: GroupsConfig,
-    /// Bounds on what clients may ask for.
+    /// Resource limits.
     pub limits: LimitsConfig,
-    /// Logins and rights.
+    /// Authentication and authorization.
     pub security: SecurityConfig,
-    /// The first user.
+    /// The initial administrator.
     pub admin: AdminConfig,
-    /// Logins by tokens.
+    /// OpenID Connect authentication.
     pub oidc: OidcConfig,
 }
 
 section! {
-    /// Who this broker is.
+    /// Broker identity and process settings.
     pub struct NodeConfig = "node" {
-        /// Number of this broker, unique in the cluster and kept for life.
+        /// Broker ID. Must be unique in the cluster and must never change.
         pub id: u32 as Number [Range::AtLeast(1)] = 1;
-        /// Failure domain (rack, zone, host). Replicas of a partition are spread over different ones.
+        /// Failure domain of this broker (rack, zone or host). The replicas of a partition are spread across
+        /// failure domains.
         pub rack: String as Text [Range::Any] = String::new();
-        /// Threads that serve requests. More than the machine has cores gains nothing.
+        /// Number of threads that serve requests. There is no benefit in exceeding the number of CPU cores.
         pub worker_threads: u32 as Number [Range::Between(1, 256)] = 2;
-        /// How long a broker that is told to stop goes on as before, while `/health/ready` says no: load balancers that ask there send nobody to it any more when it leaves.
+        /// Delay before a graceful shutdown begins. During the delay the broker keeps serving requests while
+        /// `/health/ready` reports that it is not ready, so that load balancers stop routing clients to it
+        /// before it exits.
         pub stop_delay_ms: u64 as Millis [Range::Between(0, 300 * SECOND)] = 0;
     }
 }
 
 section! {
-    /// How this broker finds its cluster.
+    /// Cluster discovery, bootstrap and balancing.
     pub struct ClusterConfig = "cluster" {
-        /// Name for people. A broker cannot join brokers of another name; one that has joined may get another name.
+        /// Human-readable cluster name. A broker cannot join a cluster with a different name. The name can be
+        /// changed after the broker has joined.
         pub name: String as Text [Range::Any] = "altair".to_owned();
-        /// Peer addresses (`host:port`) of some brokers of the cluster, this one may be among them. Empty: a cluster of one.
+        /// Peer addresses (`host:port`) of some of the cluster's brokers, used to discover the cluster. May
+        /// include this broker. Leave empty for a single-broker cluster.
         pub seeds: Vec<String> as TextList [Range::Any] = Vec::new();
-        /// How many new brokers begin a cluster together, if more than half of the seeds take part; the same number for all. Whoever finds a cluster joins it, whatever stands here. Without seeds it is 1; with seeds it must be set.
+        /// Number of new brokers required to bootstrap a cluster. More than half of the seeds must also take
+        /// part. Use the same value on all brokers. A broker that finds an existing cluster joins it
+        /// regardless of this setting. Required if `cluster.seeds` is set, and 1 otherwise.
         pub bootstrap_expect: Option<u32> as OptionalNumber [Range::Between(1, 9)] = None;
-        /// How many brokers vote in the metadata group at least, once there are so many; odd. The others learn from them, and vote in the place of voters that are away for 10 s. Of five brokers or more at least five vote, and bear the loss of two.
+        /// Minimum number of voters in the metadata Raft group, once the cluster has that many brokers. Must
+        /// be odd. The other brokers are learners, and replace voters that are unavailable for 10 seconds. A
+        /// cluster of five or more brokers has at least five voters and tolerates the loss of two.
         pub metadata_voters: u32 as Number [Range::Between(1, 9)] = 3;
-        /// Silence after which the replicas of a dead broker are built anew on others, `30s` or longer than a restart takes. The same on all brokers.
+        /// How long a broker can be unreachable before its replicas are rebuilt on other brokers. Choose a
+        /// value longer than a broker restart takes, for example `30s`. Use the same value on all brokers.
         pub replace_after: u64 as Millis [Range::Between(SECOND, 30 * DAY)] = 10 * MINUTE;
-        /// Replicas and leaderships are spread evenly by themselves, so that a new broker takes its share. The same on all brokers.
+        /// Automatically balance replicas and partition leaders across brokers, so that a new broker receives
+        /// its share of the load. Use the same value on all brokers.
         pub rebalance: bool as Switch [Range::Any] = true;
     }
 }
 
 section! {
-    /// Broker to broker.
+    /// Inter-broker communication.
     pub struct PeerConfig = "peer" {
-        /// Address to listen on; port 0 takes a free one. Never open it to clients.
+        /// Listen address for connections from other brokers. Port 0 selects a free port. Never expose this
+        /// address to clients.
         pub addr: SocketAddr as Listen [Range::Any] = SocketAddr::from(([127, 0, 0, 1], 7500));
-        /// Address (`host:port`) under which the other brokers reach this one. Empty: the address listened on.
+        /// Address (`host:port`) that other brokers use to connect to this broker. If empty, the listen
+        /// address is used.
         pub advertise: String as Text [Range::Any] = String::new();
-        /// Time between two signs of life to each other broker.
+        /// Interval between heartbeats to each of the other brokers.
         pub beat_ms: u64 as Millis [Range::Between(10, 10 * SECOND)] = 100;
         /// Time without a heartbeat after which another broker is declared dead and its partitions elect new leaders. At least three heartbeat intervals. Time during which this broker was stalled does not count. If a broker is declared dead by mistake, its timeout doubles for a minute, up to four times this value.
         pub dead_ms: u64 as Millis [Range::Between(50, 60 * SECOND)] = 700;
@@ -85,65 +98,78 @@ section! {
 }
 
 section! {
-    /// Where and how records are kept.
+    /// Record storage and the write-ahead log (WAL).
     pub struct StorageConfig = "storage" {
-        /// Directory of this broker alone.
+        /// Data directory. Must not be shared with another broker.
         pub data_dir: PathBuf as Directory [Range::Any] = PathBuf::from("data");
-        /// `memory` keeps nothing when the process ends; for development and tests.
+        /// Storage backend. With `memory`, all data is lost when the process exits, so use it only for
+        /// development and tests.
         pub mode: StorageMode as StorageModeKind [Range::Any] = StorageMode::Disk;
-        /// Size at which a partition begins its next segment file. Topics may set their own.
+        /// Segment size at which a partition rolls over to a new segment file. Can be overridden per topic.
         pub segment_bytes: u64 as Size [Range::Between(64 * KIB, 2 * GIB - 1)] = GIB;
-        /// Wait for the disk before anything is acknowledged. `false` loses acknowledged records on a power failure.
+        /// Sync writes to disk (fsync) before acknowledging them. With `false`, a power failure can lose
+        /// acknowledged records.
         pub fsync: bool as Switch [Range::Any] = true;
-        /// Bytes of the shared write-ahead log that may wait for segments to be flushed before producers are slowed down.
+        /// Maximum amount of data in the shared write-ahead log that is waiting for segments to be flushed.
+        /// Above this limit, backpressure slows down producers.
         pub wal_outstanding_max: u64 as Size [Range::Between(128 * MIB, 64 * GIB)] = GIB;
-        /// Size of one file of the write-ahead log.
+        /// Size of each write-ahead log file.
         pub wal_file_bytes: u64 as Size [Range::Between(32 * MIB, GIB)] = 64 * MIB;
-        /// How many used files of the write-ahead log are kept for the next round instead of being deleted.
+        /// Number of old write-ahead log files that are kept for reuse instead of being deleted.
         pub wal_pool_files: u32 as Number [Range::Between(1, 256)] = 8;
-        /// Time between two flushes of segments, after which write-ahead files can go. A partition that took little waits for up to 60 of them.
+        /// Interval between segment flushes, which allow write-ahead log files to be released. A partition
+        /// with few writes is flushed only after up to 60 intervals.
         pub flush_interval_ms: u64 as Millis [Range::Between(50, 60 * SECOND)] = SECOND;
-        /// Records written last that stay in the operating system's page cache. Consumers that lag further behind read from the disk; raise it where they do and memory is plenty. A follower keeps no large batches there.
+        /// Amount of recently written data to keep in the operating system's page cache. Consumers that lag
+        /// further behind read from disk. Increase it if that happens and memory is available. Followers do
+        /// not keep large batches in the page cache.
         pub page_cache_bytes: u64 as Size [Range::AtLeast(16 * MIB)] = 512 * MIB;
-        /// Batches of at least this size are written to the disk once: a busy partition's segment takes over the part of the write-ahead log that holds them. Smaller ones are written twice; above 8MiB all are.
+        /// Minimum size of batches that are written to disk only once: a busy partition's segment adopts the
+        /// region of the write-ahead log that contains them. Smaller batches are written twice, to the
+        /// write-ahead log and to the segment. With a value above 8MiB, all batches are written twice.
         pub write_once_bytes: u64 as Size [Range::Any] = 4 * KIB;
-        /// Produces are refused when less than this is free on the disk, or less than `storage.reject_free_percent`, whichever is smaller.
+        /// Free disk space below which produce requests are rejected. The smaller of this value and
+        /// `storage.reject_free_percent` applies.
         pub reject_free_bytes: u64 as Size [Range::Any] = GIB;
-        /// Produces are refused when less than this share of the disk is free, or less than `storage.reject_free_bytes`, whichever is smaller.
+        /// Percentage of free disk space below which produce requests are rejected. The smaller of this value
+        /// and `storage.reject_free_bytes` applies.
         pub reject_free_percent: u32 as Number [Range::Between(0, 50)] = 5;
     }
 }
 
 section! {
-    /// Defaults of topics.
+    /// Default settings for topics.
     pub struct TopicsConfig = "topics" {
-        /// Partitions of a topic that does not say how many.
+        /// Default number of partitions for a new topic.
         pub default_partitions: u32 as Number [Range::Between(1, 10_000)] = 10;
-        /// Replicas of a topic that does not say how many; fewer if the cluster has fewer brokers.
+        /// Default replication factor for a new topic, capped at the number of brokers in the cluster.
         pub default_rf: u32 as Number [Range::Between(1, 7)] = 3;
-        /// Create a topic when the first record for it comes.
+        /// Create a topic automatically when a client first produces to it.
         pub auto_create: bool as Switch [Range::Any] = false;
-        /// How long records are kept, from when the brokers took them; `none` for ever.
+        /// How long records are retained, measured from their append time on the broker. `none` retains them
+        /// forever.
         pub retention_ms: Option<u64> as OptionalMillis [Range::AtLeast(SECOND)] = Some(7 * DAY);
-        /// How many bytes of a partition are kept; `none` for no bound.
+        /// Maximum number of bytes retained per partition. `none` means unlimited.
         pub retention_bytes: Option<u64> as OptionalSize [Range::AtLeast(MIB)] = None;
-        /// Largest record batch.
+        /// Maximum size of a record batch.
         pub max_batch_bytes: u64 as Size [Range::Between(KIB, 8 * MIB)] = MIB;
-        /// In-sync replicas that must be there before a write with `acks=all` is begun.
+        /// Minimum number of in-sync replicas required to accept a write with `acks=all`.
         pub min_insync_replicas: u32 as Number [Range::Between(1, 7)] = 1;
-        /// How long the data of a deleted topic stays on disk. It goes at once where less than twice the reserve of `storage.reject_free_bytes` is free.
+        /// How long a deleted topic's data stays on disk. The data is removed immediately if free disk space
+        /// is below twice the reserve set by `storage.reject_free_bytes`.
         pub delete_retention_ms: u64 as Millis [Range::Any] = HOUR;
     }
 }
 
 section! {
-    /// When a replica counts as in sync.
+    /// Replication: thresholds for in-sync replicas (ISR), and throttling.
     pub struct ReplicaConfig = "replica" {
-        /// Most bytes that a replica may be behind its leader.
+        /// Maximum number of bytes that a replica can lag behind its leader and still be in sync.
         pub lag_max_bytes: u64 as Size [Range::AtLeast(KIB)] = 4 * MIB;
-        /// Longest time that a replica may be behind its leader.
+        /// Maximum time that a replica can lag behind its leader and still be in sync.
         pub lag_max_ms: u64 as Millis [Range::Between(100, HOUR)] = 10 * SECOND;
-        /// Bytes a second that this broker copies from others, all its new and returning replicas together.
+        /// Rate limit for copying data from other brokers, in bytes per second. Shared by all new and
+        /// recovering replicas on this broker.
         pub copy_bytes_per_second: u64 as Size [Range::AtLeast(64 * KIB)] = 64 * MIB;
     }
 }
@@ -151,16 +177,19 @@ section! {
 section! {
     /// Consumer groups.
     pub struct GroupsConfig = "groups" {
-        /// Silence after which a member is expelled that did not say how long. A consumer that dies is replaced this much later.
+        /// Default session timeout, for members that do not request their own. A member that sends no
+        /// heartbeat for this long is evicted, so the partitions of a crashed consumer are reassigned after
+        /// this delay.
         pub session_timeout_ms: u64 as Millis [Range::Between(SECOND, 30 * MINUTE)] = 10 * SECOND;
-        /// How often members are told to send a heartbeat. At most a third of the session timeout.
+        /// Interval at which members are asked to send heartbeats. Must be at most one third of the session
+        /// timeout.
         pub heartbeat_interval_ms: u64 as Millis [Range::Between(100, 10 * MINUTE)] = 3 * SECOND;
-        /// How long the committed offsets of a group are kept that has neither members nor commits.
+        /// How long committed offsets are retained for a group that has no members and receives no commits.
         pub offset_retention_ms: u64 as Millis [Range::AtLeast(MINUTE)] = 7 * DAY;
     }
 }
 
-/// A setting that is one of a few words.
+/// Defines the `Kind` of an enumerated setting, whose value is one of a fixed set of keywords.
 macro_rules! words {
     ($kind:ident, $value:ident, $name:literal, $($word:literal = $variant:ident),+) => {
         #[doc = $name]
@@ -173,7 +202,7 @@ macro_rules! words {
             fn read(raw: &Raw) -> Result<$value, String> {
                 let word = match raw {
                     Raw::Text(word) => word.as_str(),
-                    // YAML takes the bare word for "no".
+                    // YAML parses an unquoted `off` as `false`.
                     Raw::Bool(false) => "off",
                     Raw::Null => "none",
                     _ => "",
@@ -207,85 +236,108 @@ words!(
 words!(StorageModeKind, StorageMode, "disk or memory", "disk" = Disk, "memory" = Memory);
 
 section! {
-    /// Encrypted connections, on all listeners alike. `altair certs create` makes the files.
+    /// TLS encryption for all listeners. `altair certs create` generates the files.
     pub struct TlsConfig = "tls" {
-        /// `required` takes encrypted connections only; `both` takes the others as well, while a cluster changes over. Brokers prove to each other that they belong to the cluster.
+        /// `required` accepts only TLS connections. `both` also accepts plaintext connections, for migrating
+        /// a running cluster to TLS. Brokers authenticate each other with mutual TLS (mTLS).
         pub mode: TlsMode as TlsModeKind [Range::Any] = TlsMode::Off;
-        /// File with this broker's certificate, in PEM. Between brokers it has to be good for servers and for clients.
+        /// PEM file with this broker's certificate. For inter-broker connections, it must be valid for both
+        /// server and client authentication.
         pub cert: String as Text [Range::Any] = String::new();
-        /// File with the certificate's private key.
+        /// PEM file with the private key for `tls.cert`.
         pub key: String as Text [Range::Any] = String::new();
-        /// File with the authorities whose certificates are taken. Whoever has a certificate for servers from them is taken for a broker.
+        /// PEM file with the trusted certificate authorities (CAs). Any holder of a server certificate issued
+        /// by one of these CAs is trusted as a broker.
         pub ca: String as Text [Range::Any] = String::new();
-        /// File with another certificate for clients, in PEM, such as one of a public authority, which are good for servers only. Empty: clients are shown `tls.cert`.
+        /// PEM file with a separate certificate to present to clients, for example one from a public CA,
+        /// which is valid only for server authentication. If empty, `tls.cert` is presented.
         pub clients_cert: String as Text [Range::Any] = String::new();
-        /// File with the private key of `tls.clients_cert`.
+        /// PEM file with the private key for `tls.clients_cert`.
         pub clients_key: String as Text [Range::Any] = String::new();
-        /// What names the user in a client's certificate: its common name, its first DNS name or its first mail address.
+        /// Field of a client certificate that provides the user name for mTLS authentication: the common
+        /// name, the first DNS name or the first email address.
         pub user_from: UserFrom as UserFromKind [Range::Any] = UserFrom::CommonName;
     }
 }
 
 section! {
-    /// Logins and rights.
+    /// Authentication and authorization.
     pub struct SecurityConfig = "security" {
-        /// Requests need a login, and rules say who may do what. Users and rules can be made before.
+        /// Require authentication for requests and enforce ACLs. Users and ACLs can be created before this is
+        /// enabled.
         pub enabled: bool as Switch [Range::Any] = false;
-        /// Take passwords in requests on connections without TLS as well, where others may read them. Logins by SCRAM are taken in any case.
+        /// Accept cleartext passwords on connections without TLS, where they can be intercepted. SCRAM
+        /// authentication is always accepted.
         pub clear_passwords: bool as Switch [Range::Any] = false;
-        /// Addresses and networks of proxies in front of the brokers, such as `10.1.0.7` or `10.1.0.0/16`. Whoever comes through them by gRPC or HTTP has the address that they name in `X-Forwarded-For`, and limits for each address do not hold for the proxies.
+        /// Addresses and networks of trusted proxies in front of the brokers, such as `10.1.0.7` or
+        /// `10.1.0.0/16`. For gRPC and HTTP requests from these proxies, the client address is taken from
+        /// `X-Forwarded-For`. Per-address limits do not apply to the proxies themselves.
         pub trusted_proxies: Vec<String> as TextList [Range::Any] = Vec::new();
     }
 }
 
 section! {
-    /// Tokens of an OpenID Connect issuer, which are taken as logins.
+    /// Authentication with tokens from an OpenID Connect (OIDC) issuer.
     pub struct OidcConfig = "security.oidc" {
-        /// Address of the issuer as it stands in its tokens, such as `https://login.example.com/realms/shop`. Empty: no tokens are taken.
+        /// Issuer URL, exactly as it appears in the tokens, such as `https://login.example.com/realms/shop`.
+        /// If empty, OIDC tokens are not accepted.
         pub issuer: String as Text [Range::Any] = String::new();
-        /// Address of the issuer's keys. Empty: the issuer says where they are, below its own address. Needed where brokers reach it by another name than people do, as between containers.
+        /// URL of the issuer's signing keys (JWKS). If empty, it is discovered from the issuer URL. Set it if
+        /// brokers reach the issuer under a different host name than users do, for example between
+        /// containers.
         pub jwks_url: String as Text [Range::Any] = String::new();
-        /// For whom tokens have to be made out.
+        /// Audience (`aud` claim) that tokens must be issued for.
         pub audience: String as Text [Range::Any] = "altair".to_owned();
-        /// Take only tokens that call themselves access tokens, by `"typ": "at+jwt"` in their head (RFC 9068).
+        /// Accept only tokens that are marked as access tokens by `"typ": "at+jwt"` in their header (RFC
+        /// 9068).
         pub require_at_jwt: bool as Switch [Range::Any] = false;
-        /// Take ID tokens as well. They are made out for a program, so set it only where `security.oidc.audience` is no program that others log in to.
+        /// Also accept ID tokens. ID tokens are issued to an application, so enable this only if
+        /// `security.oidc.audience` is not an application that other users log in to.
         pub id_tokens: bool as Switch [Range::Any] = false;
-        /// The claim that names the user.
+        /// Claim that contains the user name.
         pub user_claim: String as Text [Range::Any] = "sub".to_owned();
-        /// The claim that lists the user's roles, such as `realm_access.roles` or `https://shop.example.com/roles`. Empty: tokens bring no roles.
+        /// Claim that lists the user's roles, such as `realm_access.roles` or
+        /// `https://shop.example.com/roles`. If empty, tokens grant no roles.
         pub roles_claim: String as Text [Range::Any] = String::new();
-        /// The role in that claim whose users administer the cluster. Empty: the issuer names no administrators, and a role `admin` of its own means nothing here.
+        /// Role in the roles claim that makes a user a cluster administrator. If empty, tokens never grant
+        /// administrator permissions, even if the issuer has its own role named `admin`.
         pub admin_role: String as Text [Range::Any] = String::new();
     }
 }
 
 section! {
-    /// The user who may do everything where nobody else may administer the cluster. It is looked at when a broker starts with `security.enabled`.
+    /// The initial administrator, who has all permissions. These settings are read when a broker starts with
+    /// `security.enabled`, and take effect only if the cluster has no other administrator.
     pub struct AdminConfig = "security.admin" {
-        /// Name. Empty: `admin`.
+        /// User name of the administrator. If empty, `admin` is used.
         pub name: String as Text [Range::Any] = String::new();
-        /// Password. Empty: a line in the log of one broker has a key with which it can be set.
+        /// Password of the administrator. If empty, one broker logs an API token that can be used to set the
+        /// password.
         pub password: SecretText as Secret [Range::Any] = SecretText::default();
     }
 }
 
 section! {
-    /// Bounds that keep one client from starving the others.
+    /// Resource limits that prevent one client from starving the others.
     pub struct LimitsConfig = "limits" {
-        /// Open connections of all clients together, those of Kafka too. Never more than half of the files that the process may have open.
+        /// Maximum number of open client connections, including those of Kafka clients. Capped at half of the
+        /// process's open file limit.
         pub connections: u32 as Number [Range::AtLeast(1)] = 10_000;
-        /// Open connections of one client address; in IPv6 the first half of the address counts, which one machine has to itself. `0` is no bound, `none` nine tenths of all connections, so that no address can take every place.
+        /// Maximum number of open connections per client address. IPv6 addresses are grouped by their /64
+        /// prefix, which usually belongs to one machine. `0` means unlimited. `none` means 90% of the total
+        /// connection limit, so that one address cannot use all connections.
         pub connections_per_address: Option<u32> as OptionalNumber [Range::Any] = None;
-        /// Open connections of one client address on which nobody has logged in yet, where `security.enabled` asks for it.
+        /// Maximum number of unauthenticated connections per client address. Applies only if
+        /// `security.enabled` is set.
         pub connections_before_login: u32 as Number [Range::AtLeast(1)] = 1_000;
-        /// Requests in progress on one connection.
+        /// Maximum number of in-flight requests per connection.
         pub in_flight_requests: u32 as Number [Range::Between(1, 100_000)] = 100;
-        /// Bytes of requests in progress on one connection.
+        /// Maximum total size of the in-flight requests on one connection.
         pub in_flight_bytes: u64 as Size [Range::AtLeast(MIB)] = 64 * MIB;
-        /// Largest request or reply.
+        /// Maximum size of a request or response.
         pub message_bytes: u64 as Size [Range::Between(64 * KIB, 64 * MIB)] = 16 * MIB;
-        /// Memory for the newest records of all partitions, at most 4 MiB each; 0 = a tenth of what the broker may use: the machine's memory or the least limit of its control groups.
+        /// Memory for caching the newest records of all partitions, up to 4 MiB per partition. `0` means one
+        /// tenth of the broker's memory limit, which is the machine's memory or the lowest cgroup limit.
         pub tail_cache_bytes: u64 as Size [Range::Any] = 0;
         /// Maximum number of partition replicas on this broker. Topics and partitions beyond it are rejected. `none` allows one replica per 1.5 MiB of the broker's memory limit, up to three quarters of its open file limit.
         pub replicas: Option<u32> as OptionalNumber [Range::AtLeast(1)] = None;
@@ -293,25 +345,25 @@ section! {
 }
 
 impl LimitsConfig {
-    /// `limits.replicas`, or the limit that follows from this process's resources.
+    /// Returns `limits.replicas`, or a default derived from the process's memory and open file limits.
     pub fn replica_limit(&self) -> u32 {
         self.replicas.unwrap_or_else(|| default_replica_limit(memory_limit().bytes, open_files_max()))
     }
 }
 
 impl ClusterConfig {
-    /// How many fresh brokers must see each other before a new cluster is begun. With seeds it is always
-    /// set in a configuration that was checked.
+    /// Number of new brokers that must discover each other before they bootstrap a cluster. In a validated
+    /// configuration with seeds, `bootstrap_expect` is always set.
     pub fn expected(&self) -> u32 {
         self.bootstrap_expect.unwrap_or(1)
     }
 }
 
-/// Where a broker keeps what it stores.
+/// The broker's storage backend.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StorageMode {
     /// Files under `storage.data_dir`.
     Disk,
-    /// Memory only: everything is gone when the process ends. For development and tests.
+    /// Memory only: all data is lost when the process exits. For development and tests.
     Memory,
 }

@@ -1,11 +1,16 @@
-//! What a broker does: Raft groups, metadata, partitions, consumer groups. The crate `api` says what requests mean.
+//! The broker's core: Raft groups, cluster metadata, partitions and consumer groups. Request semantics are
+//! defined in the `api` crate.
 //!
-//! Modules stand in order from the ground up, and each may use only those above it in this list: [`runtime`], [`config`],
-//! [`raft`], [`group`], [`queue`], [`transaction`], [`metadata`], [`security`], [`partition`].
+//! The modules are layered, and each may use only those listed before it: [`runtime`], [`config`], [`raft`],
+//! [`group`], [`queue`], [`transaction`], [`metadata`], [`security`], [`partition`].
 //!
-//! **Rules** (`docs/architecture.md` numbers them in this order):
-//! one direction of imports; one meaning, decided in `api` and below; one door to disk, clock, network and tasks
-//! ([`runtime`]); state machines are pure; durable before visible.
+//! **Design rules** (numbered as in `docs/architecture.md`):
+//!
+//! 1. Dependencies point downward.
+//! 2. Semantics are defined once, in `api` and below.
+//! 3. Disk, clock, network and tasks are injected through [`runtime`].
+//! 4. State machines are pure.
+//! 5. Data is durable before it is visible.
 
 pub mod config;
 pub mod group;

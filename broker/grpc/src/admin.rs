@@ -1,4 +1,4 @@
-//! `altair.v1.Admin`: topics, partitions, brokers, the cluster.
+//! The `altair.v1.Admin` service: administration of topics, partitions, brokers and the cluster.
 
 use std::time::Duration;
 
@@ -15,9 +15,9 @@ use api::{
     RecoverPartitionRequest, Subject, TransferLeaderRequest, UndeleteTopicRequest, transfer_within,
 };
 
-/// The longest a creation may wait for leaders.
+/// Maximum time that topic creation may wait for partition leaders to be elected.
 const WAIT_MAX: Duration = Duration::from_secs(60);
-/// Time to look at something, other brokers' replicas included.
+/// Timeout for admin queries, including those that contact replicas on other brokers.
 const LOOK_WITHIN: Duration = Duration::from_secs(10);
 
 calls! {

@@ -1,4 +1,4 @@
-//! `altair.v1.Backup`: what a copy of topics needs beside the other services.
+//! The `altair.v1.Backup` service: the RPCs that backup and restore need in addition to the other services.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use api::{
     ReadPartitionRequest, RestoreRecordsRequest, SetProgressRequest, TransactionSnapshot,
 };
 
-/// Time until records are on the disks of a majority.
+/// Timeout for restored records to be persisted on a majority of replicas.
 const WRITTEN_WITHIN: Duration = Duration::from_secs(30);
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -58,7 +58,7 @@ calls! {
     }
 }
 
-/// Which records are done for a queue.
+/// Converts a snapshot of open transactions and group offsets to its protobuf response.
 fn snapshot_out(snapshot: TransactionSnapshot) -> pb::SnapshotTransactionsResponse {
     let group = |GroupSnapshot { group_id, paused, offsets }| {
         let offsets = offsets.into_iter().map(|(at, committed)| pb::CommittedOffset {

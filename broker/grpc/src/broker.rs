@@ -1,4 +1,4 @@
-//! `altair.v1.Broker`: the data path.
+//! The `altair.v1.Broker` service: produce, fetch, offset lookup and metadata.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -24,20 +24,23 @@ use api::{
     filter_of,
 };
 
-/// Bound of an answer whose client named none: most gRPC clients refuse messages above 4 MiB unless they are told otherwise.
+/// Response size limit if the client sets none. Most gRPC clients reject messages larger than 4 MiB by
+/// default.
 const ANSWER_BYTES_DEFAULT: usize = 4 << 20;
-/// What is kept of it for each partition's names, ids and numbers.
+/// Bytes of the default response size that are reserved for each partition's topic name, IDs and offsets.
 const PARTITION_BYTES: usize = 512;
-/// Least that is left of it for records, however many partitions there are.
+/// Minimum bytes of the default response size that remain for records, regardless of the number of
+/// partitions.
 const RECORD_BYTES_LEAST: usize = 1 << 20;
-/// Largest bound that a client may name: with one batch on top the answer stays below the message limit.
+/// Largest response size limit that a client may request. Even with one extra batch, the response stays below
+/// the gRPC message limit.
 const ANSWER_BYTES_MAX: usize = 8 << 20;
-/// A stream without new records says so this often.
+/// Interval at which an idle fetch stream sends an empty response.
 const HEARTBEAT_EVERY: Duration = Duration::from_secs(5);
-/// Time to read, beside the wait for something to read.
+/// Timeout for a read, in addition to the time spent waiting for new records.
 const READ_WITHIN: Duration = Duration::from_secs(10);
 
-/// Items of a streamed answer.
+/// The response stream of a server-streaming RPC.
 type Stored<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
 calls! {
@@ -103,7 +106,7 @@ calls! {
                 Ok(response) => response,
                 Err(error) => return Some((Err(error.into()), None)),
             };
-            // An error ends the stream behind its answer: the client decides where to go on.
+            // A partition error ends the stream after this response. The client decides where to resume.
             let goes_on = reader.advance(&response);
             Some((Ok(response), goes_on.then_some((reader, context))))
         });
@@ -123,17 +126,17 @@ calls! {
     }
 }
 
-/// One client's place in the partitions that it reads.
+/// The state of one client's fetch: its options and its position in each partition.
 struct Reader {
     api: Api,
     items: Vec<FetchItem>,
-    /// Index of the partition that is read first. Another one has its turn in each answer of a stream, because an answer may be full
-    /// before it comes to the last.
+    /// Index of the partition that is read first. It rotates with each response of a stream, because a
+    /// response can fill up before the last partition is reached.
     first: usize,
     min_bytes: usize,
     max_bytes: usize,
     plain: bool,
-    /// The client knows batches that lack records.
+    /// Whether the client supports batches with offset gaps.
     gaps: bool,
     filter: Option<Arc<Filter>>,
 }
@@ -176,12 +179,13 @@ impl Reader {
                 response.partitions.rotate_right(self.first);
                 return Ok(response);
             }
-            // Such clients go on behind the last record that they got: without one they would ask again at once.
+            // These clients resume after the last record they received. Given an empty response they would
+            // retry immediately, so skip the gap here.
             items.iter_mut().zip(read).for_each(|(item, next)| item.offset = next.max(item.offset));
         }
     }
 
-    /// Reads these partitions. Returns where each goes on, too.
+    /// Fetches from `items` once. Returns the next offset of each partition along with the response.
     async fn read_once(
         &self,
         context: &RequestContext,
@@ -213,7 +217,8 @@ impl Reader {
         Ok((read, pb::FetchResponse { partitions }))
     }
 
-    /// Moves behind what was read; false if a partition failed.
+    /// Advances each partition's offset past the records in `response`. Returns `false` if a partition
+    /// failed.
     fn advance(&mut self, response: &pb::FetchResponse) -> bool {
         for (item, read) in self.items.iter_mut().zip(&response.partitions) {
             if read.error.is_some() {

@@ -1,19 +1,20 @@
-//! Services of `altair.v1`, most of whose calls are rows of a table.
+//! The type that implements all `altair.v1` services, and the `calls!` macro that declares most of their
+//! RPCs.
 
 use api::Api;
 use engine::runtime::Tasks;
 
 use super::with_workers::WithWorkers;
 
-/// Answers the calls of all services.
+/// Implements the RPCs of all services.
 pub(super) struct Service {
     pub(super) api: Api,
     pub(super) tasks: Tasks,
     pub(super) with_workers: WithWorkers,
 }
 
-/// Calls of a service: what each takes and answers, how long it may take, and how. Those that need more than this stand behind the
-/// `--`, written out.
+/// Implements a service from a list of RPCs, each with its request type, response type, timeout and body.
+/// RPCs that do not fit this form are written as ordinary methods after the `--`.
 macro_rules! calls {
     (
         $service:ident, |$api:ident, $context:ident|

@@ -1,4 +1,4 @@
-//! What can be set on this door.
+//! Configuration of the gRPC frontend.
 
 use std::net::SocketAddr;
 
@@ -6,11 +6,12 @@ use settings::kind::{Listen, Text};
 use settings::{Range, section};
 
 section! {
-    /// The door for clients and tools.
+    /// The gRPC listener, used by clients and tools.
     pub struct GrpcConfig = "grpc" {
-        /// Address to listen on; port 0 takes a free one.
+        /// Address to listen on. Port 0 selects a free port.
         pub addr: SocketAddr as Listen [Range::Any] = SocketAddr::from(([127, 0, 0, 1], 7400));
-        /// Address (`host:port`) that clients are told to use. Empty: the address listened on; if that is every one of the host, the host of `peer.advertise` or `peer.addr`.
+        /// Address (`host:port`) advertised to clients. If empty, the listen address is used; if that is a
+        /// wildcard address, the host of `peer.advertise` or `peer.addr` is used.
         pub advertise: String as Text [Range::Any] = String::new();
     }
 }

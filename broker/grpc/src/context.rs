@@ -1,4 +1,4 @@
-//! Who calls, from where, and until when, as `api` wants to know it.
+//! Builds the `RequestContext` of a gRPC request: principal, client address, deadline and trace context.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -12,22 +12,23 @@ use super::deadline::deadline;
 use api::{Principal, Reach, RequestContext, TRACEPARENT, TRACESTATE};
 use engine::group::NAME_BYTES_MAX;
 
-/// Where a call comes from; every request carries it.
+/// The client's address, attached to every request as an extension.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct ClientAddress(pub(super) SocketAddr);
 
 impl fmt::Display for ClientAddress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // The port says nothing to anyone who looks later.
+        // Omit the ephemeral port, which is of no use to someone reading the output later.
         self.0.ip().fmt(f)
     }
 }
 
-/// Name of this door's listener.
+/// Name of the gRPC listener.
 pub(super) const LISTENER: &str = "grpc";
 static LISTENER_NAME: LazyLock<Arc<str>> = LazyLock::new(|| LISTENER.into());
 
-/// The context of a call that may take as long as `within`, or as its client waits if that is shorter.
+/// Builds the context of a request. Its deadline is `timeout` from now, or the client's `grpc-timeout` if
+/// that is shorter.
 pub(super) fn context<T>(request: &Request<T>, within: Duration) -> RequestContext {
     let metadata = request.metadata();
     RequestContext {
@@ -38,19 +39,21 @@ pub(super) fn context<T>(request: &Request<T>, within: Duration) -> RequestConte
         deadline: deadline(metadata, within),
         trace: text(metadata, TRACEPARENT).parse().ok(),
         trace_state: trace_state(metadata).into(),
-        // The SDK finds the leaders by itself.
+        // The SDK routes requests to partition leaders itself.
         reach: Reach::Broker,
         debt: None,
     }
 }
 
-/// What the client calls itself in its user agent: the SDK puts its `client_id` there, and tonic its own name behind it.
+/// Extracts the client ID from a user agent. The SDK sends its `client_id` there, and tonic appends its own
+/// name.
 pub(super) fn client_id(agent: &str) -> &str {
     let name = agent.split_once(" tonic/").map_or(agent, |(name, _)| name);
     if name.len() > NAME_BYTES_MAX { "" } else { name }
 }
 
-/// The text under which a request may come again, if the client sent one. What is no text is no key either, and refused as such.
+/// Returns the idempotency key, if the client sent one. A value that is not ASCII text becomes an empty key,
+/// which is rejected later.
 pub(super) fn idempotency_key(metadata: &MetadataMap) -> Option<String> {
     let key = metadata.get("idempotency-key")?;
     Some(key.to_str().unwrap_or_default().to_owned())

@@ -1,14 +1,17 @@
-//! Until when a call may take: the client's `grpc-timeout`, the request's own field, and a bound.
+//! Computes request deadlines from the client's `grpc-timeout` header, the request's own timeout and an upper
+//! limit.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 use tonic::metadata::MetadataMap;
 
-/// Part of the client's time that is kept for the way back, so that it gets our answer and not its own timeout.
+/// Part of the client's timeout that is reserved for the response to arrive, so that the client sees the
+/// broker's error instead of timing out.
 const WAY_BACK: Duration = Duration::from_millis(20);
 
-/// The moment by which a call must be answered: the earliest of `asked` and the client's own timeout.
+/// Returns the deadline of a request: `requested` from now, or shortly before the client's own timeout if
+/// that is earlier.
 pub(super) fn deadline(metadata: &MetadataMap, asked: Duration) -> Instant {
     Instant::now() + allowed(metadata, asked)
 }
@@ -20,7 +23,7 @@ fn allowed(metadata: &MetadataMap, asked: Duration) -> Duration {
     }
 }
 
-/// How long a call may take as a whole: the client's own timeout, at most `bound`.
+/// Returns the timeout of a whole RPC: the client's `grpc-timeout`, capped at `limit`.
 pub(super) fn patience(headers: &http::HeaderMap, bound: Duration) -> Duration {
     of_client(headers).map_or(bound, |patience| patience.min(bound))
 }

@@ -1,4 +1,4 @@
-//! `altair.v1.Groups`: consumer groups.
+//! The `altair.v1.Groups` service: consumer group membership, offsets and administration.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use api::{
     METADATA_DEADLINE, PauseGroupRequest, RequestContext,
 };
 
-/// The longest that a heartbeat may wait; its session is a bound, too.
+/// Maximum long-poll time of a heartbeat. The member's session timeout also limits it.
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
 calls! {
@@ -77,7 +77,8 @@ calls! {
         &self,
         mut request: Request<pb::HeartbeatRequest>,
     ) -> Result<Response<pb::HeartbeatResponse>, Status> {
-        // Hundreds of members on one connection must leave places for the calls that do something: theirs then ask again.
+        // Long-polling heartbeats of hundreds of members on one connection must not use up its request slots.
+        // Respond immediately; the members poll again.
         if request.extensions().get::<Crowded>().is_some() {
             request.get_mut().wait_ms = 0;
         }

@@ -1,5 +1,5 @@
-//! The gRPC door: services of `altair.v1`, health and reflection. It translates and decides nothing: every answer comes
-//! from `api`.
+//! The gRPC frontend: the `altair.v1` services, health checking and reflection. It only converts messages;
+//! all requests are handled by `api`.
 
 mod admin;
 mod backup;

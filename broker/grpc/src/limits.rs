@@ -1,5 +1,5 @@
-//! What stands around every call: a deadline, and a bound on the requests, and the bytes of them, that one connection may
-//! have in progress.
+//! Middleware around every RPC: authentication, a timeout, and per-connection limits on in-flight requests
+//! and bytes.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -23,20 +23,21 @@ use super::context::{ClientAddress, LISTENER, client_id};
 use super::deadline::patience;
 use api::{Api, Connection, Credentials, InFlight, Principal, RequestGuard, Safety};
 
-/// No call takes longer until its answer begins: the longest wait a client may ask for is 60 s.
+/// Maximum time until the response to any RPC starts. The longest wait that a client may request is 60 s.
 const CALL_DEADLINE: Duration = Duration::from_secs(150);
 
-/// The status of a call that no service has, as a header.
+/// The `grpc-status` header value for an unknown RPC.
 const UNIMPLEMENTED: &str = "12";
 
-/// Calls whose requests are streams count the bytes of each message themselves, as they take it off the stream.
+/// Client-streaming RPCs. They account for the bytes of each message themselves as they read it from the
+/// stream.
 const STREAMED_REQUESTS: [&str; 3] = [
     "/altair.v1.Broker/ProduceStream",
     "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo",
     "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo",
 ];
 
-/// The services as one connection may call them.
+/// Wraps the gRPC services for one connection, authenticating its requests and enforcing its limits.
 #[derive(Debug, Clone)]
 pub(super) struct Limited {
     services: Routes,
@@ -44,7 +45,7 @@ pub(super) struct Limited {
     caller: Caller,
 }
 
-/// The other end of a connection, and who can tell who it is.
+/// The client of a connection, and the `Api` handle used to authenticate it.
 #[derive(Debug, Clone)]
 pub(super) struct Caller {
     pub(super) api: Api,
@@ -54,14 +55,14 @@ pub(super) struct Caller {
 }
 
 impl Caller {
-    /// Where a call comes from, also behind a trusted proxy.
+    /// Returns the client's address, honoring `x-forwarded-for` from a trusted proxy.
     fn address(&self, headers: &http::HeaderMap) -> SocketAddr {
         let forwarded = headers.get_all("x-forwarded-for").iter().filter_map(|value| value.to_str().ok());
         let client = self.connection.client(self.from.ip(), &forwarded.collect::<Vec<_>>().join(","));
         SocketAddr::new(client, self.from.port())
     }
 
-    /// Finds out who a call is from.
+    /// Authenticates a request.
     fn identify(&self, headers: &http::HeaderMap) -> BoxFuture<'static, Result<Principal, ApiError>> {
         let agent = headers.get(http::header::USER_AGENT).and_then(|agent| agent.to_str().ok());
         self.api.identify(Credentials {
@@ -76,7 +77,8 @@ impl Caller {
     }
 }
 
-/// The connection has many calls in progress: marks requests that should not wait without need.
+/// Request extension that is set when the connection has many requests in flight. Such requests should avoid
+/// long polling.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Crowded;
 
@@ -119,7 +121,8 @@ impl Service<http::Request<hyper::body::Incoming>> for Limited {
         let mut counted = counted;
         let mut identified = self.caller.identify(counted.headers());
         let answered: BoxFuture<'static, _> = match (&mut identified).now_or_never() {
-            // In place: what a connection sends in order is handed over in order.
+            // Call the service synchronously, so that the requests of a connection are submitted in the order
+            // in which they were sent.
             Some(Ok(principal)) => {
                 counted.extensions_mut().insert(principal);
                 Box::pin(tokio::time::timeout(patience, self.services.call(counted)))
@@ -154,7 +157,7 @@ fn refuse(error: ApiError) -> BoxFuture<'static, Result<Response, Infallible>> {
     Box::pin(std::future::ready(Ok(Status::from(error).into_http())))
 }
 
-/// Ends the body with an error when the connection has too many bytes in progress.
+/// Counts the bytes of a request body, and fails the body if the connection has too many bytes in flight.
 fn count_bytes(body: Body, guard: Arc<RequestGuard>) -> Body {
     let frames = BodyStream::new(body).map(move |frame| {
         let frame = frame?;
@@ -165,8 +168,8 @@ fn count_bytes(body: Body, guard: Arc<RequestGuard>) -> Body {
     Body::new(StreamBody::new(frames))
 }
 
-/// Keeps the request counted until its whole answer is sent. An answer without a body stays one: most gRPC clients read an
-/// error only where its headers end the stream.
+/// Keeps the request counted as in flight until its response is fully sent. An empty body must stay empty,
+/// because most gRPC clients only read an error from headers that also end the stream.
 fn hold(body: Body, guard: Arc<RequestGuard>) -> Body {
     if body.is_end_stream() {
         return body;
@@ -178,7 +181,7 @@ fn hold(body: Body, guard: Arc<RequestGuard>) -> Body {
     Body::new(StreamBody::new(frames))
 }
 
-/// Says what is wrong with a call that no service has: tonic answers it without a word.
+/// Adds an error message to the response for an unknown RPC, which tonic rejects without one.
 fn explained(answer: Response, call: &http::Uri) -> Response {
     let headers = answer.headers();
     let is_unknown = headers.get(Status::GRPC_STATUS).is_some_and(|status| status == UNIMPLEMENTED);

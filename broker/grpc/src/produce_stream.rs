@@ -1,8 +1,9 @@
-//! Produce as a stream: requests are handed over in the order sent and answered as they finish.
+//! Streaming produce: requests are submitted in the order in which they were sent, and responses are sent as
+//! requests complete.
 //!
-//! One request is taken off the stream, handed to its replicas' queues (which is where the order is fixed), and only
-//! then the next one. What is in progress is bounded in requests and bytes; at the bound nothing more is read, and
-//! HTTP/2 flow control slows the client down.
+//! Each request is submitted to its replicas' queues, which fixes its order, before the next one is read from
+//! the stream. In-flight requests and bytes are limited. At the limit the stream is no longer read, and
+//! HTTP/2 flow control applies backpressure to the client.
 
 use std::time::Duration;
 
@@ -18,18 +19,18 @@ use wire::pb;
 use super::convert;
 use api::{Api, RequestContext};
 
-/// Requests of one stream in progress.
+/// Maximum number of in-flight requests per stream.
 const REQUESTS_MAX: usize = 64;
-/// Bytes of one stream in progress; one request more may be on top.
+/// Maximum in-flight bytes per stream. The limit can be exceeded by one request.
 const BYTES_MAX: usize = 16 << 20;
-/// Answers that the client has not read yet; behind them the stream stops reading.
+/// Maximum number of responses that the client has not read yet. At the limit, no more requests are read.
 const ANSWERS_MAX: usize = REQUESTS_MAX;
-/// Time of a request that names none.
+/// Timeout of a request that does not set one.
 pub(super) const PRODUCE_WITHIN: Duration = Duration::from_secs(30);
-/// The longest time a request may name.
+/// Maximum timeout that a request may set.
 const PRODUCE_WITHIN_MAX: Duration = Duration::from_secs(120);
 
-/// How long a produce may take.
+/// Returns the timeout of a produce request. Zero selects the default.
 pub(super) fn within(timeout_ms: u32) -> Duration {
     match timeout_ms {
         0 => PRODUCE_WITHIN,
@@ -37,13 +38,13 @@ pub(super) fn within(timeout_ms: u32) -> Duration {
     }
 }
 
-/// One request's answer and the bytes it frees.
+/// The response to a request, and the request's size in bytes.
 type Finished = (pb::ProduceResponse, usize);
 
-/// Answers as the client reads them.
+/// The stream of responses sent to the client.
 pub(super) type Answers = std::pin::Pin<Box<dyn Stream<Item = Result<pb::ProduceResponse, Status>> + Send>>;
 
-/// The pump of one stream and the answers that it fills.
+/// Returns the future that processes one request stream, and the stream of its responses.
 pub(super) fn open(
     api: Api,
     caller: RequestContext,
@@ -66,9 +67,9 @@ async fn pump(
         let room = open && in_progress.len() < REQUESTS_MAX && bytes < BYTES_MAX;
         tokio::select! {
             biased;
-            // The client has gone: what was handed over is written all the same.
+            // The client disconnected. Requests that were already submitted are still written.
             () = answers.closed() => return,
-            // Nothing new is taken; what is in progress is answered, then the stream ends.
+            // Stop reading requests. The stream ends after the in-flight requests have completed.
             () = api.stopping(), if open => open = false,
             Some((response, freed)) = in_progress.next() => {
                 bytes = bytes.saturating_sub(freed);
@@ -83,7 +84,7 @@ async fn pump(
                     in_progress.push(hand_over(&api, &caller, request, size));
                 }
                 Some(Err(status)) => {
-                    // A broken stream: answers of what is in progress are still tried.
+                    // The request stream failed. Still try to send the responses to in-flight requests.
                     open = false;
                     if answers.send(Err(status)).await.is_err() {
                         return;
@@ -95,7 +96,7 @@ async fn pump(
     }
 }
 
-/// Hands a request to its replicas' queues before it returns; the rest is waiting.
+/// Submits a request to its replicas' queues before returning. The returned future only waits for the result.
 fn hand_over(
     api: &Api,
     caller: &RequestContext,
@@ -125,14 +126,16 @@ fn hand_over(
         (pb::ProduceResponse { correlation_id, results }, size)
     }
     .boxed();
-    // The first poll runs as far as the queues: two requests polled in order are in order there.
+    // The first poll enqueues the request at its replicas, so requests that are polled in order are enqueued
+    // in order.
     match (&mut produce).now_or_never() {
         Some(finished) => std::future::ready(finished).boxed(),
         None => produce,
     }
 }
 
-/// A request that is refused as a whole fails in each of its partitions, and the stream lives on.
+/// Reports a request-level error as a failure of each of the request's partitions, so that the stream can
+/// stay open.
 fn refused(names: Vec<(String, u32)>, error: &wire::api_error::ApiError) -> Vec<pb::ProduceResult> {
     let names = if names.is_empty() { vec![(String::new(), 0)] } else { names };
     let result = |(topic, partition)| pb::ProduceResult {

@@ -1,4 +1,4 @@
-//! `altair.v1.Queues`: groups that share out records.
+//! The `altair.v1.Queues` service: work queues, webhook subscriptions, dead letters and delayed records.
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -22,24 +22,26 @@ use api::{
     RequestContext, RotateSecretRequest, ScheduledQuery, SettleRequest, Settlement,
 };
 
-/// The longest that one call may wait for records.
+/// Maximum time that one receive request may wait for records.
 const WAIT_MAX: Duration = Duration::from_secs(60);
-/// The same where a connection has many calls in progress, so that those that do something find a place.
+/// Maximum receive wait on a connection with many in-flight requests, so that long polls do not use up its
+/// request slots.
 const CROWDED_WAIT_MAX: Duration = Duration::from_secs(1);
-/// How long a stream waits for records before it looks whether the broker stops.
+/// How long a stream waits for records before it checks whether the broker is shutting down.
 const STREAM_WAIT: Duration = Duration::from_secs(5);
-/// A worker that has as many records as it wants may settle them at another broker. The stream looks for that after this pause, which
-/// doubles up to the longest.
+/// A worker at its record limit may settle its records through another broker. The stream checks for that
+/// after this delay, which doubles up to `MAX_PROGRESS_POLL_INTERVAL`.
 const LOOK_AFTER: Duration = Duration::from_millis(100);
 const LOOK_MAX: Duration = Duration::from_secs(5);
-/// Time to ask the leaders of partitions, beside such waits.
+/// Timeout for requests to partition leaders, in addition to any long-poll wait.
 const ASK_WITHIN: Duration = Duration::from_secs(10);
-/// Time for the slowest endpoint that may be set; the door ends calls earlier than the broker gives up.
+/// Timeout for an endpoint test. It covers the longest configurable endpoint timeout and is below the
+/// frontend's limit for all RPCs.
 const TEST_WITHIN: Duration = Duration::from_secs(140);
-/// Time to write dead letters to their topics again.
+/// Timeout for redriving dead letters to their original topics.
 const LETTERS_WITHIN: Duration = Duration::from_secs(60);
 
-/// Records as they come.
+/// The response stream of `ReceiveStream`.
 type Records = Pin<Box<dyn Stream<Item = Result<pb::ReceiveResponse, Status>> + Send>>;
 
 calls! {
@@ -153,21 +155,22 @@ calls! {
     }
 }
 
-/// Hands records to one worker for as long as it reads them.
+/// Streams leased records to one worker for as long as the worker keeps reading.
 struct RecordStream {
     api: Api,
     context: RequestContext,
     request: ReceiveRequest,
-    /// Bound of one message.
+    /// Size limit of one response message.
     bytes: usize,
     tray: Tray,
 }
 
 impl RecordStream {
-    /// The next records; `None` once the broker stops: the client goes on with another one.
+    /// Returns the next records, or `None` once the broker is shutting down. The client then reconnects to
+    /// another broker.
     ///
     /// # Cancel safety
-    /// Safe: records that are on their way here go back to the queue.
+    /// Cancel safe: records that were leased but not yet returned go back to the queue.
     async fn next(&mut self) -> Result<Option<pb::ReceiveResponse>, ApiError> {
         loop {
             let Some(room) = self.room().await else { return Ok(None) };
@@ -182,7 +185,8 @@ impl RecordStream {
         }
     }
 
-    /// Waits until the worker may have more records, and returns how many; `None` once the broker stops.
+    /// Waits until the worker can accept more records and returns how many. Returns `None` once the broker is
+    /// shutting down.
     async fn room(&mut self) -> Option<usize> {
         let mut pause = LOOK_AFTER;
         loop {
@@ -192,14 +196,15 @@ impl RecordStream {
                 room = self.tray.room() => return Some(room),
                 () = tokio::time::sleep(pause) => {}
             }
-            // Another broker may have been told what became of the records.
+            // The worker may have settled its records through another broker.
             let floors = self.floors().await;
             self.tray.forget_done(&floors);
             pause = (pause * 2).min(LOOK_MAX);
         }
     }
 
-    /// The first record of each partition that is not done; empty if nobody can tell.
+    /// Returns the first unacknowledged offset of each partition. Partitions whose state is unavailable are
+    /// omitted.
     async fn floors(&self) -> BTreeMap<String, u64> {
         let context = self.context.until(Instant::now() + ASK_WITHIN);
         let described = self.api.describe_queue(&context, self.request.queue.clone()).await;
@@ -212,12 +217,12 @@ impl RecordStream {
     }
 }
 
-/// Lets others have records that were leased and are not sent.
+/// Releases records that were leased but not sent, so that other workers can receive them.
 async fn give_back(api: &Api, context: &RequestContext, queue: String, settlements: Vec<Settlement>) {
     if settlements.is_empty() {
         return;
     }
-    // Without an answer they come again when their leases end.
+    // If the release fails, the records are redelivered when their leases expire.
     if let Err(error) = api.settle(context, SettleRequest { queue, settlements }).await {
         tracing::debug!(%error, "failed to release unsent records");
     }

@@ -1,4 +1,4 @@
-//! `altair.v1.Security`: logins, users, rules and keys.
+//! The `altair.v1.Security` service: authentication, users, ACLs, API tokens and quotas.
 
 use std::time::Duration;
 
@@ -120,7 +120,8 @@ fn kind_in(text: &str) -> Result<ResourceKind, ApiError> {
     named("a valid resource type", &ResourceKind::EVERY, |kind| kind.name(), text)
 }
 
-/// The one of all these that has this name; `what` they are stands in the error.
+/// Returns the element of `variants` whose name is `text`. `expected` describes the valid values in the error
+/// message.
 fn named<T: Copy>(what: &str, all: &[T], name: fn(&T) -> &'static str, text: &str) -> Result<T, ApiError> {
     all.iter().find(|one| name(one) == text).copied().ok_or_else(|| {
         let shown: String = text.chars().take(60).collect();

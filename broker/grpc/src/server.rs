@@ -1,5 +1,5 @@
-//! Serves HTTP/2 on each connection, within bounds. Every task of a connection belongs to the broker, so that its end ends
-//! them.
+//! The gRPC server: serves HTTP/2 on each client connection, with resource limits. All tasks of a connection
+//! run in the broker's task scope, so they end when the broker shuts down.
 
 use std::io::Cursor;
 use std::pin::pin;
@@ -33,28 +33,28 @@ use api::{Api, Client, Door, DoorError, Serve};
 use engine::config::LimitsConfig;
 use engine::runtime::{HttpExecutor, Tasks};
 
-/// Streams a connection may have open; calls beyond `limits.in_flight_requests` are refused with advice, streams beyond
-/// this wait in the client.
+/// Maximum number of concurrent streams per connection. Requests beyond `limits.in_flight_requests` are
+/// rejected with a hint; streams beyond this limit wait in the client.
 const STREAMS_MAX: u32 = 256;
-/// Bytes of headers of one call. Tokens of issuers may have 32 KiB.
+/// Maximum size of a request's headers. OIDC tokens can be as large as 32 KiB.
 const HEADER_BYTES_MAX: u32 = 64 * 1024;
-/// Bytes a client may send ahead on one call and on one connection. The 64 KiB that HTTP/2 begins with cost a quarter of the
-/// throughput.
+/// HTTP/2 flow control windows per stream and per connection. The default of 64 KiB reduces throughput by a
+/// quarter.
 const STREAM_WINDOW_BYTES: u32 = 4 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
-/// Bytes of one frame that a client may send. With the default of 16 KiB each costs two reads of the socket.
+/// Maximum size of a frame from the client. With the default of 16 KiB, each frame costs two socket reads.
 const FRAME_BYTES_MAX: u32 = 1 << 20;
-/// A connection whose other end has vanished is found out in half a minute.
+/// With these keepalive settings, a dead peer is detected within 30 seconds.
 const KEEPALIVE_EVERY: Duration = Duration::from_secs(20);
 const KEEPALIVE_PATIENCE: Duration = Duration::from_secs(10);
-/// A client that has not greeted by then is cut off.
+/// A client that does not send the HTTP/2 preface within this time is disconnected.
 const GREETING_WITHIN: Duration = Duration::from_secs(10);
-/// Bytes of a greeting: the HTTP/2 preface (24) and the head of its first frame (9).
+/// Size of the HTTP/2 preface (24 bytes) plus the header of the first frame (9 bytes).
 const GREETING_BYTES: usize = 33;
-/// How often the health service looks whether the broker is ready.
+/// Interval at which the health service checks whether the broker is ready.
 const HEALTH_EVERY: Duration = Duration::from_secs(1);
 
-/// The gRPC door of a broker, to listen where the settings say.
+/// Creates the broker's gRPC frontend, which will listen on the configured address.
 pub fn door(config: &GrpcConfig, limits: &LimitsConfig) -> Door {
     let message_max = usize::try_from(limits.message_bytes).unwrap_or(usize::MAX);
     Door::new("grpc", config.addr, move |api, tasks| {
@@ -64,11 +64,11 @@ pub fn door(config: &GrpcConfig, limits: &LimitsConfig) -> Door {
     .advertise(&config.advertise)
 }
 
-/// All services of a broker, and a task that keeps the health service up to date.
+/// Builds the routes of all gRPC services and spawns the task that updates the health service.
 fn services(api: &Api, message_max: usize, tasks: &Tasks) -> Result<Routes, DoorError> {
     let service =
         Arc::new(Service { api: api.clone(), tasks: tasks.clone(), with_workers: WithWorkers::default() });
-    // No trait has these methods, which each server has.
+    // A macro is needed because the generated servers have these methods but share no trait for them.
     macro_rules! serve {
         ($server:ident) => {
             $server::from_arc(service.clone())
@@ -87,7 +87,7 @@ fn services(api: &Api, message_max: usize, tasks: &Tasks) -> Result<Routes, Door
         .add_service(serve!(AdminServer))
         .add_service(serve!(GroupsServer))
         .add_service(serve!(QueuesServer))
-        // Lists of rules have no pages.
+        // ACL listings are not paginated, so this service has no response size limit.
         .add_service(SecurityServer::from_arc(service.clone()).max_decoding_message_size(message_max))
         .add_service(serve!(BackupServer))
         .add_service(serve!(TransactionsServer))
@@ -113,7 +113,7 @@ impl Serve for GrpcServer {
     }
 }
 
-/// Serves calls until the client leaves; once the broker stops, those in progress.
+/// Serves requests until the client disconnects. On shutdown, finishes the in-flight requests first.
 async fn serve_connection((services, api): (Routes, Api), client: Client) {
     let Client { mut stream, from, admission, tasks, safety, .. } = client;
     let (stop, mut greeting) = (tasks.token(), [0; GREETING_BYTES]);
@@ -122,7 +122,8 @@ async fn serve_connection((services, api): (Routes, Api), client: Client) {
         () = stop.cancelled() => return,
     };
     if !matches!(greeted, Ok(Ok(_))) {
-        // Load balancers and probes only look whether somebody listens. Who never said a word did not want anything: that is no error.
+        // Load balancers and probes only check that the port is open. A client that sent nothing does not
+        // count as an error.
         if greeting != [0; GREETING_BYTES] {
             admission.note_error();
         }
@@ -156,7 +157,7 @@ async fn serve_connection((services, api): (Routes, Api), client: Client) {
     }
 }
 
-/// Keeps `grpc.health.v1` at what `/health/ready` says.
+/// Keeps the `grpc.health.v1` status in sync with `/health/ready`.
 async fn report_health(reporter: HealthReporter, api: Api, tasks: Tasks) {
     let stop = tasks.token();
     let services = [

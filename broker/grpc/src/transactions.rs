@@ -1,4 +1,5 @@
-//! `altair.v1.Transactions`: records and offsets, all or none.
+//! The `altair.v1.Transactions` service: atomic writes of records and offsets, and transaction
+//! administration.
 
 use api::{
     Acks, METADATA_DEADLINE, ProduceRequest, TransactionDescription, TransactionOutcome, TransactionState,

@@ -1,7 +1,8 @@
-//! How many records the worker at the end of each stream has, so that it gets no more than it asked for.
+//! Flow control for receive streams: counts each worker's unsettled records, so that it never holds more than
+//! it requested.
 //!
-//! Records that wait in a client's buffers use up their leases. A stream counts what it sent until it is settled, which calls to this
-//! broker tell at once, or until its lease ends.
+//! Leases keep running while records wait in a client's buffers. A stream counts each record it sent until
+//! the record is settled or its lease expires. Settlements sent to this broker are counted immediately.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -15,14 +16,15 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::pb;
 
-/// Records of all streams, by what their leases have in common: `orders/3:1f000000025e6c1a2b`.
+/// The unsettled records of all streams, keyed by the part of the lease ID that a batch shares, such as
+/// `orders/3:1f000000025e6c1a2b`.
 #[derive(Debug, Clone, Default)]
 pub(super) struct WithWorkers(Arc<Mutex<BTreeMap<String, Handed>>>);
 
 /// Records that were leased to one worker together.
 #[derive(Debug)]
 struct Handed {
-    /// When each lease ends, by offset.
+    /// Lease expiry time by offset.
     ends: BTreeMap<u64, Instant>,
     tray: Arc<Count>,
 }
@@ -33,20 +35,20 @@ struct Count {
     freed: Notify,
 }
 
-/// What one stream sent and nobody settled.
+/// The records that one stream has sent and that are not settled yet.
 #[derive(Debug)]
 pub(super) struct Tray {
     all: WithWorkers,
     most: usize,
     count: Arc<Count>,
-    /// No lease ends before.
+    /// Lower bound on the earliest lease expiry.
     next_end: Option<Instant>,
 }
 
-/// A settlement that may concern a stream.
+/// A settlement that may affect a stream's count once its result is known.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Note {
-    /// Its place in the request.
+    /// Index of the settlement in the request.
     at: usize,
     batch: String,
     first: u64,
@@ -55,12 +57,12 @@ pub(super) struct Note {
 }
 
 impl WithWorkers {
-    /// Counts for a worker that takes at most this many records.
+    /// Starts tracking a stream whose worker accepts at most `max_records` unsettled records.
     pub(super) fn tray(&self, most: usize) -> Tray {
         Tray { all: self.clone(), most, count: Arc::default(), next_end: None }
     }
 
-    /// What is to be counted once the request's results are known.
+    /// Parses the settlements of a request, for `apply_results` to count once their results are known.
     pub(super) fn notes(&self, settlements: &[Settlement]) -> Vec<Note> {
         if self.lock().is_empty() {
             return Vec::new();
@@ -68,7 +70,7 @@ impl WithWorkers {
         settlements.iter().enumerate().filter_map(|(at, settlement)| note(at, settlement)).collect()
     }
 
-    /// Counts what was settled.
+    /// Updates the counts from the results of a settle request.
     pub(super) fn settled(&self, notes: Vec<Note>, results: &[Result<(), ApiError>]) {
         let now = Instant::now();
         let mut all = self.lock();
@@ -113,10 +115,10 @@ impl Count {
 }
 
 impl Tray {
-    /// Waits until the worker has fewer records than it takes, and returns how many more it may have.
+    /// Waits until the worker is below its limit, and returns how many more records it can accept.
     ///
     /// # Cancel safety
-    /// Safe.
+    /// This method is cancel safe.
     pub(super) async fn room(&mut self) -> usize {
         loop {
             if self.next_end.is_some_and(|end| end <= Instant::now()) {
@@ -152,7 +154,8 @@ impl Tray {
         }
     }
 
-    /// Forgets records that are done: `floors` has the first offset that is not, by partition as in `orders/3`.
+    /// Stops tracking acknowledged records. `floors` maps each partition, such as `orders/3`, to its first
+    /// unacknowledged offset.
     pub(super) fn forget_done(&mut self, floors: &BTreeMap<String, u64>) {
         let count = &self.count;
         self.all.lock().retain(|batch, handed| {
@@ -165,7 +168,7 @@ impl Tray {
         });
     }
 
-    /// Leases that ran out are no longer with the worker.
+    /// Stops tracking records whose leases have expired.
     fn forget_ended(&mut self) {
         let (now, count) = (Instant::now(), &self.count);
         let mut next_end: Option<Instant> = None;
@@ -198,7 +201,9 @@ fn note(at: usize, settlement: &Settlement) -> Option<Note> {
     Some(Note { at, batch, first, last, extended })
 }
 
-/// `orders/3@4711-4790:1f000000025e6c1a2b` is `orders/3:1f000000025e6c1a2b` from 4711 to 4790. What is no lease was refused.
+/// Splits a lease ID into its batch key and offset range: `orders/3@4711-4790:1f000000025e6c1a2b` gives
+/// `orders/3:1f000000025e6c1a2b`, 4711 and 4790. Returns `None` for a malformed ID, whose settlement is
+/// rejected anyway.
 fn parts(lease: &str) -> Option<(String, u64, u64)> {
     let (place, number) = lease.rsplit_once(':')?;
     let (partition, offsets) = place.rsplit_once('@')?;
@@ -236,13 +241,13 @@ mod tests {
         settle(&all, "orders/3@7-9:a", Outcome::Done, Ok(()));
         assert_eq!(tray.room().await, 2);
 
-        // The one that was not extended ends after a second, the other one four seconds later.
+        // The lease that was not extended expires after one second, and the extended one four seconds later.
         tray.put(&[leased(10, 99_000), leased(11, 99_000)], 0);
         let began = Instant::now();
         assert_eq!((tray.room().await, began.elapsed().as_secs()), (1, 1));
         tray.put(&[leased(12, 99_000)], 0);
         assert_eq!((tray.room().await, began.elapsed().as_secs()), (1, 5));
-        // Another broker was told of the first ones.
+        // The oldest records were settled through another broker.
         tray.put(&[leased(13, 99_000)], 0);
         assert!(tray.room().now_or_never().is_none());
         tray.forget_done(&[("orders/3".to_owned(), 12), ("orders/4".to_owned(), 99)].into());

@@ -1,4 +1,4 @@
-//! What a route answers: a body that is at hand, or one that is made while it is sent.
+//! HTTP responses with buffered or streaming bodies.
 
 use std::error::Error;
 
@@ -10,21 +10,23 @@ use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt as _, Full, StreamBody};
 use hyper::body::Frame;
 
-/// An answer of a route.
+/// The response that a route handler returns.
 pub type Answer = Response<AnswerBody>;
 
-/// Body of an answer.
+/// The body of an [`HttpResponse`].
 pub type AnswerBody = UnsyncBoxBody<Bytes, Interrupted>;
 
-/// Why a body that has begun does not go on. The connection is cut, so that nobody takes a part for the whole.
+/// An error in the middle of a streaming body. The connection is aborted so that the client cannot mistake a
+/// partial body for a complete one.
 pub type Interrupted = Box<dyn Error + Send + Sync>;
 
-/// An answer whose body is at hand.
+/// Builds a response whose body is already in memory.
 pub fn whole(status: StatusCode, content_type: &'static str, body: impl Into<Bytes>) -> Answer {
     answer(status, content_type, Full::new(body.into()).map_err(|never| match never {}).boxed_unsync())
 }
 
-/// An answer whose body comes in pieces. The next one is asked for once the client has taken most of those before it.
+/// Builds a response with a streaming body. The next chunk is polled only after the client has read most of
+/// the previous ones.
 pub fn streamed(
     status: StatusCode,
     content_type: &'static str,
@@ -42,7 +44,7 @@ fn answer(status: StatusCode, content_type: &'static str, body: AnswerBody) -> A
     answer
 }
 
-/// Has the connection closed behind an answer: what the client sent is not read to its end.
+/// Closes the connection after this response. Used when the request has not been read to its end.
 pub(super) fn close(mut answer: Answer) -> Answer {
     answer.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
     answer

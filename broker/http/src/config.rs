@@ -1,4 +1,4 @@
-//! What can be set on this door.
+//! Settings of the HTTP frontend.
 
 use std::net::SocketAddr;
 
@@ -6,13 +6,16 @@ use settings::kind::{Listen, Text, TextList};
 use settings::{Range, section};
 
 section! {
-    /// Health, metrics and REST.
+    /// The HTTP listener: REST API, health checks and metrics.
     pub struct HttpConfig = "http" {
-        /// Address to listen on; port 0 takes a free one.
+        /// Address to listen on. Port 0 selects a free port.
         pub addr: SocketAddr as Listen [Range::Any] = SocketAddr::from(([127, 0, 0, 1], 8080));
-        /// Address (`host:port`) that others are told to use. Empty: as for `grpc.advertise`.
+        /// Address (`host:port`) advertised to clients. If empty, it is derived in the same way as
+        /// `grpc.advertise`.
         pub advertise: String as Text [Range::Any] = String::new();
-        /// More names under which browsers may reach this broker without https; `*.example.com` stands for all that end so, `*` for any. Addresses, names of private networks and what brokers advertise need not be here, and other programs may use any name.
+        /// Additional host names that browsers may use to reach this broker without HTTPS. `*.example.com`
+        /// matches all subdomains, and `*` matches any name. IP addresses, private network names and
+        /// advertised broker names are always allowed. Clients other than browsers may use any name.
         pub hosts: Vec<String> as TextList [Range::Any] = Vec::new();
     }
 }

@@ -1,4 +1,4 @@
-//! The console: pages that are part of the program, and ask no address but this one.
+//! Serves the web console: static files that are embedded in the binary and contact only this broker.
 
 use std::time::Duration;
 
@@ -9,32 +9,35 @@ use super::answer::{Answer, whole};
 use super::problem::refusal;
 use super::router::Route;
 
-/// Nothing is waited for.
+/// Route timeout. The handlers never block.
 const WITHIN: Duration = Duration::from_secs(10);
 
-/// Whatever a message holds, nothing but the console's own files runs in its pages, and nobody is asked but this broker.
+/// Lets the console run only its own scripts and connect only to this broker, whatever a displayed record
+/// contains.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; font-src 'self'; \
     connect-src 'self'; manifest-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
-/// A file of the console.
+/// An embedded console asset.
 struct File {
     name: &'static str,
-    /// Another one for other bytes.
+    /// The `ETag`, which changes with the content.
     tag: &'static str,
     plain: &'static [u8],
     gzipped: &'static [u8],
 }
 
-// The files, and the folder that the page has them in: another one for other files.
+// Defines `FILES` and `FOLDER`, the directory name that the page uses for them. The name changes whenever a
+// file changes.
 include!(concat!(env!("OUT_DIR"), "/console.rs"));
 
 const PAGE: &str = "index.html";
-/// The browser asks each time whether its copy is the present one.
+/// Makes the browser revalidate its cached copy on every use.
 const ASKED: &str = "no-cache";
 const KEPT: &str = "public, max-age=31536000, immutable";
 
-/// `/` is the page, everything else is below `/console/`. During an upgrade a browser may have the page of another broker, whose folder
-/// this one does not know, or which had none: it gets this broker's files, and keeps none of them.
+/// Serves the page at `/` and all other files under `/console/`. During a rolling upgrade, a browser may have
+/// loaded the page from another broker that uses a different asset directory, or none. That browser gets this
+/// broker's files and must revalidate them.
 pub(super) fn routes() -> Vec<Route> {
     ["/", "/console/{file}", "/console/{folder}/{file}"]
         .map(|path| {

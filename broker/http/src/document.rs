@@ -1,6 +1,8 @@
-//! What operations answer: each field stands once, with what it says and what it is made of.
+//! The `document!` macro, which declares each field of a response together with its description and the
+//! expression that computes it.
 
-/// A document that is made from a value of `api`. What several fields need is prepared behind `where`.
+/// Declares a response struct and its `From` conversion from an `api` value. Values that several fields share
+/// are computed in the `where` block.
 macro_rules! document {
     (
         $(#[$about:meta])*

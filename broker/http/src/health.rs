@@ -1,4 +1,4 @@
-//! Health and metrics.
+//! The `/health` probes and the `/metrics` endpoint.
 
 use std::future::Future;
 use std::time::Duration;
@@ -15,12 +15,12 @@ use super::problem::problem;
 use super::request::Call;
 use super::router::Route;
 
-/// Health asks the disk, nothing asks another broker.
+/// Route timeout. The health check accesses the disk, but no handler contacts another broker.
 const WITHIN: Duration = Duration::from_secs(10);
 
 const JSON: &str = "application/json";
 
-/// The routes of this file.
+/// Returns the health and metrics routes.
 pub(super) fn routes(api: &Api) -> Vec<Route> {
     vec![
         Route::new(Method::GET, "/health", WITHIN, over(api, health)).under_any_name(),
@@ -31,7 +31,7 @@ pub(super) fn routes(api: &Api) -> Vec<Route> {
     ]
 }
 
-/// A handler that asks `api`.
+/// Turns a function that takes the `Api` into a route handler.
 fn over<F: Future<Output = Answer> + Send + 'static>(
     api: &Api,
     answer: impl Fn(Api, Call) -> F + Send + Sync + 'static,
@@ -46,7 +46,7 @@ async fn health(api: Api, _: Call) -> Answer {
     whole(status, JSON, format!("{:#}\n", report.to_json()))
 }
 
-/// Never anything but "the process answers": a restart does not bring a quorum back.
+/// The liveness probe. It always succeeds, because restarting the process would not restore a lost quorum.
 async fn live(_: Api, _: Call) -> Answer {
     whole(StatusCode::OK, JSON, json!({ "status": "alive" }).to_string())
 }

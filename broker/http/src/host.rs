@@ -1,8 +1,8 @@
-//! The names under which browsers may come.
+//! Validates the `Host` header of browser requests to prevent DNS rebinding.
 //!
-//! Whoever owns a name can point it at this broker after a browser has loaded a page from there (DNS rebinding). To the browser page
-//! and broker are then one site, and `Origin` tells nothing. `Host` does: no page can change it. Other programs decide for
-//! themselves whom they ask, so they may use any name.
+//! The owner of a domain can point it at this broker after a browser has loaded a page from that domain. The
+//! browser then treats the page and the broker as one site, so `Origin` reveals nothing. `Host` does, because
+//! a page cannot change it. Other clients choose their server themselves, so they may use any name.
 
 use std::net::IpAddr;
 
@@ -11,13 +11,13 @@ use http::{HeaderMap, StatusCode, header};
 
 use super::problem::Problem;
 
-/// What a name ends with that belongs to nobody on the internet, like each name without a dot: RFC 6761, 6762 and 8375, and
-/// `internal`, which ICANN gives to nobody.
+/// Domain suffixes that cannot be registered on the internet, just like names without a dot. They are
+/// reserved by RFC 6761, 6762 and 8375, and `internal` by ICANN.
 const PRIVATE: [&str; 4] = [".localhost", ".local", ".home.arpa", ".internal"];
 
-/// Which names are the broker's.
+/// The host names that browsers may use for this broker.
 pub(super) struct Hosts {
-    /// Those of the settings: a name, or `*` and the end of all that are meant.
+    /// The entries of `http.hosts`: an exact name, or `*` followed by a suffix.
     listed: Vec<String>,
     api: Api,
 }
@@ -27,7 +27,7 @@ impl Hosts {
         Self { listed: listed.iter().map(|name| plain(name)).collect(), api: api.clone() }
     }
 
-    /// Refuses a request that a page of another site may have sent.
+    /// Rejects a request that may have been sent by a page of another site.
     pub(super) fn check(&self, headers: &HeaderMap) -> Result<(), Problem> {
         let name = name_of(text(headers, header::HOST.as_str()));
         let is_known = !may_be_of_page(headers)
@@ -44,15 +44,17 @@ impl Hosts {
     }
 }
 
-/// Browsers tell each server their languages; a page can choose them, but not leave them out. Over https the certificate proves
-/// the name already, and only there do browsers send `Sec-Fetch-Mode`, or an `Origin` with https.
+/// Returns true if the request may come from a web page over plain HTTP. Browsers always send
+/// `Accept-Language`: a page can change it but not omit it. Over HTTPS the certificate already proves the
+/// name, and only then do browsers send `Sec-Fetch-Mode` or an `https` origin.
 fn may_be_of_page(headers: &HeaderMap) -> bool {
     let is_proven = headers.contains_key("sec-fetch-mode")
         || text(headers, header::ORIGIN.as_str()).starts_with("https://");
     !is_proven && (headers.contains_key(header::ACCEPT_LANGUAGE) || headers.contains_key(header::ORIGIN))
 }
 
-/// True for what cannot be pointed at the broker from outside: addresses, and names that the internet does not know.
+/// Returns true for hosts that an outsider cannot point at the broker: IP addresses and names outside the
+/// public DNS.
 fn is_private(name: &str) -> bool {
     name.parse::<IpAddr>().is_ok() || !name.contains('.') || PRIVATE.iter().any(|end| name.ends_with(end))
 }
@@ -61,7 +63,7 @@ fn fits(listed: &str, name: &str) -> bool {
     listed.strip_prefix('*').map_or(listed == name, |end| name.ends_with(end))
 }
 
-/// The name in a `Host` header, without its port.
+/// Returns the normalized name in a `Host` header, without the port.
 fn name_of(host: &str) -> String {
     let name = match host.strip_prefix('[') {
         Some(address) => address.split(']').next(),
@@ -91,7 +93,7 @@ mod tests {
         may_be_of_page(&headers.iter().map(pair).collect())
     }
 
-    /// Method: the headers that Chromium, curl and Node send.
+    /// Uses the headers that Chromium, curl and Node send.
     #[test]
     fn a_page_is_told_from_other_programs_and_from_https() {
         let (languages, agent) = (("accept-language", "en"), ("user-agent", "curl/8.14.1"));

@@ -1,7 +1,9 @@
-//! The HTTP door: REST, live streams, health, metrics, the console, and one shape of error. HTTP/1.1, hyper, over the network seam.
+//! The HTTP frontend: REST, live streams, health checks, metrics and the web console, with one common error
+//! format. Serves HTTP/1.1 with hyper over the injected network.
 //!
-//! It decides nothing: every answer comes from `api`. A resource is a file with a table of [`Route`]s and their handlers, which
-//! get a [`Call`] and return an [`Answer`]; bodies may be streams both ways, and a handler may go over to another protocol.
+//! This crate has no business logic: every response comes from `api`. Each resource is a file with a table of
+//! [`Route`]s and their handlers, which take an [`HttpRequest`] and return an [`HttpResponse`]. Bodies can be
+//! streamed in both directions, and a handler can upgrade the connection to another protocol.
 
 mod answer;
 mod config;

@@ -1,5 +1,6 @@
-//! The line to a client: it tells when something is said on it, and when the client takes nothing more. What comes can also be looked at
-//! while nobody reads, which tells whether the client is still there.
+//! A wrapper around a client's stream that reports read activity and blocked writes to the connection
+//! timeouts. It can also read ahead while the server is not reading, to detect that the client has
+//! disconnected.
 
 use std::io;
 use std::pin::Pin;
@@ -11,10 +12,11 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::patience::Patience;
 
-/// Bytes of a next request that are kept until somebody reads them.
+/// Maximum number of bytes of a pipelined request that are buffered until the server reads them.
 const AHEAD_BYTES: usize = 1024;
 
-/// A client's stream; cheap to clone. Its server and [`Line::end`] are polled by one task, so nobody waits for the lock.
+/// A client's stream; cheap to clone. The server and [`SharedStream::wait_for_eof`] are polled by the same
+/// task, so the lock is never contended.
 #[derive(Clone)]
 pub(super) struct Line {
     open: Arc<Mutex<Open>>,
@@ -23,7 +25,7 @@ pub(super) struct Line {
 
 struct Open {
     stream: BoxStream,
-    /// What came while nobody read.
+    /// Bytes received while the server was not reading.
     ahead: Vec<u8>,
     has_ended: bool,
 }
@@ -37,7 +39,8 @@ impl Line {
         self.open.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Waits until the client says no more: it is gone, or only listens. Behind a further request that cannot be heard.
+    /// Waits until the client disconnects or closes its write side. This cannot be detected while a pipelined
+    /// request is still unread.
     pub(super) async fn end(&self) {
         std::future::poll_fn(|cx| self.lock().poll_end(cx)).await;
     }

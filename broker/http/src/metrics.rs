@@ -1,4 +1,4 @@
-//! The page of metrics in the form that its reader asks for: OpenMetrics, or the older text format of Prometheus.
+//! Serves metrics in the format that the scraper requests: OpenMetrics or the older Prometheus text format.
 
 use std::collections::BTreeSet;
 
@@ -9,7 +9,8 @@ use super::answer::{Answer, whole};
 const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 const PLAIN: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-/// Answers with metrics that are written as OpenMetrics.
+/// Builds the response from `metrics`, which is in the OpenMetrics format, and converts it if the client
+/// prefers Prometheus text.
 pub(super) fn page(asked: &HeaderMap, metrics: String) -> Answer {
     if prefers_plain(asked) {
         whole(StatusCode::OK, PLAIN, plain(&metrics))
@@ -18,7 +19,7 @@ pub(super) fn page(asked: &HeaderMap, metrics: String) -> Answer {
     }
 }
 
-/// True if the older format is asked for by name. Who names neither gets OpenMetrics.
+/// Returns true if `Accept` explicitly prefers the Prometheus text format. OpenMetrics is the default.
 fn prefers_plain(asked: &HeaderMap) -> bool {
     let (mut open, mut plain) = (0.0_f32, 0.0_f32);
     let values = asked.get_all(header::ACCEPT).iter().filter_map(|value| value.to_str().ok());
@@ -35,7 +36,8 @@ fn prefers_plain(asked: &HeaderMap) -> bool {
     plain > open
 }
 
-/// The older format: the comments of a counter name it with `_total` as well, and there are neither units nor an end mark.
+/// Converts OpenMetrics to the Prometheus text format, where the `HELP` and `TYPE` lines of a counter include
+/// `_total`, and `UNIT` and `EOF` do not exist.
 fn plain(metrics: &str) -> String {
     let counter = |line: &'_ str| line.strip_prefix("# TYPE ")?.strip_suffix(" counter").map(str::to_owned);
     let counters: BTreeSet<String> = metrics.lines().filter_map(counter).collect();

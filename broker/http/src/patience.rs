@@ -1,7 +1,7 @@
-//! How long a connection may keep the server waiting, by what it is in the middle of.
+//! Connection timeouts that depend on the phase that the connection is in.
 //!
-//! hyper's own deadline for a request's head runs from the end of the answer before it, so that it cannot tell a scraper that
-//! keeps its connection from a client that never finishes.
+//! The header read timeout of hyper starts at the end of the previous response, so it cannot distinguish a
+//! scraper that keeps an idle connection from a client that never finishes its request.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,28 +9,29 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// A client that has not sent its whole request head by then is cut off (slow loris).
+/// Time for a client to send the complete request head before it is disconnected (slowloris protection).
 const HEAD_DEADLINE: Duration = Duration::from_secs(10);
-/// Time between two requests. Prometheus' client keeps an idle connection for five minutes: whoever is the first to close it
-/// should not be the server, which may be sent a request at that moment.
+/// Maximum idle time between two requests. The Prometheus client keeps an idle connection for five minutes.
+/// The client should close it first, because the server could close it just as a request is being sent.
 const IDLE_MAX: Duration = Duration::from_secs(6 * 60);
 
-/// A client that takes nothing of what it is sent for this long is gone.
+/// A client that reads none of its pending output for this long is disconnected.
 const TAKEN_WITHIN: Duration = Duration::from_secs(60);
-/// The same where messages come for as long as the client wants: it may work on some before it takes more.
+/// The write timeout for streams. It is longer because the client may process some records before it reads
+/// more.
 const STREAM_TAKEN_WITHIN: Duration = Duration::from_secs(5 * 60);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Phase {
-    /// Nothing was ever said on it.
+    /// No bytes have been received yet.
     Opened,
-    /// A request began and its head is not complete.
+    /// A request has started, but its head is incomplete.
     Head,
-    /// The request of this number is being answered.
+    /// The request with this sequence number is being served.
     Busy(u64),
-    /// All requests are answered.
+    /// All requests have been served.
     Idle,
-    /// It speaks another protocol now, which has its own rules.
+    /// The connection was upgraded to another protocol, which has its own timeouts.
     Upgraded,
 }
 
@@ -38,28 +39,28 @@ enum Phase {
 struct State {
     phase: Phase,
     since: Instant,
-    /// Requests that were read.
+    /// Number of requests read so far.
     requests: u64,
-    /// Since when the client takes nothing; `None` while it does.
+    /// When writes to the client started to block; `None` if they are not blocked.
     blocked: Option<Instant>,
-    /// The answer in progress is a stream.
+    /// Whether the current response is a stream.
     is_stream: bool,
 }
 
-/// Why a connection ends.
+/// The reason why a connection timed out.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Overdue {
-    /// Nobody wanted anything: no fault of anyone.
+    /// The client sent no request. This does not count as an error.
     Silent,
-    /// A request has begun and does not go on, or its answer is not taken.
+    /// The client did not finish its request, or is not reading the response.
     Stalled,
 }
 
-/// What one connection is in the middle of, and since when; cheap to clone.
+/// Tracks the phase of one connection and when it started; cheap to clone.
 #[derive(Debug, Clone)]
 pub(super) struct Patience(Arc<watch::Sender<State>>);
 
-/// A request that is being answered; dropping it says that it is.
+/// Held while a request is being served. Dropping it marks the connection as idle.
 #[derive(Debug)]
 pub(super) struct Turn(Patience, u64);
 
@@ -76,7 +77,7 @@ impl Patience {
         Self(Arc::new(watch::Sender::new(state)))
     }
 
-    /// A request was read, and is served until its turn is dropped.
+    /// Records that a request was read. It counts as being served until the guard is dropped.
     pub(super) fn busy(&self) -> Turn {
         let mut number = 0;
         self.0.send_modify(|state| {
@@ -88,17 +89,17 @@ impl Patience {
         Turn(self.clone(), number)
     }
 
-    /// The request is answered with a stream.
+    /// Records that the current response is a stream.
     pub(super) fn streaming(&self) {
         self.0.send_modify(|state| state.is_stream = true);
     }
 
-    /// The connection goes over to another protocol.
+    /// Records that the connection was upgraded to another protocol.
     pub(super) fn upgraded(&self) {
         self.enter(Phase::Upgraded, |_| true);
     }
 
-    /// Something came from the client.
+    /// Records that bytes arrived from the client.
     pub(super) fn heard(&self) {
         self.enter(Phase::Head, |phase| matches!(phase, Phase::Opened | Phase::Idle));
     }
@@ -113,7 +114,7 @@ impl Patience {
         });
     }
 
-    /// Notes whether the client took something of what it was to be sent.
+    /// Records whether a write to the client completed or blocked.
     pub(super) fn wrote(&self, taken: bool) {
         self.0.send_if_modified(|state| {
             let changes = taken == state.blocked.is_some();
@@ -124,7 +125,7 @@ impl Patience {
         });
     }
 
-    /// Waits until the client has kept the server waiting for too long.
+    /// Waits until the timeout of the current phase or the write timeout expires.
     pub(super) async fn overdue(&self) -> Overdue {
         let mut state = self.0.subscribe();
         loop {
@@ -135,20 +136,20 @@ impl Patience {
                         return why;
                     }
                 }
-                // The sender lives as long as `self`, so this cannot fail.
+                // Cannot fail, because the sender lives as long as `self`.
                 None => drop(state.changed().await),
             }
         }
     }
 }
 
-/// When a connection is over that stays as it is, and why.
+/// Returns when and why the connection times out if its state does not change.
 fn due(state: State) -> Option<(Instant, Overdue)> {
     let waits = match state.phase {
         Phase::Opened => Some((state.since + HEAD_DEADLINE, Overdue::Silent)),
         Phase::Head => Some((state.since + HEAD_DEADLINE, Overdue::Stalled)),
         Phase::Idle => Some((state.since + IDLE_MAX, Overdue::Silent)),
-        // An answer has a deadline of its own.
+        // The route has its own timeout for the response.
         Phase::Busy(_) | Phase::Upgraded => None,
     };
     let is_stream = state.is_stream || state.phase == Phase::Upgraded;
@@ -161,13 +162,13 @@ fn due(state: State) -> Option<(Instant, Overdue)> {
 mod tests {
     use super::*;
 
-    /// What is left to a connection that stays as it is now. Unit: s.
+    /// Returns the timeout that currently applies, in seconds, and its reason.
     fn left(patience: &Patience) -> Option<(u64, Overdue)> {
         let state = *patience.0.borrow();
         due(state).map(|(at, why)| ((at - state.blocked.unwrap_or(state.since)).as_secs(), why))
     }
 
-    /// Goal: a scraper keeps its connection between two looks, and a head without an end is cut off soon.
+    /// A scraper keeps its connection between two scrapes, but an unfinished request head times out quickly.
     #[test]
     fn an_idle_connection_outlives_a_scrape_interval_and_a_stalled_one_does_not() {
         let patience = Patience::new();

@@ -10,7 +10,7 @@ use super::document::document;
 
 pub(super) const PROBLEM: &str = "application/problem+json";
 
-/// An error on its way to a client.
+/// An error to return to an HTTP client.
 #[derive(Debug, Clone)]
 pub(super) struct Problem(Box<Details>);
 
@@ -21,48 +21,48 @@ struct Details {
     place: Place,
 }
 
-/// Where in the request's body something is wrong.
+/// The location of an error in the request body.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Place {
     /// A JSON pointer (RFC 6901).
     pub(super) pointer: Option<String>,
-    /// Line and column, from 1.
+    /// Line and column, both starting at 1.
     pub(super) position: Option<(usize, usize)>,
 }
 
 document! {
-    /// An error: what happened, why, and what to do.
+    /// An error response (RFC 9457): what happened, why, and how to fix it.
     #[derive(Debug, Clone)]
     #[schemars(rename = "Problem")]
     pub(super) struct ProblemDocument from problem: &Problem {
-        /// A name for this kind of error.
+        /// A URN that identifies the error type.
         #[serde(rename = "type")]
         kind: String = format!("urn:altair:error:{}", error.code.code()),
-        /// The kind of error in a few words.
+        /// A short summary of the error type.
         title: String = error.code.title().to_owned(),
-        /// The answer's HTTP status.
+        /// The HTTP status code of the response.
         status: u16 = status.as_u16(),
-        /// What happened.
+        /// A description of this occurrence of the error.
         detail: String = error.message.clone(),
-        /// Stable code; `altair-cli error <code>` explains it.
+        /// The stable error code. `GET /api/v1/errors/{code}` explains it.
         code: String = error.code.code().to_owned(),
-        /// Name of the code.
+        /// The symbolic name of the error code.
         name: String = error.code.name().to_owned(),
-        /// Why, if there is more to say.
+        /// The underlying cause, or empty if there are no further details.
         reason: String = error.reason.clone(),
-        /// What to do next.
+        /// A suggestion for how to fix the error.
         hint: String = error.next_step().to_owned(),
-        /// True if the same request may succeed later.
+        /// True if retrying the same request may succeed.
         retriable: bool = error.retriable(),
-        /// True if the request certainly had no effect.
+        /// True if the request is known to have had no effect.
         definite: bool = error.definite(),
-        /// JSON pointer to what is wrong in the body.
+        /// A JSON pointer to the invalid part of the request body.
         #[serde(skip_serializing_if = "Option::is_none")]
         pointer: Option<String> = place.pointer.clone(),
-        /// Line of the body where it is, from 1.
+        /// The line of the error in the request body, starting at 1.
         #[serde(skip_serializing_if = "Option::is_none")]
         line: Option<usize> = place.position.map(|(line, _)| line),
-        /// Column of that line, from 1.
+        /// The column of the error in that line, starting at 1.
         #[serde(skip_serializing_if = "Option::is_none")]
         column: Option<usize> = place.position.map(|(_, column)| column),
     } where {
@@ -83,41 +83,41 @@ impl From<ApiError> for Problem {
 }
 
 impl Problem {
-    /// A request that cannot be: the message says what is wrong, the hint what would be right.
+    /// Creates an `InvalidRequest` error. `message` says what is wrong, and `hint` says how to fix it.
     pub(super) fn invalid(message: impl Into<String>, hint: impl Into<String>) -> Self {
         ApiError::new(ErrorCode::InvalidRequest, message).hint(hint).into()
     }
 
-    /// Says where in the body it is.
+    /// Sets the location of the error in the request body.
     pub(super) fn at(mut self, place: Place) -> Self {
         self.0.place = place;
         self
     }
 
-    /// With a status that no error code has.
+    /// Overrides the HTTP status that is derived from the error code.
     pub(super) fn with_status(mut self, status: StatusCode) -> Self {
         self.0.status = status;
         self
     }
 
-    /// True if the same request may succeed later.
+    /// Returns true if retrying the same request may succeed.
     pub(super) fn is_retriable(&self) -> bool {
         self.0.error.retriable()
     }
 
-    /// As clients read it.
+    /// Returns the JSON representation that clients receive.
     pub(super) fn document(&self) -> ProblemDocument {
         self.into()
     }
 
-    /// The error as an answer.
+    /// Converts the error to an HTTP response.
     pub(super) fn answer(&self) -> Answer {
         let mut answer = whole(self.0.status, PROBLEM, self.text());
         if let Some(seconds) = self.retry_after() {
             answer.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from(seconds));
         }
         if self.0.status == StatusCode::UNAUTHORIZED {
-            // The router asks for a password as well, where one may come.
+            // The router adds a Basic challenge if the connection may carry passwords.
             answer.headers_mut().insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
         }
         answer
@@ -127,7 +127,7 @@ impl Problem {
         serde_json::to_string(&self.document()).unwrap_or_default() + "\n"
     }
 
-    /// When to come again, in whole seconds: whoever is refused for the moment is always told.
+    /// Returns the `Retry-After` value in whole seconds. It is always present for status 429 and 503.
     fn retry_after(&self) -> Option<u32> {
         let passes =
             [StatusCode::TOO_MANY_REQUESTS, StatusCode::SERVICE_UNAVAILABLE].contains(&self.0.status);
@@ -136,17 +136,18 @@ impl Problem {
     }
 }
 
-/// The error as an answer.
+/// Converts an API error to an HTTP response.
 pub(super) fn problem(error: &ApiError) -> Answer {
     Problem::from(error.clone()).answer()
 }
 
-/// An error of the HTTP layer itself, such as a path that is not there.
+/// Builds the response for an error in the HTTP layer itself, such as an unknown path.
 pub(super) fn refusal(status: StatusCode, message: &str) -> Answer {
     Problem::from(ApiError::new(ErrorCode::InvalidRequest, message)).with_status(status).answer()
 }
 
-/// The error as the last bytes of a connection that serves no request.
+/// Serializes an error as a raw HTTP response, for a connection that is rejected before any request is
+/// served.
 pub(super) fn farewell(error: &ApiError) -> Bytes {
     let problem = Problem::from(error.clone());
     let (status, body) = (problem.0.status, problem.text());
@@ -162,7 +163,8 @@ pub(super) fn farewell(error: &ApiError) -> Bytes {
 
 fn status_of(error: &ApiError) -> StatusCode {
     use ErrorCode::{NotController, NotCoordinator, NotLeader, NotReplica};
-    // Any broker answers for all: whom it asks is nothing that a client could mend by asking elsewhere.
+    // Every broker forwards requests itself, so the client cannot fix a routing error by contacting another
+    // broker.
     if matches!(error.code, NotController | NotCoordinator | NotLeader | NotReplica) {
         return StatusCode::SERVICE_UNAVAILABLE;
     }

@@ -1,5 +1,5 @@
-//! A request as the handler of its route gets it: head, parameters of the path, a body that comes in pieces, and the way to
-//! another protocol.
+//! The HTTP request that a route handler receives: its head, path parameters and streaming body, with support
+//! for authentication and protocol upgrades.
 
 use std::future::Future;
 use std::net::{IpAddr, SocketAddr};
@@ -28,49 +28,50 @@ use super::line::Line;
 use super::patience::Patience;
 use super::problem::refusal;
 
-/// For whom a proxy asks.
+/// The header in which a proxy reports the client's address.
 const FORWARDED_FOR: &str = "x-forwarded-for";
-/// A client that sends nothing of a body for this long is gone, or means harm.
+/// Maximum gap between two chunks of a request body. A slower client is disconnected or malicious.
 const PIECE_WITHIN: Duration = Duration::from_secs(30);
-/// Time for another protocol to end what it has begun for a client that is cut off.
+/// Time for the handler of an upgraded connection to clean up after it is cancelled.
 const ENDED_WITHIN: Duration = Duration::from_secs(10);
 
-/// The connection that a request came by.
+/// The connection on which a request arrived.
 pub(super) struct Connection {
     pub(super) from: SocketAddr,
-    /// Its place among all connections.
+    /// The connection's slot under the connection limits.
     pub(super) admission: Admission,
     pub(super) patience: Patience,
     pub(super) line: Line,
     pub(super) tasks: Tasks,
-    /// What TLS says of it.
+    /// The TLS properties of the connection.
     pub(super) safety: Safety,
 }
 
 impl Connection {
-    /// True if a password may come by it: TLS hides it, or it does not leave the machine.
+    /// Returns true if the connection is safe for passwords: it uses TLS or comes from a loopback address.
     pub(super) fn hides_passwords(&self) -> bool {
         self.safety.is_private || self.from.ip().to_canonical().is_loopback()
     }
 }
 
-/// One request.
+/// An HTTP request, as passed to a route handler.
 pub struct Call {
-    /// Method, address and headers.
+    /// The method, URI and headers.
     pub head: Parts,
-    /// What follows them.
+    /// The request body.
     pub body: RequestBody,
     pub(super) parameters: Vec<(&'static str, String)>,
     pub(super) connection: Arc<Connection>,
 }
 
 impl Call {
-    /// What stands in the path where the route has `{name}`; empty if the route has no such part.
+    /// Returns the value of the path parameter `{name}`, or an empty string if the route has no such
+    /// parameter.
     pub fn parameter(&self, name: &str) -> &str {
         self.parameters.iter().find(|(own, _)| *own == name).map_or("", |(_, value)| value)
     }
 
-    /// Where the client is, also behind a trusted proxy.
+    /// Returns the client's IP address, using `X-Forwarded-For` if the peer is a trusted proxy.
     pub fn from(&self) -> IpAddr {
         let forwarded =
             self.head.headers.get_all(FORWARDED_FOR).iter().filter_map(|value| value.to_str().ok());
@@ -78,11 +79,11 @@ impl Call {
         self.connection.admission.connection().client(self.connection.from.ip(), &forwarded)
     }
 
-    /// Finds out who asks: by the header `authorization`, for a page's WebSocket by a protocol that stands for it, by the cookie of a
-    /// page that has logged in, or by the certificate.
+    /// Authenticates the client by the `Authorization` header, by the WebSocket subprotocol that replaces
+    /// that header in browsers, by the session cookie, or by the client certificate.
     ///
     /// # Errors
-    /// `LoginFailed`, `LoginExpired`.
+    /// `LoginFailed` or `LoginExpired`.
     pub(super) async fn identify(&self, api: &Api) -> Result<Principal, ApiError> {
         let headers = &self.head.headers;
         let header = headers.get(header::AUTHORIZATION).map(|value| value.as_bytes().to_vec());
@@ -102,7 +103,8 @@ impl Call {
             connection: Some(admission.connection()),
         };
         match api.identify(credentials).await {
-            // The page's login has ended: it can still log in anew.
+            // The browser's session is no longer valid. Continue as anonymous so that the user can log in
+            // again.
             Err(error)
                 if !is_said && matches!(error.code, ErrorCode::LoginFailed | ErrorCode::LoginExpired) =>
             {
@@ -112,24 +114,25 @@ impl Call {
         }
     }
 
-    /// True if nobody else can read the connection.
+    /// Returns true if the connection is encrypted.
     pub(super) fn is_private(&self) -> bool {
         self.connection.safety.is_private
     }
 
-    /// As [`Connection::hides_passwords`].
+    /// See [`HttpConnection::is_safe_for_passwords`].
     pub(super) fn hides_passwords(&self) -> bool {
         self.connection.hides_passwords()
     }
 
-    /// What the connection has in progress.
+    /// Returns the tracker of this connection's in-flight requests.
     pub(super) fn in_flight(&self) -> InFlight {
         self.connection.admission.in_flight()
     }
 
-    /// Goes over to another protocol, if the client asked for it: behind the answer, the connection is `talk`'s. The token is
-    /// cancelled when the broker stops, when the client's login has ended, and when it has taken nothing for too long of what it is sent. That it is gone,
-    /// whoever talks must find out by itself.
+    /// Upgrades the connection to `protocol` if the client requested it. After the response, `handler` takes
+    /// over the connection. Its token is cancelled when the broker stops, when the client's credentials
+    /// expire or are revoked, and when the client stops reading for too long. The handler must detect a
+    /// disconnect by itself.
     pub fn upgrade<F>(
         self,
         protocol: &'static str,
@@ -140,7 +143,7 @@ impl Call {
     {
         let Self { head, connection, .. } = self;
         let mut request = Request::from_parts(head, ());
-        // hyper leaves this here if the headers ask for any protocol at all.
+        // hyper sets this extension if the headers request an upgrade to any protocol.
         let can_upgrade = request.extensions().get::<OnUpgrade>().is_some();
         let protocol_name = HeaderValue::from_static(protocol);
         if !can_upgrade || !asks_for(request.headers(), protocol) {
@@ -155,7 +158,7 @@ impl Call {
         connection.patience.upgraded();
         let tasks = connection.tasks.clone();
         tasks.spawn("http-upgraded", 0, async move {
-            // An error means that the client left before it had its answer.
+            // An error means that the client disconnected before it received the response.
             let Ok(upgraded) = upgrading.await else { return };
             let stream: BoxStream = Box::new(TokioIo::new(upgraded));
             let end = connection.tasks.token().child_token();
@@ -178,18 +181,18 @@ impl Call {
     }
 }
 
-/// The cookie of a page that has logged in.
+/// The name of the browser session cookie.
 pub(super) const SESSION: &str = "altair_session";
 
-/// What a page would send as `authorization` with a WebSocket, if it could send headers: as base64url behind this, among the protocols
-/// that it offers.
+/// Browsers cannot set headers on a WebSocket. Instead they offer a subprotocol that consists of this prefix
+/// and the base64url-encoded `Authorization` value.
 const SOCKET_LOGIN: &str = "altair.v1.authorization.";
 
 fn of_socket(headers: &HeaderMap) -> Option<Vec<u8>> {
     let offered = headers.get_all(header::SEC_WEBSOCKET_PROTOCOL).iter();
     let mut names = offered.filter_map(|value| value.to_str().ok()).flat_map(|value| value.split(','));
     let login = names.find_map(|name| name.trim().strip_prefix(SOCKET_LOGIN))?;
-    // What is no base64 is no login either, and is refused as such.
+    // Invalid base64 becomes empty credentials, which fail authentication.
     Some(BASE64_URL_SAFE_NO_PAD.decode(login).unwrap_or_default())
 }
 
@@ -204,13 +207,14 @@ fn asks_for(headers: &HeaderMap, protocol: &str) -> bool {
     asked.flat_map(|value| value.split(',')).any(|name| name.trim().eq_ignore_ascii_case(protocol))
 }
 
-/// The body of a request, taken off the connection piece by piece: a client cannot send more ahead than a buffer holds.
+/// A request body that is read from the connection chunk by chunk. The client can send ahead only as much as
+/// the buffer holds.
 pub struct RequestBody {
-    /// `None` for a route that takes no body.
+    /// `None` if the route accepts no body.
     incoming: Option<Incoming>,
     most: u64,
     left: u64,
-    /// When its end must have come.
+    /// The deadline for receiving the complete body.
     until: Option<Instant>,
 }
 
@@ -223,15 +227,16 @@ impl RequestBody {
         Self { incoming: None, most: 0, left: 0, until: None }
     }
 
-    /// Has the whole body come by then; without this, it may take as long as it goes on.
+    /// Sets a deadline for the complete body. Without one, the body may take any time as long as it makes
+    /// progress.
     pub(super) fn all_until(&mut self, until: Instant) {
         self.until = Some(until);
     }
 
-    /// The next piece; `None` at the end.
+    /// Returns the next chunk, or `None` at the end of the body.
     ///
     /// # Errors
-    /// [`BodyError`]; the request cannot be served then.
+    /// A [`BodyError`], after which the request cannot be served.
     pub async fn next(&mut self) -> Result<Option<Bytes>, BodyError> {
         let Some(incoming) = &mut self.incoming else { return Ok(None) };
         loop {
@@ -242,7 +247,7 @@ impl RequestBody {
             };
             let frame = tokio::time::timeout_at(until, incoming.frame()).await.map_err(|_| late)?;
             let Some(frame) = frame else { return Ok(None) };
-            // Trailers mean nothing to any route.
+            // No route uses trailers.
             let Ok(piece) = frame.map_err(BodyError::Broken)?.into_data() else { continue };
             let length = u64::try_from(piece.len()).unwrap_or(u64::MAX);
             self.left = self.left.checked_sub(length).ok_or(BodyError::TooLong(self.most))?;
@@ -251,25 +256,25 @@ impl RequestBody {
     }
 }
 
-/// Why a request's body cannot be had.
+/// An error while reading a request body.
 #[derive(Debug, thiserror::Error)]
 pub enum BodyError {
-    /// It has more bytes than the route takes, which are so many.
+    /// The body exceeds the route's limit, given in bytes.
     #[error("request body exceeds the limit of {0} bytes")]
     TooLong(u64),
-    /// The client does not go on.
+    /// The client stopped sending.
     #[error("timed out reading the request body: no data received for {} s", PIECE_WITHIN.as_secs())]
     Stalled,
-    /// It comes too slowly.
+    /// The complete body did not arrive before the deadline.
     #[error("timed out reading the request body: deadline exceeded")]
     Late,
-    /// The connection broke, or what came is no body.
+    /// The connection failed, or the body is malformed.
     #[error("failed to read the request body")]
     Broken(#[source] hyper::Error),
 }
 
 impl BodyError {
-    /// What the client is told.
+    /// Converts the error to a response that also closes the connection.
     pub fn answer(&self) -> Answer {
         let status = match self {
             Self::TooLong(_) => StatusCode::PAYLOAD_TOO_LARGE,

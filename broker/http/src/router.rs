@@ -1,4 +1,4 @@
-//! Which handler answers which request: a table of routes, and what all of them have in common.
+//! Routes requests to handlers and applies the checks and timeouts that all routes share.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,17 +15,18 @@ use super::host::Hosts;
 use super::problem::{Problem, problem, refusal};
 use super::request::{BodyError, Call, Connection, RequestBody};
 
-/// Where no body is wanted a small one is read and dropped, so that the connection stays usable. It must come at once.
+/// If a route accepts no body, a body up to this size is read and discarded so that the connection stays
+/// usable. It must arrive within `DISCARD_BODY_TIMEOUT`.
 const DROPPED_BODY_MAX: u64 = 64 * 1024;
 const DROPPED_WITHIN: Duration = Duration::from_secs(5);
-/// The deadline of requests that no route takes.
+/// Timeout for requests that match no route.
 const REFUSED_WITHIN: Duration = Duration::from_secs(10);
 
-/// One line of the table.
+/// An entry in the routing table.
 pub struct Route {
     method: Method,
     path: &'static str,
-    /// What each path begins with that it takes.
+    /// The literal prefix of `path`, which every matching path starts with.
     prefix: &'static str,
     deadline: Duration,
     body_max: u64,
@@ -34,8 +35,9 @@ pub struct Route {
 }
 
 impl Route {
-    /// Answers requests of `method` (HEAD goes to GET) for `path`, whose parts may be parameters: `/topics/{topic}`. The first
-    /// route that fits is taken. By the deadline the answer must begin, and for as long as it makes progress it may go on.
+    /// Creates a route for `method` and `path`. HEAD requests use the GET route, and path segments can be
+    /// parameters, as in `/topics/{topic}`. The first matching route wins. The response must start within
+    /// `timeout`, and can then continue for as long as it makes progress.
     pub fn new(
         method: Method,
         path: &'static str,
@@ -54,15 +56,15 @@ impl Route {
         }
     }
 
-    /// Takes bodies of at most so many bytes; without this, none.
+    /// Accepts request bodies of up to `max_bytes`. By default a route accepts no body.
     #[must_use]
     pub fn with_body(mut self, most: u64) -> Self {
         self.body_max = most;
         self
     }
 
-    /// Answers browsers whatever name they use for the broker. For monitors, and for nothing that a page of another site may
-    /// not know.
+    /// Skips the `Host` check for browser requests. Intended for monitoring; do not use it for data that a
+    /// page of another site must not see.
     #[must_use]
     pub fn under_any_name(mut self) -> Self {
         self.under_any_name = true;
@@ -70,26 +72,26 @@ impl Route {
     }
 }
 
-/// What the table says of a request.
+/// The result of looking up a request in the routing table.
 enum Found<'a> {
     Route(&'a Route, Vec<(&'static str, String)>),
-    /// The path is there, but not for this method.
+    /// The path exists, but only for these other methods.
     OtherMethods(Vec<&'a Method>),
     Nothing,
 }
 
-/// Finds the route of each request.
+/// Dispatches each request to its route.
 pub(super) struct Router {
-    /// The first that fits wins.
+    /// The first matching route wins.
     pub(super) routes: Vec<Route>,
-    /// The names under which browsers may come; `None` = any.
+    /// The host names that browsers may use; `None` allows any.
     pub(super) hosts: Option<Hosts>,
-    /// Passwords are taken also where others can read them.
+    /// Whether passwords are also accepted on unencrypted connections.
     pub(super) clear_passwords: bool,
 }
 
 impl Router {
-    /// Answers one request; never fails.
+    /// Handles one request. Errors are returned as error responses.
     pub(super) async fn answer(&self, request: Request<Incoming>, connection: Arc<Connection>) -> Answer {
         if !names_its_host(&request) {
             let message = "an HTTP/1.1 request must have exactly one Host header";
@@ -103,7 +105,7 @@ impl Router {
             Found::Route(route, _) => route.deadline,
             _ => REFUSED_WITHIN,
         };
-        // A change may have been made by then, or may still be made.
+        // A write that times out may already have been applied, or may still be applied.
         let late = if request.method().is_safe() { ErrorCode::Timeout } else { ErrorCode::OutcomeUnknown };
         let takes_passwords = connection.hides_passwords() || self.clear_passwords;
         let asks_for_password = takes_passwords && !is_browser(request.headers());
@@ -140,10 +142,11 @@ impl Router {
     }
 }
 
-/// Many programs send a password only when they are asked for one.
+/// The Basic authentication challenge. Many clients send a password only after they receive it.
 const BY_PASSWORD: &str = r#"Basic realm="altair", charset="UTF-8""#;
 
-/// Browsers would open a window of their own for the password, in front of the page that asks for it.
+/// Detects browsers, which get no Basic challenge because they would show their own password dialog on top of
+/// the login page.
 fn is_browser(headers: &HeaderMap) -> bool {
     let agent = headers.get(header::USER_AGENT).map(HeaderValue::as_bytes).unwrap_or_default();
     agent.starts_with(b"Mozilla/") || headers.contains_key("sec-fetch-mode")
@@ -174,7 +177,8 @@ async fn reply(found: Found<'_>, request: Request<Incoming>, connection: Arc<Con
         return nothing.with_status(StatusCode::NOT_FOUND).answer();
     };
     let allowed = allowed(&methods);
-    // What a path takes, and for some load balancers a sign of life. Without more headers browsers let no other site write.
+    // OPTIONS lists the allowed methods, and some load balancers use it as a health check. There are no CORS
+    // headers, so browsers still block cross-site writes.
     let mut answer = if is_probe {
         let mut answer = Answer::new(AnswerBody::default());
         *answer.status_mut() = StatusCode::NO_CONTENT;
@@ -188,7 +192,8 @@ async fn reply(found: Found<'_>, request: Request<Incoming>, connection: Arc<Con
     answer
 }
 
-/// Reads a body that nobody wants; answers if that does not end soon.
+/// Reads and discards an unexpected body. Returns an error response if the body is too large or cannot be
+/// read in time.
 async fn drop_body(body: Incoming) -> Option<Answer> {
     let mut body = RequestBody::new(body, DROPPED_BODY_MAX);
     body.all_until(Instant::now() + DROPPED_WITHIN);
@@ -207,7 +212,7 @@ async fn drop_body(body: Incoming) -> Option<Answer> {
     }
 }
 
-/// The methods as a header names them.
+/// Formats the methods as the value of an `Allow` header.
 fn allowed(methods: &[&Method]) -> String {
     let mut allowed: Vec<&str> = Vec::new();
     for method in methods {
@@ -226,7 +231,8 @@ fn not_with_this_method(allowed: &str) -> Answer {
     refusal(StatusCode::METHOD_NOT_ALLOWED, &message)
 }
 
-/// RFC 9112, section 3.2: otherwise a proxy and this server may disagree about who is asked.
+/// Checks the number of `Host` headers (RFC 9112, section 3.2). Otherwise a proxy and this server could
+/// disagree about the target host.
 fn names_its_host<B>(request: &Request<B>) -> bool {
     match request.headers().get_all(header::HOST).iter().count() {
         0 => request.version() < Version::HTTP_11,
@@ -235,7 +241,7 @@ fn names_its_host<B>(request: &Request<B>) -> bool {
     }
 }
 
-/// The parameters in a path if it is one of the pattern's. Slashes at the end mean nothing.
+/// Returns the path parameters if `path` matches `pattern`. Trailing slashes are ignored.
 fn parameters(pattern: &'static str, path: &str) -> Option<Vec<(&'static str, String)>> {
     let mut wanted = pattern.trim_end_matches('/').split('/');
     let mut parts = path.trim_end_matches('/').split('/');
@@ -255,7 +261,7 @@ fn parameters(pattern: &'static str, path: &str) -> Option<Vec<(&'static str, St
     }
 }
 
-/// A part of a path without its `%` escapes; `None` if they are wrong.
+/// Percent-decodes a path segment. Returns `None` for an invalid escape or invalid UTF-8.
 pub(super) fn decoded(part: &str) -> Option<String> {
     let mut bytes = part.bytes();
     let mut text = Vec::with_capacity(part.len());

@@ -1,4 +1,4 @@
-//! Serves HTTP/1.1 on each connection, within bounds.
+//! The HTTP/1.1 server, which serves each connection within size and time limits.
 
 use std::convert::Infallible;
 use std::pin::pin;
@@ -27,15 +27,16 @@ use super::request::Connection;
 use super::router::{Route, Router};
 use super::{console, health, problem, rest};
 
-/// Request heads larger than this are refused, and no more than this of an answer waits in memory for its client.
+/// Size limit for a request head, and for the response data that is buffered for one client.
 const BUFFER_BYTES_MAX: usize = 64 * 1024;
-/// Headers more than this are refused.
+/// Requests with more headers than this are rejected.
 const HEADERS_MAX: usize = 64;
-/// On a connection of this age the next answer is the last, and says so. If nothing is asked, it ends like all that are idle: closed
-/// without notice, it could be sent a request at that moment.
+/// Once a connection reaches this age, its next response is the last and carries `Connection: close`. An
+/// unused connection is left to the idle timeout, because closing it without notice could race with a new
+/// request.
 const CONNECTION_AGE_MAX: Duration = Duration::from_secs(600);
 
-/// The HTTP door of a broker, to listen where the settings say.
+/// Creates the broker's HTTP frontend for the configured address.
 pub fn door(config: &HttpConfig, limits: &LimitsConfig) -> Door {
     let (body_max, hosts) = (limits.message_bytes, config.hosts.clone());
     Door::new("http", config.addr, move |api, tasks| {
@@ -49,11 +50,11 @@ pub fn door(config: &HttpConfig, limits: &LimitsConfig) -> Door {
     .advertise(&config.advertise)
 }
 
-/// Serves a table of routes.
+/// An HTTP server for a table of routes.
 pub struct HttpServer(Arc<Router>);
 
 impl HttpServer {
-    /// Serves these routes, and refuses everything else.
+    /// Creates a server that serves `routes` and rejects all other requests.
     pub fn new(routes: Vec<Route>) -> Self {
         Self(Arc::new(Router { routes, hosts: None, clear_passwords: false }))
     }
@@ -69,7 +70,7 @@ impl Serve for HttpServer {
     }
 }
 
-/// A connection that somebody is using.
+/// Held while a request uses the connection. Dropping it marks the connection as idle.
 struct Used(Arc<Connection>);
 
 impl Drop for Used {
@@ -78,7 +79,7 @@ impl Drop for Used {
     }
 }
 
-/// A body that keeps something until all of it is on its way.
+/// Wraps `body` so that `guard` stays alive until the whole body has been sent.
 fn hold(body: AnswerBody, held: impl Send + 'static) -> AnswerBody {
     let keep = move |error| {
         let _held = &held;
@@ -103,8 +104,8 @@ async fn serve_connection(router: Arc<Router>, client: Client) {
             if goes_on && since.elapsed() >= CONNECTION_AGE_MAX {
                 answer = close(answer);
             }
-            // The request is served once all of the body is on its way. A connection that goes over to another protocol stays that of
-            // whoever asked for it.
+            // The request is finished once its whole body has been sent. An upgraded connection stays
+            // associated with the user who requested the upgrade.
             let held = (turn, goes_on.then(|| Used(own)));
             Ok::<_, Infallible>(answer.map(|body| hold(body, held)))
         }
@@ -114,7 +115,7 @@ async fn serve_connection(router: Arc<Router>, client: Client) {
         .header_read_timeout(None)
         .max_buf_size(BUFFER_BYTES_MAX)
         .max_headers(HEADERS_MAX)
-        // A client that has said all it has to say may still read the answer.
+        // A client that has closed its write side can still read the response.
         .half_close(true)
         .serve_connection(stream, service)
         .with_upgrades();

@@ -1,4 +1,4 @@
-//! The HTTP server by itself, with routes made for the test, through real sockets.
+//! Tests the HTTP server in isolation, with test routes and real sockets.
 
 #![expect(clippy::unwrap_used, reason = "a panic in a test helper fails the test that called it")]
 
@@ -19,10 +19,10 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::sync::Notify;
 
-/// Nothing here takes longer on a machine that works.
+/// An upper bound that no step reaches on a healthy machine.
 const PATIENCE: Duration = Duration::from_secs(40);
 const BINARY: &str = "application/octet-stream";
-/// A piece whose length divides no buffer, so that a lost or doubled part is noticed.
+/// A chunk size that divides no buffer size, so that lost or duplicated data is detected.
 const PIECE: usize = 65_521;
 
 async fn open(routes: Vec<Route>, limits: LimitsConfig) -> OpenDoor {
@@ -34,7 +34,7 @@ async fn open(routes: Vec<Route>, limits: LimitsConfig) -> OpenDoor {
         .unwrap()
 }
 
-/// Sends a request and reads what comes back until the server closes.
+/// Sends a request and reads the response until the server closes the connection.
 async fn ask(address: SocketAddr, request: &str) -> String {
     let mut stream = TcpStream::connect(address).await.unwrap();
     stream.write_all(request.as_bytes()).await.unwrap();
@@ -47,7 +47,7 @@ fn get(path: &str) -> String {
     format!("GET {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
 }
 
-/// Reads a head, up to its empty line.
+/// Reads a response head up to the blank line.
 async fn head(stream: &mut (impl tokio::io::AsyncRead + Unpin)) -> String {
     let mut head = Vec::new();
     while !head.ends_with(b"\r\n\r\n") {
@@ -60,7 +60,8 @@ fn piece() -> Vec<u8> {
     (0..=250).cycle().take(PIECE).collect()
 }
 
-/// Method: HTTP/1.0 has no chunks, so the body ends with the connection and can be compared as it is.
+/// Uses HTTP/1.0, which has no chunked encoding, so the body ends with the connection and can be compared
+/// byte for byte.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_body_longer_than_any_buffer_goes_through_in_both_directions() {
     const PIECES: usize = 512;
@@ -97,8 +98,9 @@ async fn a_body_longer_than_any_buffer_goes_through_in_both_directions() {
     assert!(door.shutdown(PATIENCE).await);
 }
 
-/// Goal: an answer is made as fast as it is taken. Method: the stream has always more to give, and counts what was asked for;
-/// a server that did not wait for the client would have asked for all of it before the first byte arrives.
+/// A response is generated only as fast as the client reads it. The stream always has more data and counts
+/// how often it is polled. A server without backpressure would consume all of it before the first byte
+/// arrived.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_answer_waits_for_a_slow_client() {
     const PIECES: usize = 4096;
@@ -127,7 +129,7 @@ async fn a_connection_goes_over_to_another_protocol() {
     let echo = Route::new(Method::GET, "/talk", PATIENCE, |call| {
         let answer = call.upgrade("echo", |stream, _stop| async move {
             let (mut from, mut to) = tokio::io::split(stream);
-            // The client ends it.
+            // The client closes the connection.
             let _ = tokio::io::copy(&mut from, &mut to).await;
             let _ = to.shutdown().await;
         });
@@ -137,7 +139,7 @@ async fn a_connection_goes_over_to_another_protocol() {
     let plain = ask(door.address(), &get("/talk")).await;
     assert!(plain.starts_with("HTTP/1.1 426") && plain.contains("upgrade: echo\r\n"), "{plain}");
     let mut stream = TcpStream::connect(door.address()).await.unwrap();
-    // What follows the head at once belongs to the other protocol already.
+    // Bytes that directly follow the head already belong to the new protocol.
     let request = "GET /talk HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\nUpgrade: other, Echo\r\n\r\nfirst";
     stream.write_all(request.as_bytes()).await.unwrap();
     let agreed = head(&mut stream).await;
@@ -153,7 +155,8 @@ async fn a_connection_goes_over_to_another_protocol() {
     assert!(door.shutdown(PATIENCE).await);
 }
 
-/// Goal: whoever talks to a client that takes nothing ends in good order. Method: the clock jumps while everybody waits.
+/// The handler of an upgraded connection can shut down cleanly when its client stops reading. The paused
+/// clock advances whenever all tasks are idle.
 #[tokio::test(start_paused = true)]
 async fn a_protocol_has_time_to_end_when_its_client_is_cut_off() {
     let ended = Arc::new(Notify::new());
@@ -180,7 +183,8 @@ async fn a_protocol_has_time_to_end_when_its_client_is_cut_off() {
     assert!(door.shutdown(PATIENCE).await);
 }
 
-/// Goal: whoever keeps a connection is told before it ends, so that no request is lost. Method: the clock goes on between requests.
+/// A keep-alive client is notified before its connection closes, so that no request is lost. The test
+/// advances the clock between requests.
 #[tokio::test]
 async fn an_old_connection_ends_with_an_answer_that_says_so() {
     let here = Route::new(Method::GET, "/", PATIENCE, |_| {
@@ -257,6 +261,6 @@ async fn a_connection_too_many_of_one_address_is_told_so() {
     assert!(refused.starts_with("HTTP/1.1 429 Too Many Requests\r\n"), "{refused}");
     assert!(refused.contains("limits.connections_per_address"), "{refused}");
     drop(first);
-    // The server notices that the first one has gone when it reads its end.
+    // The server notices that the first connection is closed when it reads its EOF.
     while !ask(door.address(), &get("/")).await.starts_with("HTTP/1.1 404") {}
 }

@@ -1,4 +1,4 @@
-//! Reads whatever comes as a request.
+//! Fuzz target that decodes arbitrary bytes as a Kafka request.
 
 #![no_main]
 

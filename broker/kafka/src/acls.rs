@@ -1,4 +1,5 @@
-//! Kafka's ACLs as Altair's rules. What would mean something else here is refused, so that each ACL comes back as it was made.
+//! Conversion between Kafka ACLs and Altair ACLs. An ACL that would have a different meaning in Altair is
+//! rejected, so every accepted ACL round-trips unchanged.
 
 use api::{ANY as ALL_NAMES, ROLE, ResourceKind, Right, Rule, is_user};
 use wire::api_error::ApiError;
@@ -28,15 +29,17 @@ messages! {
     }
 }
 
-/// In a filter: whatever it is.
+/// Filter value that matches anything.
 const ANY: i8 = 1;
-/// In a filter: patterns that speak of the name.
+/// Filter pattern type that matches every ACL whose literal, prefixed or wildcard pattern covers the resource
+/// name.
 const MATCH: i8 = 2;
 const LITERAL: i8 = 3;
 const PREFIXED: i8 = 4;
 const DENY: i8 = 2;
 const ALLOW: i8 = 3;
-/// The highest numbers that Kafka knows: of resources, patterns, operations and permissions.
+/// The highest codes that Kafka defines for resource types, pattern types, operations and permission types,
+/// in that order.
 const NEWEST: [i8; 4] = [7, PREFIXED, 15, ALLOW];
 
 const KINDS: [(i8, ResourceKind); 4] = [
@@ -57,10 +60,11 @@ const RIGHTS: [(i8, Right); 10] = [
     (11, Right::AlterConfigs),
     (12, Right::IdempotentWrite),
 ];
-/// What Kafka calls the cluster.
+/// Kafka's name for the cluster resource.
 const CLUSTER: &str = "kafka-cluster";
 const USER: &str = "User:";
-/// Kafka has no roles, but other kinds of principals than users.
+/// Kafka has no roles, but it allows principal types other than `User`, so a role is exposed as its own
+/// principal type.
 const A_ROLE: &str = "Role:";
 
 fn invalid(message: impl Into<String>, hint: &str) -> ApiError {
@@ -76,7 +80,8 @@ fn number<T: PartialEq>(table: &[(i8, T)], value: &T) -> Option<i8> {
 }
 
 impl Acl {
-    /// What a rule is called by Kafka's tools; `None` if they have no word for what it is about.
+    /// Converts an Altair ACL to a Kafka ACL. Returns `None` if Kafka has no equivalent of its resource type
+    /// or operation.
     pub(crate) fn of(rule: &Rule) -> Option<Self> {
         let is_cluster = rule.kind == ResourceKind::Cluster;
         let is_prefix = rule.prefix && rule.name != ALL_NAMES && !is_cluster;
@@ -94,10 +99,10 @@ impl Acl {
         })
     }
 
-    /// The rule that means the same.
+    /// Converts this Kafka ACL to the equivalent Altair ACL.
     ///
     /// # Errors
-    /// `InvalidRequest` if there is none.
+    /// `InvalidRequest` if there is no equivalent.
     pub(crate) fn rule(self) -> Result<Rule, ApiError> {
         let Self { resource_type, resource_name, pattern_type, principal, host, operation, permission_type } =
             self;
@@ -157,10 +162,10 @@ impl Acl {
 }
 
 impl Filter {
-    /// Fails if a filter cannot be understood: it would find too much or too little.
+    /// Rejects a filter with an unknown code, because it could match too many or too few ACLs.
     ///
     /// # Errors
-    /// `InvalidRequest`.
+    /// `InvalidRequest` if a code is out of range.
     pub(crate) fn check(&self) -> Result<(), ApiError> {
         let said = [self.resource_type, self.pattern_type, self.operation, self.permission_type];
         if said.iter().zip(NEWEST).all(|(number, newest)| (ANY..=newest).contains(number)) {
@@ -191,7 +196,8 @@ impl Filter {
     }
 }
 
-/// What is said of ACLs where nobody logs in, as by Kafka's brokers without an authorizer.
+/// The error for ACL requests when security is disabled. A Kafka broker without an authorizer returns the
+/// same code.
 pub(crate) fn disabled() -> Told {
     const SECURITY_DISABLED: i16 = 54;
     (

@@ -1,4 +1,4 @@
-//! Where Kafka's clients find each broker.
+//! Broker endpoints and partition leaders as advertised to Kafka clients.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use wire::ids::BrokerId;
 use crate::call::Call;
 use crate::epochs;
 
-// A broker as Kafka's clients know brokers, and the one that leads a partition.
+// Wire representations of a broker endpoint and of a partition's current leader.
 messages! {
     struct Node {
         node_id: i32 = ..;
@@ -27,7 +27,8 @@ messages! {
 }
 
 impl Node {
-    /// The broker as those see it who came by this listener, if it has one of that name.
+    /// Returns the broker's endpoint on `listener`, or `None` if the broker advertises no valid address for
+    /// that listener.
     pub(crate) fn of(broker: &BrokerDescription, listener: &str) -> Option<Self> {
         let (host, port) = broker.listeners.address(listener)?.rsplit_once(':')?;
         Some(Self {
@@ -40,7 +41,7 @@ impl Node {
 }
 
 impl Leader {
-    /// The leader that an error names, if it names one.
+    /// Returns the leader from the error's leader hint, or the default (-1) if the error has no hint.
     pub(crate) fn named_by(error: &ApiError, call: &Call, topic: &str) -> Self {
         let of = |hint: &LeaderHint| Self {
             leader_id: node_id(hint.broker),
@@ -50,42 +51,43 @@ impl Leader {
     }
 }
 
-/// Brokers that clients can go to, in the order of their ids.
+/// Returns the endpoints on `listener` of all unfenced brokers, ordered by broker id.
 pub(crate) fn nodes(map: &ClusterMap, listener: &str) -> Vec<Node> {
     let usable = map.brokers.iter().filter(|broker| broker.state != BrokerState::Fenced);
     usable.filter_map(|broker| Node::of(broker, listener)).collect()
 }
 
-/// The broker that requests about the whole cluster go to. Any can answer them; the one that leads the metadata group is nearest to what
-/// they change.
+/// Returns the broker id to advertise as the controller. Any broker can handle admin requests, but the
+/// metadata leader is preferred because it applies the changes.
 pub(crate) fn controller(map: &ClusterMap, nodes: &[Node]) -> i32 {
     let leader = map.controller.map(node_id).filter(|id| nodes.iter().any(|node| node.node_id == *id));
     leader.or_else(|| nodes.first().map(|node| node.node_id)).unwrap_or(-1)
 }
 
-/// The cluster's id as Kafka writes its own: 22 characters.
+/// Encodes the cluster id in Kafka's format: 22 characters of URL-safe Base64.
 pub(crate) fn cluster_id(map: &ClusterMap) -> String {
     URL_SAFE_NO_PAD.encode(map.cluster_id.as_bytes())
 }
 
-/// A broker's number as Kafka's clients take it.
+/// Converts a broker id to a Kafka node id.
 pub(crate) fn node_id(id: BrokerId) -> i32 {
     i32::try_from(id.0).unwrap_or(i32::MAX)
 }
 
-/// Leaders that a client is sent to, each with a topic that it leads partitions of.
+/// The leaders that a response redirects the client to. Maps each node id to one topic in which that broker
+/// leads a partition.
 #[derive(Debug, Default)]
 pub(crate) struct Leaders(BTreeMap<i32, String>);
 
 impl Leaders {
-    /// Notes where an error sends the client.
+    /// Records the leader hint of `error`, if it has one.
     pub(crate) fn note(&mut self, topic: &str, error: Option<&ApiError>) {
         if let Some(hint) = error.and_then(|error| error.leader.as_ref()) {
             self.0.insert(node_id(hint.broker), topic.to_owned());
         }
     }
 
-    /// Where they are, so that the client need not ask.
+    /// Returns the endpoints of the recorded leaders, which saves the client a `Metadata` request.
     pub(crate) fn nodes(&self, call: &Call) -> Vec<Node> {
         let Some(topic) = self.0.values().next() else { return Vec::new() };
         let map = call.api.metadata(&call.context, std::slice::from_ref(topic));

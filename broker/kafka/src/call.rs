@@ -1,4 +1,4 @@
-//! One request on its way to its handler.
+//! The per-request state passed to each handler, and helpers that handlers share.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,56 +16,58 @@ use crate::messages::Topic;
 use crate::order::Place;
 use crate::session::Session;
 
-/// Time for a request that does not say how long its client waits. Clients give up after 30 s or later.
+/// Timeout for a request that does not specify one. Clients time out after 30 s or more.
 pub(crate) const ANSWER_WITHIN: Duration = Duration::from_secs(25);
 
-/// What all connections need to know.
+/// Configuration and state shared by all connections of a listener.
 #[derive(Debug)]
 pub(crate) struct Settings {
-    /// Bytes of one request, and of the records in one answer.
+    /// Maximum size in bytes of a request, and of the records in one response.
     pub(crate) message_max: usize,
     /// See [`KafkaConfig::auto_create`].
     pub(crate) auto_create: bool,
-    /// What was wrong with clients.
+    /// Deduplicates warnings about invalid client requests.
     pub(crate) complaints: Complaints,
-    /// What clients are told that this broker can do.
+    /// The APIs and versions advertised to clients.
     pub(crate) apis: Vec<Known>,
 }
 
-/// What a handler has beside the request itself.
+/// Everything that a handler needs besides the request body.
 #[derive(Debug, Clone)]
 pub(crate) struct Call {
     pub(crate) api: Api,
     pub(crate) settings: Arc<Settings>,
     pub(crate) session: Arc<Session>,
     pub(crate) place: Place,
-    /// Version of the request, and so of the answer.
+    /// API version of the request and of its response.
     pub(crate) version: i16,
-    /// Who asks, until [`ANSWER_WITHIN`] from when it came.
+    /// The caller's identity, with a deadline of [`DEFAULT_REQUEST_TIMEOUT`] after the request started.
     pub(crate) context: RequestContext,
 }
 
 impl Call {
-    /// The same for a client that waits for so long, within reason. Zero, which some clients send by default, means [`ANSWER_WITHIN`].
+    /// Returns the request context with the client's timeout, capped at [`MAX_REQUEST_TIMEOUT`]. Zero, which
+    /// some clients send by default, means [`DEFAULT_REQUEST_TIMEOUT`].
     pub(crate) fn within(&self, limit: Duration) -> RequestContext {
         let limit = if limit.is_zero() { ANSWER_WITHIN } else { limit };
         self.context.until(Instant::now() + limit.min(LONGEST))
     }
 }
 
-/// No request takes longer, whatever its client says.
+/// Upper bound on the timeout that a client can request.
 const LONGEST: Duration = Duration::from_secs(10 * 60);
 
-/// Parts of one request that are worked on at a time.
+/// Maximum number of futures that one [`run_concurrently`] call polls at a time.
 const PARTS_AT_ONCE: usize = 64;
 
-/// Works on the parts of a request, some of them at a time; one result for each, in their order.
+/// Runs the futures with bounded concurrency and returns their results in input order.
 pub(crate) fn in_turn<'a, T: Send + 'a>(
     parts: impl IntoIterator<Item = impl Future<Output = T> + Send + 'a>,
 ) -> BoxFuture<'a, Vec<T>> {
     let parts = parts.into_iter().enumerate().map(|(at, part)| {
         async move {
-            // A request may have very many parts that are done at once: others have their turn meanwhile.
+            // A request can have many items that complete immediately. Yield periodically so that other tasks
+            // are not starved.
             if at % PARTS_AT_ONCE == PARTS_AT_ONCE - 1 {
                 tokio::task::yield_now().await;
             }
@@ -77,7 +79,7 @@ pub(crate) fn in_turn<'a, T: Send + 'a>(
     stream::iter(parts).buffered(PARTS_AT_ONCE).collect().boxed()
 }
 
-/// Works on the partitions of a request, and answers by topic as it asked.
+/// Runs `handler` for every partition of a request and groups the results by topic, in request order.
 pub(crate) async fn each_partition<P: Send, A: Send, F: Future<Output = A> + Send>(
     topics: Vec<Topic<P>>,
     answer: impl Fn(String, P) -> F + Sync,
@@ -90,7 +92,7 @@ pub(crate) async fn each_partition<P: Send, A: Send, F: Future<Output = A> + Sen
     in_turn(topics).await
 }
 
-/// Partitions of a request by their topics, each once.
+/// Groups the partitions of a request by topic and removes duplicates.
 pub(crate) fn each_once(topics: Vec<Topic<i32>>) -> BTreeMap<String, BTreeSet<i32>> {
     let mut partitions: BTreeMap<String, BTreeSet<i32>> = BTreeMap::new();
     for topic in topics {
@@ -99,20 +101,22 @@ pub(crate) fn each_once(topics: Vec<Topic<i32>>) -> BTreeMap<String, BTreeSet<i3
     partitions
 }
 
-/// A partition as clients name it. A number below 0 is one that no partition has.
+/// Converts a topic name and a Kafka partition index. A negative index maps to `u32::MAX`, which no partition
+/// has.
 pub(crate) fn partition_of(topic: impl Into<String>, index: i32) -> TopicPartition {
     let partition = PartitionIndex(u32::try_from(index).unwrap_or(u32::MAX));
     TopicPartition { topic: topic.into(), partition }
 }
 
-/// Names of a request, each once: whoever repeats one would get a long answer for a short question.
+/// Removes duplicates and preserves order. Otherwise a client could get a very large response by repeating a
+/// name in a small request.
 pub(crate) fn once<T: Ord + Clone>(mut names: Vec<T>) -> Vec<T> {
     let mut seen = BTreeSet::new();
     names.retain(|name| seen.insert(name.clone()));
     names
 }
 
-/// Milliseconds as clients send them; less than none is none.
+/// Converts milliseconds from a request to a `Duration`. Negative values become zero.
 pub(crate) fn millis(number: i32) -> Duration {
     Duration::from_millis(u64::try_from(number).unwrap_or_default())
 }

@@ -1,4 +1,5 @@
-//! What clients give to a topic: settings of ours, and those that are only [stored in labels](kafka).
+//! Translates Kafka topic config changes into changes of native settings and of configs that are only [stored
+//! in labels](kafka).
 
 use std::collections::BTreeMap;
 
@@ -8,25 +9,26 @@ use wire::api_error::ApiError;
 
 use crate::configs::translated;
 
-/// The setting of ours that counts as not set with the value that all topics have, and that value.
+/// The timestamp type config and its default value. The native setting does not count as overridden when it
+/// has the default value, so an explicit default is also stored in a label.
 const USUAL: (&str, &str) = ("message.timestamp.type", "CreateTime");
 
-/// What changes of a topic.
+/// A set of changes to a topic's configuration.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Changes {
-    /// Settings of ours to put in place.
+    /// Native settings to set.
     pub(crate) set: BTreeMap<String, String>,
-    /// Settings of ours that go back to their defaults.
+    /// Native settings to reset to their defaults.
     pub(crate) reset: Vec<String>,
-    /// Labels with what has no effect; `None` removes one.
+    /// Labels that store configs without a native setting. `None` removes the label.
     pub(crate) labels: BTreeMap<String, Option<String>>,
 }
 
 impl Changes {
-    /// All that a client gives.
+    /// Builds the changes from the config entries of a request.
     ///
     /// # Errors
-    /// As [`translated`].
+    /// Same as [`translate_config`].
     pub(crate) fn of<'a>(
         given: impl IntoIterator<Item = (&'a str, Option<&'a str>)>,
     ) -> Result<Self, ApiError> {
@@ -35,10 +37,10 @@ impl Changes {
         Ok(changes)
     }
 
-    /// Adds a setting; without a value it goes back to its default.
+    /// Adds one config entry. A value of `None` resets the config to its default.
     ///
     /// # Errors
-    /// As [`translated`].
+    /// Same as [`translate_config`].
     pub(crate) fn add(&mut self, name: &str, value: Option<&str>) -> Result<(), ApiError> {
         let kept = match translated(name, value)? {
             None => value,
@@ -59,7 +61,7 @@ impl Changes {
         Ok(())
     }
 
-    /// Takes back all that the topic keeps and these changes do not name.
+    /// Removes every config stored in the topic's labels that these changes do not mention.
     pub(crate) fn forget_others(&mut self, topic: &TopicDescription) {
         for (name, _) in kafka::all(&topic.labels) {
             self.labels.entry(format!("{LABEL}{name}")).or_insert(None);

@@ -1,4 +1,5 @@
-//! What clients sent that closed their connections. They come again at once and send the same, so it is said once.
+//! Deduplicates warnings about invalid requests that closed a connection. Clients reconnect immediately and
+//! repeat the request, so each problem is logged only once.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -7,16 +8,16 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// Complaints that are remembered, and so the most that are made in the time for which they are.
+/// Maximum number of tracked problems. This also limits the number of warnings per `ENTRY_TTL`.
 const REMEMBERED_MAX: usize = 100;
 const REMEMBERED_FOR: Duration = Duration::from_secs(60 * 60);
 
-/// For each address what was wrong, and when it was so last.
+/// Tracks when each pair of client address and error message was last seen.
 #[derive(Debug, Default)]
 pub(crate) struct Complaints(Mutex<BTreeMap<(IpAddr, String), Instant>>);
 
 impl Complaints {
-    /// Notes what was wrong with a client. True if that has to be said.
+    /// Records a problem with a client. Returns true if the problem is new and should be logged.
     pub(crate) fn is_new(&self, from: IpAddr, why: String) -> bool {
         let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         known.retain(|_, at| at.elapsed() < REMEMBERED_FOR);

@@ -1,4 +1,4 @@
-//! What can be set on this door.
+//! Configuration of the Kafka listeners.
 
 use std::net::SocketAddr;
 
@@ -6,17 +6,23 @@ use settings::kind::{OptionalListen, Switch, Text};
 use settings::{Range, section};
 
 section! {
-    /// The door for Kafka's clients.
+    /// The listener for Kafka clients.
     pub struct KafkaConfig = "kafka" {
-        /// Address to listen on; port 0 takes a free one. `none`: the address of `grpc.addr` with port 9092 (9093 where `grpc.addr` has port 7401, and so on), and no door for Kafka's clients if another process has that port.
+        /// Address to listen on. Port 0 selects a free port. With `none`, the broker uses the host of
+        /// `grpc.addr` with port 9092 (9093 if `grpc.addr` has port 7401, and so on), and starts without a
+        /// Kafka listener if that port is in use.
         pub addr: Option<SocketAddr> as OptionalListen [Range::Any] = None;
-        /// Address (`host:port`) that Kafka's clients are told to use. Empty: as for `grpc.advertise`.
+        /// Address (`host:port`) advertised to Kafka clients. If empty, it is derived in the same way as
+        /// `grpc.advertise`.
         pub advertise: String as Text [Range::Any] = String::new();
-        /// A second address to listen on, for clients that know the brokers by other names, such as containers beside theirs. They are told the second addresses of all brokers.
+        /// Address of a second listener, for clients that reach the brokers under different host names, such
+        /// as containers on the same network. Its clients receive the internal addresses of all brokers.
         pub internal_addr: Option<SocketAddr> as OptionalListen [Range::Any] = None;
-        /// Address (`host:port`) that clients of `kafka.internal_addr` are told to use. Empty: as for `grpc.advertise`.
+        /// Address (`host:port`) advertised to clients of `kafka.internal_addr`. If empty, it is derived in
+        /// the same way as `grpc.advertise`.
         pub internal_advertise: String as Text [Range::Any] = String::new();
-        /// Create a topic when a Kafka client asks for one that is not there, as Kafka's own brokers do.
+        /// Automatically create a topic when a Kafka client requests one that does not exist, like Kafka's
+        /// `auto.create.topics.enable`.
         pub auto_create: bool as Switch [Range::Any] = true;
     }
 }

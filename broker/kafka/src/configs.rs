@@ -1,4 +1,4 @@
-//! Settings of topics under the names that Kafka's users know.
+//! Mapping between Kafka topic configs and Altair's native topic settings.
 
 use api::TopicDescription;
 use engine::metadata::cleanup::MAX_COMPACTION_LAG_MS;
@@ -6,7 +6,7 @@ use engine::metadata::topic_config::kafka;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
-// A setting as tools are shown it.
+// A config entry in a `DescribeConfigs` response.
 messages! {
     struct Config {
         name: String = ..;
@@ -26,12 +26,12 @@ messages! {
     }
 }
 
-/// Where a value comes from.
+/// Kafka's `ConfigSource` codes, which identify where a value was set.
 pub(crate) const OF_TOPIC: i8 = 1;
 pub(crate) const OF_BROKER: i8 = 4;
 pub(crate) const DEFAULT: i8 = 5;
 
-/// How a value is told to tools.
+/// Kafka's code for the data type of a config value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(i8)]
 pub(crate) enum Kind {
@@ -43,22 +43,22 @@ pub(crate) enum Kind {
     List = 7,
 }
 
-/// One setting.
+/// Definition of a Kafka topic config that the broker reports.
 #[derive(Debug)]
 struct Setting {
-    /// Kafka's name.
+    /// The config's name in Kafka.
     name: &'static str,
     kind: Kind,
     means: Means,
-    /// What it does here.
+    /// Describes the config's effect in Altair.
     about: &'static str,
 }
 
 #[derive(Debug, Clone, Copy)]
 enum Means {
-    /// A setting of ours, and what it takes.
+    /// Backed by a native setting: its key and a description of the valid values.
     Ours(&'static str, &'static str),
-    /// The only value that there can be.
+    /// Has this fixed value.
     Always(&'static str),
 }
 
@@ -75,7 +75,7 @@ const fn always(name: &'static str, kind: Kind, value: &'static str, about: &'st
     Setting { name, kind, means: Means::Always(value), about }
 }
 
-/// All settings that tools are shown.
+/// The configs that are reported for every topic.
 const SETTINGS: [Setting; 14] = [
     ours(
         "cleanup.policy",
@@ -163,21 +163,22 @@ const SETTINGS: [Setting; 14] = [
     ),
 ];
 
-/// Characters of an unknown name that an error repeats.
+/// Maximum number of characters of an unknown config name that an error message quotes.
 const SHOWN: usize = 60;
-/// How like a known name an unknown one has to be for a mistyped one.
+/// Minimum similarity for a known config name to be suggested as the correction of a typo.
 const NEAR: f64 = 0.7;
-/// No bound, as Kafka writes it.
+/// Kafka's value for "no limit".
 const NO_BOUND: &str = "-1";
-/// [`kafka::UNLIMITED_LAG_MS`] as text.
+/// [`kafka::UNLIMITED_LAG_MS`] as a string.
 const UNLIMITED_LAG: &str = "9223372036854775807";
-/// Our words and Kafka's.
+/// Native setting values and their Kafka equivalents.
 const WORDS: [(&str, &str); 3] = [("none", NO_BOUND), ("create", "CreateTime"), ("append", "LogAppendTime")];
 
-/// A setting as a client gives it: key and value as the engine has them, or `None` if there is nothing to set.
+/// Translates a Kafka config entry to the key and value of a native setting. Returns `None` if the config is
+/// valid but has no native setting.
 ///
 /// # Errors
-/// `InvalidConfig` if it means something that cannot be had here, or nothing.
+/// `InvalidConfig` if the config is unknown or its value is not supported.
 pub(crate) fn translated(
     name: &str,
     value: Option<&str>,
@@ -205,7 +206,7 @@ fn unknown(name: &str) -> ApiError {
     ApiError::new(ErrorCode::InvalidConfig, format!("unknown topic config {shown:?}")).hint(hint)
 }
 
-/// An error about one of our settings, under the name that the client knows.
+/// Rewrites an error about a native setting so that it uses the Kafka config name and values.
 pub(crate) fn in_their_words(mut error: ApiError) -> ApiError {
     for setting in &SETTINGS {
         let Means::Ours(own, takes) = setting.means else { continue };
@@ -220,17 +221,17 @@ pub(crate) fn in_their_words(mut error: ApiError) -> ApiError {
     error
 }
 
-/// True if Kafka has a name for one of our settings.
+/// Returns true if the native setting `key` has a Kafka equivalent.
 pub(crate) fn is_known(key: &str) -> bool {
     SETTINGS.iter().any(|setting| matches!(setting.means, Means::Ours(own, _) if own == key))
 }
 
-/// True if a setting has several values.
+/// Returns true if the config's value is a comma-separated list.
 pub(crate) fn is_list(name: &str) -> bool {
     SETTINGS.iter().any(|setting| setting.name == name && setting.kind == Kind::List)
 }
 
-/// The settings of a topic.
+/// Returns the topic's configs as `DescribeConfigs` reports them.
 pub(crate) fn shown(topic: &TopicDescription) -> Vec<Config> {
     let is_listed = |name: &str| SETTINGS.iter().any(|setting| setting.name == name);
     let others = kafka::all(&topic.labels).filter(|(name, _)| !is_listed(name)).map(|(name, value)| {

@@ -1,7 +1,7 @@
-//! One connection: requests come in, and answers leave in their order.
+//! Serves one client connection: reads requests and sends the responses in request order.
 //!
-//! Requests that produce overlap: each is handed to its partitions in turn, and what comes next does not wait for the disks. Everything
-//! else waits for what came before it, as with Kafka's brokers.
+//! Produce requests are pipelined: each is submitted to its partitions in order, without waiting for earlier
+//! ones to reach disk. Every other request waits for all earlier requests to complete, as on a Kafka broker.
 
 use std::io;
 use std::sync::Arc;
@@ -24,27 +24,28 @@ use crate::frames::{Frame, Frames, SHORTEST};
 use crate::header::{Header, Refused};
 use crate::session::Session;
 
-/// Requests of a connection that are worked on at a time. Further ones stay in the socket.
+/// Maximum number of in-flight requests per connection. Further requests stay in the socket buffer.
 const AT_ONCE: usize = 64;
-/// A client that does not take its answer within this is cut off.
+/// The connection is closed if writing a response takes longer than this.
 const TAKEN_WITHIN: Duration = Duration::from_secs(60);
-/// Whoever has to log in does so within this.
+/// Time that a client has to authenticate after connecting, when security is enabled.
 const LOGIN_WITHIN: Duration = Duration::from_secs(30);
 
-/// Longest that an answer waits for a quota: clients give up after 30 s. What is left of the debt is the next answer's.
+/// Maximum time that a response is delayed by quota throttling, because clients time out after 30 s. Any
+/// remaining delay applies to the next response.
 const LATE_MAX: Duration = Duration::from_secs(20);
 
-/// Bytes of a request of somebody who still has to log in.
+/// Maximum request size before the client has authenticated.
 const LOGIN_BYTES_MAX: usize = 64 << 10;
 
-/// An answer that is being worked on.
+/// A request in progress. Resolves to its response and its admission guard.
 type Working = BoxFuture<'static, (Answer, RequestGuard)>;
 
-/// Serves a client until it leaves; once the broker stops, what is in progress.
+/// Serves a client until it disconnects. On shutdown, completes the in-flight requests and then returns.
 pub(crate) async fn serve(api: Api, settings: Arc<Settings>, client: Client) {
     let Client { stream, from, admission, tasks, safety, listener } = client;
     if let Err(error) = api.check_joined() {
-        // Its client asks the next of the brokers that it knows, as it does for no answer.
+        // The client treats this like any connection failure and tries its next known broker.
         tracing::debug!(%from, %error, "rejected Kafka connection: the broker has not joined the cluster");
         return;
     }
@@ -68,8 +69,8 @@ fn broken(why: Refused) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, why)
 }
 
-/// Closes the connection, so that the client reconnects and authenticates again. Kafka has no error code for an ended login, and clients
-/// treat authorization errors as fatal.
+/// Closes the connection, so that the client reconnects and authenticates again. Kafka has no error code for
+/// an expired or revoked session, and clients treat authorization errors as fatal.
 fn login_ended() -> Answer {
     Answer::Close("the session has expired or was revoked".to_owned())
 }
@@ -87,7 +88,7 @@ impl Talk {
         mut writing: WriteHalf<BoxStream>,
         stop: CancellationToken,
     ) -> io::Result<()> {
-        // Whoever has a certificate need not log in.
+        // A client with a valid TLS certificate does not need SASL.
         if self.session.identify(&self.api, None, "").await.is_err() {
             tracing::debug!("client certificate does not identify a valid user");
         }
@@ -127,7 +128,8 @@ impl Talk {
                 }
                 frame = frames.next(is_working), if may_read => match frame? {
                     Some(frame) => held = Some(frame),
-                    // What it wrote is still written, and whatever else it asked for is of no use any more.
+                    // The client disconnected. Finish its produce requests, but drop any other request
+                    // because the response cannot be delivered.
                     None if is_producing && !working.is_empty() => has_left = true,
                     None => return Ok(()),
                 },
@@ -142,8 +144,8 @@ impl Talk {
         self.api.is_secured() && self.session.principal() == Principal::Anonymous
     }
 
-    /// Begins to work on a request: what it appends is in its place when this returns, unless its topic or its producer has to be asked
-    /// for first.
+    /// Starts processing a request and polls it once. By the time this returns, a produce request has fixed
+    /// its position in the append order, unless it must first look up its topic or producer.
     fn begin(&self, header: Header, frame: Frame) -> io::Result<Working> {
         let Frame { bytes, guard } = frame;
         if self.is_stranger() && !apis::is_before_login(header.key) {
@@ -177,7 +179,8 @@ impl Talk {
             }
             let wait = context.debt.as_ref().map_or(Duration::ZERO, |debt| debt.settle().min(LATE_MAX));
             if !wait.is_zero() {
-                // Whoever is over a quota is answered late, as by Kafka's brokers: many clients take an error for the end.
+                // Enforce quotas by delaying the response, as Kafka does, because many clients treat an error
+                // as fatal.
                 tokio::select! {
                     () = tokio::time::sleep(wait) => {}
                     () = api.stopping() => {}

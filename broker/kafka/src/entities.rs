@@ -1,4 +1,4 @@
-//! Whom Kafka's quotas hold, and what they limit, as Altair's quotas have it.
+//! Conversion between Kafka quota entities and keys and Altair quotas.
 
 use api::{ANY, Meter, Quota, QuotaKind};
 use wire::api_error::ApiError;
@@ -12,12 +12,13 @@ messages! {
 }
 
 const KINDS: [(&str, QuotaKind); 2] = [("user", QuotaKind::User), ("client-id", QuotaKind::Client)];
-/// The limits that mean the same on both sides.
+/// The Kafka quota keys that have an Altair equivalent.
 pub(crate) const RATES: [(&str, Meter); 2] =
     [("producer_byte_rate", Meter::Produced), ("consumer_byte_rate", Meter::Fetched)];
 
 impl Entity {
-    /// Whom a quota holds; `None` if Kafka has no word for that. No name stands for all that have no quota of their own.
+    /// Returns the entity that a quota applies to, or `None` if Kafka has no such entity type. An entity
+    /// without a name is the default for all users or clients that have no quota of their own.
     pub(crate) fn of(quota: &Quota) -> Option<Self> {
         let (entity_type, _) = KINDS.iter().find(|(_, kind)| *kind == quota.kind)?;
         let entity_name = Some(quota.name.clone()).filter(|name| name != ANY);
@@ -25,10 +26,10 @@ impl Entity {
     }
 }
 
-/// Whom the quota of an entity holds.
+/// Converts a Kafka quota entity to the kind and name of an Altair quota.
 ///
 /// # Errors
-/// `InvalidRequest` if no quota can be for that alone.
+/// `InvalidRequest` unless the entity is exactly one user or one client id, and its name is not `*`.
 pub(crate) fn named(entity: &[Entity]) -> Result<(QuotaKind, String), ApiError> {
     let refused = |message: &str, hint: &str| ApiError::new(ErrorCode::InvalidRequest, message).hint(hint);
     let kind = |entity: &Entity| KINDS.iter().find(|(name, _)| *name == entity.entity_type);

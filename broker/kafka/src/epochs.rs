@@ -1,27 +1,31 @@
-//! Epochs of leaders as Kafka's clients count them.
+//! Translation between internal leader epochs and the epochs reported to Kafka clients.
 //!
-//! Some clients remember the epoch of a topic's name, and pass over all that is lower, for ever, also where the topic was deleted and made
-//! again. So what they are told of leaders begins with the time at which the topic was made. Epochs in records stay as they are: they are
-//! lower, and only compared with each other.
+//! Some clients cache the leader epoch by topic name and ignore lower epochs forever, even if the topic was
+//! deleted and recreated. Reported leader epochs therefore start at a base derived from the topic's creation
+//! time. Epochs stored in record batches are not translated: they are lower, and are only compared with each
+//! other.
 
 use api::Api;
 use wire::ids::LeaderEpoch;
 
-/// Half seconds until 2026 began: 31 bits last for 34 years from then on. No topic has two leaders a second for long.
+/// The start of 2026 as Unix time in half seconds. From then on, 31 bits last for 34 years. Assumes that no
+/// partition sustains two leader changes per second.
 const BEGAN: i64 = 1_767_225_600 * 2;
 
-/// The epoch of a leader as clients hear it.
+/// Converts an internal leader epoch to the epoch reported to clients.
 pub(crate) fn to_client(api: &Api, topic: &str, epoch: LeaderEpoch) -> i32 {
     i32::try_from(u64::from(base(api, topic)) + u64::from(epoch.0)).unwrap_or(i32::MAX)
 }
 
-/// The epoch that a client knows of a leader; 0, which no leader has, if it knows an earlier topic of that name.
+/// Converts a client's current leader epoch to the internal epoch, or `None` if it is negative. Returns epoch
+/// 0, which no leader has, if the epoch belongs to an earlier topic with the same name.
 pub(crate) fn from_client(api: &Api, topic: &str, epoch: i32) -> Option<LeaderEpoch> {
     let epoch = u32::try_from(epoch).ok()?;
     Some(LeaderEpoch(epoch.saturating_sub(base(api, topic))))
 }
 
-/// The epoch that a client has from a record, or from a leader where it makes no difference between the two.
+/// Converts an epoch that the client took from a record batch. Also accepts a reported leader epoch, because
+/// some clients do not distinguish the two.
 pub(crate) fn of_record(api: &Api, topic: &str, epoch: i32) -> LeaderEpoch {
     let epoch = u32::try_from(epoch).unwrap_or_default();
     LeaderEpoch(epoch.checked_sub(base(api, topic)).unwrap_or(epoch))

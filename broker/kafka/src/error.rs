@@ -1,4 +1,4 @@
-//! Altair's errors as Kafka's clients know them.
+//! Mapping from Altair errors to Kafka error codes.
 
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
@@ -25,14 +25,14 @@ pub(crate) const INVALID_RECORD: i16 = 87;
 pub(crate) const UNKNOWN_TOPIC_ID: i16 = 100;
 pub(crate) const STALE_MEMBER_EPOCH: i16 = 113;
 
-/// The number of an error. Clients do different things with the same number, so requests for records have their own in [`of_written`] and
-/// [`of_read`].
+/// Returns the default Kafka error code for an error. Clients react to the same code differently depending on
+/// the request, so produce and fetch use [`produce_error_code`] and [`fetch_error_code`].
 pub(crate) fn number(error: &ApiError) -> i16 {
     error.code.kafka_number()
 }
 
-/// The number of an error of a partition that somebody writes to. What passes, and left nothing behind, has a number after which every client
-/// looks for the leader and sends again.
+/// Returns the error code for a failed write to a partition. A transient error that definitely wrote nothing
+/// maps to a code that makes every client refresh its metadata and retry.
 pub(crate) fn of_written(error: &ApiError) -> i16 {
     match error.code {
         ErrorCode::NotEnoughReplicas => number(error),
@@ -41,31 +41,32 @@ pub(crate) fn of_written(error: &ApiError) -> i16 {
     }
 }
 
-/// What Java's consumer knows for a partition; any other number ends it.
+/// The partition error codes that the Java consumer handles. It treats any other code as fatal.
 const READABLE: [i16; 10] = [1, 2, 3, 6, 29, 56, 74, 75, 78, 100];
 
-/// The number of an error of a partition that somebody reads. What passes has a number after which every client asks again, and never one by
-/// which a consumer would begin elsewhere.
+/// Returns the error code for a failed read from a partition. A transient error maps to a code that every
+/// client retries, never to one that triggers an offset reset.
 pub(crate) fn of_read(error: &ApiError) -> i16 {
     Some(number(error)).filter(|number| READABLE.contains(number)).unwrap_or(NOT_LEADER_OR_FOLLOWER)
 }
 
-/// The number of an error about the whole cluster: tools do without what they may not know of that.
+/// Returns the error code for a cluster-level request. A denial maps to `CLUSTER_AUTHORIZATION_FAILED`, which
+/// admin tools tolerate.
 pub(crate) fn of_cluster(error: &ApiError) -> i16 {
     if error.code == ErrorCode::Denied { CLUSTER_AUTHORIZATION_FAILED } else { number(error) }
 }
 
-/// The number of an error of a whole group, or of a member. After what another attempt may mend, all clients look for the coordinator once
-/// more.
+/// Returns the error code for a group-level or member-level error. Most transient errors map to
+/// `NOT_COORDINATOR`, which makes every client rediscover the coordinator and retry.
 pub(crate) fn of_groups(error: &ApiError) -> i16 {
     match of_coordinators(error) {
-        // Some requests do not know it, and take it for the end.
+        // For some requests, clients do not expect this code and treat it as fatal.
         COORDINATOR_NOT_AVAILABLE => NOT_COORDINATOR,
         other => other,
     }
 }
 
-/// The number of an error of a question that any broker answers: who coordinates, and what groups there are.
+/// Returns the error code for group requests that any broker can handle: `FindCoordinator` and `ListGroups`.
 pub(crate) fn of_coordinators(error: &ApiError) -> i16 {
     let is_known = matches!(
         error.code,
@@ -81,7 +82,8 @@ pub(crate) fn of_coordinators(error: &ApiError) -> i16 {
     }
 }
 
-/// The number of an error of a commit. A member that was told something else since commits again with what it knows then.
+/// Returns the error code for an offset commit. `STALE_MEMBER_EPOCH` makes a member with an outdated
+/// assignment retry with its current epoch.
 pub(crate) fn of_commits(error: &ApiError) -> i16 {
     match error.code {
         ErrorCode::FencedMemberEpoch | ErrorCode::StaleGeneration | ErrorCode::NotOwner => STALE_MEMBER_EPOCH,
@@ -89,25 +91,26 @@ pub(crate) fn of_commits(error: &ApiError) -> i16 {
     }
 }
 
-/// The number of what came of a request about a group.
+/// Returns the error code for the result of a group request, or `NONE` on success.
 pub(crate) fn of_result(result: &Result<(), ApiError>) -> i16 {
     result.as_ref().map_or_else(of_groups, |()| NONE)
 }
 
-/// The number and the text of what came of a change.
+/// Returns the default error code and the message for a result, or `NONE` on success.
 pub(crate) fn of_change<T>(changed: &Result<T, ApiError>) -> (i16, Option<String>) {
     changed.as_ref().map_or_else(|error| (number(error), text(error)), |_| (NONE, None))
 }
 
-/// The number and the text of an error, or of none.
+/// The `error_code` and `error_message` fields of a response. The code is `NONE` on success.
 pub(crate) type Told = (i16, Option<String>);
 
-/// What is told of a request about the whole cluster, such as its users.
+/// Returns the error code and message for the result of a cluster-level admin request, such as user
+/// management.
 pub(crate) fn of_administration<T>(result: &Result<T, ApiError>) -> Told {
     result.as_ref().map_or_else(|error| (of_cluster(error), text(error)), |_| (NONE, None))
 }
 
-/// What the client can show to a person.
+/// Formats an error and its hint as the `error_message` of a response.
 pub(crate) fn text(error: &ApiError) -> Option<String> {
     let advice = if error.hint.is_empty() { String::new() } else { format!("; try: {}", error.hint) };
     Some(format!("{error:#}{advice}"))
@@ -119,15 +122,16 @@ mod tests {
 
     #[test]
     fn what_passes_never_ends_a_client() {
-        // After these every client looks for the leader or waits, and sends again.
+        // After these codes, every client refreshes its metadata or backs off, and then retries.
         const AGAIN: [i16; 4] = [6, 7, 19, 56];
-        // No broker says that a connection broke.
+        // A broker never returns `ConnectionLost`.
         let told = ErrorCode::ALL.iter().copied().filter(|code| *code != ErrorCode::ConnectionLost);
         for code in told.filter(|code| code.retriable()) {
             let error = ApiError::new(code, "");
             assert!(AGAIN.contains(&of_written(&error)), "{code:?} maps to {}", of_written(&error));
             assert!(READABLE.contains(&of_read(&error)) && of_read(&error) != 1, "{code:?}");
-            // Look for the coordinator, join again, or what only people can mend. Whose login ends is cut off.
+            // These codes make the client rediscover the coordinator or rejoin, or they need operator action.
+            // An expired session closes the connection instead.
             let of_groups = of_groups(&error);
             assert!(
                 [16, 27, 68, 111].contains(&of_groups) || code == ErrorCode::LoginExpired,

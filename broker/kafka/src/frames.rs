@@ -1,4 +1,5 @@
-//! Cuts what a client sends into requests. No more is held than what has come, and what has come is counted before it is read on.
+//! Splits a client's byte stream into length-prefixed request frames. Memory grows with the bytes actually
+//! received, and is charged to the in-flight budget before more is read.
 
 use std::io;
 use std::ops::RangeInclusive;
@@ -11,51 +12,53 @@ use tokio::io::{AsyncReadExt as _, ReadHalf};
 use tokio::time::{Instant, sleep, timeout_at};
 use wire::api_error::ApiError;
 
-/// Key, version and correlation id: no request is shorter.
+/// Minimum length of a request: the API key, API version and correlation id.
 pub(crate) const SHORTEST: usize = 8;
-/// Bytes of a length.
+/// Size of the length prefix.
 const LENGTH: usize = 4;
-/// A client may be silent for so long between two requests; Kafka's brokers allow as much.
+/// Maximum idle time between two requests. Same as Kafka's default.
 const IDLE_WITHIN: Duration = Duration::from_secs(10 * 60);
-/// A request that has begun goes on within this time, and is whole within that.
+/// A partially received request must make progress within `READ_STALL_TIMEOUT` and be complete within
+/// `FRAME_TIMEOUT`.
 const GOES_ON_WITHIN: Duration = Duration::from_secs(30);
 const WHOLE_WITHIN: Duration = Duration::from_secs(5 * 60);
-/// How long a request waits for room when too many bytes are in progress, and how often it looks.
+/// How long a request waits for capacity when the in-flight budget is exhausted, and how often it retries.
 const ROOM_WITHIN: Duration = Duration::from_secs(30);
 const ROOM_EVERY: Duration = Duration::from_millis(20);
-/// Memory that a request gets at once, whatever length it says, and what it takes at first of the room that all requests share.
+/// Limits on the initial buffer allocation and on the initial reservation from the shared in-flight budget,
+/// regardless of the length that a request declares.
 const AT_ONCE: usize = 1 << 20;
 const AT_FIRST: usize = 64 << 10;
 
-/// One request with its place among those in progress.
+/// A complete request and its reservation in the in-flight budget.
 #[derive(Debug)]
 pub(crate) struct Frame {
-    /// What follows the length.
+    /// The request without its length prefix.
     pub(crate) bytes: Bytes,
-    /// Held until the answer is written.
+    /// Held until the response has been written.
     pub(crate) guard: RequestGuard,
 }
 
-/// Requests of one connection, one after the other.
+/// Reads the request frames of one connection.
 pub(crate) struct Frames {
     stream: ReadHalf<BoxStream>,
     read: BytesMut,
     lengths: RangeInclusive<usize>,
     in_flight: InFlight,
-    /// Place of the request whose length is read already.
+    /// The request being received, once its length prefix has been read.
     begun: Option<Begun>,
     heard: Instant,
 }
 
 struct Begun {
     guard: RequestGuard,
-    /// Bytes that the guard has room for.
+    /// Number of bytes reserved by `guard`.
     room: usize,
     since: Instant,
 }
 
 impl Frames {
-    /// How long requests may be from now on. Until somebody has logged in they are short.
+    /// Sets the range of valid request lengths. The maximum is small until the client has authenticated.
     pub(crate) fn allow(&mut self, lengths: RangeInclusive<usize>) {
         self.lengths = lengths;
     }
@@ -65,18 +68,21 @@ impl Frames {
         Self { stream, read, lengths, in_flight, begun: None, heard: Instant::now() }
     }
 
-    /// The next request; `None` once the client has left. While `is_answered` a client waits, and may be silent.
+    /// Reads the next request. Returns `None` if the client disconnected or was idle for too long. If
+    /// `awaiting_response` is true, the client is waiting for the broker, so the idle timeout is measured
+    /// from now.
     ///
     /// # Errors
-    /// If the client is too slow, sends a length that cannot be, or the connection breaks: it is closed then.
+    /// Fails if the client is too slow, the length is invalid, no capacity becomes available, or the
+    /// connection breaks. The caller then closes the connection.
     ///
     /// # Cancel safety
-    /// Safe: what was read stays here.
+    /// Cancel safe: bytes that were already read stay in the buffer.
     pub(crate) async fn next(&mut self, is_answered: bool) -> io::Result<Option<Frame>> {
         loop {
             let wanted = self.length()?;
             if let Some(length) = wanted {
-                // Room grows with what has come, and not with what is said to come.
+                // Grow the reservation with the bytes received, not with the declared length.
                 let room = length.min((2 * self.read.len()).max(AT_FIRST));
                 match &mut self.begun {
                     None => {
@@ -118,12 +124,12 @@ impl Frames {
         }
     }
 
-    /// The client waited for an answer meanwhile, and was silent for that reason.
+    /// Restarts the read timeouts after a response, because the client was silent while it waited.
     pub(crate) fn note_answer(&mut self) {
         self.heard = Instant::now();
     }
 
-    /// Length of the request that comes next, once it is there.
+    /// Returns the validated length of the next request, or `None` if its length prefix is incomplete.
     fn length(&self) -> io::Result<Option<usize>> {
         let Some((length, _)) = self.read.split_first_chunk::<LENGTH>() else { return Ok(None) };
         let length = i32::from_be_bytes(*length);
@@ -141,7 +147,7 @@ impl Frames {
     }
 }
 
-/// Tries until there is room, within reason.
+/// Retries `reserve` until it succeeds or [`CAPACITY_TIMEOUT`] elapses.
 async fn when_there_is_room<T>(mut take: impl FnMut() -> Result<T, ApiError>) -> io::Result<T> {
     let until = Instant::now() + ROOM_WITHIN;
     loop {

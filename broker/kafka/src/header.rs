@@ -1,15 +1,16 @@
-//! What stands before every request, and what is known of each API.
+//! The request header and the supported version range of each API.
 
 use bytes::Bytes;
 
 use crate::codec::{Field, Malformed, Reader, Version};
 
-/// The API by which clients ask for all others: it has to be understood in any version.
+/// API key of `ApiVersions`. Clients use it to discover the supported versions, so the broker must respond to
+/// any version of it.
 pub(crate) const API_VERSIONS: i16 = 18;
-/// A login's message, whose header may be missing.
+/// API key of `SaslAuthenticate`. Also used for raw SASL tokens, which have no header.
 pub(crate) const SASL_AUTHENTICATE: i16 = 36;
 
-/// An API and its versions, as clients are told of it.
+/// An API and the range of versions that the broker advertises for it.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Known {
     pub(crate) name: &'static str,
@@ -24,32 +25,33 @@ impl Known {
     }
 }
 
-/// What stands before every request.
+/// The header that precedes every request body.
 #[derive(Debug, Clone)]
 pub(crate) struct Header {
     pub(crate) key: i16,
     pub(crate) version: i16,
     pub(crate) correlation: i32,
     pub(crate) client_id: Option<String>,
-    /// Where the request itself begins.
+    /// Length of the header in bytes, which is the offset of the request body.
     pub(crate) length: usize,
 }
 
 impl Header {
-    /// What stands for the header of a login's message that has none.
+    /// Returns a placeholder header for a raw SASL token, which is sent without a header.
     pub(crate) fn of_token() -> Self {
         Self { key: SASL_AUTHENTICATE, version: 0, correlation: 0, client_id: None, length: 0 }
     }
 
-    /// See [`Header::of_token`].
+    /// Returns true for the placeholder created by [`RequestHeader::for_raw_sasl_token`].
     pub(crate) fn is_token(&self) -> bool {
         self.length == 0
     }
 
-    /// Reads the header of a request. `find` says what is known of an API, and the first version whose lengths are varints.
+    /// Parses a request header. `find_api` maps an API key to the supported versions and the first flexible
+    /// version.
     ///
     /// # Errors
-    /// [`Refused`] if it is no request, or one that nobody knows.
+    /// [`RequestError`] if the header is malformed, or the API or its version is not supported.
     pub(crate) fn read_of(
         bytes: &Bytes,
         find: impl Fn(i16) -> Option<(Known, i16)>,
@@ -62,7 +64,8 @@ impl Header {
             if key != API_VERSIONS {
                 return Err(Refused::Version { name: api.name, version });
             }
-            // The client is told which versions there are, whatever else it said.
+            // Skip the rest of the request. The response reports the supported versions regardless of its
+            // content.
             return Ok(Self { key, version, correlation, client_id: None, length: bytes.len() });
         }
         let client_id = Option::<String>::read(&mut reader)?;
@@ -76,21 +79,22 @@ impl Header {
     }
 }
 
-/// Why a request is none; the connection is closed, since its client could not read an answer.
+/// The reason a request cannot be decoded. The connection is closed, because the broker cannot build a
+/// response that the client would understand.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Refused {
-    /// No API has this key, or it works nowhere near here.
+    /// The API key is unknown or not supported.
     #[error("unsupported API key {0}")]
     Unknown(i16),
-    /// The client did not look at what versions there are.
+    /// The client used a version that the broker does not advertise.
     #[error("unsupported version {version} of {name}")]
     Version {
-        /// The API.
+        /// The name of the API.
         name: &'static str,
-        /// What was asked for.
+        /// The requested version.
         version: i16,
     },
-    /// It cannot be read.
+    /// The request bytes are malformed.
     #[error("malformed request")]
     Malformed(#[from] Malformed),
 }

@@ -1,11 +1,12 @@
-//! The door for Kafka's clients: their protocol over `api`. It translates and decides nothing.
+//! The Kafka protocol frontend. It only translates between the Kafka wire protocol and `api`, which makes all
+//! decisions.
 //!
 //! ```text
 //! frames ▶ connection ▶ apis::TABLE ▶ codec ▶ a handler in apis ▶ api
 //! ```
 //!
-//! `apis` is the contract: what stands in its table is what clients are told that this broker can do. Records pass through as they are,
-//! since they rest in Kafka's own format.
+//! The table in `apis` defines the APIs and versions that the broker advertises to clients. Record batches
+//! pass through unchanged, because they are stored in Kafka's format.
 
 #[macro_use]
 mod codec;
@@ -35,7 +36,7 @@ mod writing;
 pub use config::KafkaConfig;
 pub use server::door;
 
-/// Takes bytes as a request, for the fuzz target.
+/// Entry point of the fuzz target: decodes `frame` as a request without executing it.
 #[cfg(feature = "fuzzing")]
 pub fn replay(frame: &[u8]) {
     apis::replay(&bytes::Bytes::copy_from_slice(frame));

@@ -1,4 +1,5 @@
-//! What several of Kafka's messages have in common. Each message stands with its handler in [`crate::apis`].
+//! Structures shared by several Kafka messages. Each request and response is declared next to its handler in
+//! [`crate::apis`].
 
 messages! {
     struct Topic<P> {
@@ -14,7 +15,7 @@ messages! {
 }
 
 impl<P> Topic<P> {
-    /// The same topic with something else for each partition.
+    /// Maps each partition entry and keeps the topic name.
     pub(crate) fn map<A>(self, with: impl FnMut(P) -> A) -> Topic<A> {
         Topic { name: self.name, partitions: self.partitions.into_iter().map(with).collect() }
     }

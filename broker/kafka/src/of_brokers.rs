@@ -1,4 +1,4 @@
-//! Settings of brokers under the names by which Kafka's tools look for them.
+//! Reports broker settings under the Kafka config names that admin tools expect.
 
 use api::KnownSetting;
 use settings::Raw;
@@ -6,7 +6,7 @@ use settings::kind::{Kind as _, Millis, Size};
 
 use crate::configs::Kind;
 
-/// Kafka's name, and the setting of ours that has the value.
+/// Kafka config names, with their types and the native settings that supply their values.
 const OURS: [(&str, Kind, &str); 7] = [
     ("auto.create.topics.enable", Kind::Boolean, "kafka.auto_create"),
     ("default.replication.factor", Kind::Int, "topics.default_rf"),
@@ -16,11 +16,11 @@ const OURS: [(&str, Kind, &str); 7] = [
     ("min.insync.replicas", Kind::Int, "topics.min_insync_replicas"),
     ("num.partitions", Kind::Int, "topics.default_partitions"),
 ];
-/// What cannot be set, and how it is.
+/// Kafka configs that have a fixed value.
 const ALWAYS: [(&str, Kind, &str); 2] =
     [("delete.topic.enable", Kind::Boolean, "true"), ("log.cleanup.policy", Kind::List, "delete")];
 
-/// What tools look for, with the setting that it comes from.
+/// Returns the name and type of each Kafka broker config, with the setting that supplies its value.
 pub(crate) fn named(settings: &[KnownSetting]) -> Vec<(&'static str, Kind, KnownSetting)> {
     let ours = OURS.into_iter().filter_map(|(name, kind, key)| {
         let found = settings.iter().find(|setting| setting.key == key)?.clone();
@@ -33,7 +33,7 @@ pub(crate) fn named(settings: &[KnownSetting]) -> Vec<(&'static str, Kind, Known
     ours.chain(always).collect()
 }
 
-/// A value as Kafka writes it: without units, and -1 for no bound.
+/// Converts a value to Kafka's format: a number without units, or -1 for unlimited.
 fn in_numbers(key: &str, value: &str) -> String {
     let raw = Raw::Text(value.to_owned());
     let number = match value {

@@ -1,5 +1,6 @@
-//! The order of a connection's requests. Those that produce overlap; where one of them has to wait or to be tried again, it does so once
-//! all before it are answered, and those behind it wait for that: records keep their order.
+//! Preserves the order of the requests on a connection. Produce requests are pipelined. If one has to wait or
+//! be retried, it first waits until all earlier requests have their responses, and later requests wait for
+//! it. This keeps records in order.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -11,12 +12,13 @@ use tokio::time::Instant;
 use wire::ids::{ProducerId, TopicPartition};
 use wire::record::ProducerStamp;
 
-/// Producers with refused batches that a connection remembers.
+/// Maximum number of producer and partition pairs with rejected batches that a connection tracks.
 const REFUSED_MAX: usize = 1000;
-/// What a client had sent before it heard of a refusal has come by then, and after that it begins with what was refused.
+/// How long a rejection is tracked. By then, all batches that the client sent before it saw the rejection
+/// have arrived, and it resends starting from the rejected batch.
 const HEARD_WITHIN: Duration = Duration::from_secs(5);
 
-/// Place of a request among those of its connection.
+/// The position of a request in the order of its connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Place(u64);
 
@@ -24,16 +26,16 @@ pub(crate) struct Place(u64);
 pub(crate) struct Order {
     begun: AtomicU64,
     answered: watch::Sender<u64>,
-    /// Requests that wait for their turn, or have it.
+    /// Number of requests that hold or are waiting for a [`TurnGuard`].
     waiting: AtomicUsize,
     refused: Mutex<Refused>,
 }
 
-/// For each producer in a partition that had batches refused lately and none written since, the earliest of their numbers and when it was
-/// refused last.
+/// For each partition, producer id and epoch with a recently rejected batch and no successful write since:
+/// the lowest rejected sequence number and when it was last rejected.
 type Refused = BTreeMap<(TopicPartition, ProducerId, u16), (u32, Instant)>;
 
-/// A request's turn: all before it are answered, and none behind it goes on.
+/// Held by a request whose predecessors have all completed. Later requests wait while it is held.
 #[derive(Debug)]
 pub(crate) struct Turn<'a>(&'a AtomicUsize);
 
@@ -48,26 +50,28 @@ impl Order {
         Place(self.begun.fetch_add(1, Ordering::AcqRel))
     }
 
-    /// The next request in order has its answer.
+    /// Records that the oldest in-flight request has completed.
     pub(crate) fn note_answer(&self) {
         self.answered.send_modify(|answered| *answered += 1);
     }
 
-    /// The turn of a request if one before it waits for its own.
+    /// Waits for this request's turn if another request holds or is waiting for one. Otherwise returns `None`
+    /// immediately.
     pub(crate) async fn behind_others(&self, place: Place) -> Option<Turn<'_>> {
         if self.waiting.load(Ordering::Acquire) == 0 { None } else { Some(self.turn(place).await) }
     }
 
-    /// The turn of a request. Whoever has it may have to wait, and only for those before it.
+    /// Waits until all earlier requests have completed. The holder of the guard may then wait without being
+    /// overtaken.
     pub(crate) async fn turn(&self, place: Place) -> Turn<'_> {
         self.waiting.fetch_add(1, Ordering::AcqRel);
         let turn = Turn(&self.waiting);
-        // The sender is here, so this ends when it is so.
+        // `self` owns the sender, so this returns only when the condition holds.
         let _ = self.answered.subscribe().wait_for(|answered| *answered >= place.0).await;
         turn
     }
 
-    /// What is remembered still.
+    /// Locks the rejections and drops the expired entries.
     fn refused(&self) -> MutexGuard<'_, Refused> {
         let mut refused = self.refused.lock().unwrap_or_else(PoisonError::into_inner);
         if !refused.is_empty() {
@@ -76,19 +80,19 @@ impl Order {
         refused
     }
 
-    /// True if no batch was refused that may come again.
+    /// Returns true if no rejected batch is awaiting a retry.
     pub(crate) fn is_whole(&self) -> bool {
         self.refused().is_empty()
     }
 
-    /// Remembers what became of a producer's batch.
+    /// Records whether a producer's batch was written or rejected.
     pub(crate) fn note(&self, of: TopicPartition, first: &ProducerStamp, is_written: bool) {
         let (mut refused, key) = (self.refused(), (of, first.id, first.epoch));
         let number = first.first_sequence;
         if is_written {
             refused.remove(&key);
         } else if let Some((earliest, at)) = refused.get_mut(&key) {
-            // Later ones change nothing: they are refused again and again while they wait for this one.
+            // Ignore later batches: they are rejected repeatedly while they wait for the earliest one.
             if !is_before(*earliest, number) {
                 (*earliest, *at) = (number, Instant::now());
             }
@@ -97,7 +101,7 @@ impl Order {
         }
     }
 
-    /// True if no earlier batch of the producer can still come again.
+    /// Returns true if no earlier batch of this producer is awaiting a retry.
     pub(crate) fn is_next(&self, of: &TopicPartition, first: &ProducerStamp) -> bool {
         let refused = self.refused();
         let earliest = refused.get(&(of.clone(), first.id, first.epoch));
@@ -106,7 +110,7 @@ impl Order {
     }
 }
 
-/// Whether one number of a producer comes before another; after 2³¹ − 1 comes 0.
+/// Returns true if sequence number `a` precedes `b`. Sequence numbers wrap from 2³¹ − 1 to 0.
 const fn is_before(one: u32, other: u32) -> bool {
     one != other && other.wrapping_sub(one) & 0x7fff_ffff < 1 << 30
 }
@@ -143,7 +147,7 @@ mod tests {
         let order = Order::default();
         let of = TopicPartition { topic: "orders".into(), partition: PartitionIndex(0) };
         assert!(order.is_next(&of, &batch(5)));
-        // In the order of the disks, which is not that of the numbers.
+        // Outcomes arrive in disk completion order, which can differ from sequence order.
         order.note(of.clone(), &batch(4), false);
         order.note(of.clone(), &batch(3), false);
         assert!(order.is_next(&of, &batch(3)) && !order.is_next(&of, &batch(4)));
@@ -159,7 +163,7 @@ mod tests {
         let of = TopicPartition { topic: "orders".into(), partition: PartitionIndex(0) };
         order.note(of.clone(), &batch(3), false);
         assert!(!order.is_next(&of, &batch(9)));
-        // It was written by way of another broker meanwhile.
+        // Assume that batch 3 has since been written through another broker.
         order.refused().values_mut().for_each(|(_, at)| *at -= HEARD_WITHIN / 2);
         order.note(of.clone(), &batch(9), false);
         order.refused().values_mut().for_each(|(_, at)| *at -= HEARD_WITHIN / 2);

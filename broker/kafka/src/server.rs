@@ -1,4 +1,4 @@
-//! The door as the broker opens it.
+//! Constructs the Kafka frontend for the broker.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use crate::complaints::Complaints;
 use crate::config::KafkaConfig;
 use crate::{apis, connection};
 
-/// A door for Kafka's clients: the name of its listener, the address to listen on, and the one that clients are told.
+/// Creates a Kafka frontend from a listener name, a bind address and an advertised address.
 pub fn door(
     (listener, address, advertise): (&'static str, SocketAddr, &str),
     config: &KafkaConfig,

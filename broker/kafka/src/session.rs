@@ -1,4 +1,4 @@
-//! Who is at the other end of a connection.
+//! Per-connection session state: the client's identity and the progress of its SASL exchange.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -8,10 +8,11 @@ use wire::api_error::ApiError;
 
 use crate::order::Order;
 
-/// A connection's login, and the order of its requests.
+/// The authentication state and request order of one connection.
 #[derive(Debug)]
 pub(crate) struct Session {
-    /// Name of the listener that the client came to: other brokers are told it by theirs of the same name.
+    /// Name of the listener that the client connected to. Other brokers are advertised with their address on
+    /// the listener of the same name.
     pub(crate) listener: &'static str,
     pub(crate) from: SocketAddr,
     pub(crate) safety: Safety,
@@ -23,11 +24,11 @@ pub(crate) struct Session {
 #[derive(Debug, Default)]
 struct State {
     principal: Principal,
-    /// Mechanism of the login in progress.
+    /// Mechanism of the SASL exchange in progress.
     mechanism: Option<&'static str>,
-    /// First message of a login that has two, and its answer: the second has to be for that.
+    /// The SCRAM client-first and server-first messages. The client-final message is verified against them.
     first: Option<(String, String)>,
-    /// True if the messages of the login in progress have no header.
+    /// True if the client sends raw SASL tokens without a request header.
     is_bare: bool,
 }
 
@@ -48,10 +49,11 @@ impl Session {
         self.state().principal.clone()
     }
 
-    /// Finds out who it is, by `authorization` as HTTP has it, or by the certificate. Whoever that is, has the connection from now on.
+    /// Authenticates the client with `authorization`, which has the format of an HTTP `Authorization` header,
+    /// or with its TLS certificate. The resulting principal applies to all later requests on the connection.
     ///
     /// # Errors
-    /// As [`Api::identify`].
+    /// Same as [`Api::identify`].
     pub(crate) async fn identify(
         &self,
         api: &Api,
@@ -72,25 +74,26 @@ impl Session {
         Ok(principal)
     }
 
-    /// Begins a login by this mechanism. `is_bare`: its messages come without the header of a request.
+    /// Starts a SASL exchange. If `raw_tokens` is true, the client sends its tokens without a request header.
     pub(crate) fn begin(&self, mechanism: &'static str, is_bare: bool) {
         let mut state = self.state();
         (state.mechanism, state.first, state.is_bare) = (Some(mechanism), None, is_bare);
     }
 
-    /// True if what comes next is a message of a login, and no request.
+    /// Returns true if the next frame is a raw SASL token rather than a request.
     pub(crate) fn sends_tokens(&self) -> bool {
         let state = self.state();
         state.is_bare && state.mechanism.is_some()
     }
 
-    /// The mechanism of the login in progress, and its first message with the answer if there was one.
+    /// Returns the mechanism of the SASL exchange in progress, and the SCRAM first messages if they have been
+    /// exchanged.
     pub(crate) fn progress(&self) -> Option<(&'static str, Option<(String, String)>)> {
         let state = self.state();
         state.mechanism.map(|mechanism| (mechanism, state.first.clone()))
     }
 
-    /// Keeps the first message of a login and its answer until the second comes; `None` ends the login.
+    /// Stores the SCRAM first messages until the client-final message arrives. `None` ends the SASL exchange.
     pub(crate) fn go_on(&self, first: Option<(String, String)>) {
         let mut state = self.state();
         if first.is_none() {

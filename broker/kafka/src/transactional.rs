@@ -1,4 +1,4 @@
-//! What requests about transactions have in common.
+//! Error codes and conversions shared by the transaction APIs.
 
 use api::{Identity, TransactionDescription, TransactionError, TransactionOutcome, TransactionState};
 use wire::api_error::ApiError;
@@ -16,7 +16,7 @@ const CONCURRENT_TRANSACTIONS: i16 = 51;
 pub(crate) const TRANSACTIONAL_ID_AUTHORIZATION_FAILED: i16 = 53;
 const PRODUCER_FENCED: i16 = 90;
 
-/// States in Kafka's words.
+/// Kafka's names for transaction states.
 pub(crate) const STATES: [&str; 6] =
     ["Empty", "Ongoing", "PrepareCommit", "PrepareAbort", "CompleteCommit", "CompleteAbort"];
 
@@ -31,7 +31,8 @@ pub(crate) fn state_name(one: &TransactionDescription) -> &'static str {
     }
 }
 
-/// A producer as clients name it. Numbers below 0 are those of nobody.
+/// Converts a Kafka producer id and epoch. Negative values map to the maximum value, which matches no
+/// producer.
 pub(crate) fn identity(id: i64, epoch: i16) -> Identity {
     Identity {
         id: ProducerId(u64::try_from(id).unwrap_or(u64::MAX)),
@@ -39,12 +40,13 @@ pub(crate) fn identity(id: i64, epoch: i16) -> Identity {
     }
 }
 
-/// The same in their numbers.
+/// Converts a producer identity to Kafka's signed producer id and epoch.
 pub(crate) fn numbers_of(Identity { id, epoch }: Identity) -> (i64, i16) {
     (i64::try_from(id.0).unwrap_or(i64::MAX), i16::try_from(epoch).unwrap_or(i16::MAX))
 }
 
-/// The number of an error of a whole transaction. After what passes all clients ask once more.
+/// Returns the error code for a transaction-level error. Transient errors map to codes that every client
+/// retries.
 pub(crate) fn number(error: &ApiError, knows_fenced: bool) -> i16 {
     match error.code {
         ErrorCode::ProducerFenced if knows_fenced => PRODUCER_FENCED,
@@ -57,7 +59,7 @@ pub(crate) fn number(error: &ApiError, knows_fenced: bool) -> i16 {
     }
 }
 
-/// The number of an error of offsets in a transaction.
+/// Returns the error code for a transactional offset commit.
 pub(crate) fn number_of_offsets(error: &ApiError) -> i16 {
     match error.code {
         _ if api::is_producer_denial(error) => TRANSACTIONAL_ID_AUTHORIZATION_FAILED,

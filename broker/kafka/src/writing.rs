@@ -1,4 +1,5 @@
-//! Writes a client's records, and again where its partition knows nothing of their producer: that one goes on in the middle of its numbers.
+//! Writes a client's records, and retries when a partition has no state for the producer. The partition then
+//! adopts the producer at its current sequence number.
 
 use std::collections::BTreeSet;
 
@@ -11,11 +12,11 @@ use wire::record::{BatchHeader, ProducerStamp};
 use crate::call::Call;
 use crate::transactional::is_unmapped_producer;
 
-/// Writes records; one outcome for each item. `transaction`: the transactional id under which they are written, and whether their partitions
-/// join its transaction with them.
+/// Writes records and returns one outcome per item. `transaction` holds the transactional id and whether the
+/// partitions are added to the transaction implicitly.
 ///
 /// # Errors
-/// Those of [`api::Api::produce`]; then nothing was written.
+/// Fails if the produce request is rejected as a whole. Nothing has been written in that case.
 pub(crate) async fn write(
     call: &Call,
     context: &RequestContext,
@@ -26,7 +27,8 @@ pub(crate) async fn write(
     let mut turn = order.behind_others(call.place).await;
     let unopened = if transaction.is_some() { unopened(call, &request) } else { Vec::new() };
     if turn.is_none() && !unopened.is_empty() {
-        // Batches behind this one wait until its partition knows the transaction, or they would overtake it.
+        // Later batches must wait until the partition knows about the transaction, or they would overtake
+        // this batch.
         turn = Some(order.turn(call.place).await);
     }
     let written = async {
@@ -56,7 +58,7 @@ pub(crate) async fn write(
                     }
                 };
                 if let Err(error) = result {
-                    // The answer that was there is final for clients.
+                    // Clients treat the original error as fatal, so prefer a retriable error.
                     if error.code.retriable() {
                         outcome.result = Err(error);
                     }
@@ -74,7 +76,7 @@ pub(crate) async fn write(
             return Ok(outcomes);
         }
         if turn.is_none() {
-            // A batch before this one may make its producer known.
+            // Wait for earlier batches, because one of them may establish the producer state.
             turn = Some(order.turn(call.place).await);
         }
         let (places, items): (Vec<usize>, Vec<ProduceItem>) = again.into_iter().unzip();
@@ -100,7 +102,8 @@ fn needs_adoption(outcome: &ProduceOutcome) -> bool {
     matches!(&outcome.result, Err(error) if error.code == ErrorCode::UnknownProducer && !is_unmapped_producer(error))
 }
 
-/// Lets partitions belong to the transaction of their records, which begins with the first ones.
+/// Adds the partitions to the transaction `id`, starting it if necessary. Does nothing if `id` is `None` or
+/// there are no partitions.
 async fn begin(
     call: &Call,
     context: &RequestContext,
@@ -113,14 +116,15 @@ async fn begin(
     refused.into_iter().next().map_or(Ok(()), |refused| Err(refused.error))
 }
 
-/// Partitions that may not know yet that a batch belongs to an open transaction, each with its producer.
+/// Returns the partitions of transactional batches that may not know about the open transaction yet, each
+/// with its producer.
 fn unopened(call: &Call, request: &ProduceRequest) -> Vec<(TopicPartition, Identity)> {
     let mut found = in_transactions(request);
     found.retain(|(of, by)| !call.api.is_open_in_partition(of, *by));
     found
 }
 
-/// Remembers what became of a producer's batch.
+/// Records whether a producer's batch was written or rejected.
 fn note(call: &Call, item: &ProduceItem, is_written: bool) {
     let order = &call.session.order;
     if is_written && order.is_whole() {
@@ -131,7 +135,7 @@ fn note(call: &Call, item: &ProduceItem, is_written: bool) {
     }
 }
 
-/// Has a partition take a producer that it does not know.
+/// Makes the partition create state for an unknown producer, starting at the sequence number of this batch.
 async fn adopt(call: &Call, context: &RequestContext, item: &ProduceItem) -> Result<(), ApiError> {
     let Some((of, first)) = first_stamp(item) else {
         return Err(ApiError::new(ErrorCode::InvalidRequest, "the record batch has no producer id"));
@@ -143,7 +147,7 @@ async fn adopt(call: &Call, context: &RequestContext, item: &ProduceItem) -> Res
     call.api.adopt_producer(context, of, first).await
 }
 
-/// The partitions of a request whose records belong to a transaction, each with their producer.
+/// Returns the partitions for which the request has transactional batches, each with its producer.
 fn in_transactions(request: &ProduceRequest) -> Vec<(TopicPartition, Identity)> {
     let of = |item: &ProduceItem| {
         let ProducePayload::Batches(batches) = &item.payload else { return None };

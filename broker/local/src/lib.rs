@@ -1,5 +1,6 @@
-//! Clusters of broker processes on this machine: the commands `altair dev` and `altair demo`, and what starts, kills and
-//! restarts the processes, for them and for tests. It knows a broker only as a program with ports.
+//! Runs clusters of broker processes on the local machine. Contains the `altair dev` and `altair demo`
+//! commands, and the supervisor that starts, kills and restarts brokers for those commands and for tests.
+//! This crate treats a broker only as a binary that listens on ports.
 
 pub mod demo;
 pub mod dev;
@@ -9,7 +10,8 @@ mod topics;
 
 use std::process::ExitCode;
 
-/// Runs a command that only talks to brokers.
+/// Runs a command to completion on a small Tokio runtime, which is enough for commands that only act as
+/// clients.
 fn in_runtime(command: impl Future<Output = anyhow::Result<ExitCode>>) -> anyhow::Result<ExitCode> {
     tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?.block_on(command)
 }

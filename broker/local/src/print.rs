@@ -1,14 +1,14 @@
-//! Output of the commands that talk to a person: answers on standard output, progress on standard error. A reader that
-//! has gone away (`altair demo | head -1`) is no error.
+//! Output for interactive commands: results go to standard output and progress messages to standard error. A
+//! closed pipe (`altair demo | head -1`) is not an error.
 
 use std::io::Write;
 
-/// A line of the answer.
+/// Prints a line of the command's result to standard output.
 pub(crate) fn say(text: &str) {
     let _ = writeln!(std::io::stdout().lock(), "{text}");
 }
 
-/// A line about what is going on.
+/// Prints a progress or error message to standard error.
 pub(crate) fn note(text: &str) {
     let _ = writeln!(std::io::stderr().lock(), "{text}");
 }

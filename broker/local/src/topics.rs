@@ -1,4 +1,4 @@
-//! The two questions that `dev` and `demo` ask a cluster about topics.
+//! Topic admin requests shared by `altair dev` and `altair demo`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -7,10 +7,10 @@ use anyhow::{Context, Result};
 use client::Client;
 use wire::pb;
 
-/// Creates a topic and waits until each partition has a leader; a topic that is there already is fine.
+/// Creates a topic and waits until each partition has a leader. Succeeds if the topic already exists.
 ///
 /// # Errors
-/// The broker's, or that leaders did not come in time.
+/// Fails if the broker returns an error or the leaders are not elected in time.
 pub(crate) async fn create(
     client: &Client,
     name: &str,
@@ -32,10 +32,10 @@ pub(crate) async fn create(
     }
 }
 
-/// The broker that leads most partitions of a topic; the lowest id where several do.
+/// Returns the broker that leads the most partitions of a topic. Ties go to the lowest broker ID.
 ///
 /// # Errors
-/// If no partition has a leader.
+/// Fails if no partition has a leader.
 pub(crate) async fn busiest_leader(client: &Client, topic: &str) -> Result<u32> {
     let request = pb::DescribeTopicsRequest { names: vec![topic.to_owned()] };
     let topics = client.admin().describe_topics(request).await?.topics;

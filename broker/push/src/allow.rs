@@ -1,7 +1,8 @@
-//! Which endpoints the broker may send requests to.
+//! The allow list that decides which endpoints the broker may send requests to (SSRF protection).
 //!
-//! A broker stands in a network that its users may not reach: beside databases without passwords, and a cloud's service that
-//! tells each machine its secrets. So an endpoint is on the public internet, or the owner of the broker has named it.
+//! A broker can often reach hosts that its users must not, such as unauthenticated databases or a cloud
+//! metadata service that serves credentials. An endpoint must therefore be on the public internet or be
+//! listed by the operator in `push.allow`.
 
 use std::net::{IpAddr, SocketAddr};
 use std::str::FromStr;
@@ -9,27 +10,27 @@ use std::str::FromStr;
 use super::network::{Network, special};
 use super::url::{EndpointUrl, Host};
 
-/// Endpoints that may be off the public internet.
+/// The hosts and networks outside the public internet that endpoints may use.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct AllowList(Vec<Allowed>);
 
 /// An entry of `push.allow`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Allowed {
-    /// `10.1.0.0/16`, or one address.
+    /// A CIDR block such as `10.1.0.0/16`, or a single address.
     Network(Network),
-    /// `hooks.internal`.
+    /// An exact host name, such as `hooks.internal`.
     Host(String),
-    /// `*.internal`: everything that ends with what stands behind the star.
+    /// A wildcard such as `*.internal`, which matches every host name with that suffix.
     Below(String),
 }
 
-/// An entry of `push.allow` says nothing.
+/// An entry of `push.allow` cannot be parsed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("is not a valid network or host name")]
 pub(crate) struct NotAllowed;
 
-/// An endpoint is where no requests may go.
+/// An endpoint resolves to an address that the broker must not connect to.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{host} resolves to {address} ({what}), which is not listed in push.allow")]
 pub(crate) struct Forbidden {
@@ -53,7 +54,7 @@ impl FromStr for Allowed {
             };
             return Network::new(address, bits).map(Self::Network).ok_or(NotAllowed);
         }
-        // A name is read as in a URL, so that the two are the same text.
+        // Parse the name as the host of a URL, so that entries and endpoint hosts are normalized identically.
         let named = |name: &str| match format!("http://{name}/").parse() {
             Ok(EndpointUrl { host: Host::Name(host), port: 80, path, .. })
                 if path == "/" && !name.contains([':', '/']) =>
@@ -70,16 +71,17 @@ impl FromStr for Allowed {
 }
 
 impl AllowList {
-    /// What these entries name; those that cannot be read name nothing.
+    /// Parses the entries. Invalid ones are ignored.
     pub(crate) fn new(entries: &[String]) -> Self {
         Self(entries.iter().filter_map(|entry| entry.trim().parse().ok()).collect())
     }
 
-    /// Whether requests may go to a host that has these addresses. One that has a forbidden address among others is forbidden:
-    /// nobody needs such a name but who wants to get past this check.
+    /// Checks that requests may be sent to a host with these addresses. A single forbidden address rejects
+    /// the host, because a name that mixes permitted and forbidden addresses is only useful for bypassing
+    /// this check.
     ///
     /// # Errors
-    /// [`Forbidden`].
+    /// Returns [`ForbiddenAddress`] with the first forbidden address.
     pub(crate) fn check(&self, host: &Host, addresses: &[SocketAddr]) -> Result<(), Forbidden> {
         if self.names(host) {
             return Ok(());
@@ -94,7 +96,7 @@ impl AllowList {
         }
     }
 
-    /// True if an entry names this host or one of its addresses.
+    /// Returns `true` if an entry matches the host name or one of its addresses.
     pub(crate) fn has_any(&self, host: &Host, addresses: &[SocketAddr]) -> bool {
         self.names(host) || addresses.iter().any(|address| self.has(address.ip().to_canonical()))
     }
@@ -215,7 +217,8 @@ mod tests {
             let _ = text.parse::<Allowed>();
         }
 
-        /// Whatever form an address has, a list that names other networks does not open it.
+        /// A private address is rejected in every IPv4 and IPv6 representation if the list contains only
+        /// other networks.
         #[test]
         fn a_private_address_is_refused_in_every_form(low in 0_u32..1 << 24) {
             let private = std::net::Ipv4Addr::from_bits(10 << 24 | low);

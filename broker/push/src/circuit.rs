@@ -1,65 +1,67 @@
-//! Stops sending to an endpoint that fails, but for a probe now and then.
+//! A circuit breaker that stops sending to a failing endpoint, except for occasional trial requests.
 
 use std::time::Duration;
 
 use api::Backoff;
 use tokio::time::Instant;
 
-/// So many different requests have to fail one after the other. A single one that the endpoint cannot digest fails as often as it is
-/// sent, and must not hold up all others.
+/// Number of distinct requests that must fail consecutively to open the circuit. A single poison record fails
+/// on every retry and must not block all the others.
 const FAILURES: usize = 5;
-/// The same where the endpoint looked at the records and refused them. Who refuses so many means all: a wrong signature looks like that.
+/// The threshold that applies when the endpoint rejects the records themselves. This many rejections suggest
+/// that it rejects everything, for example because of a wrong signature.
 const REFUSALS: usize = 20;
-/// Pauses between two probes, and those of an endpoint that has too much to do.
+/// Backoff between trial requests. Also used when an endpoint reports that it is overloaded.
 pub(crate) const PAUSE: Backoff = Backoff { first_ms: 1_000, most_ms: 30_000 };
 
-/// The circuit of one endpoint; closed at first.
+/// The circuit breaker of one endpoint. It starts closed.
 #[derive(Debug, Default)]
 pub(crate) struct Circuit {
-    /// Ids of requests that failed since the last good answer.
+    /// IDs of the requests that have failed since the last success.
     failed: Vec<String>,
     open: Option<Open>,
 }
 
 #[derive(Debug)]
 struct Open {
-    /// Since it opened, or since the last probe failed.
+    /// When the circuit opened or the last trial request failed.
     since: Instant,
     probe_at: Instant,
     probes: u32,
 }
 
 impl Circuit {
-    /// When the next probe may go; `None` while the circuit is closed.
+    /// Returns when the next trial request may be sent, or `None` while the circuit is closed.
     pub(crate) fn probe_at(&self) -> Option<Instant> {
         self.open.as_ref().map(|open| open.probe_at)
     }
 
-    /// The endpoint is well.
+    /// Closes the circuit after a successful request.
     pub(crate) fn close(&mut self) {
         *self = Self::default();
     }
 
-    /// There is reason to believe that the endpoint is well: the next probe may go now.
+    /// Allows the next trial request immediately, because the endpoint appears to have recovered.
     pub(crate) fn probe_now(&mut self, now: Instant) {
         if let Some(open) = &mut self.open {
             open.probe_at = open.probe_at.min(now);
         }
     }
 
-    /// The request `id`, sent then, failed. `chance` spreads the probes of many.
+    /// Records the failure of request `id`, which was sent at `sent_at`. `jitter` is a random value that
+    /// spreads out the trial requests of many endpoints.
     pub(crate) fn failed(&mut self, id: &str, sent: Instant, now: Instant, chance: u64) {
         self.count(FAILURES, id, (sent, now), chance);
     }
 
-    /// As [`Circuit::failed`], where the endpoint is there but wants none of the records.
+    /// Like [`CircuitBreaker::record_failure`], for an endpoint that is reachable but rejected the records.
     pub(crate) fn refused(&mut self, id: &str, sent: Instant, now: Instant, chance: u64) {
         self.count(REFUSALS, id, (sent, now), chance);
     }
 
     fn count(&mut self, enough: usize, id: &str, (sent, now): (Instant, Instant), chance: u64) {
         let probes = match &self.open {
-            // It was on its way when the circuit opened.
+            // The request was already in flight when the circuit opened.
             Some(open) if sent <= open.since => return,
             Some(open) => open.probes.saturating_add(1),
             None => {

@@ -1,4 +1,4 @@
-//! What can be set on deliveries to HTTP endpoints.
+//! Configuration of webhook delivery.
 
 use settings::kind::{Number, TextList};
 use settings::{Range, section};
@@ -6,17 +6,21 @@ use settings::{Range, section};
 use super::allow::Allowed;
 
 section! {
-    /// Deliveries to HTTP endpoints.
+    /// Webhook delivery to HTTP endpoints.
     pub struct PushConfig = "push" {
-        /// Networks and hosts off the public internet that endpoints may be in: `10.1.0.0/16`, `127.0.0.1`, `hooks.internal`, `*.internal` for all that end so. Without an entry the broker sends nothing to private, loopback and link-local addresses, since it may reach there what its users may not. The same on all brokers.
+        /// Networks and hosts outside the public internet that webhook endpoints may use: `10.1.0.0/16`,
+        /// `127.0.0.1`, `hooks.internal`, or `*.internal` for all subdomains. Unless they are listed here,
+        /// the broker sends nothing to private, loopback or link-local addresses, because it may be able to
+        /// reach hosts that its users must not (SSRF protection). Use the same value on all brokers.
         pub allow: Vec<String> as TextList [Range::Any] = Vec::new();
-        /// Requests to endpoints that may wait for an answer at a time, those of all subscriptions together; 0 = no bound. Set it where a small machine or a proxy bears only so many.
+        /// Maximum number of concurrent webhook requests from this broker, across all subscriptions; 0 means
+        /// unlimited. Set it if a small machine or a proxy can only handle a limited number.
         pub max_in_flight: u32 as Number [Range::Any] = 0;
     }
 }
 
 impl PushConfig {
-    /// What is wrong with the entries of `allow`, in words that go on after the entry.
+    /// Returns each invalid entry of `allow` with an error message that is meant to follow the entry.
     pub fn problems(&self) -> Vec<(&str, String)> {
         let wrong = |entry: &String| entry.trim().parse::<Allowed>().err().map(|error| error.to_string());
         self.allow.iter().filter_map(|entry| Some((entry.as_str(), wrong(entry)?))).collect()

@@ -1,4 +1,4 @@
-//! Open connections to one endpoint, and what is said on them: HTTP/1.1, one request at a time on each.
+//! A pool of HTTP/1.1 connections to one endpoint. Each connection carries one request at a time.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -20,67 +20,69 @@ use super::gate::{Closed, Gate};
 use super::hearing::Hearing;
 use super::url::EndpointUrl;
 
-/// An answer is read up to here, for the sake of the connection. Unit: bytes.
+/// Maximum number of response body bytes that are read so that the connection can be reused.
 const ANSWER_BYTES_MAX: usize = 64 << 10;
-/// What is kept of an answer. Unit: bytes.
+/// Number of response body bytes that are kept.
 const ANSWER_BYTES_KEPT: usize = 1_000;
-/// Largest head of an answer. Unit: bytes.
+/// Maximum size of a response's status line and headers.
 const HEAD_BYTES_MAX: usize = 16 << 10;
-/// A connection that was idle for longer is not used again: the endpoint may close it at the same moment.
+/// A connection that has been idle for longer is not reused, because the endpoint may be about to close it.
 const IDLE_MAX: Duration = Duration::from_secs(30);
-/// For how long addresses count that were found and checked. Endpoints that close every connection cost no lookup for each request.
+/// How long resolved and validated addresses are cached. This avoids a DNS lookup per request for endpoints
+/// that close every connection.
 const FOUND_FOR: Duration = Duration::from_secs(10);
 
-/// Connections to one endpoint.
+/// A pool of connections to one endpoint.
 pub(crate) struct Connections {
     gate: Arc<Gate>,
     url: EndpointUrl,
     tasks: Tasks,
-    /// Time for a connection, from the lookup on.
+    /// Timeout for establishing a connection, including the DNS lookup.
     connect_within: Duration,
-    /// The longest idle one first. There are no more than requests were on their way at a time.
+    /// Idle connections, longest idle first. There are never more than the peak number of concurrent
+    /// requests.
     idle: Mutex<VecDeque<Link>>,
     found: Mutex<Option<(Instant, Arc<[SocketAddr]>)>>,
 }
 
 struct Link {
     sender: http1::SendRequest<Full<Bytes>>,
-    /// When its last answer came.
+    /// When the last response was received.
     since: Instant,
-    /// The endpoint has yet to read what was sent.
+    /// Set while the endpoint has not read everything that was sent.
     is_behind: Arc<AtomicBool>,
-    /// The connection is closed once this is dropped, whatever the endpoint does.
+    /// Dropping this closes the connection, regardless of what the endpoint does.
     _open: oneshot::Sender<()>,
 }
 
-/// What an endpoint said.
+/// An endpoint's HTTP response.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Answer {
     pub(crate) status: StatusCode,
-    /// The header `retry-after`.
+    /// The value of the `retry-after` header.
     pub(crate) retry_after: Option<String>,
-    /// The beginning of its body, as text.
+    /// The start of the response body, as text.
     pub(crate) text: String,
-    /// False if it is longer than what is read, broke off, or had no end in time.
+    /// `false` if the body exceeded the read limit, was cut off, or did not end before the timeout.
     pub(crate) is_whole: bool,
 }
 
-/// Why there is no answer.
+/// The reason why a request got no response.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Fault {
-    /// There is no connection.
+    /// No connection could be established.
     #[error(transparent)]
     Closed(#[from] Closed),
-    /// It broke before there was an answer, or the answer is no HTTP.
+    /// The connection failed before a response arrived, or the response is not valid HTTP.
     #[error("connection closed without a valid response: {0}")]
     Broken(hyper::Error),
-    /// It took too long.
+    /// The request timed out.
     #[error("no response within {} ms", .0.as_millis())]
     Silent(Duration),
 }
 
 impl Fault {
-    /// The same as one word, of those in [`super::fault_code`].
+    /// Returns the machine-readable code of this error. See [`super::fault_code`].
     pub(crate) fn code(&self) -> &'static str {
         match self {
             Self::Closed(Closed::Forbidden(_)) => "not_allowed",
@@ -92,18 +94,18 @@ impl Fault {
 }
 
 impl Connections {
-    /// Connects when there is something to send.
+    /// Creates an empty pool. Connections are opened on demand.
     pub(crate) fn new(gate: Arc<Gate>, url: EndpointUrl, tasks: Tasks, connect_within: Duration) -> Self {
         Self { gate, url, tasks, connect_within, idle: Mutex::default(), found: Mutex::default() }
     }
 
-    /// Sends a request and reads the answer, all within this time.
+    /// Sends a request and reads the response, all within `timeout`.
     ///
     /// # Errors
-    /// [`Fault`]. The endpoint may have got the request all the same.
+    /// Returns a [`RequestError`] if there is no response. The endpoint may still have received the request.
     ///
     /// # Cancel safety
-    /// The endpoint may get the request, or a part of it.
+    /// If cancelled, the endpoint may still receive all or part of the request.
     pub(crate) async fn exchange(
         &self,
         request: Request<Full<Bytes>>,
@@ -112,8 +114,8 @@ impl Connections {
         let until = Instant::now() + within;
         if let Some(link) = self.take_idle() {
             match self.exchange_on(link, request.clone(), (until, within)).await {
-                // The endpoint may have closed the connection while the request was on its way. If it got the request, it knows the
-                // id when it comes again.
+                // The endpoint may have closed the idle connection while the request was in flight, so retry
+                // on a new one. If it did receive the request, it can detect the duplicate by its ID.
                 Err(Fault::Broken(_)) => {}
                 answered => return answered,
             }
@@ -122,15 +124,16 @@ impl Connections {
         self.exchange_on(link, request, (until, within)).await
     }
 
-    /// Connects and sends nothing. The connection is closed at once: an endpoint that serves one at a time would wait for its request.
+    /// Opens a connection without sending a request. The connection is closed immediately, because an
+    /// endpoint that serves one connection at a time would block waiting for the request.
     ///
     /// # Errors
-    /// Why there is no connection.
+    /// Returns the reason why the connection failed.
     pub(crate) async fn probe(&self) -> Result<(), Fault> {
         Ok(self.open(Instant::now() + self.connect_within).await.map(drop)?)
     }
 
-    /// Closes what was not used for a while.
+    /// Closes connections that have been idle for longer than `IDLE_TIMEOUT`.
     pub(crate) fn close_idle(&self) {
         let mut idle = self.idle();
         while idle.front().is_some_and(Link::is_old) {
@@ -142,7 +145,7 @@ impl Connections {
         self.idle.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The connection that was used last, so that those that are not needed get old.
+    /// Takes the most recently used idle connection, so that surplus connections expire.
     fn take_idle(&self) -> Option<Link> {
         let mut idle = self.idle();
         loop {
@@ -153,7 +156,8 @@ impl Connections {
         }
     }
 
-    /// A connection to the endpoint, made by then and within its own time.
+    /// Opens a stream to the endpoint, failing at `deadline` or after the connect timeout, whichever comes
+    /// first.
     async fn open(&self, until: Instant) -> Result<BoxStream, Closed> {
         let began = Instant::now();
         let until = until.min(began + self.connect_within);
@@ -168,7 +172,7 @@ impl Connections {
                 format!("failed to connect to {} within {within} ms", self.url.host),
             ))
         };
-        // The endpoint may have moved.
+        // On failure, clear the address cache, because the endpoint may have moved.
         timeout_at(until, opening).await.unwrap_or_else(late).inspect_err(|_| *self.found() = None)
     }
 
@@ -182,7 +186,7 @@ impl Connections {
         let (open, closed) = oneshot::channel::<()>();
         self.tasks.spawn("push connection", 0, async move {
             tokio::select! {
-                // What went wrong is told to whoever waits for an answer.
+                // Connection errors are reported to the caller that is waiting for the response.
                 _ = connection => {}
                 _ = closed => {}
             }
@@ -217,9 +221,11 @@ impl Connections {
         let answer = timeout_at(until, answering).await.map_err(|_| Fault::Silent(within))?;
         let (head, body) = answer.map_err(Fault::Broken)?.into_parts();
         let retry_after = head.headers.get(header::RETRY_AFTER).and_then(|value| value.to_str().ok());
-        // The status decides. But some endpoints answer while they work, and stop working when nobody listens any more.
+        // Only the status determines the result. The body is still read, because some endpoints respond while
+        // they are working and abort if the client disconnects.
         let (text, is_whole) = read(body, until).await;
-        // Behind a request that was answered and not read, the next one would wait for ever.
+        // If the endpoint responded without reading the whole request, the next request on this connection
+        // would block forever.
         if is_whole && !link.is_behind.load(Ordering::Relaxed) {
             link.since = Instant::now();
             self.idle().push_back(link);
@@ -234,7 +240,8 @@ impl Link {
     }
 }
 
-/// The beginning of an answer, and whether it was read to its end by then.
+/// Reads a response body. Returns its start as text, and whether the body was read completely before
+/// `deadline`.
 async fn read(mut body: Incoming, until: Instant) -> (String, bool) {
     let (mut text, mut bytes) = (Vec::new(), 0);
     let is_whole = loop {

@@ -1,4 +1,4 @@
-//! Takes records to an endpoint, and says what became of them.
+//! Delivers leased records to their destination and converts the results into settlements.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -17,12 +17,12 @@ use super::rate::Rate;
 use super::verdict::Verdict;
 use super::way::Way;
 
-/// Most bytes of records on their way to all endpoints; with little memory, a sixteenth of it.
+/// Maximum bytes of records in flight to all endpoints. Capped at one sixteenth of the memory limit.
 const BYTES_MAX: usize = 256 << 20;
-/// Endpoints that may have their full share of them at a time.
+/// One endpoint may use at most this fraction (1/16) of the in-flight byte limit.
 const GREEDY: usize = 16;
 
-/// What all endpoints of a broker have in common.
+/// State shared by all push workers of a broker.
 pub(crate) struct PushContext {
     pub(crate) api: Api,
     pub(crate) me: BrokerId,
@@ -31,14 +31,14 @@ pub(crate) struct PushContext {
     pub(crate) random: Random,
     pub(crate) metrics: PushMetrics,
     pub(crate) load: Load,
-    /// Requests that may wait for an answer at a time.
+    /// Limits the number of concurrent requests from this broker.
     pub(crate) places: Arc<Semaphore>,
-    /// Bounds the probes of all endpoints.
+    /// Limits the rate of probes across all endpoints.
     pub(crate) probes: Mutex<Rate>,
 }
 
 impl PushContext {
-    /// True if another endpoint may be probed now.
+    /// Takes a token from the probe rate limiter. Returns `false` if none is available.
     pub(crate) fn may_probe(&self, now: Instant) -> bool {
         let mut probes = self.probes.lock().unwrap_or_else(PoisonError::into_inner);
         let may = probes.ready(now).is_ok();
@@ -49,7 +49,7 @@ impl PushContext {
     }
 }
 
-/// Bytes of records that are on their way, to all endpoints together.
+/// The total size of the records in flight to all endpoints.
 #[derive(Debug)]
 pub(crate) struct Load {
     bytes: AtomicUsize,
@@ -71,13 +71,14 @@ impl Load {
         self.bytes.fetch_sub(bytes, Ordering::Relaxed);
     }
 
-    /// True if an endpoint with so many bytes on their way should get no more for now. One without any gets a record in any case.
+    /// Returns `true` if an endpoint with `endpoint_bytes` in flight must not lease more records yet. An
+    /// endpoint with nothing in flight is always allowed to.
     pub(crate) fn is_too_much(&self, own: usize) -> bool {
         own > 0 && (own > self.most / GREEDY || self.bytes.load(Ordering::Relaxed) > self.most)
     }
 }
 
-/// The way of records to one endpoint, as one version of its queue has it.
+/// Delivers records to one destination, using one version of the queue's settings.
 pub(crate) struct Delivery {
     pub(crate) post: Arc<PushContext>,
     pub(crate) queue: Arc<Queue>,
@@ -86,7 +87,8 @@ pub(crate) struct Delivery {
 }
 
 impl Delivery {
-    /// Sends records in one request, for which [`Endpoint::begin`] was called. Returns what became of each.
+    /// Sends the records in one request and returns a settlement for each. The caller must have called
+    /// [`Endpoint::begin`].
     pub(crate) async fn deliver(self: Arc<Self>, records: Vec<LeasedRecord>) -> Vec<Settlement> {
         let (post, at) = (&self.post, Instant::now());
         let spans = post.api.spans();
@@ -126,7 +128,7 @@ impl Delivery {
         records.into_iter().zip(each).map(settlement).collect()
     }
 
-    /// Finds out whether the endpoint is there.
+    /// Checks whether the endpoint accepts connections, and records the result.
     pub(crate) async fn probe(self: Arc<Self>) {
         if let Some(fault) = self.way.probe().await {
             self.endpoint.probed(fault, Instant::now(), self.post.api.now_ms());
@@ -139,17 +141,19 @@ impl Delivery {
             Ok(()) => {
                 tracing::info!(queue = %self.queue.name, "paused queue because its endpoint returned 410 Gone")
             }
-            // The next request hears it again.
+            // The next request gets another 410 response and retries the pause.
             Err(error) => tracing::debug!(queue = %self.queue.name, %error, "failed to pause queue"),
         }
     }
 }
 
-/// What becomes of the records, if the endpoint gets nothing for this long.
+/// Maps a delivery result to a settlement outcome. `delay` is how long the endpoint will not be sent any
+/// requests.
 fn outcome(verdict: &Verdict, pause: Duration) -> Outcome {
     match verdict {
         Verdict::Done => Outcome::Done,
-        // The endpoint may have taken others meanwhile.
+        // Wait at least as long as the endpoint requested, even if it has accepted other requests in the
+        // meantime.
         Verdict::Later(wait) => Outcome::Release(pause.max(wait.unwrap_or_default())),
         Verdict::Gone => Outcome::Release(pause),
         Verdict::Refused(error) | Verdict::Invalid(error) | Verdict::Down(error) => {
@@ -158,7 +162,7 @@ fn outcome(verdict: &Verdict, pause: Duration) -> Outcome {
     }
 }
 
-/// What a record takes while it is on its way.
+/// Estimates the memory that a record uses while it is in flight, in bytes.
 pub(crate) fn bytes_of(leased: &LeasedRecord) -> usize {
     const AROUND: usize = 500;
     let record = &leased.record;

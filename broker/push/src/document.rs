@@ -1,5 +1,5 @@
-//! Records in the body of a request that has several: a JSON array of messages as `GET /api/v1/topics/{topic}/messages` shows them,
-//! each with its id and attempt.
+//! The body of a batched webhook request: a JSON array of records in the format of
+//! `GET /api/v1/topics/{topic}/messages`, each with its ID and attempt number.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -11,10 +11,11 @@ use serde::Serialize;
 use wire::place::time_text;
 use wire::record::is_null;
 
-/// A message. Bytes that are no text stand in base64 under a name of their own.
+/// One record in a batch body. A key or value that is not valid UTF-8 is base64-encoded under a separate
+/// field name.
 #[derive(Debug, Serialize)]
 pub(crate) struct Document<'a> {
-    /// The same for each attempt, as `webhook-id` is for a request.
+    /// The record's ID. Like the `webhook-id` of a request, it is the same for every attempt.
     id: String,
     attempt: u32,
     topic: &'a str,
@@ -36,11 +37,11 @@ struct Header<'a> {
     value: Field<'a>,
 }
 
-/// A field whose name tells how its text is to be read.
+/// A single JSON field whose name indicates whether its value is plain text or base64.
 type Field<'a> = BTreeMap<&'static str, Option<Cow<'a, str>>>;
 
 impl<'a> Document<'a> {
-    /// Shows a record under this id.
+    /// Creates the entry for a leased record with the given ID.
     pub(crate) fn new(leased: &'a LeasedRecord, id: String) -> Self {
         let record = &*leased.record;
         let header = |(key, value): &'a (String, Bytes)| Header {
@@ -62,7 +63,7 @@ impl<'a> Document<'a> {
     }
 }
 
-/// Bytes under one of two names: the first if they are text.
+/// Encodes bytes under the field name `plain` if they are valid UTF-8, and under the name `base64` otherwise.
 fn field<'a>((plain, base64): (&'static str, &'static str), bytes: Option<&'a Bytes>) -> Field<'a> {
     let read = bytes.map(|bytes| std::str::from_utf8(bytes).map_err(|_| BASE64_STANDARD.encode(bytes)));
     let field = match read {

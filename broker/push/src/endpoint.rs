@@ -1,4 +1,5 @@
-//! How an endpoint does: what its owner is told, and how many requests may go to it now.
+//! Tracks the health of one endpoint: the status reported to users, and how many requests may be sent to it
+//! now.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -14,14 +15,15 @@ use super::share::Share;
 use super::verdict::Verdict;
 use super::window::Window;
 
-/// Requests that are remembered for the owner. Each takes up to some 2 KiB.
+/// Number of recent attempts kept for status reports. Each uses up to about 2 KiB.
 const ATTEMPTS_KEPT: usize = 10;
-/// An endpoint that is gone gets nothing for this long: by then its queue is paused everywhere.
+/// After a 410 Gone response, the endpoint gets no requests for this long. By then its queue is paused on all
+/// brokers.
 pub(crate) const GONE_FOR: Duration = Duration::from_secs(10);
-/// After so many connections that were not made one after the other, an endpoint counts as away.
+/// Number of consecutive failed probes after which an endpoint is considered unreachable.
 const SILENT_PROBES: u32 = 2;
 
-/// What one broker knows of an endpoint.
+/// This broker's view of one endpoint: congestion window, circuit breaker, rate limit and recent attempts.
 #[derive(Debug, Default)]
 pub(crate) struct Endpoint(Mutex<State>);
 
@@ -30,53 +32,53 @@ struct State {
     window: Window,
     circuit: Circuit,
     rate: Rate,
-    /// Requests that the queue's owner allows this broker at a time.
+    /// This broker's share of the queue's limit on concurrent requests.
     most: Option<usize>,
     silence: Silence,
-    /// The endpoint wants nothing before.
+    /// No request may be sent before this time.
     not_before: Option<Instant>,
-    /// Pauses since the last good answer.
+    /// Number of backoffs since the last successful request.
     pauses: u32,
     in_flight: usize,
-    /// When the circuit opened, while it is open. Unit: ms since 1970.
+    /// When the circuit opened, in Unix milliseconds. `None` while it is closed.
     open_since_ms: Option<i64>,
-    /// What went wrong last since the last good answer.
+    /// Error code of the most recent failure since the last successful request.
     last_fault: String,
     attempts: VecDeque<Attempt>,
     delivered: u64,
     failed: u64,
 }
 
-/// What was found out without records.
+/// The consecutive failures of connection probes.
 #[derive(Debug, Default)]
 struct Silence {
-    /// Connections that were not made since the endpoint was last there.
+    /// Number of failed probes since the endpoint was last reachable.
     probes: u32,
-    /// When the first of them was tried. Unit: ms since 1970.
+    /// Time of the first failed probe, in Unix milliseconds.
     since_ms: i64,
-    /// Why the last one was not made.
+    /// Error code of the last failed probe.
     fault: String,
 }
 
-/// What may be sent now.
+/// Whether requests may be sent to an endpoint now.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Turn {
-    /// So many requests; at least one.
+    /// This many requests may be sent now (at least one).
     Now(usize),
-    /// Nothing before that time.
+    /// Nothing may be sent before this time.
     At(Instant),
-    /// Nothing before an answer comes.
+    /// Nothing may be sent until an in-flight request completes.
     Answered,
 }
 
-/// A request that was answered, or never will be.
+/// A request that has completed, with or without a response.
 #[derive(Debug)]
 pub(crate) struct Sent {
-    /// What the owner sees of it.
+    /// The attempt as shown in status reports.
     pub(crate) attempt: Attempt,
     pub(crate) verdict: Verdict,
     pub(crate) at: Instant,
-    /// Spreads the pauses of many endpoints.
+    /// A random value that spreads out the backoffs of many endpoints.
     pub(crate) chance: u64,
 }
 
@@ -85,7 +87,7 @@ impl Endpoint {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// What may be sent now.
+    /// Decides whether, and how many, requests may be sent now.
     pub(crate) fn turn(&self, now: Instant) -> Turn {
         let state = self.state();
         if let Some(at) = state.not_before.filter(|at| *at > now) {
@@ -102,25 +104,27 @@ impl Endpoint {
         }
     }
 
-    /// Until when the endpoint wants nothing, or gets nothing.
+    /// Returns until when sending is blocked by a backoff or an open circuit.
     pub(crate) fn closed_until(&self, now: Instant) -> Option<Instant> {
         let state = self.state();
         state.not_before.max(state.circuit.probe_at()).filter(|at| *at > now)
     }
 
-    /// Sets what this broker may send.
+    /// Applies this broker's share of the queue's rate and concurrency limits.
     pub(crate) fn set_share(&self, share: Share) {
         let mut state = self.state();
         state.rate.set(share.interval);
         state.most = share.in_flight;
     }
 
-    /// A connection without a request was made, or was not, for the fault of this code. Unit of `now_ms`: ms since 1970.
+    /// Records the result of a connection probe. `fault` is its error code, or empty on success. `now_ms` is
+    /// in Unix milliseconds.
     pub(crate) fn probed(&self, fault: &str, now: Instant, now_ms: i64) {
         let mut state = self.state();
         if fault.is_empty() {
             state.silence = Silence::default();
-            // What was wrong with the connection may be over; of answers that were bad this says nothing.
+            // A successful probe suggests that connection errors are over, but says nothing about HTTP error
+            // responses.
             if !state.last_fault.starts_with(STATUS) {
                 state.circuit.probe_now(now);
             }
@@ -134,14 +138,14 @@ impl Endpoint {
         fault.clone_into(&mut silence.fault);
     }
 
-    /// A request goes now.
+    /// Records the start of a request.
     pub(crate) fn begin(&self, now: Instant) {
         let mut state = self.state();
         state.in_flight += 1;
         state.rate.take(1, now);
     }
 
-    /// The request has an end. Returns whether the circuit opened or closed by it, as (before, after).
+    /// Records the completion of a request. Returns whether the circuit was open before and after it.
     pub(crate) fn end(&self, sent: Sent, now: Instant) -> (bool, bool) {
         let Sent { attempt, verdict, at, chance } = sent;
         let mut state = self.state();
@@ -156,7 +160,7 @@ impl Endpoint {
             }
             Verdict::Later(wait) => {
                 state.window.failed(at, now);
-                // What was on its way when the pause began says nothing new.
+                // A request that was already in flight when the backoff began does not increase it.
                 if state.not_before.is_none_or(|until| until <= at) {
                     state.pauses = state.pauses.saturating_add(1);
                 }
@@ -168,7 +172,7 @@ impl Endpoint {
                 state.window.failed(at, now);
                 state.circuit.failed(&attempt.id, at, now, chance);
             }
-            // The endpoint has room for more: it does not want this record.
+            // The endpoint rejected these records but is not overloaded, so the window stays the same.
             Verdict::Refused(_) => state.circuit.refused(&attempt.id, at, now, chance),
             Verdict::Invalid(_) => {}
         }
@@ -190,12 +194,14 @@ impl Endpoint {
         (was_open, is_open)
     }
 
-    /// A request that was not sent for its queue's records.
+    /// Adds an attempt that did not carry the queue's records, such as a test request, to the recent
+    /// attempts.
     pub(crate) fn note(&self, attempt: Attempt) {
         self.state().note(attempt);
     }
 
-    /// Its owner changed something: whatever was learned of it may be wrong. Returns whether the circuit was open.
+    /// Resets the health state, which may no longer apply after the queue's settings have changed. Returns
+    /// whether the circuit was open.
     pub(crate) fn begin_anew(&self) -> bool {
         let mut state = self.state();
         state.window = Window::default();
@@ -206,13 +212,13 @@ impl Endpoint {
         std::mem::take(&mut state.circuit).probe_at().is_some()
     }
 
-    /// True while it gets only a request now and then, or is away.
+    /// Returns `true` while the circuit is open or the endpoint is unreachable.
     pub(crate) fn is_failing(&self) -> bool {
         let state = self.state();
         state.circuit.probe_at().is_some() || state.silence.is_long()
     }
 
-    /// What its owner is told.
+    /// Returns the endpoint's status as reported to users.
     pub(crate) fn report(&self, now: Instant) -> EndpointReport {
         let state = self.state();
         let pause = state.not_before.map(|at| at.saturating_duration_since(now)).unwrap_or_default();
@@ -240,7 +246,8 @@ impl Silence {
 }
 
 impl State {
-    /// How many requests may wait at a time. While it is not known whether the endpoint is well, a record goes alone.
+    /// Returns the maximum number of concurrent requests. It is 1 while the circuit is open or the endpoint
+    /// is unreachable.
     fn window(&self) -> usize {
         if self.circuit.probe_at().is_some() || self.silence.is_long() {
             return 1;

@@ -1,4 +1,5 @@
-//! What the core asks of endpoints, and the workers of all queues that have one.
+//! The endpoint registry that serves the API layer's queries, and the supervisor that runs one worker per
+//! push queue.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -21,13 +22,14 @@ use super::sender::{Sender, made_up};
 use super::url::EndpointUrl;
 use super::worker::Worker;
 
-/// Answers the core. It does not hold the core, which holds it.
+/// Implements `Pusher` for the API layer. The `Api` holds this registry, so the registry holds no `Api`,
+/// which would be a reference cycle.
 pub(crate) struct Endpoints {
     pub(crate) gate: Arc<Gate>,
     pub(crate) tasks: Tasks,
     pub(crate) time: AgreedTime,
     pub(crate) metrics: PushMetrics,
-    /// One for each worker.
+    /// The endpoint tracker of each running worker.
     pub(crate) endpoints: Mutex<BTreeMap<QueueId, Arc<Endpoint>>>,
 }
 
@@ -93,7 +95,8 @@ impl Pusher for Endpoints {
     }
 }
 
-/// Has a worker for each queue with an endpoint of which this broker leads partitions. A worker whose queue leaves ends what it began.
+/// Runs one worker for each queue that has an endpoint and at least one partition led by this broker. When a
+/// queue no longer qualifies, its worker finishes its in-flight requests and exits.
 pub(crate) async fn supervise(endpoints: Arc<Endpoints>, post: Arc<PushContext>) {
     let stop = post.tasks.token();
     let mut queues = post.api.pushed_queues();

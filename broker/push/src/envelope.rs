@@ -1,23 +1,23 @@
-//! What a request to an endpoint looks like.
+//! Builds the HTTP requests that are sent to webhook endpoints.
 //!
-//! | header | what it has |
+//! | Header | Content |
 //! |---|---|
-//! | `webhook-id` | the same for each attempt, after a failover too: receivers know repeats by it |
-//! | `webhook-timestamp` | time of this attempt, seconds since 1970 |
-//! | `webhook-signature` | `v1,` and a signature in base64; two of them while a secret is replaced |
-//! | `altair-queue` | the queue |
-//! | `altair-topic`, `altair-partition`, `altair-offset` | place of the record |
-//! | `altair-timestamp` | time of the record, ms since 1970 |
-//! | `altair-attempt` | number of this attempt, from 1 |
+//! | `webhook-id` | the same for every attempt, even after a failover; receivers use it to detect duplicates |
+//! | `webhook-timestamp` | time of this attempt, in Unix seconds |
+//! | `webhook-signature` | `v1,` followed by a base64 signature; two signatures during secret rotation |
+//! | `altair-queue` | name of the queue |
+//! | `altair-topic`, `altair-partition`, `altair-offset` | location of the record |
+//! | `altair-timestamp` | timestamp of the record, in Unix milliseconds |
+//! | `altair-attempt` | number of this attempt, starting at 1 |
 //! | `altair-key` | key of the record, if it has one |
-//! | `altair-headers` | headers of the record as `name=value&name=value`, if it has some; null is a name alone |
-//! | `altair-no-value` | `true` if the record has no value; the body is empty then |
-//! | `altair-left-out` | which of `altair-key` and `altair-headers` had no room in the 4 KiB for both, and is not there |
-//! | `traceparent`, `tracestate` | place of the request in the trace of its record, if that has one (W3C Trace Context) |
-//! | `altair-records` | number of records; only in requests with several, which have their places in the body |
+//! | `altair-headers` | record headers, if any, as `name=value&name=value`; a null value has only the name |
+//! | `altair-no-value` | `true` if the record has no value, in which case the body is empty |
+//! | `altair-left-out` | which of `altair-key` and `altair-headers` were omitted to stay within their shared 4 KiB |
+//! | `traceparent`, `tracestate` | the W3C trace context, if the record has one |
+//! | `altair-records` | number of records; only in batched requests, where each record's location is in the body |
 //!
-//! In names, keys and headers all but `A-Z a-z 0-9 - . _ ~ : / @` is percent-encoded, so that nothing in a record can end a header or
-//! begin another one. The signature covers id, timestamp and body.
+//! In names, keys and headers, every character except `A-Z a-z 0-9 - . _ ~ : / @` is percent-encoded, so that
+//! record data cannot inject HTTP headers. The signature covers the ID, the timestamp and the body.
 
 use std::fmt::Write as _;
 
@@ -34,13 +34,16 @@ use super::document::Document;
 use super::sign::Signer;
 use super::url::EndpointUrl;
 
-/// A longer `tracestate` is left out: nobody has to take more. Unit: bytes.
+/// Maximum size of `tracestate` in bytes. A longer value is omitted, because receivers are not required to
+/// accept more.
 const TRACE_STATE_MAX: usize = 512;
-/// What a record's key and its headers may take together in the head of a request.
+/// Maximum combined size of a record's key and headers in the HTTP headers.
 const TOLD_BYTES_MAX: usize = 4 << 10;
-/// What the whole head may take with them: common servers refuse one of more than 8 KiB, and a proxy before them adds to it.
+/// Maximum size of all HTTP headers, including the record's key and headers. Common servers reject more than
+/// 8 KiB, and a proxy may add its own headers.
 const HEAD_BYTES_MAX: usize = 7 << 10;
-/// Headers that belong to a connection or to the body (RFC 9110, 7.6.1). Who sets them breaks requests, or hides one in another.
+/// Headers that control the connection or the body framing (RFC 9110, 7.6.1). Letting users set them would
+/// break requests or allow request smuggling.
 const OF_HTTP: [&str; 10] = [
     "connection",
     "content-length",
@@ -55,26 +58,26 @@ const OF_HTTP: [&str; 10] = [
 ];
 const AGENT: &str = concat!("altair/", env!("CARGO_PKG_VERSION"));
 
-/// Everything about requests to an endpoint that is not in the records.
+/// Builds the requests for one endpoint. Holds the parts of a request that do not depend on the records.
 pub(crate) struct Envelope {
     path: PathAndQuery,
     headers: HeaderMap,
     signer: Signer,
     queue: QueueId,
-    /// True if a request has several records.
+    /// Whether records are sent in batches, as a JSON array.
     is_batch: bool,
 }
 
-/// A header that the queue's owner set cannot be sent.
+/// A custom header in the queue's settings is invalid or reserved.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("header {0:?} is invalid or reserved and cannot be sent to an endpoint")]
 pub(crate) struct BadHeader(String);
 
 impl Envelope {
-    /// Requests of a queue to its endpoint.
+    /// Creates the request builder for a queue's endpoint.
     ///
     /// # Errors
-    /// [`BadHeader`].
+    /// Returns [`InvalidCustomHeader`] if a custom header is invalid or reserved.
     pub(crate) fn new(queue: &Queue, push: &PushSettings, url: &EndpointUrl) -> Result<Self, BadHeader> {
         let mut headers = HeaderMap::new();
         headers.insert(header::HOST, plain(url.authority()));
@@ -100,7 +103,7 @@ impl Envelope {
         })
     }
 
-    /// The request for these records, and its id. Unit of `now_ms`: ms since 1970.
+    /// Builds the request for these records and returns it with its ID. `now_ms` is in Unix milliseconds.
     pub(crate) fn request(&self, records: &[LeasedRecord], now_ms: i64) -> (String, Request<Full<Bytes>>) {
         let mut headers = self.headers.clone();
         let (id, kind, body) = match records {
@@ -114,7 +117,7 @@ impl Envelope {
                 headers.insert("altair-records", HeaderValue::from(records.len()));
                 let documents: Vec<_> =
                     records.iter().map(|record| Document::new(record, self.id_of(record))).collect();
-                // Neither text nor structs with names can fail.
+                // Serializing strings and structs with named fields cannot fail.
                 let body = serde_json::to_vec(&documents).unwrap_or_default();
                 (self.id_of_all(records), "application/json", Bytes::from(body))
             }
@@ -128,7 +131,7 @@ impl Envelope {
         if let ([leased], false) = (records, self.is_batch) {
             let lines = headers.iter().map(|(name, value)| name.as_str().len() + value.len() + 4);
             let head = self.path.as_str().len() + lines.sum::<usize>();
-            // Who gets more than that from the queue's owner takes more.
+            // If the custom headers alone exceed the limit, the endpoint must accept larger headers.
             let room = HEAD_BYTES_MAX.checked_sub(head).unwrap_or(TOLD_BYTES_MAX).min(TOLD_BYTES_MAX);
             tell(&leased.record, &mut headers, room);
         }
@@ -143,14 +146,15 @@ impl Envelope {
         (id, request)
     }
 
-    /// The id of a record: the same for each attempt, whichever broker makes it. Its time tells it from one that had its place in an
-    /// earlier topic of the same name. There is no full stop in it, which the signature needs; topics have no `~`.
+    /// Returns the ID of a record, which is the same for every attempt on every broker. The timestamp
+    /// distinguishes it from a record at the same offset in an earlier topic of the same name. The signature
+    /// format forbids `.` in IDs, so it is replaced by `~`, which topic names cannot contain.
     fn id_of(&self, LeasedRecord { topic, partition, record, .. }: &LeasedRecord) -> String {
         let (queue, topic, offset) = (self.queue.0.simple(), topic.replace('.', "~"), record.offset.0);
         format!("{queue}-{topic}-{}-{offset}-{:x}", partition.0, record.timestamp_ms)
     }
 
-    /// The id of several records: the same for the same ones in the same order.
+    /// Returns the ID of a batch, which is the same for the same records in the same order.
     fn id_of_all(&self, records: &[LeasedRecord]) -> String {
         let mut all = digest::Context::new(&digest::SHA256);
         for record in records {
@@ -159,14 +163,14 @@ impl Envelope {
         }
         let mut id = format!("{}-batch-", self.queue.0.simple());
         for byte in all.finish().as_ref().iter().take(16) {
-            // A String takes everything.
+            // Writing to a `String` cannot fail.
             let _ = write!(id, "{byte:02x}");
         }
         id
     }
 }
 
-/// Says in headers where the record is from.
+/// Adds the headers with the record's location, timestamp and attempt number.
 fn describe(leased: &LeasedRecord, headers: &mut HeaderMap) {
     let record = &leased.record;
     headers.insert("altair-topic", plain(encoded(leased.topic.as_bytes())));
@@ -179,11 +183,11 @@ fn describe(leased: &LeasedRecord, headers: &mut HeaderMap) {
     }
 }
 
-/// Puts the record's key and headers into headers, as far as there is room for them.
+/// Adds the record's key and headers as HTTP headers, omitting whichever does not fit in `budget` bytes.
 fn tell(record: &OwnedRecord, headers: &mut HeaderMap, mut room: usize) {
     let mut left_out = Vec::new();
     let mut put = |name: &'static str, bytes: usize, text: &dyn Fn() -> String| {
-        // Nothing gets shorter by being encoded.
+        // Percent-encoding never shrinks the input, so skip it if the raw bytes are already too large.
         match (bytes <= room).then(text).filter(|text| text.len() <= room) {
             Some(text) => {
                 room -= text.len();
@@ -197,7 +201,7 @@ fn tell(record: &OwnedRecord, headers: &mut HeaderMap, mut room: usize) {
     }
     if !record.headers.is_empty() {
         let bytes: usize = record.headers.iter().map(|(name, value)| name.len() + value.len() + 1).sum();
-        // As in a form: a name without a value has none.
+        // As in URL-encoded forms, a header with a null value is written as its name alone.
         let pair = |(name, value): &(String, Bytes)| match encoded(name.as_bytes()) {
             name if is_null(value) => name,
             name => format!("{name}={}", encoded(value)),
@@ -209,7 +213,8 @@ fn tell(record: &OwnedRecord, headers: &mut HeaderMap, mut room: usize) {
     }
 }
 
-/// The type of a value by what it is. JSON is what many receivers take for JSON only: an object or an array.
+/// Infers the content type of a value. Only objects and arrays count as JSON, because many receivers accept
+/// no other top-level type.
 fn kind_of(value: &[u8]) -> &'static str {
     let Ok(text) = std::str::from_utf8(value) else { return "application/octet-stream" };
     let may_be_json = text.trim_ascii_start().starts_with(['{', '[']);
@@ -220,21 +225,21 @@ fn kind_of(value: &[u8]) -> &'static str {
     }
 }
 
-/// Percent-encoded, but for letters that mean nothing in a header, a URL or a form.
+/// Percent-encodes all bytes except those that have no special meaning in a header, a URL or a form.
 fn encoded(bytes: &[u8]) -> String {
     let mut text = String::with_capacity(bytes.len());
     for &byte in bytes {
         if byte.is_ascii_alphanumeric() || b"-._~:/@".contains(&byte) {
             text.push(char::from(byte));
         } else {
-            // A String takes everything.
+            // Writing to a `String` cannot fail.
             let _ = write!(text, "%{byte:02X}");
         }
     }
     text
 }
 
-/// Puts a record's place in a trace where every receiver looks for it.
+/// Copies the record's trace context to the standard W3C HTTP headers.
 fn trace(record: &OwnedRecord, headers: &mut HeaderMap) {
     let Some(place) = trace_of(&record.headers) else { return };
     headers.insert(TRACEPARENT, plain(place.to_string()));
@@ -244,7 +249,7 @@ fn trace(record: &OwnedRecord, headers: &mut HeaderMap) {
     }
 }
 
-/// A value of visible ASCII letters, which every header can have.
+/// Converts printable ASCII text, which is always valid in a header, to a header value.
 pub(crate) fn plain(text: String) -> HeaderValue {
     debug_assert!(
         text.bytes().all(|byte| byte == b' ' || byte.is_ascii_graphic()),

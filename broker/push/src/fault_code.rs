@@ -1,30 +1,31 @@
-//! What went wrong at an endpoint, as one word for rules and scripts.
+//! Machine-readable codes for endpoint failures, used by diagnostic rules and scripts.
 //!
-//! | code | what it means |
+//! | Code | Meaning |
 //! |---|---|
-//! | `not_allowed` | the endpoint is where the broker sends nothing to |
-//! | `dns` | its name has no address |
-//! | `refused`, `unreachable` | nobody listens there, or there is no way to it |
-//! | `proxy` | the proxy makes no connection |
-//! | `tls_expired`, `tls_name`, `tls_untrusted`, `tls_failed` | its certificate ran out, is for others or from somebody unknown; it speaks no TLS |
-//! | `timeout` | no connection or no answer in time |
-//! | `broken` | the connection ended without an answer |
-//! | `status_503` | it answered with this status |
+//! | `not_allowed` | the endpoint's address is not permitted by the allow list |
+//! | `dns` | the host name could not be resolved |
+//! | `refused`, `unreachable` | the connection was refused, or the host is unreachable |
+//! | `proxy` | the proxy did not establish a connection |
+//! | `tls_expired`, `tls_name`, `tls_untrusted` | the certificate is expired, for another host, or not trusted |
+//! | `tls_failed` | the TLS handshake failed for another reason |
+//! | `timeout` | the connection or the response timed out |
+//! | `broken` | the connection closed without a response |
+//! | `status_503` | the endpoint responded with this HTTP status |
 
 use std::io::{self, ErrorKind};
 
 use http::StatusCode;
 use tokio_rustls::rustls::{CertificateError, Error};
 
-/// Codes of answers begin so.
+/// Prefix of the codes for HTTP error responses.
 pub(crate) const STATUS: &str = "status_";
 
-/// The code of an answer; empty = it is a good one.
+/// Returns the code for an HTTP status, or an empty string for a success.
 pub(crate) fn of_status(status: StatusCode) -> String {
     if status.is_success() { String::new() } else { format!("{STATUS}{}", status.as_u16()) }
 }
 
-/// The code of a connection that was not made.
+/// Returns the code for a failed TCP connection.
 pub(crate) fn of_connecting(error: &io::Error) -> &'static str {
     match error.kind() {
         ErrorKind::ConnectionRefused => "refused",
@@ -33,7 +34,7 @@ pub(crate) fn of_connecting(error: &io::Error) -> &'static str {
     }
 }
 
-/// The code of a connection that was not made safe.
+/// Returns the code for a failed TLS handshake.
 pub(crate) fn of_securing(error: &io::Error) -> &'static str {
     use CertificateError::{Expired, ExpiredContext, NotValidForName, NotValidForNameContext};
     match error.get_ref().and_then(|inner| inner.downcast_ref::<Error>()) {

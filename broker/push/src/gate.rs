@@ -1,4 +1,5 @@
-//! The only way out to endpoints: names are looked up and addresses checked here, and connections made to what was checked.
+//! The only place that opens connections to endpoints. It resolves host names, validates the addresses, and
+//! connects only to validated addresses.
 
 use std::io;
 use std::net::SocketAddr;
@@ -15,14 +16,15 @@ use super::proxy::Proxy;
 use super::tls::Tls;
 use super::url::{EndpointUrl, Host};
 
-/// Lookups at a time. Each has a thread, and one of a name whose servers are silent takes many seconds.
+/// Maximum number of concurrent DNS lookups. Each uses a thread, and takes many seconds if the name servers
+/// do not respond.
 const LOOKUPS_MAX: usize = 512;
-/// The longest that anybody waits for a lookup.
+/// Timeout of a DNS lookup, including the wait for a permit.
 const LOOKUP_WITHIN: Duration = Duration::from_secs(5);
-/// Addresses of a host that are tried.
+/// Maximum number of a host's addresses that are tried.
 const ADDRESSES_MAX: usize = 4;
 
-/// Connects to endpoints, and to nothing else.
+/// Opens outbound connections to endpoints and enforces the allow list.
 pub(crate) struct Gate {
     allow: AllowList,
     net: Arc<dyn Net>,
@@ -31,44 +33,45 @@ pub(crate) struct Gate {
     proxy: Option<Proxy>,
 }
 
-/// Why there is no connection.
+/// The reason why a connection could not be established.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Closed {
-    /// It must not be.
+    /// The allow list does not permit the address.
     #[error(transparent)]
     Forbidden(#[from] Forbidden),
-    /// It cannot be: the fault's code, and the reason in words.
+    /// The attempt failed. Holds the error code and a human-readable message.
     #[error("{1}")]
     Failed(&'static str, String),
 }
 
 impl Gate {
-    /// Lets requests out to public addresses, and to those that `allow` names.
+    /// Creates an `Egress` that permits public addresses and those matched by `allow`.
     pub(crate) fn new(allow: AllowList, net: Arc<dyn Net>, tls: Tls) -> Self {
         Self { allow, net, lookups: Semaphore::new(LOOKUPS_MAX), tls, proxy: None }
     }
 
-    /// Endpoints on the public internet are reached through this proxy.
+    /// Sets the proxy for endpoints on the public internet.
     pub(crate) fn through(self, proxy: Option<Proxy>) -> Self {
         Self { proxy, ..self }
     }
 
-    /// The proxy to an endpoint. Whoever `allow` names is beside this broker, and reached from here.
+    /// Returns the proxy to use for an endpoint, if any. Hosts on the allow list are on the broker's own
+    /// network and are reached directly.
     fn proxy_to(&self, url: &EndpointUrl, addresses: &[SocketAddr]) -> Option<&Proxy> {
         let is_near = self.allow.has_any(&url.host, addresses);
         self.proxy.as_ref().filter(|proxy| !is_near && proxy.serves(url, addresses))
     }
 
-    /// Where requests to an endpoint may go now: all addresses of its host, each of them checked.
+    /// Resolves the endpoint's host and checks each address against the allow list.
     ///
     /// # Errors
-    /// [`Closed`].
+    /// Returns a [`ConnectError`] if the lookup fails or an address is forbidden.
     pub(crate) async fn addresses(&self, url: &EndpointUrl) -> Result<Arc<[SocketAddr]>, Closed> {
         let found = match &url.host {
             Host::Address(address) => Arc::from([SocketAddr::new(*address, url.port)]),
             Host::Name(name) => {
                 let found = self.lookup(&format!("{name}:{}", url.port)).await;
-                // Behind a proxy there may be no names of the public internet.
+                // Behind a proxy, public host names may not resolve locally.
                 let found = found.or_else(|why| self.proxy_to(url, &[]).map(|_| Arc::default()).ok_or(why));
                 found.map_err(|why| Closed::Failed("dns", format!("failed to resolve {name}: {why}")))?
             }
@@ -91,10 +94,11 @@ impl Gate {
         }
     }
 
-    /// Connects to one of the addresses that [`Gate::addresses`] gave, without another lookup. All of them are tried until then.
+    /// Connects to one of the addresses returned by [`Egress::resolve`], without another lookup. The
+    /// addresses are tried in turn until `deadline`.
     ///
     /// # Errors
-    /// `Failed`.
+    /// Returns `Failed` if the connection, the proxy tunnel or the TLS handshake fails.
     pub(crate) async fn connect(
         &self,
         url: &EndpointUrl,
@@ -124,7 +128,7 @@ impl Gate {
         let mut last = Closed::Failed("dns", "the host has no addresses".to_owned());
         let addresses = addresses.get(..ADDRESSES_MAX).unwrap_or(addresses);
         for (address, left) in addresses.iter().zip((1..=addresses.len()).rev()) {
-            // One that is silent leaves time for the others.
+            // Split the remaining time, so that an unresponsive address leaves time for the others.
             let within = until.saturating_duration_since(Instant::now());
             let within = within / u32::try_from(left).unwrap_or(u32::MAX);
             match self.net.connect(&address.to_string(), within).await {

@@ -1,7 +1,8 @@
-//! A connection on which an endpoint is heard to its last word.
+//! A stream wrapper that lets an endpoint's early response be read even if writing the request fails.
 //!
-//! Who answers before the request is read, and closes, refuses the rest of it. To whoever writes that is an error, though the answer
-//! is there already. So what nobody reads any more counts as written, and reading alone tells how the connection ended.
+//! An endpoint may respond and close the connection before it has read the whole request. The write then
+//! fails although the response has already arrived. This wrapper discards all writes after the first write
+//! error, so that only the read side determines how the connection ended.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -12,22 +13,23 @@ use std::task::{Context, Poll};
 use engine::runtime::BoxStream;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// A stream that never fails to write.
+/// A stream that suppresses write errors, so that an early response can still be read.
 pub(crate) struct Hearing {
     stream: BoxStream,
-    /// The other side reads nothing more.
+    /// Set once a write has failed, which means that the peer has stopped reading.
     is_deaf: bool,
-    /// True while something waits to be written.
+    /// Set if the last write was blocked or failed.
     is_behind: Arc<AtomicBool>,
 }
 
 impl Hearing {
-    /// `is_behind` tells whether the endpoint has yet to read what was sent.
+    /// Wraps `stream`. The wrapper sets `has_unsent_data` while the endpoint has not read everything that was
+    /// sent.
     pub(crate) fn new(stream: BoxStream, is_behind: Arc<AtomicBool>) -> Self {
         Self { stream, is_deaf: false, is_behind }
     }
 
-    /// What a step of writing came to; `instead` stands for it from the first error on.
+    /// Runs a write operation. From the first error on, returns `fallback` as a success instead.
     fn try_to<T>(
         &mut self,
         instead: T,

@@ -1,16 +1,19 @@
-//! Hands the records of queues to HTTP endpoints, and to other topics.
+//! Delivers the records of queues to HTTP endpoints (webhook subscriptions) and to other topics (routes).
 //!
-//! An endpoint is a group whose worker is the broker: it leases records as every other worker does, and settles them by what the
-//! endpoint answers. Nothing is kept here that is not in the ledger of the queue, so any broker goes on where another one ended.
+//! A subscription is a queue whose worker is the broker itself: it leases records like any other worker and
+//! settles them according to the endpoint's response. All durable state is in the queue's ack state, so any
+//! broker can resume where another one stopped.
 //!
 //! ```text
-//! api ─ queues ─► supervise ─► Worker (one for a queue) ─► Delivery ─► Way ─► Sender ─► Connections ─► Gate ─► endpoint
-//!                                        │  ▲                        │     │       │                      └ lookup, check, TLS
-//!                                  leases, settles              Endpoint   │    Envelope: body, headers, signature
-//!                                                       (window, circuit, rate)  └► api ─► topic
+//! api ─ queues ─► supervise ─► PushWorker (one per queue; leases and settles records)
+//!                                └► Delivery (EndpointTracker: congestion window, circuit breaker, rate limit)
+//!                                     └► Destination ─► api ─► topic
+//!                                          └► WebhookSender (RequestBuilder: body, headers, signature)
+//!                                               └► ConnectionPool ─► Egress (DNS, allow list, TLS) ─► endpoint
 //! ```
 //!
-//! **Invariant:** `gate` alone connects, and only to addresses that `allow` has judged, or to the proxy of the public internet.
+//! **Invariant:** only the `egress` module opens connections, and only to addresses that passed the allow
+//! list check or to the configured proxy.
 
 mod allow;
 mod circuit;
@@ -62,31 +65,31 @@ use gate::Gate;
 use rate::Rate;
 use tls::Tls;
 
-/// Endpoints that are probed each second at most; with more, each is probed less often.
+/// Maximum number of endpoint probes per second. With more endpoints, each one is probed less often.
 const PROBES_A_SECOND: u32 = 50;
 
-/// What deliveries need.
+/// The dependencies of the push service.
 pub struct PushParts {
-    /// The core.
+    /// The broker's API layer.
     pub api: Api,
-    /// The world.
+    /// The injected runtime environment: network, tasks and randomness.
     pub seams: Seams,
-    /// This broker.
+    /// The ID of this broker.
     pub broker: BrokerId,
-    /// The brokers' time.
+    /// The cluster time.
     pub time: AgreedTime,
-    /// What can be set.
+    /// The `push` configuration section.
     pub config: PushConfig,
-    /// Registered with those of the broker.
+    /// Push metrics, registered in the broker's registry.
     pub metrics: PushMetrics,
 }
 
-/// Deliveries to endpoints, from their start to their end.
+/// Handle to the running push service, which owns all delivery tasks.
 #[derive(Debug)]
 pub struct Push(Tasks);
 
 impl Push {
-    /// Begins to serve the queues with endpoints.
+    /// Starts delivering the records of all queues that have an endpoint.
     pub fn start(parts: PushParts) -> Self {
         let PushParts { api, seams, broker, time, config, metrics } = parts;
         let tasks = seams.tasks.child("push");
@@ -120,8 +123,8 @@ impl Push {
         Self(tasks)
     }
 
-    /// Leases nothing more, and waits for the answers to what was sent. What has none within this time is sent again by another broker,
-    /// under the same id.
+    /// Stops leasing records and waits up to `timeout` for responses to in-flight requests. Records without a
+    /// response by then are redelivered by another broker with the same ID.
     pub fn shutdown(&self, within: Duration) -> BoxFuture<'_, bool> {
         self.0.shutdown(within).boxed()
     }

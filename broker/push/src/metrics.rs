@@ -1,4 +1,4 @@
-//! Numbers of deliveries to endpoints.
+//! Prometheus metrics for webhook delivery.
 
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
@@ -8,7 +8,7 @@ use prometheus_client::registry::Registry;
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct ResultLabel {
-    /// A closed set: what [`Verdict::name`](crate::verdict::Verdict::name) says.
+    /// One of the fixed values returned by [`crate::response_policy::DeliveryResult::metric_label`].
     result: &'static str,
 }
 
@@ -24,10 +24,10 @@ pub struct PushMetrics {
 }
 
 impl PushMetrics {
-    /// Metrics registered with `registry`.
+    /// Creates the metrics and registers them with `registry`.
     pub fn new(registry: &mut Registry) -> Self {
         let metrics = Self::default();
-        // A family without members is not shown at all.
+        // Create every label value up front, because an empty metric family is not exported.
         for result in RESULTS {
             drop(metrics.attempts.get_or_create_owned(&ResultLabel { result }));
         }
@@ -45,13 +45,13 @@ impl PushMetrics {
         metrics
     }
 
-    /// Requests that had an end since the start, and how many of them were answered well.
+    /// Returns the number of completed requests since startup, and how many of them succeeded.
     pub(crate) fn counted(&self) -> (u64, u64) {
         let count = |result| self.attempts.get_or_create(&ResultLabel { result }).get();
         (RESULTS.into_iter().map(count).sum(), count(DONE))
     }
 
-    /// Counts a request that has an end.
+    /// Counts a completed request.
     pub(crate) fn attempted(&self, result: &'static str) {
         self.attempts.get_or_create(&ResultLabel { result }).inc();
     }

@@ -1,17 +1,17 @@
-//! Networks, and those that are not the public internet.
+//! CIDR blocks, and the special-purpose address ranges that are not part of the public internet.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-/// All addresses that begin alike.
+/// A CIDR block: all addresses that share a prefix.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Network {
     first: IpAddr,
-    /// How many bits are the same.
+    /// The prefix length in bits.
     bits: u8,
 }
 
-/// Networks of IPv4 that are not for everybody: the IANA registry of special-purpose addresses, and one address in the public
-/// range at which a cloud tells its machines their secrets.
+/// IPv4 ranges that are not public: the IANA special-purpose address registry, plus one address in the public
+/// range that a cloud provider uses for its metadata service.
 const SPECIAL_V4: [(Network, &str); 16] = [
     (v4([0, 0, 0, 0], 8), "an address of the local host"),
     (v4([10, 0, 0, 0], 8), "a private address"),
@@ -31,14 +31,14 @@ const SPECIAL_V4: [(Network, &str); 16] = [
     (v4([240, 0, 0, 0], 4), "a reserved address"),
 ];
 
-/// The same of IPv6. Whatever fits none of them and is outside of [`PUBLIC_V6`] is reserved.
+/// IPv6 ranges that are not public. Any other address outside [`PUBLIC_V6`] is reserved.
 const SPECIAL_V6: [(Network, &str); 8] = [
     (v6([0, 0, 0, 0, 0, 0, 0, 0], 128), "an address of the local host"),
     (v6([0, 0, 0, 0, 0, 0, 0, 1], 128), "a loopback address"),
     (v6([0xfc00, 0, 0, 0, 0, 0, 0, 0], 7), "a private address"),
     (v6([0xfe80, 0, 0, 0, 0, 0, 0, 0], 10), "a link-local address"),
     (v6([0xff00, 0, 0, 0, 0, 0, 0, 0], 8), "a multicast address"),
-    // Teredo, benchmarks and identifiers that are no places.
+    // Teredo, benchmarking and non-routable identifiers (ORCHID).
     (v6([0x2001, 0, 0, 0, 0, 0, 0, 0], 23), "an address reserved for IETF protocols"),
     (v6([0x2001, 0xdb8, 0, 0, 0, 0, 0, 0], 32), "a documentation address"),
     (v6([0x3fff, 0, 0, 0, 0, 0, 0, 0], 20), "a documentation address"),
@@ -54,14 +54,16 @@ const fn v6([a, b, c, d, e, f, g, h]: [u16; 8], bits: u8) -> Network {
 }
 
 impl Network {
-    /// The network of all addresses that have the first `bits` bits of this one; `None` if it has fewer.
+    /// Creates the block of addresses that share the first `prefix_len` bits of `address`, by default all of
+    /// them. Returns `None` if the prefix is longer than the address.
     pub(crate) fn new(address: IpAddr, bits: Option<u8>) -> Option<Self> {
         let most = if address.is_ipv4() { 32 } else { 128 };
         let bits = bits.unwrap_or(most);
         (bits <= most).then_some(Self { first: address, bits })
     }
 
-    /// True if the address is in the network. Addresses of the two versions are never in one.
+    /// Returns `true` if the block contains the address. An IPv4 block never contains an IPv6 address, and
+    /// vice versa.
     pub(crate) fn holds(&self, address: IpAddr) -> bool {
         let bits = u32::from(self.bits);
         match (self.first, address) {
@@ -76,7 +78,7 @@ impl Network {
     }
 }
 
-/// What an address is if it is not one of the public internet.
+/// Describes the special-purpose range of an address, or returns `None` for a public address.
 pub(crate) fn special(address: IpAddr) -> Option<&'static str> {
     let of = |networks: &[(Network, &'static str)], address| {
         networks.iter().find(|(network, _)| network.holds(address)).map(|(_, what)| *what)
@@ -92,7 +94,7 @@ pub(crate) fn special(address: IpAddr) -> Option<&'static str> {
     }
 }
 
-/// The IPv4 address that a translator on the way makes of this one: NAT64 (RFC 6052) and 6to4 (RFC 3056).
+/// Returns the IPv4 address embedded in a NAT64 (RFC 6052) or 6to4 (RFC 3056) address.
 fn translated(address: Ipv6Addr) -> Option<Ipv4Addr> {
     let (high, low) = match address.segments() {
         [0x64, 0xff9b, 0, 0, 0, 0, high, low] | [0x2002, high, low, ..] => (high, low),

@@ -1,11 +1,13 @@
-//! The proxy through which a broker reaches endpoints on the public internet, if its environment names one.
+//! The HTTP proxy through which the broker reaches endpoints on the public internet, configured by
+//! environment variables.
 //!
-//! | variable | what it has |
+//! | Variable | Value |
 //! |---|---|
-//! | `HTTPS_PROXY` | `http://proxy.example:3128`, with `user:password@` before the host if the proxy wants that |
-//! | `NO_PROXY` | who is reached without it, separated by commas: `shop.example` with all below it, `10.0.0.0/8`, or `*` |
+//! | `HTTPS_PROXY` | `http://proxy.example:3128`, with `user:password@` before the host for authentication |
+//! | `NO_PROXY` | comma-separated exceptions: `shop.example` (including subdomains), `10.0.0.0/8`, or `*` |
 //!
-//! The same in small letters counts first. Such a proxy serves endpoints with https only, and finds their addresses by itself.
+//! The lowercase variables take precedence. The proxy is used only for HTTPS endpoints, and resolves their
+//! host names itself.
 
 use std::io;
 use std::net::SocketAddr;
@@ -20,23 +22,23 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use super::allow::AllowList;
 use super::url::{EndpointUrl, Host};
 
-/// The longest that a proxy may take to accept a connection.
+/// Timeout for connecting to the proxy.
 const CONNECT_WITHIN: Duration = Duration::from_secs(3);
-/// Largest answer of a proxy before it connects. Unit: bytes.
+/// Maximum size of the proxy's response to `CONNECT`, in bytes.
 const ANSWER_BYTES_MAX: usize = 8 << 10;
 
-/// A proxy that connects (RFC 9110, 9.3.6).
+/// An HTTP proxy that opens tunnels with `CONNECT` (RFC 9110, 9.3.6).
 pub struct Proxy {
-    /// Its host and port.
+    /// The proxy's host and port.
     address: String,
-    /// The header that says who asks; empty = the proxy does not want to know.
+    /// The `proxy-authorization` header line, or empty if no credentials are configured.
     login: String,
-    /// Who is reached without it.
+    /// The hosts that are reached without the proxy (`NO_PROXY`).
     direct: AllowList,
 }
 
 impl Proxy {
-    /// The proxy that the environment names, which `variable` reads.
+    /// Reads the proxy configuration from the environment, using `read_env` to look up each variable.
     pub fn named(variable: impl Fn(&str) -> Option<String>) -> Option<Self> {
         let either = |small: &str, large: &str| {
             let found = variable(small).or_else(|| variable(large)).unwrap_or_default();
@@ -64,10 +66,11 @@ impl Proxy {
         })
     }
 
-    /// A connection that the proxy makes to whom an address names; `None` if it is reached without the proxy, as this machine always is.
+    /// Opens a tunnel to the host of the URL `address`. Returns `None` if the host is reached directly, as
+    /// the local host always is.
     ///
     /// # Errors
-    /// What the proxy says, or whoever knows that it is not there.
+    /// The future fails if the proxy is unreachable or rejects the request.
     pub fn tunnel<'a>(
         &'a self,
         net: &'a dyn Net,
@@ -82,21 +85,21 @@ impl Proxy {
         is_served.then(|| async move { self.connect(net, &url.host, url.port).await }.boxed())
     }
 
-    /// True if an endpoint with these addresses is reached through it.
+    /// Returns `true` if an endpoint with these addresses is reached through the proxy.
     pub(crate) fn serves(&self, url: &EndpointUrl, addresses: &[SocketAddr]) -> bool {
         url.is_https && !self.direct.has_any(&url.host, addresses)
     }
 
-    /// A connection to a host that the proxy made.
+    /// Opens a tunnel to a host through the proxy.
     ///
     /// # Errors
-    /// What the proxy says, or whoever knows that it is not there.
+    /// Fails if the proxy is unreachable or rejects the request.
     pub(crate) async fn connect(&self, net: &dyn Net, host: &Host, port: u16) -> io::Result<BoxStream> {
         let mut stream = net.connect(&self.address, CONNECT_WITHIN).await?;
         let request = format!("CONNECT {host}:{port} HTTP/1.1\r\nhost: {host}:{port}\r\n{}\r\n", self.login);
         stream.write_all(request.as_bytes()).await?;
         let mut answer = Vec::new();
-        // What stands behind the answer belongs to the endpoint.
+        // Read byte by byte, because any data after the response belongs to the endpoint.
         while !answer.ends_with(b"\r\n\r\n") {
             if answer.len() == ANSWER_BYTES_MAX {
                 return Err(io::Error::new(
@@ -119,7 +122,7 @@ impl Proxy {
     }
 }
 
-/// Percent-encoded text as it was meant.
+/// Decodes percent-encoded text.
 #[must_use]
 pub fn decoded(text: &str) -> Vec<u8> {
     let (mut bytes, mut rest) = (Vec::with_capacity(text.len()), text.as_bytes());

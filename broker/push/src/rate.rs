@@ -1,35 +1,37 @@
-//! A bound on requests a second.
+//! A limiter for requests per second.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// Requests may go this much before their time, so that those of a moment go together.
+/// How far ahead of schedule a request may be sent, so that requests that are due close together go out in
+/// one burst.
 const EARLY: Duration = Duration::from_millis(100);
 
-/// A steady rate (the generic cell rate algorithm: each request moves the time of the next one on).
+/// A rate limiter based on the generic cell rate algorithm (GCRA): each request delays the next one by a
+/// fixed interval.
 #[derive(Debug, Default)]
 pub(crate) struct Rate {
-    /// Time from one request to the next; zero = no bound.
+    /// Interval between requests. Zero means unlimited.
     interval: Duration,
     next: Option<Instant>,
 }
 
 impl Rate {
-    /// A rate with this time from one request to the next.
+    /// Creates a limiter with the given interval between requests.
     pub(crate) fn every(interval: Duration) -> Self {
         Self { interval, next: None }
     }
 
-    /// Sets the time from one request to the next; zero = no bound.
+    /// Sets the interval between requests. Zero means unlimited.
     pub(crate) fn set(&mut self, interval: Duration) {
         self.interval = interval;
     }
 
-    /// How many requests may go now.
+    /// Returns how many requests may be sent now.
     ///
     /// # Errors
-    /// If none may: when the next one may.
+    /// If none may be sent, returns the time at which the next one is allowed.
     pub(crate) fn ready(&self, now: Instant) -> Result<usize, Instant> {
         if self.interval.is_zero() {
             return Ok(usize::MAX);
@@ -43,7 +45,7 @@ impl Rate {
         Ok(usize::try_from(more).unwrap_or(usize::MAX).saturating_add(1))
     }
 
-    /// So many requests go now.
+    /// Records that `requests` requests are being sent now.
     pub(crate) fn take(&mut self, requests: usize, now: Instant) {
         let requests = u32::try_from(requests).unwrap_or(u32::MAX);
         self.next = Some(self.next.unwrap_or(now).max(now) + self.interval.saturating_mul(requests));

@@ -1,15 +1,16 @@
-//! The header `retry-after` (RFC 9110, 10.2.3): for how long an endpoint wants no requests.
+//! Parses the `retry-after` header (RFC 9110, 10.2.3), which says how long to wait before the next request.
 
 use std::time::{Duration, UNIX_EPOCH};
 
-/// Nobody is waited for longer than this at a time: a mistaken date must not end a subscription.
+/// Maximum delay that is honored, so that a wrong date cannot stall a subscription indefinitely.
 const LONGEST: Duration = Duration::from_secs(3_600);
 
-/// The time to wait that a header asks for: seconds, or a date. `None` if it says neither. Unit of `now_ms`: ms since 1970.
+/// Parses a `retry-after` value, either seconds or an HTTP date, into a delay. Returns `None` if it is
+/// neither. `now_ms` is in Unix milliseconds.
 pub fn retry_after(header: &str, now_ms: i64) -> Option<Duration> {
     let header = header.trim();
     let wait = if !header.is_empty() && header.bytes().all(|byte| byte.is_ascii_digit()) {
-        // More digits than a number has are a long time, too.
+        // A number that overflows is treated as a very long delay.
         Duration::from_secs(header.parse().unwrap_or(u64::MAX))
     } else {
         let until = httpdate::parse_http_date(header).ok()?.duration_since(UNIX_EPOCH).ok()?;

@@ -1,4 +1,4 @@
-//! The way to an endpoint, as one version of its queue's settings has it.
+//! Sends webhook requests to an HTTP endpoint, using one version of the queue's settings.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,10 +24,10 @@ pub(crate) struct Sender {
 }
 
 impl Sender {
-    /// Connects when there is something to send.
+    /// Creates a sender. Connections are opened on demand.
     ///
     /// # Errors
-    /// Why nothing can be sent, whatever the endpoint does.
+    /// Returns a message if the queue has no endpoint, or if its URL or custom headers are invalid.
     pub(crate) fn new(queue: &Queue, gate: &Arc<Gate>, tasks: &Tasks) -> Result<Self, String> {
         let push = queue.settings.push.as_ref().ok_or("the queue has no endpoint")?;
         let url: EndpointUrl = push.url.parse().map_err(|error: BadUrl| error.to_string())?;
@@ -43,10 +43,11 @@ impl Sender {
         })
     }
 
-    /// Sends these records in one request. `place` is that of the request in the trace of its only record, if anybody follows it. Unit of `now_ms`: ms since 1970.
+    /// Sends the records in one request. `trace_parent` identifies the request's span if its single record is
+    /// being traced. `now_ms` is in Unix milliseconds.
     ///
     /// # Cancel safety
-    /// The endpoint may have got them.
+    /// If cancelled, the endpoint may still have received the records.
     pub(crate) async fn send(
         &self,
         records: &[LeasedRecord],
@@ -55,7 +56,7 @@ impl Sender {
     ) -> (Attempt, Verdict) {
         let began = Instant::now();
         let (id, mut request) = self.envelope.request(records, now_ms);
-        // Only a request with a single record has one.
+        // Only a request with a single record has a `traceparent` header.
         if let (Some(place), Some(told)) = (place, request.headers_mut().get_mut(TRACEPARENT)) {
             *told = plain(place.to_string());
         }
@@ -81,18 +82,18 @@ impl Sender {
         (Attempt { time_ms: now_ms, id, status, took_ms, error, fault, answer }, verdict)
     }
 
-    /// Connects without a request. Returns the code of what went wrong; empty = nothing.
+    /// Opens a connection without sending a request. Returns the error code, or an empty string on success.
     pub(crate) async fn probe(&self) -> &'static str {
         self.connections.probe().await.err().map_or("", |fault| fault.code())
     }
 
-    /// Closes connections that were not used for a while.
+    /// Closes connections that have exceeded the idle timeout.
     pub(crate) fn close_idle(&self) {
         self.connections.close_idle();
     }
 }
 
-/// A record that was never written, for an owner who wants to know whether the endpoint answers.
+/// Builds a synthetic record for testing whether an endpoint responds.
 pub(crate) fn made_up(queue: &Queue, now_ms: i64) -> LeasedRecord {
     let topic = queue.settings.topics.topics.first().map_or("test", String::as_str);
     let value = serde_json::json!({ "test": true, "queue": queue.name.0 });

@@ -1,4 +1,4 @@
-//! This broker's share of what a queue's endpoint may get.
+//! This broker's share of a queue's rate and concurrency limits.
 
 use std::time::Duration;
 
@@ -6,21 +6,21 @@ use api::{Api, Queue, RequestContext};
 use tokio::time::Instant;
 use wire::ids::BrokerId;
 
-/// The metadata is in memory.
+/// Timeout for the metadata lookup, which is served from memory.
 const WITHIN: Duration = Duration::from_secs(1);
 
-/// What one broker may send to an endpoint, so that all together keep to the bounds of its queue. Each has the share that it has of the
-/// queue's partitions.
+/// The limits for one broker's requests to an endpoint, chosen so that all brokers together stay within the
+/// queue's limits. A broker's share is proportional to the number of the queue's partitions that it leads.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Share {
-    /// Time from one request to the next; zero = no bound.
+    /// Interval between requests. Zero means unlimited.
     pub(crate) interval: Duration,
-    /// Requests that wait for an answer at a time; `None` = no bound.
+    /// Maximum number of concurrent requests. `None` means unlimited.
     pub(crate) in_flight: Option<usize>,
 }
 
 impl Share {
-    /// The share of the broker `me`.
+    /// Computes the quota of the broker `broker_id`.
     pub(crate) fn of(api: &Api, me: BrokerId, queue: &Queue) -> Self {
         let bounds = queue.settings.push.as_ref().map(|push| (push.rate, push.terms.max_in_flight));
         let (rate, in_flight) = bounds.unwrap_or_default();
@@ -28,7 +28,7 @@ impl Share {
             return Self::default();
         }
         let topics = &queue.settings.topics;
-        // Patterns need all topics to be looked at.
+        // Matching patterns requires the metadata of all topics, which an empty list requests.
         let named: Vec<String> =
             if topics.patterns.is_empty() { topics.topics.iter().cloned().collect() } else { Vec::new() };
         let asker = RequestContext::of_broker("push", Instant::now() + WITHIN);
@@ -49,12 +49,12 @@ impl Share {
     }
 }
 
-/// Partitions of a queue by their leaders.
+/// Counts of a queue's partitions by leader.
 #[derive(Debug, Clone, Copy, Default)]
 struct Led {
     all: u32,
     own: u32,
-    /// Those of brokers with smaller numbers.
+    /// Partitions led by brokers with lower IDs.
     before: u32,
 }
 
@@ -63,7 +63,8 @@ impl Led {
         Duration::from_secs(1) * self.all.max(1) / rate.saturating_mul(self.own.max(1))
     }
 
-    /// The shares of all brokers make up the whole, but each has one place at least.
+    /// Returns this broker's share of a concurrency limit. The shares of all brokers add up to `limit`,
+    /// except that each broker gets at least one.
     fn places(self, most: u32) -> usize {
         let upto = |led: u32| u64::from(most) * u64::from(led) / u64::from(self.all.max(1));
         let own = upto(self.before + self.own) - upto(self.before);

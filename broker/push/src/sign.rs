@@ -1,7 +1,8 @@
-//! Signatures by which a receiver knows that a request is from the broker, as [Standard Webhooks] define them.
+//! Request signatures, as defined by [Standard Webhooks], that let a receiver verify that a request came from
+//! the broker.
 //!
-//! Signed is `<webhook-id>.<webhook-timestamp>.<body>`, with HMAC-SHA256. While a secret is being replaced there are two
-//! signatures, and a receiver may know either secret.
+//! The signed content is `<webhook-id>.<webhook-timestamp>.<body>`, and the algorithm is HMAC-SHA256. During
+//! secret rotation a request carries two signatures, so the receiver may use either secret.
 //!
 //! [Standard Webhooks]: https://github.com/standard-webhooks/standard-webhooks/blob/main/spec/standard-webhooks.md
 
@@ -9,20 +10,20 @@ use api::SigningSecret;
 use aws_lc_rs::hmac;
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 
-/// What a secret begins with.
+/// Prefix of a signing secret.
 const PREFIX: &str = "whsec_";
 
-/// The keys of one endpoint.
+/// Signs requests with the keys of one endpoint.
 pub(crate) struct Signer(Vec<Key>);
 
 struct Key {
     key: hmac::Key,
-    /// Unit: ms since 1970.
+    /// Expiry time in Unix milliseconds.
     until_ms: i64,
 }
 
 impl Signer {
-    /// Signs with these secrets, each as long as it is valid.
+    /// Creates a signer that uses each secret until it expires.
     pub(crate) fn new(secrets: &[SigningSecret]) -> Self {
         let key = |signing: &SigningSecret| {
             let text = &signing.secret.0;
@@ -33,7 +34,7 @@ impl Signer {
         Self(secrets.iter().filter_map(key).collect())
     }
 
-    /// The value of `webhook-signature`. Unit of `now_ms`: ms since 1970.
+    /// Returns the value of the `webhook-signature` header. `now_ms` is in Unix milliseconds.
     pub(crate) fn sign(&self, id: &str, timestamp: &str, body: &[u8], now_ms: i64) -> String {
         let valid = self.0.iter().filter(|key| now_ms < key.until_ms);
         let signatures = valid.map(|Key { key, .. }| {
@@ -57,7 +58,7 @@ mod tests {
         SigningSecret { secret: Secret(text.to_owned()), until_ms }
     }
 
-    /// The example that the libraries of Standard Webhooks test themselves with.
+    /// Uses the test vector of the Standard Webhooks libraries.
     #[test]
     fn a_signature_is_that_of_the_standard() {
         let signer = Signer::new(&[secret("whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw", None)]);

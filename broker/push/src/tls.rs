@@ -1,7 +1,8 @@
-//! Connections over https. An endpoint has to prove its name by a certificate that this machine trusts.
+//! TLS for HTTPS endpoints. An endpoint must present a trusted certificate for its host name.
 //!
-//! Trusted are the system's root certificates, so that an owner adds that of a company as for every other program, or names a file in
-//! `SSL_CERT_FILE`. They are read for the first connection: a broker without https endpoints needs none.
+//! The system's root certificates are trusted, so an operator can add a company CA in the usual way or point
+//! `SSL_CERT_FILE` at a file. They are loaded on the first connection, so a broker without HTTPS endpoints
+//! does not need any.
 
 use std::io;
 use std::sync::Arc;
@@ -19,31 +20,33 @@ use super::url::Host;
 
 type Roots = BoxFuture<'static, Vec<CertificateDer<'static>>>;
 
-/// Makes connections safe.
+/// A TLS client that loads its root certificates on first use.
 pub(crate) struct Tls {
     connector: OnceCell<TlsConnector>,
     read_roots: Box<dyn Fn() -> Roots + Send + Sync>,
 }
 
-/// Nobody can prove anything here then.
+/// Error message for a machine without root certificates, on which no endpoint can be verified.
 const NO_ROOTS: &str =
     "no root certificates found on this machine: install them (ca-certificates) or set SSL_CERT_FILE";
 
 impl Tls {
-    /// Trusts the root certificates that `read_roots` finds, which is asked until it finds some.
+    /// Creates a client that trusts the root certificates from `read_roots`, which is called again for each
+    /// connection until it returns some.
     pub(crate) fn new(read_roots: impl Fn() -> Roots + Send + Sync + 'static) -> Self {
         Self { connector: OnceCell::new(), read_roots: Box::new(read_roots) }
     }
 
-    /// Trusts what the system trusts.
+    /// Creates a client that trusts the system's root certificates.
     pub(crate) fn of_system(seams: Seams) -> Self {
         Self::new(move || system_roots(seams.clone()).boxed())
     }
 
-    /// Turns a connection to a host into a safe one.
+    /// Performs the TLS handshake with `host` over `stream`.
     ///
     /// # Errors
-    /// The endpoint has not proved its name, or does not speak TLS, or this machine trusts nobody.
+    /// Fails if the certificate is invalid, the endpoint does not support TLS, or there are no root
+    /// certificates.
     pub(crate) async fn secure(&self, host: &Host, stream: BoxStream) -> io::Result<BoxStream> {
         let name = match host {
             Host::Name(name) => ServerName::try_from(name.clone()).map_err(io::Error::other)?,
@@ -51,7 +54,7 @@ impl Tls {
         };
         let connector = self.connector.get_or_try_init(|| async {
             let mut roots = RootCertStore::empty();
-            // Systems keep some that are too old to be understood.
+            // System trust stores can contain old certificates that cannot be parsed. Skip them.
             let (trusted, _) = roots.add_parsable_certificates((self.read_roots)().await);
             if trusted == 0 {
                 return Err(io::Error::other(NO_ROOTS));

@@ -1,8 +1,8 @@
-//! Where an endpoint is.
+//! A strict parser for endpoint URLs.
 //!
-//! Who checks an address as one program reads it, and connects as another one does, can be led past the check. So there is one
-//! reading here, for both, and what programs read in several ways is refused: users before the host, numbers that are no plain
-//! address, letters that have to be encoded.
+//! If a URL is validated with one parser and connected to with another, differences between them can bypass
+//! the validation. This parser is therefore used for both, and it rejects anything ambiguous: user info
+//! before the host, numeric hosts that are not dotted-decimal addresses, and characters that need encoding.
 
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -10,35 +10,35 @@ use std::str::FromStr;
 
 use http::uri::PathAndQuery;
 
-/// Longest URL. Unit: bytes.
+/// Maximum length of a URL in bytes.
 const URL_BYTES_MAX: usize = 2_048;
-/// Longest name of a host, and of a part of it (RFC 1035). Unit: bytes.
+/// Maximum length in bytes of a host name, and of one of its labels (RFC 1035).
 const NAME_BYTES_MAX: usize = 253;
 const LABEL_BYTES_MAX: usize = 63;
 
-/// The URL of an endpoint, taken apart.
+/// The parsed URL of an endpoint.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct EndpointUrl {
-    /// False = plain http.
+    /// `false` for plain HTTP.
     pub(crate) is_https: bool,
-    /// Where it is.
+    /// The host name or IP address.
     pub(crate) host: Host,
-    /// The port, also where the URL has none.
+    /// The port, or the scheme's default port if the URL has none.
     pub(crate) port: u16,
-    /// What is asked for there. It may hold a secret: no log and no error shows it.
+    /// The path and query. They may contain a secret, so they never appear in logs or errors.
     pub(crate) path: PathAndQuery,
 }
 
-/// A host as a URL names it.
+/// The host part of a URL.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Host {
-    /// In lower case, without a dot at its end.
+    /// A host name in lowercase, without a trailing dot.
     Name(String),
-    /// An address.
+    /// An IP address.
     Address(IpAddr),
 }
 
-/// Why a URL cannot be that of an endpoint.
+/// The reason why an endpoint URL is invalid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the URL {0}")]
 pub(crate) struct BadUrl(&'static str);
@@ -73,7 +73,7 @@ impl FromStr for EndpointUrl {
 }
 
 impl EndpointUrl {
-    /// What the header `host` says.
+    /// Returns the value of the `host` header.
     pub(crate) fn authority(&self) -> String {
         match (self.is_https, self.port) {
             (true, 443) | (false, 80) => self.host.to_string(),
@@ -136,13 +136,13 @@ fn port_number(text: &str) -> Result<u16, BadUrl> {
     number.ok_or(BadUrl("has an invalid port: must be a number from 1 to 65535"))
 }
 
-/// A name, or an IPv4 address in its plain form.
+/// Parses a host name or a dotted-decimal IPv4 address.
 fn named(text: &str) -> Result<Host, BadUrl> {
     let name = text.strip_suffix('.').unwrap_or(text).to_ascii_lowercase();
     if name.is_empty() {
         return Err(BadUrl("has no host"));
     }
-    // Resolvers and browsers take 2130706433, 0177.1 and 0x7f.1 for addresses.
+    // Resolvers and browsers interpret 2130706433, 0177.1 and 0x7f.1 as IP addresses.
     let last = name.rsplit('.').next().unwrap_or_default();
     if last.bytes().all(|byte| byte.is_ascii_digit()) || last.starts_with("0x") {
         let address = name.parse::<Ipv4Addr>();
@@ -195,7 +195,7 @@ mod tests {
         assert_eq!(authority("http://a.example:443/"), "a.example:443");
     }
 
-    /// Everything here is read by some program as an address or host that another one does not see.
+    /// Different URL parsers disagree about the host or address of these URLs.
     #[test]
     fn what_programs_read_in_several_ways_is_refused() {
         for text in [

@@ -1,4 +1,4 @@
-//! What an answer means.
+//! Classifies an endpoint's response as a delivery result.
 
 use std::time::Duration;
 
@@ -7,30 +7,31 @@ use http::StatusCode;
 use super::connections::{Answer, Fault};
 use super::retry_after::retry_after;
 
-/// The shortest pause that an endpoint can ask for: without one, a request would follow the other.
+/// Minimum delay for `retry-after`. Without it, a value of zero would cause a tight retry loop.
 const WAIT_LEAST: Duration = Duration::from_secs(1);
-/// Letters of an answer that an error repeats.
+/// Maximum number of characters of a response body that are quoted in an error message.
 const WORDS_MAX: usize = 200;
 
-/// What becomes of a request's records, and what is thought of the endpoint.
+/// The result of a delivery attempt. It determines how the records are settled and how the endpoint's health
+/// is updated.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Verdict {
-    /// The records are done.
+    /// The records were delivered.
     Done,
-    /// The endpoint wants nothing for this long, or does not say for how long.
+    /// The endpoint asked for a delay, of the given duration if it specified one.
     Later(Option<Duration>),
-    /// The endpoint wants nothing ever again.
+    /// The endpoint is permanently gone (410).
     Gone,
-    /// The endpoint does not want these records, for this reason.
+    /// The endpoint rejected these records, for the given reason.
     Refused(String),
     /// The target topic rejects these records as invalid. Unlike [`Verdict::Refused`], this says nothing about other records.
     Invalid(String),
-    /// The endpoint is not well, for this reason.
+    /// The endpoint is unreachable or failing, for the given reason.
     Down(String),
 }
 
 impl Verdict {
-    /// Judges an answer, or its absence. Unit of `now_ms`: ms since 1970.
+    /// Classifies a response, or the failure to get one. `now_ms` is in Unix milliseconds.
     pub(crate) fn of(answer: &Result<Answer, Fault>, now_ms: i64) -> Self {
         let answer = match answer {
             Ok(answer) => answer,
@@ -40,7 +41,8 @@ impl Verdict {
         let wait = wait.map(|wait| wait.max(WAIT_LEAST));
         match (answer.status, wait) {
             (status, _) if status.is_success() => Self::Done,
-            // Without a time 503 may be about one record: a proxy says so if its server breaks down over it.
+            // A 503 without `retry-after` may be caused by a single record: proxies return it when their
+            // backend crashes on a request.
             (StatusCode::TOO_MANY_REQUESTS, _) | (StatusCode::SERVICE_UNAVAILABLE, Some(_)) => {
                 Self::Later(wait)
             }
@@ -50,7 +52,7 @@ impl Verdict {
         }
     }
 
-    /// What went wrong; empty = nothing.
+    /// Returns the error message, or an empty string on success.
     pub(crate) fn error(&self) -> String {
         match self {
             Self::Done => String::new(),
@@ -61,7 +63,7 @@ impl Verdict {
         }
     }
 
-    /// Its label in the metrics.
+    /// Returns the value of the `result` metric label.
     pub(crate) fn name(&self) -> &'static str {
         match self {
             Self::Done => "done",
@@ -73,8 +75,8 @@ impl Verdict {
     }
 }
 
-/// True where the endpoint looked at the records. Other statuses speak of the URL, the headers or the endpoint, which are the same for
-/// all records.
+/// Returns `true` for statuses that reject the records themselves. Other statuses concern the URL, the
+/// headers or the endpoint, which are the same for all records.
 fn is_about_the_records(status: StatusCode) -> bool {
     matches!(
         status,
@@ -83,12 +85,13 @@ fn is_about_the_records(status: StatusCode) -> bool {
             | StatusCode::PAYLOAD_TOO_LARGE
             | StatusCode::UNSUPPORTED_MEDIA_TYPE
             | StatusCode::UNPROCESSABLE_ENTITY
-            // Only the record's key and headers differ from one request to the next.
+            // The only headers whose size varies much between requests are those with the record's key and
+            // headers.
             | StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE
     )
 }
 
-/// The status and the first words of an answer, on one line.
+/// Formats the status and the start of the response body as a single line.
 fn in_words(answer: &Answer) -> String {
     let mut words = format!("the endpoint responded with {}", answer.status);
     if answer.status.is_redirection() {

@@ -1,4 +1,4 @@
-//! Where the records of a queue go: to an HTTP endpoint, or to another topic.
+//! The destination of a push queue's records: an HTTP endpoint or another topic.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,19 +13,21 @@ use super::gate::Gate;
 use super::sender::Sender;
 use super::verdict::Verdict;
 
-/// Pause before a topic is asked again that could not take a record for the moment.
+/// Backoff after a transient failure to write to the destination topic.
 const PASSING: Duration = Duration::from_secs(1);
 
-/// The way of records, as one version of their queue has it.
+/// The destination of a queue's records, according to one version of its settings.
 pub(crate) enum Way {
     Endpoint(Box<Sender>),
-    /// To the topic of this name.
+    /// The topic with this name.
     Topic(String),
 }
 
 impl Way {
+    /// Creates the destination that the queue's settings specify.
+    ///
     /// # Errors
-    /// Why nothing can be sent, whatever the endpoint does.
+    /// Returns a message if the queue has no endpoint, or if its URL or custom headers are invalid.
     pub(crate) fn of(queue: &Queue, gate: &Arc<Gate>, tasks: &Tasks) -> Result<Self, String> {
         match queue.settings.to_topic() {
             Some(topic) => Ok(Self::Topic(topic.to_owned())),
@@ -33,10 +35,11 @@ impl Way {
         }
     }
 
-    /// Sends these records together. A topic says of each what came of it. `place` is that of the request in a trace.
+    /// Sends the records together. Returns the attempt, the overall result and, for a topic, the result of
+    /// each record. `trace_parent` identifies the request's span.
     ///
     /// # Cancel safety
-    /// They may arrive all the same.
+    /// If cancelled, the records may still be delivered.
     pub(crate) async fn send(
         &self,
         (api, queue): (&Api, &Queue),
@@ -67,12 +70,13 @@ impl Way {
             ..Attempt::default()
         };
         let verdicts: Vec<Verdict> = results.iter().map(verdict).collect();
-        // It is well if it takes one of them.
+        // The destination is healthy if it accepted at least one record.
         let whole = verdicts.iter().find(|one| **one == Verdict::Done).or(verdicts.first());
         (attempt, whole.cloned().unwrap_or(Verdict::Done), Some(verdicts))
     }
 
-    /// Connects without a request, where that is what could fail. Returns the code of what went wrong; empty = nothing.
+    /// Probes an HTTP endpoint by connecting to it. Returns the error code (empty on success), or `None` for
+    /// a topic.
     pub(crate) async fn probe(&self) -> Option<&'static str> {
         match self {
             Self::Endpoint(sender) => Some(sender.probe().await),
@@ -80,7 +84,7 @@ impl Way {
         }
     }
 
-    /// Closes connections that were not used for a while.
+    /// Closes connections that have exceeded the idle timeout.
     pub(crate) fn close_idle(&self) {
         if let Self::Endpoint(sender) = self {
             sender.close_idle();
@@ -88,13 +92,13 @@ impl Way {
     }
 }
 
-/// What an answer of the topic means for a record.
+/// Classifies the result of writing one record to the destination topic.
 fn verdict(written: &Result<(), ApiError>) -> Verdict {
     use ErrorCode::{InvalidRecord, RecordTooLarge, RequestTooLarge};
     let Err(error) = written else { return Verdict::Done };
     match error.code {
         InvalidRecord | RecordTooLarge | RequestTooLarge => Verdict::Invalid(error.to_string()),
-        // A leader that is away is no fault of the record.
+        // A transient error, such as an unavailable leader, does not count against the record.
         _ if error.retriable() || !error.definite() => Verdict::Later(Some(PASSING)),
         _ => Verdict::Down(error.to_string()),
     }

@@ -1,35 +1,37 @@
-//! How many requests may wait for answers of one endpoint at a time: congestion control, as TCP has it for packets.
+//! TCP-style congestion control for the number of concurrent requests to one endpoint.
 //!
-//! The window doubles with each round of good answers until one fails or they get slower, and then grows by one a round. A failure halves
-//! it, once for all requests that were on their way.
+//! The window doubles with each round of successful responses (slow start) until a request fails or latency
+//! rises, and then grows by one per round. A failure halves it, once for all requests that were in flight at
+//! the time.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// The window of an endpoint that nothing is known of.
+/// Initial window size for a new endpoint.
 const FIRST: usize = 4;
-/// The largest window: at 50 ms an answer that makes 5,000 requests a second.
+/// Maximum window size. At a latency of 50 ms, this allows about 5,000 requests per second.
 const MOST: usize = 256;
-/// What an answer may take beside twice the shortest time: a short wait in the endpoint's queue keeps it busy.
+/// Latency that is tolerated on top of twice the minimum. A little queueing at the endpoint keeps it busy.
 const SLACK: Duration = Duration::from_millis(10);
-/// For how long the shortest time counts: the endpoint may have moved further away.
+/// Period after which the minimum latency is measured again, because the endpoint may have moved further
+/// away.
 const FASTEST_FOR: Duration = Duration::from_secs(30);
 
-/// The window of one endpoint.
+/// The congestion window of one endpoint.
 #[derive(Debug)]
 pub(crate) struct Window {
     size: usize,
-    /// Up to here it grows by one with each good answer.
+    /// Below this size, the window grows by one with each successful response.
     steep_until: usize,
-    /// Good answers since it last grew, where that is slow.
+    /// Successful responses since the window last grew. Used above the slow start threshold.
     good: usize,
-    /// The last time that it was halved.
+    /// When the window was last halved.
     halved: Option<Instant>,
     fastest: Fastest,
 }
 
-/// The shortest time for an answer, in this period and in the one before.
+/// The minimum response latency in the current and in the previous period.
 #[derive(Debug, Default)]
 struct Fastest {
     since: Option<Instant>,
@@ -44,17 +46,17 @@ impl Default for Window {
 }
 
 impl Window {
-    /// How many requests may wait at a time.
+    /// Returns the maximum number of concurrent requests.
     pub(crate) fn size(&self) -> usize {
         self.size
     }
 
-    /// A good answer came, while so many requests waited, this one included.
+    /// Records a successful response. `in_flight` is the number of requests in flight, including this one.
     pub(crate) fn answered(&mut self, sent: Instant, now: Instant, in_flight: usize) {
         let took = now.saturating_duration_since(sent);
         self.fastest.note(took, now);
         let is_quick = took <= self.fastest.get() * 2 + SLACK;
-        // A window that is not used says nothing of what the endpoint can bear.
+        // An underused window says nothing about the endpoint's capacity.
         let is_used = in_flight * 2 > self.size;
         if !is_quick {
             self.steep_until = self.steep_until.min(self.size);
@@ -67,7 +69,7 @@ impl Window {
         }
     }
 
-    /// A request that was sent then failed.
+    /// Records the failure of a request that was sent at `sent_at`.
     pub(crate) fn failed(&mut self, sent: Instant, now: Instant) {
         if self.halved.is_none_or(|halved| sent > halved) {
             self.size = (self.size / 2).max(1);
@@ -101,7 +103,7 @@ impl Fastest {
 mod tests {
     use super::*;
 
-    /// Rounds in which the window is full and each answer takes this long.
+    /// Simulates `count` rounds with a full window. `latency` maps the window size to the response latency.
     fn rounds(window: &mut Window, at: &mut Instant, count: usize, took: impl Fn(usize) -> Duration) {
         for _ in 0..count {
             let (sent, size) = (*at, window.size());

@@ -1,11 +1,12 @@
-//! The worker of one queue with an endpoint: leases records while the endpoint takes them, and settles them by its answers.
+//! The worker of one push queue. It leases records while the endpoint has capacity and settles them according
+//! to the responses.
 //!
 //! ```text
-//! receive ─► ready ─► sending ─► noted ─► settling
+//! receive ─► ready ─► sending ─► pending_settlements ─► settling
 //! ```
 //!
-//! Nothing is leased that could not be sent at once. So a slow endpoint has no records that another broker or a later moment could
-//! have, and while its circuit is open it costs a timer.
+//! The worker only leases records that it can send immediately. A slow endpoint therefore does not hold
+//! records that could be delivered later or by another broker, and an open circuit costs only a timer.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -27,52 +28,55 @@ use super::endpoint::{Endpoint, Turn};
 use super::share::Share;
 use super::way::Way;
 
-/// How long a request for records waits. With nothing to send, this is all that a worker does.
+/// Long-poll time of a receive request. An idle worker does nothing but wait for it.
 const RECEIVE_WAIT: Duration = Duration::from_secs(50);
-/// Pause after a request for records that ended early without any.
+/// Backoff after a receive request that returned early without records.
 const REST: Duration = Duration::from_millis(500);
-/// What a lease lasts beyond the time for an answer, half of it for the way to the endpoint and half for the way to the ledger.
+/// Lease time in addition to the request timeout: half for the wait before sending, and half for settling.
 const LEASE_SPARE: Duration = Duration::from_secs(20);
-/// Most records of one request for records, and their bytes.
+/// Maximum number of records, and of bytes, per receive request.
 const RECORDS_MAX: usize = 10_000;
 const BYTES_MAX: usize = 4 << 20;
-/// Records whose end is not in the ledger yet. Where so many wait, it is the broker that is slow.
+/// Maximum number of settlements that are not persisted yet. Reaching it means that the broker is the
+/// bottleneck, so the worker stops receiving.
 const UNSETTLED_MAX: usize = 10_000;
-/// Settlements that are worth another write while two are under way.
+/// With two or more settle requests in flight, another one is only sent once this many settlements per
+/// in-flight request are waiting.
 const WORTH_A_WRITE: usize = 64;
-/// Time to settle; a failover takes less than a second.
+/// Timeout of a settle request. A leader failover takes less than a second.
 const SETTLE_WITHIN: Duration = Duration::from_secs(10);
-/// A broker's share of a rate is looked at this often.
+/// Interval at which this broker's share of the queue's limits is recomputed.
 const SHARE_EVERY: Duration = Duration::from_secs(10);
 
-/// Serves one queue.
+/// Delivers the records of one push queue.
 pub(crate) struct Worker {
     post: Arc<PushContext>,
     queue: Arc<Queue>,
     changes: watch::Receiver<Arc<Queue>>,
     endpoint: Arc<Endpoint>,
-    /// `None` if the settings are such that nothing can be sent.
+    /// `None` if the queue's settings are invalid, so that nothing can be sent.
     delivery: Option<Arc<Delivery>>,
-    /// False once this broker has nothing of the queue any more.
+    /// `false` once this broker no longer serves the queue.
     is_open: bool,
     receiving: Option<BoxFuture<'static, Result<Vec<LeasedRecord>, ApiError>>>,
-    /// When records were asked for, and how many of them go in a request; the settings may have changed since.
+    /// When the last receive request started, and the batch size at that time. The settings may have changed
+    /// since.
     asked: Instant,
     asked_batch: usize,
-    /// When the last ones came.
+    /// When records were last received.
     leased: Instant,
     rests_until: Option<Instant>,
     share_until: Option<Instant>,
-    /// When the endpoint is connected to if it gets nothing until then.
+    /// When to probe the endpoint, unless a request completes before then.
     probe_at: Instant,
     probing: Option<BoxFuture<'static, ()>>,
-    /// A place among the requests of this broker, where it had to be waited for.
+    /// A broker-wide request permit that was acquired after waiting.
     place: Option<OwnedSemaphorePermit>,
     entering: Option<BoxFuture<'static, Option<OwnedSemaphorePermit>>>,
-    /// Records that go in one request each time, as soon as the endpoint may have it.
+    /// Leased records, grouped into requests, that are sent as soon as the endpoint has capacity.
     ready: VecDeque<Vec<LeasedRecord>>,
     sending: FuturesUnordered<BoxFuture<'static, (usize, Vec<Settlement>)>>,
-    /// Size of the records that are ready or on their way.
+    /// Total size of the records that are ready or in flight.
     held_bytes: usize,
     noted: Vec<Settlement>,
     settling: FuturesUnordered<BoxFuture<'static, usize>>,
@@ -80,7 +84,8 @@ pub(crate) struct Worker {
 }
 
 impl Worker {
-    /// A worker for a queue, which hears of its changes until the other end of `changes` is dropped.
+    /// Creates a worker for a queue. It receives updates to the queue through `changes` until the sender is
+    /// dropped.
     pub(crate) fn new(
         post: Arc<PushContext>,
         endpoint: Arc<Endpoint>,
@@ -116,7 +121,7 @@ impl Worker {
         worker
     }
 
-    /// Works until `changes` ends and everything that was sent is settled.
+    /// Runs until `changes` is closed and all in-flight requests are settled.
     pub(crate) async fn run(mut self) {
         loop {
             let wake = [self.send_and_receive(), self.probe()].into_iter().flatten().min();
@@ -138,7 +143,8 @@ impl Worker {
         }
     }
 
-    /// Sends what is ready, and asks for more if the endpoint could have it. Returns when to look again if nothing happens before.
+    /// Sends the ready requests and leases more records if the endpoint has capacity. Returns when to call
+    /// this again if no event occurs first.
     fn send_and_receive(&mut self) -> Option<Instant> {
         let now = Instant::now();
         while !self.ready.is_empty() {
@@ -158,8 +164,8 @@ impl Worker {
         self.receive(now)
     }
 
-    /// A place among the requests of this broker; `None` if it has to be waited for. Whoever waits longest is next, so that each endpoint
-    /// has its turn.
+    /// Takes a broker-wide request permit, or starts waiting for one and returns `None`. Permits are granted
+    /// in FIFO order, which is fair across endpoints.
     fn take_place(&mut self) -> Option<OwnedSemaphorePermit> {
         if self.place.is_none() && self.entering.is_none() {
             let places = self.post.places.clone();
@@ -171,7 +177,8 @@ impl Worker {
         self.place.take()
     }
 
-    /// Connects to an endpoint that gets nothing, to know whether it is there. Returns when to do that.
+    /// Probes an idle endpoint when a probe is due, to check that it is reachable. Returns the time of the
+    /// next probe.
     fn probe(&mut self) -> Option<Instant> {
         let is_idle = self.ready.is_empty() && self.sending.is_empty() && self.probing.is_none();
         let is_off = !self.is_open || self.queue.settings.paused.is_some() || self.probe_every().is_zero();
@@ -192,7 +199,8 @@ impl Worker {
         Duration::from_millis(u64::from(ms))
     }
 
-    /// The next probe comes after half to one and a half of its time, by chance, so that those of many endpoints do not come together.
+    /// Schedules the next probe after a random 0.5 to 1.5 times the probe interval, so that the probes of
+    /// many endpoints do not coincide.
     fn put_off_probe(&mut self, now: Instant) {
         let every = self.probe_every();
         let chance = u32::try_from(self.post.random.u64() % 1_024).unwrap_or_default();
@@ -215,12 +223,13 @@ impl Worker {
             Turn::Answered => return None,
         };
         let (batch, timeout) = self.terms();
-        // Records of a key go in one request. So there are no more than that has room for: two requests could overtake each other.
+        // Records with the same key must go in one request, because two requests could overtake each other.
+        // So lease only one request's worth.
         let in_order = batch > 1 && self.queue.settings.mode == Mode::KeyedQueue;
         let requests = if in_order { 1 } else { requests };
         let request = ReceiveRequest {
             queue: self.queue.name.0.clone(),
-            // What would wait for a place is better off with another broker.
+            // Records that would have to wait for a permit are better left to another broker.
             max_records: requests
                 .min(self.post.places.available_permits().max(1))
                 .saturating_mul(batch)
@@ -236,7 +245,7 @@ impl Worker {
         None
     }
 
-    /// Records in a request, and the time for its answer.
+    /// Returns the batch size and the request timeout.
     fn terms(&self) -> (usize, Duration) {
         self.queue.settings.push.as_ref().map_or((1, Duration::ZERO), |push| {
             let batch = usize::try_from(push.batch).unwrap_or(usize::MAX).max(1);
@@ -254,7 +263,7 @@ impl Worker {
     fn received(&mut self, result: Result<Vec<LeasedRecord>, ApiError>) {
         self.receiving = None;
         let records = result.unwrap_or_else(|error| {
-            // Another broker leads the partitions by now, or this one does not serve them yet.
+            // Another broker has become the leader of the partitions, or this broker is not serving them yet.
             tracing::debug!(queue = %self.queue.name, %error, "failed to receive records for webhook delivery");
             Vec::new()
         });
@@ -275,7 +284,7 @@ impl Worker {
     fn send(&mut self, delivery: &Arc<Delivery>, now: Instant, place: OwnedSemaphorePermit) {
         let Some(records) = self.ready.pop_front() else { return };
         if now.saturating_duration_since(self.leased) > LEASE_SPARE / 2 {
-            // It waited for so long that its lease could end before the answer comes.
+            // The records have waited so long that their leases could expire before the response arrives.
             self.note(records, &Outcome::Release(Duration::ZERO));
             return;
         }
@@ -303,21 +312,22 @@ impl Worker {
         self.post.load.remove(bytes);
     }
 
-    /// Gives back what was leased and not sent.
+    /// Releases the records that were leased but not sent.
     fn give_back(&mut self, after: Duration) {
         for records in std::mem::take(&mut self.ready) {
             self.note(records, &Outcome::Release(after));
         }
     }
 
-    /// Notes what became of records that are not sent.
+    /// Queues settlements for records that will not be sent.
     fn note(&mut self, records: Vec<LeasedRecord>, outcome: &Outcome) {
         self.let_go(records.iter().map(bytes_of).sum());
         let settlement = |record: LeasedRecord| Settlement { lease: record.lease, outcome: outcome.clone() };
         self.noted.extend(records.into_iter().map(settlement));
     }
 
-    /// Tells the queue what became of records. What comes while two writes are under way travels together.
+    /// Submits the pending settlements. While two or more settle requests are in flight, settlements are
+    /// batched.
     fn settle(&mut self) {
         let writes = self.settling.len();
         if self.noted.is_empty() || (writes >= 2 && self.noted.len() < writes * WORTH_A_WRITE) {
@@ -335,7 +345,7 @@ impl Worker {
                 Err(error) => Some(error),
             };
             if let Some(error) = failed {
-                // The records come again when their leases end, under the same ids.
+                // The records are redelivered with the same IDs when their leases expire.
                 tracing::debug!(%queue, %error, "failed to settle some webhook deliveries");
             }
             records
@@ -373,7 +383,7 @@ impl Worker {
         }
     }
 
-    /// Takes nothing more. What is on its way is still settled.
+    /// Stops leasing records. In-flight requests are still settled.
     fn close(&mut self) {
         self.is_open = false;
         self.receiving = None;
@@ -392,8 +402,8 @@ impl Drop for Worker {
     }
 }
 
-/// Shares records out to requests. Those that failed before go with fewer others each time, and never with new ones: in the end, one that
-/// the endpoint cannot digest fails alone.
+/// Splits records into requests. The batch size halves with each previous failure, and records are only
+/// batched with others that failed equally often, so a poison record eventually fails alone.
 fn requests_of(mut records: Vec<LeasedRecord>, batch: usize) -> Vec<Vec<LeasedRecord>> {
     if batch > 1 {
         records.sort_by_key(|record| record.failures);

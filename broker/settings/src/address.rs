@@ -1,20 +1,20 @@
-//! Addresses as people write them.
+//! Validation of `host:port` addresses in the configuration.
 
 use std::net::{IpAddr, SocketAddr};
 
-/// Longest name that DNS knows, and longest part of one.
+/// Maximum lengths of a DNS name and of one of its labels.
 const NAME_MAX: usize = 253;
 const LABEL_MAX: usize = 63;
 
-/// Checks a `host:port`.
+/// Validates a `host:port` address.
 ///
 /// # Errors
-/// What is wrong with it.
+/// Returns a description of the problem, phrased to follow the address in a message.
 pub fn host_and_port(address: &str) -> Result<(), &'static str> {
     let Some((host, port)) = address.rsplit_once(':') else {
         return Err("has no port");
     };
-    // The system's resolver takes IPv6 without brackets too.
+    // The system resolver also accepts IPv6 addresses without brackets.
     if address.parse::<SocketAddr>().is_err() && host.parse::<IpAddr>().is_err() && !is_name(host) {
         return Err("has no valid host name or IP address");
     }
@@ -24,10 +24,10 @@ pub fn host_and_port(address: &str) -> Result<(), &'static str> {
     }
 }
 
-/// As [`host_and_port`], for an address that others are to use.
+/// Like [`validate_host_port`], with additional checks for an address that is advertised to clients or peers.
 ///
 /// # Errors
-/// What is wrong with it.
+/// Returns a description of the problem, phrased to follow the address in a message.
 pub fn reachable(address: &str) -> Result<(), &'static str> {
     host_and_port(address)?;
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);

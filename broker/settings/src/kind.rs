@@ -1,4 +1,4 @@
-//! What a value may look like, and how it is read from a file, the environment or a flag.
+//! The value types of settings, and how each is parsed from a file, an environment variable or a flag.
 
 use std::marker::PhantomData;
 use std::net::SocketAddr;
@@ -7,40 +7,41 @@ use std::time::Duration;
 
 use crate::Raw;
 
-/// One kind of value. The macro [`section!`](crate::section) ties each key to a kind.
+/// Defines how one type of setting is parsed and formatted. The [`section!`](crate::section) macro assigns a
+/// `Kind` to each key.
 pub trait Kind {
-    /// What the broker's code sees.
+    /// The Rust type of the parsed value.
     type Value: Clone;
-    /// Name of the kind in docs and messages.
+    /// Name of the type in the configuration reference.
     const NAME: &'static str;
-    /// True if no message may repeat what was written.
+    /// True if the value must never appear in a message.
     const IS_SECRET: bool = false;
-    /// True if there may be no value.
+    /// True if the setting can be `none`.
     const MAY_BE_NONE: bool = false;
 
-    /// Reads a value as a person wrote it.
+    /// Parses a value as the user wrote it.
     fn read(raw: &Raw) -> Result<Self::Value, String>;
-    /// Prints a value so that [`Kind::read`] understands it again.
+    /// Formats a value in a form that [`Kind::read`] accepts.
     fn show(value: &Self::Value) -> String;
-    /// The number that a key's range is about; `None` where there is none.
+    /// Returns the number to check against the key's [`Range`], or `None` if the value is not numeric.
     fn magnitude(_value: &Self::Value) -> Option<u64> {
         None
     }
 }
 
-/// What a key's number may be.
+/// The allowed range of a numeric setting.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Range {
-    /// Any value of the kind.
+    /// Any value of the type is allowed.
     Any,
-    /// This or more.
+    /// An inclusive lower bound.
     AtLeast(u64),
-    /// Both ends included.
+    /// Inclusive lower and upper bounds.
     Between(u64, u64),
 }
 
 impl Range {
-    /// True if the number is allowed.
+    /// Returns true if `number` is in the range.
     pub fn holds(self, number: u64) -> bool {
         match self {
             Self::Any => true,
@@ -49,7 +50,7 @@ impl Range {
         }
     }
 
-    /// The range in words, its ends printed by `show`.
+    /// Describes the range as text, using `format_bound` to format its bounds.
     pub fn words(self, show: impl Fn(u64) -> String) -> String {
         match self {
             Self::Any => String::new(),
@@ -59,7 +60,7 @@ impl Range {
     }
 }
 
-/// The message for a value of another kind.
+/// Builds the error message for a value of the wrong type.
 pub fn wrong(expected: &str, raw: &Raw) -> String {
     format!("expected {expected}, found {}", raw.describe())
 }
@@ -72,7 +73,7 @@ fn whole_number(raw: &Raw) -> Option<u64> {
     }
 }
 
-/// A whole number.
+/// An unsigned 32-bit integer.
 pub struct Number;
 
 impl Kind for Number {
@@ -94,7 +95,7 @@ impl Kind for Number {
     }
 }
 
-/// A value, or none.
+/// A value of type `K`, or `none`.
 pub struct Optional<K>(PhantomData<K>);
 
 impl<K: Kind> Kind for Optional<K> {
@@ -115,16 +116,16 @@ impl<K: Kind> Kind for Optional<K> {
     }
 }
 
-/// A whole number that may be left open.
+/// An integer, or `none`.
 pub type OptionalNumber = Optional<Number>;
-/// A span of time, or none.
+/// A duration, or `none`.
 pub type OptionalMillis = Optional<Millis>;
-/// A number of bytes, or none.
+/// A size in bytes, or `none`.
 pub type OptionalSize = Optional<Size>;
-/// Address to listen on, or none.
+/// A listen address, or `none`.
 pub type OptionalListen = Optional<Listen>;
 
-/// `true` or `false`.
+/// A boolean: `true` or `false`.
 pub struct Switch;
 
 impl Kind for Switch {
@@ -145,7 +146,7 @@ impl Kind for Switch {
     }
 }
 
-/// Any text.
+/// A string.
 pub struct Text;
 
 impl Kind for Text {
@@ -165,7 +166,7 @@ impl Kind for Text {
     }
 }
 
-/// Several texts: a list, or one text with commas.
+/// A list of strings, written as a list or as one comma-separated string.
 pub struct TextList;
 
 impl Kind for TextList {
@@ -190,7 +191,7 @@ impl Kind for TextList {
     }
 }
 
-/// A span of time, kept in milliseconds.
+/// A duration, stored in milliseconds.
 pub struct Millis;
 
 impl Kind for Millis {
@@ -223,7 +224,7 @@ impl Kind for Millis {
     }
 }
 
-/// A number of bytes.
+/// A size in bytes.
 pub struct Size;
 
 impl Kind for Size {
@@ -256,7 +257,7 @@ impl Kind for Size {
     }
 }
 
-/// Address to listen on.
+/// A socket address to listen on.
 pub struct Listen;
 
 impl Kind for Listen {
@@ -276,7 +277,7 @@ impl Kind for Listen {
     }
 }
 
-/// A directory.
+/// A directory path.
 pub struct Directory;
 
 impl Kind for Directory {

@@ -1,6 +1,7 @@
-//! What a configuration is made of: kinds of values, sections that describe themselves, and a file as a tree with places.
+//! Building blocks for configuration: value types, self-documenting sections, and a parser that records the
+//! line and column of each key.
 //!
-//! Each crate defines its own section with [`section!`]; whoever puts the program together collects them.
+//! Each crate defines its own section with [`section!`], and the `broker` crate combines them.
 
 pub mod address;
 pub mod kind;
@@ -15,17 +16,17 @@ pub use section::join_docs;
 pub use section::{Key, Section};
 pub use tree::{Entry, Malformed, Raw, lookalike, parse};
 
-/// Bytes.
+/// One kibibyte, in bytes.
 pub const KIB: u64 = 1 << 10;
-/// Bytes.
+/// One mebibyte, in bytes.
 pub const MIB: u64 = 1 << 20;
-/// Bytes.
+/// One gibibyte, in bytes.
 pub const GIB: u64 = 1 << 30;
-/// Milliseconds.
+/// One second, in milliseconds.
 pub const SECOND: u64 = 1_000;
-/// Milliseconds.
+/// One minute, in milliseconds.
 pub const MINUTE: u64 = 60 * SECOND;
-/// Milliseconds.
+/// One hour, in milliseconds.
 pub const HOUR: u64 = 3_600 * SECOND;
-/// Milliseconds.
+/// One day, in milliseconds.
 pub const DAY: u64 = 24 * HOUR;

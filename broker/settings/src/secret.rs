@@ -1,26 +1,26 @@
-//! Values that must not be seen: in a log, in a message, or over a shoulder.
+//! Secret settings, whose values must never appear in logs, messages or terminal output.
 
 use std::fmt;
 
 use crate::Raw;
 use crate::kind::Kind;
 
-/// A text that prints nothing of itself. Empty if none was set.
+/// A string whose `Display` and `Debug` output reveal only whether it is set. Empty if the secret is not set.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct SecretText(String);
 
 impl SecretText {
-    /// Wraps a text.
+    /// Wraps a string as a secret.
     pub fn new(text: impl Into<String>) -> Self {
         Self(text.into())
     }
 
-    /// The text itself, for whoever checks it or passes it on, and for nobody who prints.
+    /// Returns the secret in plain text. Callers may verify or forward it, but must never print it.
     pub fn reveal(&self) -> &str {
         &self.0
     }
 
-    /// True if there is one.
+    /// Returns true if the secret is not empty.
     pub fn is_set(&self) -> bool {
         !self.0.is_empty()
     }
@@ -38,7 +38,7 @@ impl fmt::Debug for SecretText {
     }
 }
 
-/// A secret. Its key may be written with `_file` behind it, and then names a file that holds the text.
+/// The [`Kind`] of a secret setting. With the suffix `_file`, its key names a file that contains the secret.
 pub struct Secret;
 
 impl Kind for Secret {

@@ -1,32 +1,32 @@
-//! The macro that ties a key's type, default, range and documentation together, so that the struct, the reader, the
-//! printer and the reference cannot disagree.
+//! The `section!` macro, which declares each key's type, default, range and documentation in one place, so
+//! that the struct, parser, formatter and reference documentation cannot diverge.
 
 use crate::kind::{Kind, Millis, Range, Size};
 use crate::tree::Raw;
 
-/// One key with its value, as documentation, tools and checks see it.
+/// The metadata and current value of one configuration key, used for documentation, tools and validation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Key {
     /// Full name, for example `storage.data_dir`.
     pub path: &'static str,
-    /// What may be written, for example `size`.
+    /// Name of the value's type, for example `size`.
     pub kind: String,
-    /// True if no message may repeat what was written for it.
+    /// True if the value must never appear in a message.
     pub is_secret: bool,
-    /// The value, printed as it could be written.
+    /// The value, formatted as it would be written in a configuration file.
     pub value: String,
-    /// Allowed range in words; empty if every value of the kind is fine.
+    /// Description of the allowed range. Empty if any value of the type is allowed.
     pub range: String,
-    /// What is wrong with a value outside the range.
+    /// The error message if the value is out of range.
     pub complaint: Option<String>,
-    /// What it does.
+    /// The key's documentation.
     pub meaning: String,
 }
 
 impl Key {
     #[doc(hidden)]
     pub fn of<K: Kind>(path: &'static str, value: &K::Value, range: Range, docs: &[&str]) -> Self {
-        // The ends of a range have the unit of the kind.
+        // Format the bounds of the range in the unit of the key's type.
         let show = |number: u64| match K::NAME {
             "duration" => Millis::show(&number),
             "size" => Size::show(&number),
@@ -46,25 +46,26 @@ impl Key {
     }
 }
 
-/// Settings of one component. The macro [`section!`](crate::section) writes it.
+/// The settings of one component. Implemented by the [`section!`](crate::section) macro.
 pub trait Section {
-    /// Full name, for example `storage`.
+    /// Returns the section's full name, for example `storage`.
     fn name(&self) -> &'static str;
-    /// What the section is about.
+    /// Returns the section's documentation.
     fn about(&self) -> String;
-    /// Every key.
+    /// Returns all keys of the section with their current values.
     fn keys(&self) -> Vec<Key>;
-    /// Reads one key of this section; `None` if it has no such key.
+    /// Parses `raw` and stores it in `field`. Returns `None` if the section has no such key.
     fn read(&mut self, field: &str, raw: &Raw) -> Option<Result<(), String>>;
 }
 
-/// Joins doc lines and drops the blank that rustdoc keeps at each start.
+/// Joins doc comment lines into one string, removing the leading space of each line.
 #[doc(hidden)]
 pub fn join_docs(lines: &[&str]) -> String {
     lines.iter().map(|line| line.trim()).collect::<Vec<_>>().join(" ")
 }
 
-/// Defines a section: `/// Doc. pub field: Type as Kind [Range] = default;` for each key. The kinds are those in scope.
+/// Defines a configuration section. Each key is declared as `/// Doc. pub field: Type as Kind [Range] =
+/// default;`, where `Kind` must be in scope.
 #[macro_export]
 macro_rules! section {
     ($(#[doc = $about:literal])+ pub struct $name:ident = $section:literal {

@@ -1,46 +1,46 @@
-//! A config file as a tree whose keys remember where they stand.
+//! Parses a configuration file into a tree that records the line and column of each key.
 //!
-//! JSON is read by the same parser: it is a subset of YAML as far as config files go.
+//! The YAML parser also reads JSON, which for configuration files is a subset of YAML.
 
 use std::fmt;
 
 use serde::de::{Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
 use serde_saphyr::{Error, Spanned};
 
-/// A value as it was written, before its key says what it should be.
+/// An untyped configuration value, before it is converted to the type of its key.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Raw {
-    /// Nothing.
+    /// A null or missing value.
     Null,
     /// `true` or `false`.
     Bool(bool),
-    /// A whole number.
+    /// An integer.
     Int(i128),
-    /// Any other number.
+    /// A floating-point number.
     Float(f64),
-    /// Text.
+    /// A string.
     Text(String),
-    /// Several values.
+    /// A sequence of values.
     List(Vec<Raw>),
-    /// Keys with values.
+    /// A mapping from keys to values.
     Map(Vec<Entry>),
 }
 
-/// One key of a mapping with its place in the file.
+/// A key-value pair of a mapping, with the key's position in the file.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Entry {
     /// The key.
     pub key: String,
-    /// Line of the key, from 1.
+    /// Line number of the key, starting at 1.
     pub line: u64,
-    /// Column of the key, from 1.
+    /// Column number of the key, starting at 1.
     pub column: u64,
-    /// What stands behind it.
+    /// The key's value.
     pub value: Raw,
 }
 
 impl Raw {
-    /// True for the ways to say "no value".
+    /// Returns true if the value is null or the string `none`.
     pub fn is_none(&self) -> bool {
         match self {
             Self::Null => true,
@@ -49,7 +49,7 @@ impl Raw {
         }
     }
 
-    /// What it is, in a message that must not repeat the value.
+    /// Names the value's type, for messages that must not reveal the value itself.
     pub fn kind(&self) -> &'static str {
         match self {
             Self::Null => "no value",
@@ -61,7 +61,7 @@ impl Raw {
         }
     }
 
-    /// The value in a message to a person.
+    /// Describes the value for an error message.
     pub fn describe(&self) -> String {
         match self {
             Self::Bool(value) => value.to_string(),
@@ -83,14 +83,15 @@ fn shorten(text: &str) -> String {
     short
 }
 
-/// Where and why a text is not YAML. The message repeats keys at most: any value may be a secret.
+/// A YAML syntax error and its position. The message may quote keys but never values, because any value could
+/// be a secret.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Malformed {
-    /// Line, from 1; 0 if the place is not known.
+    /// Line number, starting at 1, or 0 if the position is unknown.
     pub line: u64,
-    /// Column, from 1.
+    /// Column number, starting at 1.
     pub column: u64,
-    /// What is wrong.
+    /// Description of the error.
     pub message: String,
 }
 
@@ -98,7 +99,8 @@ impl From<Error> for Malformed {
     fn from(error: Error) -> Self {
         let (line, column) = error.location().map_or((0, 0), |at| (at.line(), at.column()));
         let message = match error.without_snippet() {
-            // These say what the parser expected, and quote at most one character or a key.
+            // These errors are safe to show: they state what the parser expected, and quote at most one
+            // character or a key.
             Error::DuplicateMappingKey { key, .. } => match key {
                 Some(key) => format!("{key} is set twice in one section"),
                 None => "a key is set twice in one section".to_owned(),
@@ -117,9 +119,9 @@ impl From<Error> for Malformed {
     }
 }
 
-/// Finds a character that people do not see, or take for another one.
+/// Finds a character that is invisible or easily mistaken for another, and returns a description of it.
 ///
-/// Only the character is named, because the text around it may be a secret.
+/// Only the character is described, because the surrounding text may be a secret.
 pub fn lookalike(line: &str) -> Option<&'static str> {
     line.chars().find_map(|c| match c {
         '\u{201c}' | '\u{201d}' | '\u{201e}' | '\u{201f}' | '\u{2018}' | '\u{2019}' | '\u{201a}'
@@ -137,13 +139,14 @@ pub fn lookalike(line: &str) -> Option<&'static str> {
     })
 }
 
-/// Names a tab or a typographic quote as the cause: the parser would only say what it expected instead.
+/// Improves a syntax error that was caused by a tab or a confusable character. The parser itself only reports
+/// what it expected.
 fn explain(text: &str, malformed: Malformed) -> Malformed {
     let is_json = text.trim_start().starts_with(['{', '[']);
     let lines = || (1..).zip(text.lines());
     let is_indented_with_tab =
         |line: &str| line.trim_start_matches([' ', '\t']).len() < line.trim_start_matches(' ').len();
-    // The parser may notice only one line later.
+    // The parser may report the error one line away from the tab.
     let tab = lines()
         .take_while(|(number, _)| malformed.line == 0 || *number <= malformed.line + 1)
         .find(|(_, line)| !is_json && is_indented_with_tab(line) && !line.trim().is_empty());
@@ -162,10 +165,10 @@ fn explain(text: &str, malformed: Malformed) -> Malformed {
     }
 }
 
-/// Parses a whole file; an empty one is an empty mapping.
+/// Parses a configuration file. An empty file yields an empty mapping.
 ///
 /// # Errors
-/// With the place where the text is not YAML.
+/// Returns the position and cause if the text is not valid YAML.
 pub fn parse(text: &str) -> Result<Raw, Malformed> {
     if text.lines().all(|line| line.trim().is_empty() || line.trim_start().starts_with('#')) {
         return Ok(Raw::Map(Vec::new()));

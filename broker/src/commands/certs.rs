@@ -1,4 +1,5 @@
-//! `altair certs`: a certificate authority for one cluster, and certificates from it.
+//! `altair certs`: creates a certificate authority (CA) for a cluster, and issues broker and user
+//! certificates from it.
 
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
@@ -14,35 +15,38 @@ use rcgen::{
 };
 use time::OffsetDateTime;
 
-/// As strong as the key exchange. P-384, the library's choice, makes each new connection dearer.
+/// P-256 is as strong as the key exchange. P-384, the library's default, would make every TLS handshake more
+/// expensive.
 const KEYS: &rcgen::SignatureAlgorithm = &rcgen::PKCS_ECDSA_P256_SHA256;
-/// Common name of the authority.
+/// Common name of the CA certificate.
 const AUTHORITY: &str = "Altair cluster";
-/// How long the authority and its certificates are good.
+/// Validity periods of the CA and of the certificates that it issues.
 const AUTHORITY_FOR: Duration = Duration::from_secs(10 * 365 * 86_400);
 const GOOD_FOR: Duration = Duration::from_secs(825 * 86_400);
-/// Clocks differ: certificates are good from a little earlier on.
+/// Certificates are backdated by this much to tolerate clock skew.
 const EARLIER: Duration = Duration::from_secs(3_600);
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Certs {
-    /// Make a certificate for brokers, and the authority that signs it if the folder has none yet
+    /// Create a broker certificate, and the certificate authority (CA) that signs it if the directory has
+    /// none yet
     #[command(
         after_help = "Example: altair certs create --out certs --host altair-1,altair-2,altair-3\nSet tls.cert, tls.key \
          and tls.ca on each broker to the generated files. Store ca.key securely elsewhere: anyone who has \
          it can issue certificates for the cluster"
     )]
     Create(Create),
-    /// Make a certificate with which a user logs in. It makes nobody a broker
+    /// Create a client certificate for mTLS authentication of a user. It cannot be used as a broker
+    /// certificate
     User(User),
 }
 
 #[derive(Debug, Args)]
 pub(super) struct Create {
-    /// Folder for the files
+    /// Output directory
     #[arg(long, value_name = "FOLDER", default_value = "certs")]
     out: PathBuf,
-    /// Name or address under which clients reach a broker; can be repeated
+    /// Host name or IP address that clients use to reach a broker; can be repeated
     #[arg(
         long = "host",
         value_name = "HOST",
@@ -56,7 +60,7 @@ pub(super) struct Create {
 pub(super) struct User {
     /// Name of the user
     name: String,
-    /// Folder with the authority, and for the files
+    /// Directory that contains the CA; the new files are written there too
     #[arg(long, value_name = "FOLDER", default_value = "certs")]
     out: PathBuf,
 }
@@ -70,7 +74,8 @@ pub(super) fn run(command: &Certs) -> Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Makes what a cluster needs in a folder; the text says what to do with it.
+/// Creates a broker certificate in `out`, and the CA if it is missing. Returns a message that shows how to
+/// configure them.
 pub(crate) fn create(out: &Path, hosts: &[String]) -> Result<String> {
     std::fs::create_dir_all(out).with_context(|| format!("creating {}", out.display()))?;
     let key_file = out.join("ca.key");
@@ -131,7 +136,7 @@ fn now() -> OffsetDateTime {
     std::time::SystemTime::now().into()
 }
 
-/// Signs a certificate with the folder's authority, and writes it with a key of its own.
+/// Generates a key pair, signs a certificate for it with the CA in `out`, and writes both files.
 fn sign(out: &Path, name: &str, params: &CertificateParams) -> Result<()> {
     let key_file = out.join("ca.key");
     let key = std::fs::read_to_string(&key_file).with_context(|| {

@@ -1,4 +1,4 @@
-//! `altair check-config`: what would this broker run with, and why.
+//! `altair check-config`: validates the configuration and prints each effective value with its source.
 
 use std::io::Write as _;
 use std::process::ExitCode;
@@ -16,7 +16,7 @@ pub(crate) struct CheckConfigArgs {
     /// Output format.
     #[arg(long, short, value_enum, default_value_t = Output::Table)]
     output: Output,
-    /// Only print the description of all keys, as Markdown.
+    /// Print only the reference of all configuration keys, as Markdown.
     #[arg(long)]
     reference: bool,
 }
@@ -24,7 +24,7 @@ pub(crate) struct CheckConfigArgs {
 /// Prints the configuration.
 ///
 /// # Errors
-/// If it is wrong.
+/// Fails if the configuration is invalid.
 pub(crate) fn run(args: &CheckConfigArgs) -> anyhow::Result<ExitCode> {
     let text = if args.reference {
         config::reference()
@@ -32,7 +32,7 @@ pub(crate) fn run(args: &CheckConfigArgs) -> anyhow::Result<ExitCode> {
         let mut loaded = args.config.load()?;
         resolve_listen_addresses(&mut loaded);
         for warning in &loaded.warnings {
-            // Nothing can be done when even standard error is closed.
+            // Ignore the error: there is nowhere to report it if standard error is closed.
             let _ = writeln!(std::io::stderr(), "warning: {warning}");
         }
         match args.output {
@@ -58,7 +58,7 @@ fn table(loaded: &Loaded) -> String {
     let (keys, values) = (width(&|s| s.path.len()), width(&|s| s.value.chars().count()).min(60));
     let mut text = format!("{:keys$}  {:values$}  ORIGIN\n", "KEY", "VALUE");
     for config::Setting { path, value, origin } in &loaded.settings {
-        // A line end in a value would break the table.
+        // A newline in a value would break the table.
         let value = cli::visible::line(value);
         text.push_str(&format!("{path:keys$}  {value:values$}  {origin}\n"));
     }

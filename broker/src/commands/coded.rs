@@ -1,4 +1,4 @@
-//! What is said of an error that ends a command. Its code is the same as clients, logs and docs/errors.md have for it.
+//! Prints the error that ends a command, with the same error code that clients, logs and docs/errors.md use.
 
 use std::io::{IsTerminal as _, Write as _};
 
@@ -6,8 +6,8 @@ use broker::config::ConfigError;
 use broker::node::StartError;
 use wire::error_code::ErrorCode;
 
-/// Prints an error with its causes the way every command does. What others wrote, such as the answer of a server, must not control the
-/// terminal.
+/// Prints an error and its causes to standard error. On a terminal, the text is sanitized so that untrusted
+/// content, such as a server's response, cannot control the terminal.
 pub(super) fn report(error: &anyhow::Error) {
     let text = match code_of(error) {
         Some(code) => format!("error[{code}]: {error:#}"),
@@ -15,11 +15,11 @@ pub(super) fn report(error: &anyhow::Error) {
     };
     let mut err = std::io::stderr();
     let text = if err.is_terminal() { cli::visible::text(&text) } else { text.as_str().into() };
-    // Nothing can be done when even standard error is closed.
+    // Ignore the error: there is nowhere to report it if standard error is closed.
     let _ = writeln!(err, "{text}");
 }
 
-/// The row of the error table that explains an error; `None` for one that only concerns this machine.
+/// Returns the code of an error, or `None` for a local failure that has no entry in the error table.
 fn code_of(error: &anyhow::Error) -> Option<ErrorCode> {
     if error.is::<ConfigError>() {
         return Some(ErrorCode::InvalidConfig);

@@ -5,35 +5,35 @@ use std::path::PathBuf;
 use broker::config::{self, ConfigError, LoadArgs, Loaded};
 use clap::{Args, ValueEnum};
 
-/// How a command prints what it found.
+/// Output format of a command's result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Output {
     Table,
     Json,
 }
 
-/// Where the configuration comes from.
+/// Flags that select the configuration file and override its keys.
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct ConfigArgs {
     /// Configuration file, YAML or JSON [default: ./altair.yaml or /etc/altair/altair.yaml, if one exists].
     #[arg(long, short, value_name = "FILE")]
     config: Option<PathBuf>,
-    /// Set any key of the configuration, for example topics.retention_ms=3d; can be repeated.
+    /// Set any configuration key, for example topics.retention_ms=3d; can be repeated.
     #[arg(long = "set", value_name = "KEY=VALUE", value_parser = parse_key_value)]
     set: Vec<(String, String)>,
-    /// Id of this broker, a number that no other broker has (node.id).
+    /// Numeric ID of this broker, unique in the cluster (node.id).
     #[arg(long, value_name = "NUMBER")]
     id: Option<String>,
-    /// Directory for the data of this broker (storage.data_dir).
+    /// Data directory of this broker (storage.data_dir).
     #[arg(long, value_name = "DIR")]
     data_dir: Option<String>,
-    /// Addresses of some brokers of the cluster for other brokers, separated by commas (cluster.seeds).
+    /// Comma-separated peer addresses of the seed brokers used to find the cluster (cluster.seeds).
     #[arg(long, value_name = "HOST:PORT,…")]
     seeds: Option<String>,
-    /// Number of new brokers that start a cluster together (cluster.bootstrap_expect).
+    /// Number of brokers to wait for before bootstrapping a new cluster (cluster.bootstrap_expect).
     #[arg(long, value_name = "NUMBER")]
     bootstrap_expect: Option<String>,
-    /// Address to listen on for clients (grpc.addr).
+    /// Address to listen on for gRPC clients (grpc.addr).
     #[arg(long, value_name = "HOST:PORT")]
     grpc_addr: Option<String>,
     /// Address to listen on for the web console, REST, health checks and metrics (http.addr).
@@ -42,10 +42,10 @@ pub(crate) struct ConfigArgs {
     /// Address to listen on for other brokers (peer.addr).
     #[arg(long, value_name = "HOST:PORT")]
     peer_addr: Option<String>,
-    /// Where to keep data: disk, or memory, which is lost at the end (storage.mode).
+    /// Storage mode: disk, or memory, which loses all data when the broker exits (storage.mode).
     #[arg(long, value_name = "MODE")]
     storage: Option<String>,
-    /// What to log: error, warn, info or debug (telemetry.log_level).
+    /// Log level: error, warn, info or debug (telemetry.log_level).
     #[arg(long, value_name = "LEVEL")]
     log_level: Option<String>,
 }
@@ -57,10 +57,10 @@ fn key_value(text: &str) -> Result<(String, String), String> {
 }
 
 impl ConfigArgs {
-    /// Reads all layers. The direct flags win over `--set`.
+    /// Loads the configuration from all layers. Dedicated flags such as `--id` take precedence over `--set`.
     ///
     /// # Errors
-    /// As [`config::load`].
+    /// See [`config::load`].
     pub(crate) fn load(&self) -> Result<Loaded, ConfigError> {
         let mut flags: Vec<_> = self
             .set
@@ -81,7 +81,7 @@ impl ConfigArgs {
         flags.extend(direct.iter().filter_map(|(key, flag, value)| {
             value.as_ref().map(|value| ((*key).to_owned(), value.clone(), (*flag).to_owned()))
         }));
-        // What is not UTF-8 gets signs that the configuration refuses.
+        // Invalid UTF-8 in a value becomes replacement characters, which the configuration loader rejects.
         let env = std::env::vars_os()
             .filter_map(|(name, value)| {
                 Some((name.into_string().ok()?, value.to_string_lossy().into_owned()))

@@ -1,5 +1,5 @@
-//! `altair health`: exit code 0 if the broker on this host is ready. A container image without a shell or curl has it
-//! for its health check.
+//! `altair health`: exits with code 0 if the broker on this host is ready. It serves as the health check of
+//! container images that have no shell or curl.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -22,20 +22,20 @@ pub(crate) struct HealthArgs {
     /// HTTP address of the broker [default: http.addr of the configuration].
     #[arg(long, value_name = "HOST:PORT")]
     addr: Option<SocketAddr>,
-    /// Only check whether the broker answers, not whether it is ready.
+    /// Check only liveness (the broker responds), not readiness.
     #[arg(long)]
     live: bool,
-    /// Give up after this long.
+    /// Timeout of the health request.
     #[arg(long, default_value = "2s", value_parser = humantime::parse_duration)]
     timeout: Duration,
     #[command(flatten)]
     config: ConfigArgs,
 }
 
-/// Asks once.
+/// Sends one health request.
 ///
 /// # Errors
-/// If the broker is not ready.
+/// Fails if the broker is unreachable or not ready.
 pub(crate) fn run(args: &HealthArgs) -> anyhow::Result<ExitCode> {
     let address = match args.addr {
         Some(address) => address,
@@ -43,7 +43,7 @@ pub(crate) fn run(args: &HealthArgs) -> anyhow::Result<ExitCode> {
     };
     let path = if args.live { "/health/live" } else { "/health/ready" };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    // Whoever names an address may have no configuration of the broker here.
+    // With `--addr`, the broker's configuration may not be available here, so a load error just means no TLS.
     let tls =
         args.config.load().map_or_else(|_| Ok(None), |loaded| certificates::load(&loaded.config.tls))?;
     let answer = runtime.block_on(async {
@@ -59,10 +59,10 @@ pub(crate) fn run(args: &HealthArgs) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// True if an Altair broker answers at an HTTP address, encrypted or not.
+/// Returns true if an Altair broker is listening on this HTTP address, with or without TLS.
 pub(super) async fn is_alive(address: SocketAddr, within: Duration) -> bool {
     let answer = http_get(reachable(address), "/health/live", within).await;
-    // A broker that speaks TLS only says so with this header's text.
+    // A broker that requires TLS answers a plaintext request with this text.
     answer.is_ok_and(|answer| answer.body.contains("\"alive\"") || answer.body.contains("speaks TLS only"))
 }
 
@@ -71,13 +71,14 @@ async fn visit(tls: &Tls, address: SocketAddr, path: &str) -> io::Result<HttpAns
     http_get_over(stream, address, path).await
 }
 
-/// Where clients on this host reach the broker that the configuration describes. `None` if it describes none.
+/// Returns the local gRPC address of the configured broker, or `None` if the configuration is invalid or its
+/// port is 0.
 pub(super) fn own_broker() -> Option<SocketAddr> {
     let address = ConfigArgs::default().load().ok()?.config.grpc.addr;
     (address.port() != 0).then(|| reachable(address))
 }
 
-/// A listener on every interface is asked through loopback.
+/// Replaces a wildcard listen address with loopback, so that it can be connected to.
 fn reachable(address: SocketAddr) -> SocketAddr {
     if address.ip().is_unspecified() {
         SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), address.port())

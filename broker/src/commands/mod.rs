@@ -1,4 +1,4 @@
-//! The commands of `altair`, one file each.
+//! The subcommands of the `altair` binary, with one module per subcommand.
 
 mod certs;
 mod check_config;
@@ -14,10 +14,10 @@ use std::process::ExitCode;
 use broker::config::ConfigError;
 use clap::{Parser, Subcommand};
 
-/// Exit code of a configuration that is wrong, as of a command line.
+/// Exit code for an invalid configuration. It is the same as for an invalid command line.
 const EXIT_USAGE: u8 = 2;
 
-/// Altair, a clustered message broker.
+/// Altair, a clustered, Kafka-compatible message broker.
 #[derive(Debug, Parser)]
 #[command(name = "altair", version, propagate_version = true)]
 pub(crate) struct Args {
@@ -27,37 +27,38 @@ pub(crate) struct Args {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Run a broker. Ctrl-C or SIGTERM stops it, a second one stops it at once.
+    /// Run a broker. Ctrl-C or SIGTERM starts a graceful shutdown; a second signal stops it immediately.
     Serve(serve::ServeArgs),
-    /// Check the configuration: print every value and where it was set, or everything that is wrong.
+    /// Validate the configuration, and print every value with its source, or all errors.
     CheckConfig(check_config::CheckConfigArgs),
-    /// Check whether this machine is fit for the broker of the configuration: disk, limits, clock, names, ports.
+    /// Check that this machine is suitable for the configured broker: disk, resource limits, clock, DNS and
+    /// ports.
     #[command(
         after_help = "Example: altair doctor --config /etc/altair/altair.yaml\nIt changes nothing and is safe to run \
          next to a running broker. Exit codes: 0 no problems, 2 invalid configuration, 10 problems found"
     )]
     Doctor(doctor::DoctorArgs),
-    /// Make certificates for encrypted connections.
+    /// Create certificates for TLS and mTLS authentication.
     #[command(subcommand)]
     Certs(certs::Certs),
-    /// Start a cluster on this machine to try things out, with a console to control it.
+    /// Run a local development cluster with an interactive prompt.
     Dev(local_cluster::dev::DevArgs),
-    /// Show that no record is lost: write many, kill a leader meanwhile, and count them all.
+    /// Run a failover demo: kill a leader under load and verify that no record is lost.
     Demo(local_cluster::demo::DemoArgs),
-    /// Check whether a broker is ready, for example in the health check of a container.
+    /// Check whether a broker is ready, for example as a container health check or readiness probe.
     Health(health::HealthArgs),
-    /// Use this program as altair-cli: `altair cli topic list` is the same as `altair-cli topic list`.
+    /// Run the built-in altair-cli: `altair cli topic list` is the same as `altair-cli topic list`.
     #[command(disable_help_flag = true)]
     Cli {
-        /// What follows goes to altair-cli.
+        /// Arguments to pass to altair-cli.
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         args: Vec<OsString>,
     },
 }
 
-/// Runs one command and tells its exit code.
+/// Runs a subcommand and returns its exit code.
 pub(crate) fn run(args: Args) -> ExitCode {
-    // Whoever asks for health knows two answers.
+    // Container health checks expect only exit code 0 or 1.
     let is_health = matches!(args.command, Command::Health(_));
     let outcome = match args.command {
         Command::Serve(args) => serve::run(&args),

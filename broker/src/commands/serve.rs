@@ -1,4 +1,4 @@
-//! `altair serve`: one broker, from flags to exit code.
+//! `altair serve`: sets up the process and runs one broker until it is stopped.
 
 use std::io::{self, Write as _};
 use std::os::unix::process::CommandExt as _;
@@ -22,20 +22,23 @@ use tokio::time::timeout;
 use super::coded::report;
 use super::config_args::ConfigArgs;
 
-/// A stop that takes longer is cut short; containers are given 30 s.
+/// Timeout for a graceful shutdown. It is shorter than the 30 s grace period that containers get.
 const SHUTDOWN_WITHIN: Duration = Duration::from_secs(20);
-/// Threads for blocking disk work; each group's flush and each cold read takes one for a moment.
+/// Maximum number of threads for blocking disk I/O. Each Raft group's flush and each uncached read occupies
+/// one briefly.
 const BLOCKING_THREADS_MAX: usize = 16;
-/// Idle blocking threads go after this long.
+/// Idle blocking threads exit after this time.
 const BLOCKING_KEPT: Duration = Duration::from_secs(5);
-/// File descriptors wanted: connections, and two files of each open segment.
+/// Target for the open file limit. Each connection needs one file descriptor, and each open segment two.
 const FILES_WANTED: u64 = 1 << 20;
 
-/// How long the allocator keeps freed memory before it gives it back, in ms. With its default of one second a loaded broker
-/// gives back and asks for the same memory all the time, which costs it an eighth of its speed.
+/// Environment variable and value that set how long the allocator keeps freed memory before returning it to
+/// the OS, in milliseconds. With the default of one second, a loaded broker keeps releasing and reacquiring
+/// the same memory, which costs an eighth of its throughput.
 const MEMORY_KEPT: (&str, &str) = ("MIMALLOC_PURGE_DELAY", "10000");
 
-/// Set by a supervisor on the same machine (`altair dev`, `altair demo`, tests): a broker must not outlive it.
+/// Environment variable that makes the broker exit when its parent process does. Set by local supervisors
+/// (`altair dev`, `altair demo` and tests).
 const DIE_WITH_PARENT: &str = "ALTAIR_DIE_WITH_PARENT";
 
 /// Flags of `serve`.
@@ -45,10 +48,10 @@ pub(crate) struct ServeArgs {
     config: ConfigArgs,
 }
 
-/// Runs a broker until it is told to stop.
+/// Runs a broker until it receives a stop signal.
 ///
 /// # Errors
-/// If the configuration is wrong, or the broker cannot start or go on.
+/// Fails if the configuration is invalid, or if the broker cannot start or hits a fatal error.
 pub(crate) fn run(args: &ServeArgs) -> anyhow::Result<ExitCode> {
     let loaded = args.config.load()?;
     let config = &loaded.config;
@@ -74,12 +77,12 @@ pub(crate) fn run(args: &ServeArgs) -> anyhow::Result<ExitCode> {
         .build()
         .context("starting the runtime")?;
     let outcome = runtime.block_on(live(loaded));
-    // What is still blocked in the disk after the shutdown's own deadline is left to the end of the process.
+    // Do not wait for disk I/O that is still blocked after the shutdown deadline. It ends with the process.
     runtime.shutdown_background();
     outcome.map(|()| ExitCode::SUCCESS)
 }
 
-/// From start to stop of one broker.
+/// Starts the broker, waits for a signal or a fatal error, and shuts it down.
 async fn live(loaded: Loaded) -> anyhow::Result<()> {
     let process = process(&loaded);
     let config = loaded.config;
@@ -118,8 +121,9 @@ async fn live(loaded: Loaded) -> anyhow::Result<()> {
                 let error = start_again(None);
                 tracing::error!(%error, "failed to restart the broker process; restart it manually");
             }
-            // A broker that must not go on does not hand anything over: what it knows may be wrong. It ends here. The
-            // lock stays taken, so that the reason is its last line: other threads may have something to say still.
+            // After a fatal error, exit without transferring leaderships, because the broker's state may be
+            // wrong. Keep standard error locked so that the reason is the last line of output, even if other
+            // threads are still logging.
             let _silence = std::io::stderr().lock();
             report(&anyhow::anyhow!("the broker stopped: {reason}"));
             std::process::exit(1);
@@ -143,7 +147,7 @@ async fn live(loaded: Loaded) -> anyhow::Result<()> {
     }
 }
 
-/// What this program knows of itself, for those who support it. Secrets are not shown.
+/// Collects the effective settings and the source of recent logs for diagnostics. Secrets are redacted.
 fn process(loaded: &Loaded) -> Process {
     let setting = |Setting { path, value, origin }: &Setting| KnownSetting {
         key: (*path).to_owned(),
@@ -156,7 +160,8 @@ fn process(loaded: &Loaded) -> Process {
     }
 }
 
-/// Waits for a signal, and then until load balancers have had their time to notice.
+/// Waits for a stop signal. Then reports the broker as not ready for `delay`, so that load balancers can stop
+/// routing to it. Returns the signal's name.
 async fn told_to_stop(node: &Node, signals: &mut Signals, delay: Duration) -> &'static str {
     let name = signals.next().await;
     if !delay.is_zero() {
@@ -171,8 +176,8 @@ async fn told_to_stop(node: &Node, signals: &mut Signals, delay: Duration) -> &'
     name
 }
 
-/// Puts a new process in the place of this one, under the same number: it ends as by a crash, its lock and its ports are free,
-/// and whoever watches over it notices nothing. Returns only if that could not be done, and why.
+/// Replaces this process with a new instance of the same binary, keeping the PID. The old instance ends as in
+/// a crash and releases its lock and ports, and a supervisor does not notice. Returns only if `exec` fails.
 fn start_again(environment: Option<(&str, &str)>) -> io::Error {
     match std::env::current_exe() {
         Ok(program) => Command::new(program).args(std::env::args_os().skip(1)).envs(environment).exec(),
@@ -180,7 +185,7 @@ fn start_again(environment: Option<(&str, &str)>) -> io::Error {
     }
 }
 
-/// SIGTERM and SIGINT.
+/// Listens for SIGTERM and SIGINT.
 struct Signals {
     terminate: Signal,
     interrupt: Signal,
@@ -202,8 +207,8 @@ impl Signals {
     }
 }
 
-/// The allocator reads its settings from the environment before `main`, so the program starts itself once more with them.
-/// Whoever has set one of his own keeps it.
+/// Sets the allocator's purge delay, unless the user has set one. The allocator reads its settings from the
+/// environment before `main`, so the process has to re-execute itself.
 fn keep_memory() {
     if std::env::var_os(MEMORY_KEPT.0).is_none() {
         let error = start_again(Some(MEMORY_KEPT));
@@ -211,16 +216,17 @@ fn keep_memory() {
     }
 }
 
-/// Huge pages double what an idle broker occupies: a few used bytes hold two MiB each. Reads and writes of records go
-/// through the page cache, which does not gain from them. What the program took before this call keeps its huge pages, so
-/// it comes before [`keep_memory`], whose new start inherits the setting.
+/// Disables transparent huge pages, which double an idle broker's memory use because a few live bytes can pin
+/// 2 MiB. Record I/O goes through the page cache, which does not benefit from them. Memory allocated before
+/// this call keeps its huge pages, so call this before [`set_allocator_purge_delay`], whose re-executed
+/// process inherits the setting.
 fn small_pages() {
     if let Err(error) = rustix::thread::disable_transparent_huge_pages(true) {
         tracing::debug!(%error, "failed to disable transparent huge pages");
     }
 }
 
-/// The soft limit is often 1,024 where the hard one would do.
+/// Raises the soft open file limit, which is often only 1,024, towards the hard limit.
 fn raise_file_limit() {
     let limit = getrlimit(Resource::Nofile);
     let most = limit.maximum.map_or(FILES_WANTED, |most| most.min(FILES_WANTED));

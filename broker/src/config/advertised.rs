@@ -1,4 +1,4 @@
-//! What the others are told of this broker's listeners.
+//! Computes the addresses that this broker advertises to clients and peers.
 
 use std::net::SocketAddr;
 
@@ -6,25 +6,27 @@ use engine::raft::Listeners;
 
 use super::BrokerConfig;
 
-/// Where others reach the listeners of this broker, each as `host:port`.
+/// The advertised addresses of this broker's listeners, each as `host:port`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Advertised {
-    /// Clients and tools, by the name of the listener.
+    /// The addresses for clients and tools, keyed by listener name.
     pub listeners: Listeners,
-    /// Other brokers.
+    /// The address for other brokers.
     pub peer: String,
 }
 
 impl BrokerConfig {
-    /// What the others are told of listeners, each with its name, the `advertise` of its settings and the address that it is
-    /// bound to: `advertise` where it is set, else the address. A listener on every interface has the host under which the
-    /// other brokers reach this one.
+    /// Computes the advertised addresses. Each item of `listeners` is a listener's name, its `advertise`
+    /// setting and its bound address. The setting is used if it is not empty, and the bound address
+    /// otherwise. A listener on a wildcard address is advertised with the host of the advertised peer
+    /// address.
     pub fn advertised<'a>(
         &self,
         listeners: impl IntoIterator<Item = (&'a str, &'a str, SocketAddr)>,
         peer: SocketAddr,
     ) -> Advertised {
-        // `validate` refuses this for a cluster; the only broker of one is reached on its own machine.
+        // `validate` rejects a wildcard peer address without `peer.advertise` in a cluster. A standalone
+        // broker is reached through loopback.
         let peer = tell(&self.peer.advertise, peer, "127.0.0.1");
         let host = peer.rsplit_once(':').map_or("127.0.0.1", |(host, _)| host);
         let told = |(name, advertise, bound)| (name, tell(advertise, bound, host));

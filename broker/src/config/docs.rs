@@ -1,8 +1,8 @@
-//! `docs/config.md`, written from the keys themselves.
+//! Generates `docs/config.md` from the definitions of the configuration keys.
 
 use super::BrokerConfig;
 
-/// The reference of every key as Markdown.
+/// Renders the reference of all configuration keys as Markdown.
 pub fn reference() -> String {
     let mut page = String::from(HEAD);
     for section in BrokerConfig::default().sections() {

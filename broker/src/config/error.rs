@@ -1,18 +1,18 @@
-//! What is wrong with a configuration, all of it at once, and where it was set.
+//! Configuration errors. All problems are reported together, each with the place where the value was set.
 
 use std::fmt;
 use std::path::PathBuf;
 
-/// One thing that is wrong, and where.
+/// One error in the configuration, and where the offending value was set.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Problem {
     /// Full name of the key; empty if the problem is not about one key.
     pub key: String,
     /// Where the value was set.
     pub origin: Origin,
-    /// What is wrong.
+    /// Description of the error.
     pub message: String,
-    /// What to write instead; may be empty.
+    /// A suggested fix. May be empty.
     pub hint: String,
 }
 
@@ -30,28 +30,28 @@ impl fmt::Display for Problem {
     }
 }
 
-/// Where a value was set.
+/// The source of a configuration value.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Origin {
-    /// Nobody set it.
+    /// The key was not set and has its default value.
     Default,
-    /// In the config file, at this line and column (from 1).
+    /// Set in the configuration file.
     File {
-        /// The file.
+        /// Path of the file.
         path: PathBuf,
-        /// Line, from 1; 0 if the place is not known.
+        /// Line number, starting at 1, or 0 if the position is unknown.
         line: u64,
-        /// Column, from 1.
+        /// Column number, starting at 1.
         column: u64,
     },
-    /// In this environment variable.
+    /// Set by the named environment variable.
     Env(String),
-    /// By this flag.
+    /// Set by the named flag.
     Flag(String),
 }
 
 impl Origin {
-    /// One word for machines: `default`, `file`, `env` or `flag`.
+    /// Returns the machine-readable name of the layer: `default`, `file`, `env` or `flag`.
     pub fn layer(&self) -> &'static str {
         match self {
             Self::Default => "default",
@@ -74,19 +74,19 @@ impl fmt::Display for Origin {
     }
 }
 
-/// Why a configuration was refused.
+/// An error from loading the configuration.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
     /// The config file cannot be read.
     #[error("cannot read configuration file {path}")]
     Unreadable {
-        /// The file.
+        /// Path of the file.
         path: PathBuf,
-        /// Why.
+        /// The underlying I/O error.
         #[source]
         source: std::io::Error,
     },
-    /// The configuration was read and is wrong.
+    /// The configuration was read but is invalid.
     #[error("{}", list(.0))]
     Invalid(Vec<Problem>),
 }

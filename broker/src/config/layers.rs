@@ -1,6 +1,8 @@
-//! Lays a file, the environment and flags over a configuration, and collects what is wrong with them.
+//! Applies the configuration file, environment variables and flags to a configuration, and collects any
+//! errors.
 //!
-//! **Invariant:** no message repeats what was written for a secret, nor what stands where a secret may have slipped.
+//! **Invariant:** no message contains the value of a secret, or text from a place where a secret may have
+//! been written by mistake.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -9,38 +11,39 @@ use settings::{Entry, Raw, Section};
 
 use super::error::{Origin, Problem};
 
-/// Environment variables of this shape are config keys: `ALTAIR_STORAGE__DATA_DIR`.
+/// Prefix of the environment variables that set configuration keys, as in `ALTAIR_STORAGE__DATA_DIR`.
 const ENV_PREFIX: &str = "ALTAIR_";
-/// Behind the name of a secret: the value is the name of a file that holds it.
+/// Suffix of a secret's key which means that the value is the path of a file that contains the secret.
 const IN_FILE: &str = "_file";
-/// Said of a variable whose bytes are no text: they were replaced when it was read.
+/// Error for an environment variable with invalid UTF-8, which is detected by the replacement characters
+/// inserted when it was read.
 const NOT_UTF_8: &str = "its value is not UTF-8";
-/// A file larger than this holds no secret.
+/// Maximum size of a secret file.
 const SECRET_BYTES_MAX: u64 = 64 << 10;
 
-/// A key, and whether a file is named that holds its value: only secrets can be set so.
+/// A key's canonical name, and whether it was written with the `_file` suffix, which only secrets support.
 type Meant = (&'static str, bool);
 
-/// A name as keys are spelled.
+/// Converts a key to its canonical spelling: trimmed, lower case, and with `_` instead of `-`.
 fn spelled(written: &str) -> String {
     written.trim().to_lowercase().replace('-', "_")
 }
 
-/// A configuration that is being filled, the lowest layer first.
+/// Builds a configuration by applying layers in order of increasing precedence.
 pub(super) struct Layers<'a> {
     sections: Vec<&'a mut dyn Section>,
-    /// Full names of all keys, and whether they are secrets.
+    /// The full name of every key, and whether it is a secret.
     keys: BTreeMap<&'static str, bool>,
     env: &'a BTreeMap<String, String>,
-    /// Layers that set a secret, and whether they named a file for it.
+    /// For each secret that is set, the layer that last set it and whether it used the `_file` form.
     secrets: BTreeMap<String, (&'static str, bool)>,
     found: Layered,
 }
 
-/// What is known once all layers are there.
+/// The origins, errors and warnings collected from all layers.
 #[derive(Debug, Default)]
 pub(super) struct Layered {
-    /// Where each key was set that was set at all.
+    /// The origin of each key that was set explicitly.
     pub(super) origins: BTreeMap<String, Origin>,
     pub(super) problems: Vec<Problem>,
     pub(super) warnings: Vec<String>,
@@ -80,7 +83,7 @@ impl<'a> Layers<'a> {
         }
     }
 
-    /// Adds a section, or the value of a key: `path` is the whole name as it was written.
+    /// Applies a section or a single key. `path` is the full name as written in the file.
     fn add_entry(&mut self, path: String, entry: &Entry, place: &dyn Fn(u64, u64) -> Origin) {
         if let Some(section) = [path.clone(), spelled(&path)].iter().find(|path| self.is_section(path)) {
             return self.add_section(section, entry, place);
@@ -101,7 +104,7 @@ impl<'a> Layers<'a> {
         }
     }
 
-    /// Warns about what is valid in a file, but was probably not meant.
+    /// Warns about file entries that are valid but probably unintended.
     fn look_at(&mut self, key: &str, raw: &Raw, origin: &Origin) {
         if let Some(Origin::File { line, .. }) = self.found.origins.get(key) {
             let line = *line;
@@ -121,7 +124,7 @@ impl<'a> Layers<'a> {
         }
     }
 
-    /// True for a section, and for what stands before the dot of one.
+    /// Returns true if `path` is the name of a section, or the parent of a nested section.
     fn is_section(&self, path: &str) -> bool {
         self.sections.iter().any(|section| {
             section.name().strip_prefix(path).is_some_and(|below| below.is_empty() || below.starts_with('.'))
@@ -159,7 +162,7 @@ impl<'a> Layers<'a> {
         }
     }
 
-    /// Warns of a variable that would be a key if it had two underscores for the dot.
+    /// Warns about an environment variable that would name a key if it used `__` instead of `_` for the dot.
     fn look_for_dots(&mut self, variable: &str, written: &str) {
         let written = written.to_ascii_lowercase();
         if let Some(key) = self.keys.keys().find(|key| key.replace('.', "_") == written) {
@@ -168,21 +171,21 @@ impl<'a> Layers<'a> {
         }
     }
 
-    /// Adds (key, value, name of the flag); the last one wins.
+    /// Applies flags, each given as `(key, value, flag name)`. If a key is repeated, the last value wins.
     pub(super) fn add_flags(&mut self, flags: &[(String, String, String)]) {
         for (key, value, flag) in flags {
             self.set(key, &Raw::Text(value.clone()), Origin::Flag(flag.clone()));
         }
     }
 
-    /// Reads one key by its full name.
+    /// Parses `raw` and stores it under the key with this full name.
     fn read(&mut self, key: &str, raw: &Raw) -> Result<(), String> {
         let Some((section, field)) = key.rsplit_once('.') else { return Ok(()) };
         let section = self.sections.iter_mut().find(|known| known.name() == section);
         section.and_then(|section| section.read(field, raw)).unwrap_or(Ok(()))
     }
 
-    /// True if no message may repeat what was written for this key.
+    /// Returns true if the key is a secret, whose value must never appear in a message.
     fn is_secret(&self, key: &str) -> bool {
         self.keys.get(key).copied().unwrap_or(false)
     }
@@ -204,11 +207,12 @@ impl<'a> Layers<'a> {
         }
     }
 
-    /// The key that is meant by what was written: also with capital letters, and with `-` for `_`.
+    /// Resolves a key as written to its canonical name, ignoring case and accepting `-` for `_`.
     fn find(&self, written: &str) -> Option<Meant> {
         let named = |name: &str| self.keys.get_key_value(name).map(|(known, _)| *known);
         [written.to_owned(), spelled(written)].iter().find_map(|path| {
-            // A duration carries its own unit (`session_timeout: 10s`): its key may be written without the `_ms`.
+            // A duration includes its own unit (`session_timeout: 10s`), so its key may omit the `_ms`
+            // suffix.
             let value = named(path).or_else(|| named(&format!("{path}_ms")));
             let secret = || named(path.strip_suffix(IN_FILE)?).filter(|secret| self.is_secret(secret));
             value.map(|key| (key, false)).or_else(|| Some((secret()?, true)))
@@ -236,12 +240,13 @@ impl<'a> Layers<'a> {
         };
         match text.and_then(|text| self.read(key, &Raw::Text(text))) {
             Ok(()) => self.note(key, origin, true),
-            // The name of the file is not repeated: it may be the secret, written behind the wrong key.
+            // Do not include the path in the message: it may be the secret itself, written under the wrong
+            // key.
             Err(message) => self.problem(&format!("{key}{IN_FILE}"), origin, message, ""),
         }
     }
 
-    /// Notes that a key was set.
+    /// Records where a key was set. For secrets, also reports conflicting or insecure ways of setting them.
     fn note(&mut self, key: &str, origin: Origin, in_file: bool) {
         if self.is_secret(key) {
             let layer = origin.layer();
@@ -264,7 +269,7 @@ impl<'a> Layers<'a> {
         self.found.problems.push(Problem { key: key.to_owned(), origin, message, hint: hint.to_owned() });
     }
 
-    /// Replaces `${VAR}` and `${VAR:-default}` in texts; `$${` stands for a plain `${`.
+    /// Expands `${VAR}` and `${VAR:-default}` in string values. `$${` produces a literal `${`.
     fn expand(&self, raw: &Raw) -> Result<Raw, String> {
         match raw {
             Raw::Text(text) => self.expand_text(text).map(Raw::Text),
@@ -312,7 +317,7 @@ impl<'a> Layers<'a> {
         })
     }
 
-    /// The key that was probably meant, or nothing.
+    /// Returns the known key or section closest to `path`, or an empty string if none is close enough.
     fn nearest(&self, path: &str) -> String {
         let field = path.rsplit('.').next().unwrap_or(path);
         let far = (path.chars().count() / 3).max(2);
@@ -320,7 +325,7 @@ impl<'a> Layers<'a> {
         let sections = sections.map(|section| (strsim::damerau_levenshtein(path, section), section));
         let keys = self.keys.keys().map(|key| {
             let own = key.rsplit('.').next().unwrap_or(key);
-            // The right name in the wrong section is one step away.
+            // A correct field name in the wrong section counts as one edit.
             let by_field = strsim::damerau_levenshtein(field, own) + 1;
             (strsim::damerau_levenshtein(path, key).min(by_field), *key)
         });
@@ -329,7 +334,7 @@ impl<'a> Layers<'a> {
     }
 }
 
-/// The text in a file, without the end of its last line.
+/// Reads a secret from a file, removing one trailing newline.
 fn read_secret(path: &Path) -> Result<String, String> {
     let unreadable = |error: std::io::Error| format!("cannot read the secret file: {error}");
     let length = std::fs::metadata(path).map_err(unreadable)?.len();

@@ -1,28 +1,30 @@
-//! Everything that a broker listens on: the start, the checks of a configuration, `altair doctor` and the log go by this one list.
+//! The list of a broker's listeners. Startup, configuration validation, `altair doctor` and logging all use
+//! this one list.
 
 use std::net::SocketAddr;
 use std::ops::RangeInclusive;
 
 use super::BrokerConfig;
 
-/// Port of Kafka's brokers, for the broker that has the first port of ours.
+/// Kafka's standard port, which is the default for a broker that uses the first of `GRPC_PORTS`.
 const KAFKA_PORT: u16 = 9092;
 const GRPC_PORTS: RangeInclusive<u16> = 7400..=7499;
 
-/// A listener as its settings say.
+/// The configured settings of one listener.
 #[derive(Debug, Clone, Copy)]
 pub struct ListenerSettings<'a> {
-    /// Its name.
+    /// The listener's name, for example `grpc`.
     pub name: &'static str,
-    /// The setting with its address.
+    /// The configuration key of the listen address.
     pub addr_key: &'static str,
-    /// Where it listens; port 0 takes a free one.
+    /// The listen address. Port 0 selects a free port.
     pub address: SocketAddr,
-    /// The setting with what others are told.
+    /// The configuration key of the advertised address.
     pub advertise_key: &'static str,
-    /// The `host:port` that others are told; empty: the address.
+    /// The advertised `host:port`. If empty, it is derived from the listen address.
     pub advertise: &'a str,
-    /// True if nobody said where it is: where another process has the port, the broker starts without it.
+    /// True if the address was not configured explicitly. If its port is in use, the broker starts without
+    /// this listener.
     pub is_optional: bool,
 }
 
@@ -36,12 +38,13 @@ fn listener<'a>(
 }
 
 impl BrokerConfig {
-    /// All listeners: those for clients, and at last the one for other brokers.
+    /// Returns all listeners: first those for clients, then the peer listener.
     pub fn listeners(&self) -> Vec<ListenerSettings<'_>> {
         let Self { grpc, http, kafka, peer, .. } = self;
         let port = match grpc.addr.port() {
             0 => 0,
-            // Brokers that share a machine count up.
+            // Brokers that share a machine use consecutive gRPC ports, so offset the Kafka port by the same
+            // amount.
             port if GRPC_PORTS.contains(&port) => KAFKA_PORT + (port - GRPC_PORTS.start()),
             _ => KAFKA_PORT,
         };
@@ -50,7 +53,8 @@ impl BrokerConfig {
         let mut all = vec![
             listener("grpc", ["grpc.addr", "grpc.advertise"], grpc.addr, &grpc.advertise),
             listener("http", ["http.addr", "http.advertise"], http.addr, &http.advertise),
-            // Where nobody said where it is, it must not keep a second broker on a machine from starting.
+            // A Kafka listener on its default address must not prevent a second broker from starting on the
+            // same machine.
             ListenerSettings {
                 is_optional: kafka.addr.is_none(),
                 ..listener("kafka", kafka_keys, kafka_addr, &kafka.advertise)

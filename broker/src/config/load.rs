@@ -1,4 +1,5 @@
-//! Puts the layers together: default < file < environment < flag.
+//! Loads the configuration by merging its layers, in order of increasing precedence: defaults, file,
+//! environment, flags.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -10,19 +11,19 @@ use super::error::{ConfigError, Origin, Problem};
 use super::layers::{Layered, Layers};
 use super::{BrokerConfig, validate};
 
-/// A config file larger than this is no config file.
+/// Maximum size of a configuration file. A larger file is almost certainly the wrong file.
 const FILE_BYTES_MAX: u64 = 1 << 20;
-/// Files that are looked for when none is named.
+/// Paths that are tried, in order, when no configuration file is specified.
 const USUAL_FILES: [&str; 2] = ["altair.yaml", "/etc/altair/altair.yaml"];
 
-/// What the layers are made of.
+/// The inputs from which the configuration is loaded.
 #[derive(Debug, Clone, Default)]
 pub struct LoadArgs {
-    /// Config file named by a flag; it must exist.
+    /// The configuration file given with `--config`, which must exist.
     pub file: Option<PathBuf>,
     /// The process environment.
     pub env: BTreeMap<String, String>,
-    /// Keys set by flags: (key, value, name of the flag), the last one wins.
+    /// Keys set by flags, as `(key, value, flag name)`. If a key is repeated, the last value wins.
     pub flags: Vec<(String, String, String)>,
 }
 
@@ -37,16 +38,16 @@ pub struct Setting {
     pub origin: Origin,
 }
 
-/// A configuration that was read and found right.
+/// A successfully loaded and validated configuration.
 #[derive(Debug, Clone)]
 pub struct Loaded {
-    /// The values.
+    /// The effective configuration.
     pub config: BrokerConfig,
     /// Every key with its value and origin, in the order of the documentation.
     pub settings: Vec<Setting>,
     /// The file that was read.
     pub file: Option<PathBuf>,
-    /// What works, and should be done otherwise.
+    /// Warnings about settings that are valid but probably unintended or unsafe.
     pub warnings: Vec<String>,
 }
 
@@ -66,7 +67,8 @@ pub fn load(args: &LoadArgs) -> Result<Loaded, ConfigError> {
     layers.add_flags(&args.flags);
     let Layered { origins, mut problems, mut warnings } = layers.finish();
     let origin = |key: &str| origins.get(key).cloned().unwrap_or(Origin::Default);
-    // A value that could not be read leaves its default: judging combinations then would blame the wrong key.
+    // A value that failed to parse keeps its default, so validating combinations of keys after such an error
+    // could blame the wrong key.
     if problems.is_empty() {
         let found = validate::problems(&config).into_iter();
         problems.extend(found.map(|(key, message, hint)| Problem {
@@ -98,10 +100,11 @@ fn find_file(args: &LoadArgs) -> Option<PathBuf> {
     USUAL_FILES.iter().map(PathBuf::from).find(|path| path.is_file())
 }
 
-/// Names that people give a config file, but that are not looked for.
+/// Common names for a configuration file that are not loaded automatically.
 const OTHER_FILES: [&str; 4] = ["altair.yml", "altair.json", "altair.yaml.txt", "/etc/altair/altair.yml"];
 
-/// Warns about what may be meant as the config file, if none was found. Containers create a directory where a file is missing.
+/// Returns warnings about paths that may have been meant as the configuration file, for use when none was
+/// found. For example, a container runtime creates a directory when a mounted file is missing.
 fn overlooked() -> Vec<String> {
     let is_there = |path: &&str| std::fs::symlink_metadata(path).is_ok();
     let usual = USUAL_FILES.into_iter().filter(is_there);
@@ -112,7 +115,7 @@ fn overlooked() -> Vec<String> {
     usual.chain(others).collect()
 }
 
-// The one file that is read outside the `Disk` seam: it says where the disk is.
+// This file is read without the `Disk` abstraction, because it is the configuration that selects the disk.
 fn read_file(path: &Path) -> Result<String, ConfigError> {
     let unreadable = |source| ConfigError::Unreadable { path: path.to_owned(), source };
     let about = std::fs::metadata(path).map_err(unreadable)?;
@@ -134,7 +137,7 @@ fn read_file(path: &Path) -> Result<String, ConfigError> {
     })
 }
 
-/// A problem of the whole file, or of a place in it: line and column.
+/// Builds an error for the given line and column of a file. Line 0 refers to the whole file.
 fn in_file(path: &Path, (line, column): (u64, u64), message: String, hint: &str) -> ConfigError {
     let origin = Origin::File { path: path.to_owned(), line, column };
     ConfigError::Invalid(vec![Problem { key: String::new(), origin, message, hint: hint.to_owned() }])

@@ -1,7 +1,8 @@
-//! The broker's configuration: what can be set, its defaults and ranges, and where each value came from.
+//! The broker's configuration: its keys, their defaults and ranges, and the source of each value.
 //!
-//! File < environment < flag. Each crate defines its own section, and here they come together. Nothing here reads the clock,
-//! the network or, but for the config file itself, the disk.
+//! Flags override the environment, which overrides the file. Each crate defines its own section, and this
+//! module combines them. It uses neither the clock nor the network, and reads only the configuration file and
+//! files that the settings refer to.
 
 mod advertised;
 mod docs;
@@ -28,47 +29,47 @@ pub use push::PushConfig;
 use settings::{Key, Section};
 pub use telemetry::{LogFormat, TelemetryConfig};
 
-/// Everything that can be set on a broker.
+/// The complete configuration of a broker.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct BrokerConfig {
-    /// Who this broker is.
+    /// This broker's identity.
     pub node: NodeConfig,
-    /// How it finds its cluster.
+    /// Cluster discovery and membership.
     pub cluster: ClusterConfig,
-    /// The door for clients and tools.
+    /// The gRPC listener for clients and tools.
     pub grpc: GrpcConfig,
-    /// Health, metrics and REST.
+    /// The HTTP listener for health checks, metrics and REST.
     pub http: HttpConfig,
-    /// The door for Kafka's clients.
+    /// The listener for Kafka clients.
     pub kafka: KafkaConfig,
-    /// Broker to broker.
+    /// Broker-to-broker communication.
     pub peer: PeerConfig,
-    /// Where and how records are kept.
+    /// Where and how records are stored.
     pub storage: StorageConfig,
-    /// Defaults of topics.
+    /// Default settings for topics.
     pub topics: TopicsConfig,
-    /// When a replica counts as in sync.
+    /// Replication, including when a replica counts as in sync.
     pub replica: ReplicaConfig,
     /// Consumer groups.
     pub groups: GroupsConfig,
-    /// Deliveries to HTTP endpoints.
+    /// Webhook delivery.
     pub push: PushConfig,
-    /// Bounds on what clients may ask for.
+    /// Limits on client requests and resource use.
     pub limits: LimitsConfig,
-    /// Encrypted connections.
+    /// TLS encryption.
     pub tls: TlsConfig,
-    /// Logins and rights.
+    /// Authentication and authorization.
     pub security: SecurityConfig,
-    /// The first user.
+    /// The initial admin user.
     pub admin: AdminConfig,
-    /// Logins by tokens.
+    /// Authentication with OpenID Connect tokens.
     pub oidc: OidcConfig,
-    /// Logs.
+    /// Logging and tracing.
     pub telemetry: TelemetryConfig,
 }
 
 impl BrokerConfig {
-    /// The sections in the order of the documentation.
+    /// Returns the sections in the order in which they are documented.
     fn sections(&mut self) -> Vec<&mut dyn Section> {
         vec![
             &mut self.node,
@@ -91,12 +92,12 @@ impl BrokerConfig {
         ]
     }
 
-    /// Every key with its value.
+    /// Returns all keys with their current values.
     fn keys(&self) -> Vec<Key> {
         self.clone().sections().iter().flat_map(|section| section.keys()).collect()
     }
 
-    /// The engine's part.
+    /// Returns the sections that the engine uses.
     pub fn engine(&self) -> EngineConfig {
         let Self { node, cluster, peer, storage, topics, replica, groups, limits, .. } = self.clone();
         let Self { security, admin, oidc, .. } = self.clone();

@@ -1,30 +1,33 @@
-//! What can be set on logs and traces.
+//! The `telemetry` configuration section: logging and tracing.
 
 use settings::kind::{Kind, Text, wrong};
 use settings::{Range, Raw, section};
 
 section! {
-    /// Logs and traces.
+    /// Logging and tracing.
     pub struct TelemetryConfig = "telemetry" {
-        /// `error`, `warn`, `info` or `debug`, also by module: `info,engine::raft=debug`. `trace` shows no more than `debug`.
+        /// Log level: `error`, `warn`, `info` or `debug`. Can also be set per module:
+        /// `info,engine::raft=debug`. `trace` logs no more than `debug`.
         pub log_level: String as Text [Range::Any] = "info".to_owned();
-        /// `text` for people, `json` for machines.
+        /// Log format: `text` (human-readable) or `json` (one object per line).
         pub log_format: LogFormat as LogFormatKind [Range::Any] = LogFormat::Text;
-        /// Address of a collector of OpenTelemetry that takes OTLP over HTTP, such as `http://127.0.0.1:4318`. It gets spans of the [traces](monitoring.md#tracing) that clients sample. Empty: what `OTEL_EXPORTER_OTLP_ENDPOINT` in the environment names, or no one.
+        /// URL of an OpenTelemetry collector that accepts OTLP over HTTP, such as `http://127.0.0.1:4318`.
+        /// The broker exports its spans for the [traces](monitoring.md#tracing) that clients sample. If
+        /// empty, `OTEL_EXPORTER_OTLP_ENDPOINT` is used; without an endpoint, no spans are exported.
         pub otlp_endpoint: String as Text [Range::Any] = String::new();
     }
 }
 
-/// Shape of log lines.
+/// Format of the log output.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LogFormat {
-    /// For people.
+    /// Human-readable text.
     Text,
-    /// One JSON object a line.
+    /// One JSON object per line.
     Json,
 }
 
-/// `text` or `json`.
+/// Parses and formats a [`LogFormat`] setting: `text` or `json`.
 pub(super) struct LogFormatKind;
 
 impl Kind for LogFormatKind {

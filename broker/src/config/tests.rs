@@ -7,7 +7,7 @@ use super::*;
 
 mod secrets;
 
-/// Loads a file of this text with this environment and these `--set` flags.
+/// Loads a configuration from the given file contents, environment variables and `--set` flags.
 fn load_text(text: &[u8], env: &[(&str, &str)], flags: &[(&str, &str)]) -> Result<Loaded, ConfigError> {
     let dir = tempfile::tempdir().expect("create a temporary directory");
     let path = dir.path().join("altair.yaml");
@@ -62,7 +62,8 @@ fn flag_beats_environment_beats_file_beats_default() {
     assert_eq!(origin("storage.mode"), Origin::Default);
 }
 
-/// Method: one file in every form in which editors save it; the settings are the same, also the lines they stand in.
+/// Loads the same file in each encoding and line-ending style that editors produce. The settings and their
+/// line numbers must be identical.
 #[test]
 fn a_file_says_the_same_however_it_was_saved() {
     let text = "# Größe\nnode:\n  id: 7\n  rack: \"grün\"\n";
@@ -241,7 +242,7 @@ fn seeds_without_bootstrap_expect_are_refused() {
     let found = problems("cluster:\n  seeds: [\"a:7500\", \"b:7500\", \"c:7500\"]\n");
     assert_eq!(found[0].key, "cluster.bootstrap_expect");
     assert_eq!(found[0].hint, "cluster.bootstrap_expect: 3");
-    // This broker and its seed; alone only if it is the seed itself.
+    // With one seed, the hint counts this broker and the seed, or only one broker if this broker is the seed.
     let found = problems("cluster:\n  seeds: [\"a:7500\"]\n");
     assert_eq!(found[0].hint, "cluster.bootstrap_expect: 2");
     let found = problems("cluster:\n  seeds: [\"127.0.0.1:7500\"]\n");

@@ -1,4 +1,4 @@
-//! Values that are right one by one and wrong together.
+//! Validates a parsed configuration: value ranges, formats, and constraints between keys.
 
 use api::Hosts;
 use engine::runtime::TlsMode;
@@ -10,13 +10,13 @@ use super::BrokerConfig;
 use crate::certificates::is_for_servers_only;
 use crate::{telemetry, traces};
 
-/// Longest text that a broker tells its peers of itself. Unit: bytes.
+/// Maximum length, in bytes, of a string that a broker announces to its peers.
 const TOLD_MAX: usize = 1024;
 
-/// Where something is wrong, what, and what to write instead.
+/// A validation error, as `(key, message, hint)`.
 type Wrong = (&'static str, String, String);
 
-/// What is wrong with a config whose values could all be read.
+/// Collects the validation errors of a configuration whose values were all parsed successfully.
 struct Found(Vec<Wrong>);
 
 impl Found {
@@ -55,13 +55,13 @@ pub(super) fn problems(config: &BrokerConfig) -> Vec<Wrong> {
     found.0
 }
 
-/// Settings that work, but probably not as intended.
+/// Returns warnings about settings that are valid but probably unintended.
 pub(super) fn warnings(config: &BrokerConfig) -> Vec<String> {
     let directory = config.storage.data_dir.to_string_lossy();
     let is_reached = !config.peer.addr.ip().is_loopback() && config.tls.mode != TlsMode::Required;
     let vain = telemetry::missing(&config.telemetry.log_level, STATIC_MAX_LEVEL);
     let found = [
-        // Not refused: a broker may have its data there.
+        // This is only a warning, because an existing broker may already have its data in such a directory.
         has_control(&directory).then(|| {
             format!(
                 "storage.data_dir {directory:?} contains a control character; it may have been set \
@@ -82,7 +82,8 @@ pub(super) fn warnings(config: &BrokerConfig) -> Vec<String> {
     found.into_iter().flatten().collect()
 }
 
-/// What public authorities make: brokers with such certificates could never find each other.
+/// Error for a certificate that does not permit client authentication, as public CAs typically issue. Brokers
+/// with such certificates cannot connect to each other.
 const SERVERS_ONLY: &str =
     "permits only server authentication, but brokers also connect to each other as TLS clients";
 
@@ -122,7 +123,7 @@ fn cluster(config: &BrokerConfig, found: &mut Found) {
     }
 }
 
-/// Brokers that this configuration names: the seeds, and this one if it cannot be the only seed.
+/// Estimates the number of bootstrap brokers: the number of seeds, or 2 if the only seed is another broker.
 fn beginners(config: &BrokerConfig) -> usize {
     let peer = config.peer.addr;
     match config.cluster.seeds.as_slice() {

@@ -1,6 +1,7 @@
-//! Names that OpenTelemetry gives to things. Those for messaging are not settled yet: here alone they would change.
+//! Attribute names from the OpenTelemetry semantic conventions. The messaging conventions are not stable yet,
+//! so all names are defined here, in one place.
 
-/// The program that made a span.
+/// The name of the service that produced a span.
 pub(super) const SERVICE: &str = "service.name";
 pub(super) const SERVICE_VERSION: &str = "service.version";
 pub(super) const SERVICE_INSTANCE: &str = "service.instance.id";
@@ -12,7 +13,7 @@ pub(super) const TOPIC: &str = "messaging.destination.name";
 pub(super) const PARTITION: &str = "messaging.destination.partition.id";
 pub(super) const GROUP: &str = "messaging.consumer.group.name";
 pub(super) const RECORDS: &str = "messaging.batch.message_count";
-/// The place of a record, as `orders/3@4711`.
+/// The position of a record, formatted as `orders/3@4711` (topic, partition and offset).
 pub(super) const MESSAGE: &str = "messaging.message.id";
 
 pub(super) const STATUS: &str = "http.response.status_code";

@@ -1,4 +1,5 @@
-//! Spans as OpenTelemetry's collector reads them: the messages of its protocol (OTLP 1) that are needed for them.
+//! The subset of the OTLP 1 protobuf messages needed to export spans, and the conversion of the broker's
+//! spans to them.
 
 use std::collections::BTreeMap;
 
@@ -95,7 +96,7 @@ enum Kind {
 struct Status {
     #[prost(string, tag = "2")]
     message: String,
-    /// 2 = an error.
+    /// The OTLP status code, where 2 means error.
     #[prost(int32, tag = "3")]
     code: i32,
 }
@@ -133,7 +134,8 @@ fn number(key: &str, value: impl TryInto<i64>) -> KeyValue {
     KeyValue { key: key.to_owned(), value: Some(AnyValue { value: Some(value) }) }
 }
 
-/// A request with these spans of a broker. The attributes in `resource` override the broker's own.
+/// Builds an export request for a broker's spans. The attributes in `resource` override the broker's
+/// defaults.
 pub(super) fn export(resource: &BTreeMap<String, String>, broker: u32, spans: &[Span]) -> Export {
     let broker = broker.to_string();
     let mut attributes = BTreeMap::from([
@@ -152,7 +154,7 @@ pub(super) fn export(resource: &BTreeMap<String, String>, broker: u32, spans: &[
 fn message(span: &Span) -> SpanMessage {
     let Span { parent, id, began_ns, took, facts } = span;
     let took_ns = u64::try_from(took.as_nanos()).unwrap_or(u64::MAX);
-    // What the broker does, what that is to others, and who is asked by whom.
+    // Map the broker's operation to its operation name, OpenTelemetry operation type and span kind.
     let (deed, operation, kind) = match facts.deed {
         Deed::Write => ("write", "send", Kind::Server),
         Deed::Push => ("push", "process", Kind::Client),

@@ -1,4 +1,5 @@
-//! Columns that deliver or copy the records of a log.
+//! Columns of the test matrix that deliver or copy records: queues, dead letters, routes, webhooks and
+//! backups.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +10,7 @@ use tokio::net::{TcpListener, TcpStream};
 use super::log::{Record, TestLog, poll_until};
 use super::reads::consume;
 
-/// Checks a reader that runs on its own. `received` returns everything that it has received so far, in any order.
+/// Checks a reader that runs in the background. `received` returns all records received so far, in any order.
 async fn check_delivery(mut log: TestLog<'_>, mut received: impl AsyncFnMut(&TestLog<'_>) -> Vec<Record>) {
     let contents = |records: Vec<Record>| {
         let mut contents: Vec<_> = records.into_iter().map(|record| (record.key, record.value)).collect();
@@ -26,7 +27,7 @@ async fn check_delivery(mut log: TestLog<'_>, mut received: impl AsyncFnMut(&Tes
     }
 }
 
-/// Receives what the queue has and settles it with `outcome`.
+/// Receives the available records from the queue and settles them with `outcome`.
 async fn receive_and_settle(log: &TestLog<'_>, outcome: &str) -> Vec<Record> {
     let response =
         log.send(&format!("POST queues/{}/receive", log.topic), json!({ "max": 100, "wait": "100ms" })).await;

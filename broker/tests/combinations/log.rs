@@ -1,4 +1,4 @@
-//! A partition that a script builds, together with the model of its records.
+//! A test partition built by a script of steps, together with a model of its expected records.
 
 use std::fmt::Debug;
 use std::time::Duration;
@@ -16,10 +16,10 @@ use wire::record::{Compression, RecordBatchBuilder, set_transaction};
 use crate::support::rest::{self, http};
 use crate::support::{PATIENCE, TestBroker};
 
-/// Timestamp of offset 0. It lies before the wall-clock timestamps of transaction markers.
+/// Timestamp of offset 0. It is earlier than the wall-clock timestamps of transaction markers.
 const FIRST_TIMESTAMP_MS: i64 = 1_700_000_000_000;
 
-/// One change of a log. Each character of a string is the key of one record; the records form one batch.
+/// One operation on a log. Each character of a string is the key of one record; the records form one batch.
 #[derive(Debug, Clone, Copy)]
 pub enum Step {
     Put(&'static str),
@@ -35,7 +35,7 @@ pub enum Step {
     DeleteBefore(u64),
 }
 
-/// A record as every reader can report it.
+/// The record fields that every reader can report.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Record {
     pub offset: u64,
@@ -63,7 +63,7 @@ impl Record {
     }
 }
 
-/// A topic with one partition, and what it should contain.
+/// A single-partition topic and its expected contents.
 pub struct TestLog<'a> {
     pub broker: &'a TestBroker,
     pub topic: String,
@@ -71,7 +71,7 @@ pub struct TestLog<'a> {
     pub start: u64,
     /// Log end offset.
     pub end: u64,
-    /// Plain and committed records that neither compaction nor truncation has removed.
+    /// Non-transactional and committed records that neither compaction nor truncation has removed.
     records: Vec<Record>,
     /// The producer and first offset of the open transaction.
     open: Option<(Identity, u64)>,
@@ -111,7 +111,7 @@ impl<'a> TestLog<'a> {
         self.records.iter().filter(|record| record.offset < last_stable_offset).cloned().collect()
     }
 
-    /// The visible records and those that only an open transaction holds back.
+    /// The visible records, plus those that are hidden only because they follow an open transaction.
     pub fn committed(&self) -> Vec<Record> {
         self.records.clone()
     }
@@ -120,14 +120,14 @@ impl<'a> TestLog<'a> {
         self.open.is_some()
     }
 
-    /// Aborts the open transaction, if any, and appends one more record. A reader that has received that record has
-    /// also received everything that it would wrongly deliver.
+    /// Aborts the open transaction, if any, and appends a sentinel record. Once a reader has received the
+    /// sentinel, any record that it would wrongly deliver has also arrived.
     pub async fn finish(&mut self) {
         self.end_transaction(TransactionOutcome::Abort).await;
         self.apply(Step::Put("z")).await;
     }
 
-    /// Sends a REST request that must succeed. `line` is a method and a path below `/api/v1`.
+    /// Sends a REST request that must succeed. `request_line` is a method and a path relative to `/api/v1`.
     pub async fn send(&self, line: &str, body: Value) -> Value {
         let (status, response) =
             rest::send(http(self.broker), &line.replacen(' ', " /api/v1/", 1), body).await;

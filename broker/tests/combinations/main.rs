@@ -1,8 +1,8 @@
-//! Every kind of log against every reader and copier of a log.
+//! Matrix tests: every kind of log content against every feature that reads or copies a log.
 //!
 //! A row is a script that builds a log. A column reads or copies that log and compares the result with
-//! [`log::TestLog::visible`], the one model of the records that consumers may see. A feature that changes what a
-//! log can contain adds a row; a feature that reads logs adds a column.
+//! [`log::TestLog::visible`], the shared model of the records that consumers may see. A feature that changes
+//! what a log can contain adds a row; a feature that reads logs adds a column.
 
 #![expect(
     clippy::unwrap_used,
@@ -73,7 +73,7 @@ rows! {
     truncated_compacted_and_open: [Put("abc"), Commit("bd"), Abort("c"), Put("d"), DeleteBefore(1), Compact, Open("c"), Put("b")];
 }
 
-/// Runs all columns at once, each on a topic of its own, and reports every cell that fails.
+/// Runs all columns concurrently, each on its own topic, and reports every column that fails.
 async fn check_row(steps: &[Step]) {
     let broker = cluster(1).await.remove(0);
     let cells = COLUMNS.iter().map(async |(name, column)| {

@@ -1,4 +1,4 @@
-//! Columns that read a log or report on it.
+//! Columns of the test matrix that read a log or report on it: fetch, seek, lag and `explain`.
 
 use bytes::{Buf as _, BufMut as _, BytesMut};
 use serde_json::{Value, json};
@@ -14,7 +14,8 @@ fn decode(batch: &bytes::Bytes) -> impl Iterator<Item = Record> + use<> {
     records.map(|record| Record::from_bytes(record.offset.0, record.key.as_deref(), record.value.as_deref()))
 }
 
-/// Plain records, batches without gaps as the first SDK requests them, and batches with gaps.
+/// Fetches in all three formats: plain records, batches without offset gaps (as the first SDK version
+/// requests them), and batches with gaps.
 pub async fn grpc_fetch(log: TestLog<'_>) {
     let mut client = log.broker.broker().await;
     for (plain, gaps) in [(true, false), (false, false), (false, true)] {
@@ -43,7 +44,7 @@ pub async fn grpc_fetch(log: TestLog<'_>) {
     }
 }
 
-/// Fetch version 4 with `read_committed`, and the filtering that a Kafka consumer does.
+/// Sends Fetch version 4 with `read_committed` and filters out aborted records as a Kafka consumer does.
 pub async fn kafka_fetch(log: TestLog<'_>) {
     let mut client = Client::of(log.broker).await;
     let (mut read, mut offset) = (Vec::new(), log.start);
@@ -101,7 +102,7 @@ pub async fn rest_read(log: TestLog<'_>) {
     assert_eq!(found, log.visible());
 }
 
-/// Records that `altair-cli consume` prints, which reads through the Rust SDK.
+/// Returns the records printed by `altair-cli consume`, which reads through the Rust SDK.
 pub async fn consume(log: &TestLog<'_>, topic: &str, from: &str) -> Vec<Record> {
     let lines = log.cli(&format!("consume {topic} --from {from} -o json")).await;
     lines.lines().map(|line| Record::from_json(&serde_json::from_str(line).unwrap())).collect()
@@ -147,12 +148,12 @@ pub async fn lag(log: TestLog<'_>) {
     let [records, time_ms, lost] = lag_at(log.start).await;
     assert!((log.visible().len() as u64..=log.end - log.start).contains(&records), "{records}");
     assert_eq!((time_ms > 0, lost), (!log.visible().is_empty(), 0));
-    // Records behind an open transaction are really waiting; markers and aborted records are not.
+    // Records after an open transaction count as lag; transaction markers and aborted records do not.
     let [_, time_ms, _] = lag_at(after_last_record(&log)).await;
     assert_eq!(time_ms > 0, log.has_open_transaction());
 }
 
-/// `explain` finds nothing wrong with a reader that has read everything, and names an open transaction.
+/// `explain` reports no problem for a consumer that is caught up, but does report an open transaction.
 pub async fn explain(log: TestLog<'_>) {
     commit(&log, after_last_record(&log)).await;
     for subject in ["topic", "group"] {

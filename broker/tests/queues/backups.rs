@@ -1,4 +1,4 @@
-//! `altair cli backup` against a broker: what comes back is what was there.
+//! Tests of `altair cli backup` against a broker: restored data must match the original.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use wire::record::{Compression, RecordBatchBuilder, set_transaction};
 use super::commands::{fine, run};
 use crate::support::{PATIENCE, TestBroker, config, start, start_on};
 
-/// Offsets and values of a topic with one partition.
+/// Returns the offsets and values of a single-partition topic.
 async fn records(broker: &TestBroker, topic: &str) -> Vec<(u64, String)> {
     let lines = fine(broker, &format!("consume {topic} --from earliest -o json")).await;
     let records = lines.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
@@ -39,7 +39,7 @@ fn partition(topic: &str) -> TopicPartition {
     TopicPartition { topic: topic.to_owned(), partition: PartitionIndex(0) }
 }
 
-/// A transactional producer that keeps its epoch across transactions, as Kafka's clients do.
+/// A transactional producer that keeps its epoch across transactions, as Kafka clients do.
 struct Producer<'a> {
     broker: &'a TestBroker,
     id: (String, Identity),
@@ -72,7 +72,8 @@ impl<'a> Producer<'a> {
         api.produce(&context(), request).await.unwrap().pop().unwrap().result.unwrap();
     }
 
-    /// Adds an offset in the topic `in` to the open transaction. The group has the producer's name.
+    /// Adds an offset commit for the topic `in` to the open transaction. The group id is the transactional
+    /// id.
     async fn send_offset(&self, offset: u64) {
         let (of, offset) = (partition("in"), Offset(offset));
         let offsets = vec![PartitionCommit { of, offset, leader_epoch: None, metadata: String::new() }];
@@ -130,7 +131,8 @@ async fn partitions_that_end_with_a_transaction_keep_their_offsets() {
     broker.stop().await;
 }
 
-/// The restart matters: from the disk, unlike from memory, a log skips the filler that replaced the last marker.
+/// The restart is required: only reads from disk, not from memory, skip the filler batch that replaced the
+/// last transaction marker.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restored_topic_that_ended_with_a_marker_can_be_read_to_its_end() {
     let (disk, place) = (Arc::new(disk::faulty::FaultyDisk::quiet()), tempfile::tempdir().unwrap());
@@ -173,7 +175,7 @@ impl Site {
         Self { broker, directory: tempfile::tempdir().unwrap(), restores: 0.into() }
     }
 
-    /// Returns the moment of the new backup.
+    /// Creates a backup and returns its point in time, in Unix milliseconds.
     async fn backup(&self) -> i64 {
         let line = format!("backup create n --to {} -o ndjson", self.directory.path().display());
         moment_ms(&fine(&self.broker, &line).await)
@@ -206,7 +208,7 @@ impl Site {
         offsets.remove(0).result.unwrap().map(|committed| committed.offset.0)
     }
 
-    /// A time after everything so far, and before everything that follows.
+    /// Returns a timestamp that is later than all previous writes and earlier than all subsequent ones.
     async fn instant(&self) -> i64 {
         let api = self.broker.node.api();
         let instant = api.now_ms() + 2;
@@ -279,7 +281,7 @@ async fn until_cuts_between_transactions_or_reports_an_earlier_time() {
     let restored = site.restore("x", Some(within)).await;
     assert_eq!((restored.values, restored.moment_ms), (vec!["1".into(), "early".into()], within));
 
-    // No backup has the offset that the group had between these two transactions.
+    // No backup contains the group's committed offset between these two transactions.
     let mut instants = Vec::new();
     for offset in [3, 4] {
         producer.send("x", &offset.to_string()).await;
@@ -296,7 +298,8 @@ async fn until_cuts_between_transactions_or_reports_an_earlier_time() {
     site.broker.stop().await;
 }
 
-/// Runs transactions 1, 2, ... that write `name:n` to `x` and `y`, until `commits` is `None`. Every third one is aborted.
+/// Runs transactions 1, 2, ... that write `name:n` to `x` and `y`, until `commits` is `None`. Every third
+/// transaction is aborted.
 async fn transfer(broker: &TestBroker, name: &str, with_offsets: bool, commits: &watch::Sender<Option<u64>>) {
     let mut producer = Producer::new(broker, name).await;
     for n in 1.. {
@@ -317,7 +320,7 @@ async fn transfer(broker: &TestBroker, name: &str, with_offsets: bool, commits: 
 async fn backups_under_transactional_load_have_complete_transactions() {
     for with_offsets in [true, false] {
         let site = Site::new(&["in", "x", "y"]).await;
-        // A restore limits group offsets to the end of their topic.
+        // A restore clamps group offsets to the end of their topic, so the topic needs enough records.
         assert!(run(&site.broker, "produce in", &"i\n".repeat(10_000)).await.status.success());
         let (commits, mut progress) = watch::channel(Some(0));
         let backups = async {
@@ -388,7 +391,8 @@ async fn until_on_a_compacted_topic_is_exact_or_reports_an_earlier_time() {
     site.broker.stop().await;
 }
 
-/// The topic has the policy `delete` at both backups, so only the history of the partition shows the compaction.
+/// The cleanup policy is `delete` at both backups, so only the partition's history shows that it was
+/// compacted.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn files_are_not_reused_after_compaction() {
     let site = Site::new(&["c"]).await;
@@ -405,8 +409,9 @@ async fn files_are_not_reused_after_compaction() {
     site.broker.stop().await;
 }
 
-/// Goal: a partition that begins within a batch, as after a client of Kafka deleted records, comes back as it was. A trial under another
-/// name gives no group a place that nobody will ever move.
+/// A partition whose log start offset is inside a batch (as after Kafka's DeleteRecords) is restored
+/// unchanged. A trial restore under another name does not create group offsets that no consumer would ever
+/// advance.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_topic_comes_back_as_it_was_and_a_trial_changes_no_group() {
     let (broker, place) = (start().await, tempfile::tempdir().unwrap());

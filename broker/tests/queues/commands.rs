@@ -1,4 +1,4 @@
-//! `altair cli` as workers and owners of queues use it, against a broker.
+//! Tests of the `altair cli` commands for queue workers and operators, against a broker.
 
 use std::io::Write as _;
 use std::process::{Command, Output, Stdio};
@@ -6,7 +6,7 @@ use std::process::{Command, Output, Stdio};
 use crate::support::{PATIENCE, TestBroker, start};
 use serde_json::{Value, json};
 
-/// Runs a command beside the broker, which lives in this process, with this on its standard input.
+/// Runs a CLI command against the in-process broker, with `input` as its standard input.
 pub(crate) async fn run(broker: &TestBroker, line: &str, input: &str) -> Output {
     let mut command = Command::new(env!("CARGO_BIN_EXE_altair"));
     command.args(["cli", "--addr", &broker.node.addresses().grpc.to_string()]).args(line.split(' '));
@@ -15,7 +15,7 @@ pub(crate) async fn run(broker: &TestBroker, line: &str, input: &str) -> Output 
     let input = input.to_owned();
     let ended = tokio::task::spawn_blocking(move || {
         let mut child = command.spawn().expect("failed to start altair");
-        // It may end before it has read anything.
+        // The command may exit without reading its input.
         let _ = child.stdin.take().unwrap().write_all(input.as_bytes());
         child.wait_with_output().unwrap()
     });
@@ -29,7 +29,7 @@ fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
-/// Output of a command that must succeed.
+/// Runs a command that must succeed and returns its standard output.
 pub(crate) async fn fine(broker: &TestBroker, line: &str) -> String {
     let output = run(broker, line, "").await;
     assert!(output.status.success(), "{line}: {}", text(&output.stderr));
@@ -40,13 +40,13 @@ async fn json_of(broker: &TestBroker, line: &str) -> Value {
     serde_json::from_str(&fine(broker, &format!("{line} -o json")).await).unwrap()
 }
 
-/// Exit code and message of a command that must fail.
+/// Runs a command that is expected to fail and returns its exit code and standard error.
 async fn refused(broker: &TestBroker, line: &str) -> (i32, String) {
     let output = run(broker, line, "").await;
     (output.status.code().unwrap(), text(&output.stderr))
 }
 
-/// Records with their leases, as scripts get them.
+/// Runs `queue receive` and returns the records, with their leases, as JSON.
 async fn received(broker: &TestBroker, line: &str) -> Vec<Value> {
     let lines = fine(broker, &format!("queue receive {line} -o json")).await;
     lines.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
@@ -78,7 +78,7 @@ async fn a_worker_says_what_became_of_each_record() {
     fine(&broker, &format!("queue fail billing {} --reason down", lease(&records[1]))).await;
     fine(&broker, &format!("queue reject billing {} --reason unknown", lease(&records[2]))).await;
 
-    // What was printed for a worker is what it may send back.
+    // The JSON output of `queue receive` is valid input for `queue ack`.
     let done = run(&broker, "queue ack billing - -o json", &format!("{}\n", records[3])).await;
     let report: Value = serde_json::from_slice(&done.stdout).unwrap();
     assert_eq!((&report["accepted"], &report["refused"]), (&json!(1), &json!(0)));
@@ -91,7 +91,7 @@ async fn a_worker_says_what_became_of_each_record() {
     broker.stop().await;
 }
 
-/// One record failed too often, and one was rejected.
+/// Checks the `dlq` commands, given one record that exhausted its attempts and one that was rejected.
 async fn dead_letters(broker: &TestBroker) {
     let found = json_of(broker, "dlq list orders.dlq").await;
     let mut why: Vec<(&Value, &Value)> = found["letters"]

@@ -1,4 +1,5 @@
-//! Queues of one broker through its own interface, without a door: leases, retries, dead letters, time.
+//! Tests of queues through a single broker's internal API, without a protocol frontend: leases, retries, dead
+//! letters and delayed records.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -64,7 +65,7 @@ fn value(leased: &LeasedRecord) -> String {
     String::from_utf8(leased.record.value.clone().unwrap().to_vec()).unwrap()
 }
 
-/// Receives until there are this many.
+/// Receives until at least `count` records have arrived.
 async fn all(api: &Api, queue: &str, count: usize) -> Vec<LeasedRecord> {
     let mut found = Vec::new();
     while found.len() < count {
@@ -148,7 +149,7 @@ async fn a_queue_goes_on_where_it_was_once_its_topic_is_back() {
         settle(api, "billing", done, Outcome::Done).await.unwrap();
     }
 
-    // Another topic has the name for a while.
+    // A different topic temporarily uses the same name.
     api.delete_topic(&context(), delete()).await.unwrap();
     broker.topic("orders", 1).await;
     produce(api, "orders", vec![plain("k", "new")]).await;
@@ -179,7 +180,7 @@ async fn records_of_one_key_come_in_their_order_and_those_of_others_meanwhile() 
     settle(api, "billing", &first[0], Outcome::Done).await.unwrap();
     assert_eq!(value(&all(api, "billing", 1).await[0]), "a2");
 
-    // Who works on them in their order gets several at once.
+    // A worker that processes records in order receives several records of one key at once.
     create(api, "shipping", QueueWishes { mode: Some("keyed-queue".to_owned()), ..reads("orders") })
         .await
         .unwrap();
@@ -191,7 +192,7 @@ async fn records_of_one_key_come_in_their_order_and_those_of_others_meanwhile() 
         .map(|leased| Settlement { lease: leased.lease.clone(), outcome: Outcome::Done })
         .collect();
     settlements[0].outcome = Outcome::Release(Duration::ZERO);
-    // Whatever stands first in the request, what became of a1 counts for a2.
+    // The outcome of a1 also applies to a2, regardless of their order in the request.
     settlements.rotate_left(1);
     let request = SettleRequest { queue: "shipping".into(), settlements };
     let said = api.settle(&context(), request).await.unwrap();
@@ -201,7 +202,8 @@ async fn records_of_one_key_come_in_their_order_and_those_of_others_meanwhile() 
     let again = api.receive(&context(), again).await.unwrap();
     assert_eq!(again.iter().map(value).collect::<Vec<_>>(), ["a1", "a2"]);
 
-    // In the log those of other keys stand between them: none is passed over when all are read once more.
+    // Records of other keys are interleaved in the log. No record is skipped when all of them are
+    // redelivered.
     let mixed = [("c", "c1"), ("d", "d1"), ("c", "c2"), ("c", "c3")];
     produce(api, "orders", mixed.map(|(key, text)| plain(key, text)).into()).await;
     for _ in 0..2 {
@@ -222,7 +224,7 @@ async fn records_of_one_key_come_in_their_order_and_those_of_others_meanwhile() 
     broker.stop().await;
 }
 
-/// Goal: a producer's clock gives nothing up, and what was deleted comes to nobody.
+/// A skewed producer clock does not expire records, and deleted records are not delivered.
 #[tokio::test(flavor = "multi_thread")]
 async fn records_age_from_when_they_were_taken_until_they_are_deleted() {
     let broker = crate::support::start().await;
@@ -329,14 +331,14 @@ async fn a_delayed_record_appears_when_it_is_due_and_can_be_taken_back() {
     broker.topic("orders", 1).await;
     let api = broker.node.api();
     create(api, "billing", reads("orders")).await.unwrap();
-    // Long enough for a busy machine to look at it before it is due.
+    // Long enough that even a busy machine lists the record before it is due.
     let delay = Duration::from_secs(10);
     let began = Instant::now();
     let late = PlainRecord { delay, ..plain("k", "late") };
     let never = PlainRecord { delay: Duration::from_secs(3600), ..plain("k", "never") };
     let ids = produce(api, "orders", vec![late, plain("k", "now"), never]).await;
     assert_eq!(ids.len(), 2);
-    // The time of this one comes while its topic is deleted.
+    // This record becomes due while its topic is deleted.
     broker.topic("gone", 1).await;
     let back = PlainRecord { delay: Duration::from_secs(1), ..plain("k", "back") };
     produce(api, "gone", vec![back]).await;
@@ -400,7 +402,7 @@ async fn records_that_wait_are_found_behind_many_others() {
     broker.stop().await;
 }
 
-/// The second record waits behind the first one, and its topic is deleted before its turn comes.
+/// The second record is queued behind the first, and the topic is deleted before the second is written.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_queued_record_that_is_rejected_is_counted_once() {
     let broker = crate::support::start().await;
@@ -438,7 +440,7 @@ async fn single_records_behind_a_write_in_flight_share_one_batch() {
     for write in &mut writes {
         assert!(futures::poll!(write).is_pending());
     }
-    // Cancelling the write in flight releases the others at once.
+    // Cancelling the in-flight write immediately releases the queued writes.
     drop(writes.remove(0));
     for outcome in futures::future::join_all(writes).await {
         assert!(outcome.unwrap()[0].result.is_ok());

@@ -1,5 +1,5 @@
-//! Queues against one broker, through its gRPC door and through the SDK: leases, outcomes, dead letters, records that appear later,
-//! and bad input.
+//! Tests of queues against a single broker, through gRPC and the SDK: leases, outcomes, dead letters, delayed
+//! records and invalid input.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -20,10 +20,10 @@ use wire::pb;
 use wire::pb::queues_client::QueuesClient;
 use wire::pb::settlement::Outcome as Said;
 
-/// Long enough for a record that is there, short enough to wait for one that must not come.
+/// Long enough to receive an available record, and short enough to wait out when no record is expected.
 const SOON: Duration = Duration::from_millis(300);
 
-/// One queue as a careful client would use it.
+/// A raw gRPC client for one queue.
 struct Queue {
     calls: QueuesClient<Channel>,
     name: String,
@@ -44,7 +44,7 @@ impl Queue {
         self.calls.receive(request).await.expect("receive failed").into_inner().records
     }
 
-    /// Receives until `count` records have come.
+    /// Receives until at least `count` records have arrived.
     async fn receive_all(&mut self, count: usize) -> Vec<pb::LeasedRecord> {
         let mut records = Vec::new();
         while records.len() < count {
@@ -55,7 +55,8 @@ impl Queue {
         records
     }
 
-    /// Names of the errors of settlements that were refused, by their places.
+    /// Settles the leases. Returns the error name of each rejected settlement, keyed by its index in the
+    /// request.
     async fn settle(&mut self, settlements: Vec<(String, Said)>) -> BTreeMap<u32, String> {
         let settlement = |(lease, outcome)| pb::Settlement { lease, outcome: Some(outcome) };
         let settlements = settlements.into_iter().map(settlement).collect();
@@ -113,7 +114,7 @@ async fn client(broker: &TestBroker) -> Client {
         .expect("failed to connect")
 }
 
-/// Name of the error that a call ended with.
+/// Returns the error name of a call that must have failed.
 fn name<T: std::fmt::Debug>(result: Result<T, Status>) -> &'static str {
     ApiError::from_status(&result.expect_err("the call should fail")).code.name()
 }
@@ -138,7 +139,7 @@ async fn a_record_goes_to_one_worker_until_it_is_done() {
     assert_eq!(queue.receive(100, SOON).await, [], "all records should already be leased");
     assert_eq!((queue.describe().await.open, queue.describe().await.leased), (8, 8));
 
-    // A range, one by one, and one that another worker shall have.
+    // Acknowledge some records as a range and others individually, and release one for redelivery.
     let (partition, number) = (first[0].partition, first[0].lease.rsplit_once(':').unwrap().1);
     let offsets: Vec<u64> = first.iter().map(|leased| leased.record.as_ref().unwrap().offset).collect();
     let range = format!("orders/{partition}@{}-{}:{number}", offsets[0], offsets[2]);
@@ -148,7 +149,7 @@ async fn a_record_goes_to_one_worker_until_it_is_done() {
     let again = queue.receive_all(1).await;
     assert_eq!((value(&again[0]), again[0].attempt), (value(&rest[0]), 2));
 
-    // The lease of before is good for nothing, and says nothing about its neighbour.
+    // The stale lease is rejected without affecting the other settlement in the same request.
     let late = vec![(rest[0].lease.clone(), Said::Done(true)), (again[0].lease.clone(), Said::Done(true))];
     assert_eq!(queue.settle(late).await, [(0, "lease_lost".to_owned())].into());
     assert_eq!(queue.describe().await.open, 0);
@@ -216,7 +217,7 @@ async fn a_value_that_was_too_large_for_its_letter_comes_back_with_it() {
     let broker = start().await;
     broker.topic("orders", 1).await;
     broker.topic("orders.dlq", 1).await;
-    // The largest that the topic takes; a letter has headers, too.
+    // Close to the topic's size limit, so the dead letter, with its extra headers, exceeds the limit.
     let large = "x".repeat((1 << 20) - 200);
     produce(&broker, "orders", 0, vec![record("k", &large)]).await;
     let settings = pb::QueueSettings { dead_letters: Some("orders.dlq".into()), ..over("orders") };
@@ -260,7 +261,7 @@ async fn a_stream_gives_its_worker_no_more_than_it_takes() {
     }
     assert_eq!(values(&more), ["4", "5", "6"]);
 
-    // A stream ends with its broker, and with its client.
+    // A stream ends when its client disconnects or its broker stops.
     drop(stream);
     let rest = queue.receive_all(3).await;
     assert_eq!(values(&rest), ["7", "8", "9"]);
@@ -279,7 +280,7 @@ async fn an_answer_is_never_too_large_for_a_client_of_the_plainest_kind() {
     for size in [1_900_000, 1_000_000, 1_900_000, 10] {
         produce(&broker, "orders", 0, vec![record("k", &"x".repeat(size))]).await;
     }
-    // Its limit is 4 MiB, as that of most gRPC clients.
+    // This client's message size limit is 4 MiB, the default of most gRPC clients.
     let mut queue = Queue::create(&broker, "billing", over("orders")).await;
     let mut seen = 0;
     while seen < 4 {
@@ -357,7 +358,7 @@ async fn bad_input_is_named() {
 async fn send(client: &Client, values: impl IntoIterator<Item = String>) {
     let producer = client.producer(ProducerConfig::default()).unwrap();
     for value in values {
-        // Its outcome is that of closing the producer.
+        // Any send failure is reported by `close`.
         drop(producer.send(ProducerRecord::new("orders", value)).await.unwrap());
     }
     producer.close().await.unwrap();
@@ -397,7 +398,8 @@ async fn handlers_get_every_record_and_what_they_return_becomes_of_it() {
                     *seen.entry(text.clone()).or_default() += 1;
                     seen.values().sum::<u32>()
                 };
-                // Two come again, one at once and one after a failure, one panics, and one is given up.
+                // 500 records plus three redeliveries: after a failure, a release and a panic. The rejected
+                // record is not redelivered.
                 if records == 503 {
                     enough.notify_one();
                 }
@@ -446,7 +448,7 @@ async fn a_lease_is_renewed_while_the_handler_works() {
             calls.fetch_add(1, Ordering::Relaxed);
             let ended = Arc::clone(&ended);
             async move {
-                // Three times its lease.
+                // Three times the lease duration.
                 tokio::time::sleep(Duration::from_secs(3)).await;
                 drop(ended.lock().unwrap().take());
             }
@@ -481,13 +483,13 @@ async fn a_worker_that_is_dropped_or_stopped_gives_back_what_it_has() {
     }
     let mut records = Vec::new();
     while records.len() < 50 {
-        // Far sooner than their leases end.
+        // The timeout is much shorter than the lease duration.
         let more = timeout(Duration::from_secs(10), client.queue("billing").batch(100).receive()).await;
         records.extend(more.expect("released records should be redelivered immediately").unwrap());
     }
     assert_eq!(records.len(), 50);
 
-    // The plain way: each record says what became of it.
+    // Without a handler, the caller settles each record explicitly.
     let last = records.pop().unwrap();
     last.extend(Duration::from_secs(60)).await.unwrap();
     let done: Vec<_> = records.into_iter().map(QueueRecord::done).collect();
@@ -521,7 +523,7 @@ async fn a_producer_writes_records_that_appear_later() {
     assert!(now.await.unwrap().offset.is_some());
     client.queues().cancel_scheduled(pb::CancelScheduledRequest { id }).await.unwrap();
 
-    // What is sent together travels together, and each record has the id that it waits under.
+    // Records that are sent together are batched, and each gets its own schedule id.
     let many = (0..400_u32).map(|n| {
         let record = ProducerRecord::new("orders", n.to_string()).delay(Duration::from_secs(3_600));
         producer.send(if n % 2 == 0 { record } else { record.key(n.to_string()) })
@@ -541,7 +543,7 @@ async fn a_producer_writes_records_that_appear_later() {
     let sent = waiting.into_iter().filter(|one| ids.contains_key(&one.id));
     let waiting: BTreeMap<_, _> = sent.map(|one| (one.id.clone(), value(one))).collect();
     assert_eq!(waiting, ids);
-    // One that cannot be written does not take others with it.
+    // An invalid record does not fail the other records in its batch.
     let sent = [20 * 366, 1].map(|days| {
         let record = ProducerRecord::new("orders", "far").delay(Duration::from_secs(days * 24 * 3_600));
         (0..50).map(move |_| record.clone())

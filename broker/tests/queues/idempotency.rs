@@ -51,7 +51,7 @@ async fn compaction_does_not_change_what_a_key_recognises() {
     for (key, messages) in requests {
         assert_eq!(send(&broker, plain, key, messages).await, "duplicate", "{key}");
     }
-    // Each differs only in a record that is no longer in the log.
+    // Each request differs from the original only in a record that compaction has removed.
     for (key, messages) in [("gone", "new=1"), ("middle", "a=1 b=9 c=1"), ("front", "z=9 z=3 b=2")] {
         assert_eq!(send(&broker, plain, key, messages).await, REUSED, "{key}");
     }
@@ -131,7 +131,8 @@ async fn atomic_batches_keep_their_trace_context() {
     broker.stop().await;
 }
 
-/// The first attempt has one item per partition, as from a broker that ignores the topic's limit.
+/// The first attempt has one item per partition, as sent by an older broker that ignores the topic's batch
+/// size limit.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_retry_keeps_the_split_of_an_older_broker() {
     let broker = start().await;

@@ -1,4 +1,5 @@
-//! Queues of real brokers in this process: through the engine, gRPC and the SDK, HTTP, and the command line; HTTP endpoints; and backups, which have queues and groups.
+//! Integration tests of queues against in-process brokers, through the internal API, gRPC, the SDK, REST and
+//! the CLI. Also covers webhooks, and backups, which include queues and groups.
 
 #![expect(
     clippy::unwrap_used,

@@ -1,4 +1,5 @@
-//! Queues whose worker is the broker: their records go to HTTP endpoints, which are sockets of these tests.
+//! Tests of webhook subscriptions: the broker pushes queue records to HTTP endpoints that the tests run on
+//! loopback.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::AtomicBool;
@@ -19,7 +20,7 @@ use tokio::time::{Instant, timeout};
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
-/// A request as an endpoint gets it.
+/// A webhook request as received by an endpoint.
 #[derive(Debug, Clone)]
 pub struct Hook {
     at: Instant,
@@ -33,7 +34,7 @@ impl Hook {
     }
 }
 
-/// An endpoint on loopback.
+/// A mock webhook endpoint on loopback.
 pub struct Endpoint {
     pub url: String,
     hooks: mpsc::Receiver<Hook>,
@@ -42,7 +43,8 @@ pub struct Endpoint {
 type Answer = dyn Fn(&Hook) -> &'static str + Send + Sync;
 
 impl Endpoint {
-    /// Answers each request with a status and headers, without a body.
+    /// Starts an endpoint that responds to each request with the status and headers that `respond` returns,
+    /// and no body.
     pub async fn open(answer: impl Fn(&Hook) -> &'static str + Send + Sync + 'static) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}/hook", listener.local_addr().unwrap());
@@ -69,7 +71,7 @@ async fn serve(stream: TcpStream, answer: Arc<Answer>, tell: mpsc::Sender<Hook>)
     let mut stream = BufReader::new(stream);
     while let Some(hook) = read(&mut stream).await {
         let answer = match answer(&hook) {
-            // A whole head stands for itself, and what it promises never comes.
+            // A complete response head is sent unchanged, and the body that it announces is never sent.
             whole if whole.ends_with("\r\n\r\n") => format!("HTTP/1.1 {whole}"),
             head => format!("HTTP/1.1 {head}\r\ncontent-length: 0\r\n\r\n"),
         };
@@ -110,7 +112,7 @@ fn asker() -> RequestContext {
     RequestContext::anonymous("http", Instant::now() + PATIENCE)
 }
 
-/// Subscribes an endpoint to the topic `orders`; what fails comes again soon.
+/// Subscribes an endpoint to the topic `orders`, with a short retry backoff.
 pub async fn subscribe(
     broker: &TestBroker,
     name: &str,
@@ -152,7 +154,7 @@ async fn write(broker: &TestBroker, values: impl Iterator<Item = String>) {
     }
 }
 
-/// Looks at a queue until it is as wanted.
+/// Polls the description of a queue until `condition` holds.
 async fn until(
     broker: &TestBroker,
     name: &str,
@@ -173,7 +175,8 @@ fn open_records(description: &QueueDescription) -> u64 {
     description.partitions.iter().map(|partition| partition.result.as_ref().map_or(1, |it| it.open)).sum()
 }
 
-/// Goal: each record is tried until the endpoint takes it, always under the same id, and then never again.
+/// Each record is retried with the same webhook id until the endpoint accepts it, and is not sent again
+/// afterwards.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_record_is_sent_until_it_is_done() {
     let broker = start().await;
@@ -184,7 +187,8 @@ async fn a_record_is_sent_until_it_is_done() {
     })
     .await;
     subscribe(&broker, "billing", to(&endpoint.url)).await.unwrap();
-    // With one more that fails nothing but probes would go out, ever more seldom.
+    // One more failing record would open the circuit breaker, after which only probes are sent, with
+    // increasing backoff.
     write(&broker, (0..4).map(|number| format!(r#"{{"number":{number}}}"#))).await;
     let mut ids: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
     for _ in 0..12 {
@@ -206,7 +210,8 @@ async fn a_record_is_sent_until_it_is_done() {
     broker.stop().await;
 }
 
-/// Goal: an endpoint that is down costs its neighbour nothing, gets little itself, and has everything once it is back.
+/// An endpoint that is down does not slow down other subscriptions, receives few requests, and receives all
+/// records once it recovers.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_dead_endpoint_holds_up_no_other() {
     let broker = start().await;
@@ -273,13 +278,14 @@ async fn an_endpoint_is_heard_when_it_wants_a_pause_or_no_more() {
     broker.stop().await;
 }
 
-/// Goal: an answer counts for what its status says, however it ends, and only what speaks against a record is an attempt of it. Method: a
-/// single failure makes a record a dead letter.
+/// A response is classified by its status even if its body is incomplete, and only failures caused by the
+/// record count as attempts. `max_attempts` is 1, so a single counted failure dead-letters the record.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn odd_answers_are_taken_at_their_word() {
     let broker = start().await;
     broker.topic("orders.dlq", 1).await;
-    // What is leased and not sent, since a pause began, is an attempt as well, so that the endpoint counts by itself.
+    // The endpoint counts requests itself, because the attempt number also increases when a leased record is
+    // not sent because of a backoff.
     let came = Mutex::new(BTreeMap::<String, usize>::new());
     let mut endpoint = Endpoint::open(move |hook| {
         let mut came = came.lock().unwrap();
@@ -297,7 +303,7 @@ async fn odd_answers_are_taken_at_their_word() {
     })
     .await;
     let dead_letters = Some("orders.dlq".to_owned());
-    // An answer without an end takes this long.
+    // A response that never ends takes this long to time out.
     let push = PushWishes { timeout: Some(Duration::from_secs(3)), ..to(&endpoint.url) };
     let once = QueueWishes { max_attempts: Some(1), dead_letters, ..wishes(push) };
     create(&broker, "odd", once).await.unwrap();
@@ -331,7 +337,8 @@ async fn several_records_go_in_one_request() {
     broker.stop().await;
 }
 
-/// Goal: a key with many records does not cost a request for each of them, and they come in their order, also after a failure.
+/// Records with the same key are batched instead of sent one per request, and arrive in order, even after a
+/// failure.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn records_of_a_key_go_together_and_in_order() {
     let broker = start().await;
@@ -365,7 +372,7 @@ async fn records_of_a_key_go_together_and_in_order() {
     broker.stop().await;
 }
 
-/// Goal: a subscription to an address that nobody named is refused before anything is sent there.
+/// A subscription to an address outside the allowlist is rejected before any request is sent to it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn addresses_that_are_not_named_are_refused() {
     let broker = start().await;
@@ -396,7 +403,8 @@ async fn an_owner_can_try_an_endpoint() {
     broker.stop().await;
 }
 
-/// Goal: the owner of an idle subscription hears that its endpoint went away, and that it is back, without a record or an attempt.
+/// An idle subscription reports when its endpoint goes down and when it recovers, without sending a record or
+/// counting an attempt.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_endpoint_that_gets_nothing_is_probed() {
     let broker = start().await;
@@ -418,7 +426,8 @@ async fn an_endpoint_that_gets_nothing_is_probed() {
     broker.stop().await;
 }
 
-/// Goal: neither an owner's bound on the requests at a time nor that of the broker is ever passed, and all records arrive all the same.
+/// Neither the subscription's nor the broker's limit on in-flight requests is exceeded, and all records are
+/// still delivered.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn requests_at_a_time_have_the_bounds_that_were_set() {
     let mut config = crate::support::config();
@@ -444,7 +453,7 @@ async fn requests_at_a_time_have_the_bounds_that_were_set() {
     broker.stop().await;
 }
 
-/// How many are there at a time.
+/// Tracks the current and the peak number of concurrent requests.
 #[derive(Default)]
 struct Crowd(Mutex<(usize, usize)>);
 
@@ -464,7 +473,7 @@ impl Crowd {
     }
 }
 
-/// An endpoint that takes a moment for each answer, and counts who waits.
+/// Starts an endpoint that delays each response briefly and counts its concurrent requests in `gauges`.
 async fn slow_endpoint(crowds: (Option<Arc<Crowd>>, Arc<Crowd>)) -> (String, mpsc::Receiver<Hook>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}/hook", listener.local_addr().unwrap());

@@ -1,4 +1,4 @@
-//! Queues, dead letters and messages for later over REST, as workers and their owners use them.
+//! Tests of the REST API for queues, dead letters and delayed messages, as used by workers and operators.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
 
-/// Sends a document, which must be taken.
+/// Posts a JSON request that must succeed and returns the response.
 async fn post(address: SocketAddr, path: &str, body: Value) -> Value {
     let (status, answer) = send(address, &format!("POST /api/v1/{path}"), body).await;
     assert!(status == 200 || status == 201, "{path}: {status} {answer}");
@@ -24,7 +24,7 @@ async fn write(address: SocketAddr, topic: &str, values: &[&str]) {
     post(address, "messages/batch", json!({"topic": topic, "messages": messages})).await;
 }
 
-/// Takes so many messages, as they come.
+/// Receives until `count` messages have arrived.
 async fn take(address: SocketAddr, queue: &str, count: usize) -> Vec<Value> {
     let taking = async {
         let mut taken = Vec::new();
@@ -38,7 +38,7 @@ async fn take(address: SocketAddr, queue: &str, count: usize) -> Vec<Value> {
     tokio::time::timeout(PATIENCE, taking).await.expect("timed out waiting for messages")
 }
 
-/// Asks until the answer is as it should be.
+/// Polls `path` until the response satisfies `condition`.
 pub(crate) async fn until(address: SocketAddr, path: &str, is_right: impl Fn(&Value) -> bool) -> Value {
     let asking = async {
         loop {
@@ -54,7 +54,7 @@ pub(crate) async fn until(address: SocketAddr, path: &str, is_right: impl Fn(&Va
         .unwrap_or_else(|_| panic!("timed out waiting for the expected response from {path}"))
 }
 
-/// Goal: each message ends as its worker says, and what is rejected can be sent again.
+/// Each message is settled with the outcome that its worker reports, and a rejected message can be redriven.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_worker_says_what_became_of_each_message() {
     let broker = start().await;
@@ -123,7 +123,7 @@ async fn a_worker_says_what_became_of_each_message() {
     broker.stop().await;
 }
 
-/// Goal: a message is not given to a worker who hung up while it waited.
+/// A message is not leased to a worker that disconnected during its long poll.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_worker_that_hung_up_gets_nothing() {
     let broker = start().await;
@@ -142,7 +142,7 @@ async fn a_worker_that_hung_up_gets_nothing() {
         .write_all(format!("{head}content-length: {}\r\n\r\n{wanted}", wanted.len()).as_bytes())
         .await
         .unwrap();
-    // One is that of the question.
+    // One of the connections is the metrics request itself.
     while connections().await < 2 {}
     drop(worker);
     let is_heard = async { while connections().await > 1 {} };
@@ -154,7 +154,8 @@ async fn a_worker_that_hung_up_gets_nothing() {
     broker.stop().await;
 }
 
-/// Goal: a misspelt topic is noticed, and one that is made later is no error.
+/// A missing topic produces a warning, which reveals typos, but no error, because the topic may be created
+/// later.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_queue_says_which_of_its_topics_are_not_there() {
     let broker = start().await;
@@ -167,7 +168,7 @@ async fn a_queue_says_which_of_its_topics_are_not_there() {
     broker.stop().await;
 }
 
-/// Goal: any broker answers for all. Method: each request goes to another one of three.
+/// Any broker can serve any queue request. The requests are spread over three brokers.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn workers_may_ask_any_broker() {
     let brokers = cluster(3).await;
@@ -190,7 +191,7 @@ async fn workers_may_ask_any_broker() {
     join_all(brokers.into_iter().map(TestBroker::stop)).await;
 }
 
-/// Goal: a queue changes, rests and moves as its owner says.
+/// A queue can be updated, paused, repositioned and resumed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_owner_steers_a_queue() {
     let broker = start().await;
@@ -215,7 +216,7 @@ async fn an_owner_steers_a_queue() {
     broker.stop().await;
 }
 
-/// Goal: a message for later appears when it is due, and not if it was cancelled.
+/// A delayed message appears in its topic when it is due, unless it was cancelled.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_message_appears_when_its_time_has_come() {
     let broker = start().await;
@@ -252,7 +253,7 @@ async fn a_message_appears_when_its_time_has_come() {
     broker.stop().await;
 }
 
-/// Goal: secrets are in the answers that make them, and in no other.
+/// A signing secret appears only in the response that creates it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_subscription_tells_its_secret_once() {
     let mut config = crate::support::config();
@@ -365,7 +366,7 @@ async fn restart(broker: TestBroker) -> TestBroker {
     start_on(durable_config(), disk).await.expect("failed to restart the broker")
 }
 
-/// Compacts a topic until it has this many messages.
+/// Compacts a topic and waits until `remaining` messages are left.
 pub(crate) async fn compact(broker: &TestBroker, topic: &str, remaining: usize) {
     let path = format!("topics/{topic}/messages?from=earliest");
     until(http(broker), &path, |page| page["messages"].is_array()).await;
@@ -398,7 +399,8 @@ async fn a_lease_of_an_earlier_leader_settles_only_its_own_messages() {
     broker.stop().await;
 }
 
-/// The second letter cannot be written before the restart, so the next leader knows of it only from the ledger.
+/// The second dead letter cannot be written before the restart, so the next leader learns of it only from the
+/// replicated ack state.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_message_rejected_after_compaction_gets_a_dead_letter() {
     let broker = start_with(durable_config()).await;
@@ -420,7 +422,7 @@ async fn a_message_rejected_after_compaction_gets_a_dead_letter() {
     post(address, "queues/q/settle", reject(0, "bad")).await;
     assert!(letter_from(address, "c/0@0").await.contains("bad"));
 
-    // This reason makes the letter too large for its topic. The ledger does not keep reasons.
+    // This reason makes the dead letter too large for its topic. The ack state does not store reasons.
     post(address, "queues/q/settle", reject(1, &"🚫".repeat(300))).await;
     let broker = restart(broker).await;
     compact(&broker, "c", 2).await;

@@ -1,4 +1,4 @@
-//! Subscriptions that write to another topic: what arrives there, what is refused, and brokers that die meanwhile.
+//! Tests of routes (subscriptions that write to another topic): delivery, validation and broker crashes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,14 +18,14 @@ use wire::record::{BatchHeader, OwnedRecord, decode_records};
 use super::commands::{fine, run};
 use crate::support::{PATIENCE, TestBroker, config, start, start_on};
 
-/// Sources and targets have as many partitions.
+/// Partition count of both the source and the target topic.
 const PARTITIONS: u32 = 3;
 
 fn context() -> RequestContext {
     RequestContext::anonymous("test", Instant::now() + PATIENCE)
 }
 
-/// Records as scripts get them, without where they are, in the order of their texts.
+/// Returns a topic's records as JSON, without partition and offset, sorted by their JSON text.
 async fn records(broker: &TestBroker, topic: &str) -> Vec<Value> {
     let lines = fine(broker, &format!("consume {topic} --from earliest -o json")).await;
     let record = |line: &str| {
@@ -37,7 +37,7 @@ async fn records(broker: &TestBroker, topic: &str) -> Vec<Value> {
     records
 }
 
-/// Waits until a topic has this many records, and returns them.
+/// Waits until a topic has at least `count` records, and returns them.
 async fn arrived(broker: &TestBroker, topic: &str, count: usize) -> Vec<Value> {
     let until = Instant::now() + PATIENCE;
     loop {
@@ -80,7 +80,7 @@ async fn records_that_pass_arrive_as_they_are_and_the_others_nowhere() {
     wanted.retain(|record| record[1] != "2");
     assert_eq!(arrived(&broker, "orders.eu", 3).await, wanted);
 
-    // What the topic does not take is given up, with the reason.
+    // A record that the target topic rejects is dead-lettered with the reason.
     fine(&broker, "topic update orders.eu --config max_batch_bytes=1KiB").await;
     let large = json!({ "key": "a", "value": "x".repeat(2_000), "headers": { "region": "eu" } });
     let small = json!({ "key": "c", "value": "4", "headers": { "region": "eu" } });
@@ -95,7 +95,7 @@ async fn records_that_pass_arrive_as_they_are_and_the_others_nowhere() {
     assert_eq!(described["endpoint"]["url"], "topic:orders.eu");
     assert!(described["endpoint"]["attempts"].to_string().contains("ALT-3003"), "{described}");
 
-    // Another target from now on, and everything once more there.
+    // Change the target topic and replay all records into it.
     fine(&broker, "sub update eu --to orders.late").await;
     fine(&broker, "sub replay eu --from earliest --yes").await;
     arrived(&broker, "orders.late", 6).await;
@@ -161,7 +161,7 @@ async fn produce(api: &Api, from: usize, to: usize) {
     let payload = ProducePayload::Records((from..to).map(record).collect());
     let items = vec![ProduceItem { topic: "from".into(), partition: None, payload }];
     let request = ProduceRequest { acks: Acks::All, items, idempotency_key: None };
-    // It waits for a leader.
+    // With cluster-wide routing, the request waits for a leader.
     let context = RequestContext { reach: Reach::Cluster, ..context() };
     for outcome in api.produce(&context, request).await.unwrap() {
         outcome.result.unwrap();
@@ -183,7 +183,7 @@ async fn read(api: &Api, topic: &str, partition: u32) -> Vec<OwnedRecord> {
             filter: None,
         };
         let Ok(fetched) = api.fetch(&context(), request).await.unwrap().pop().unwrap().result else {
-            // It has no leader yet.
+            // The partition has no leader yet.
             return Vec::new();
         };
         let Some(last) = fetched.batches.last() else { return records };
@@ -194,7 +194,8 @@ async fn read(api: &Api, topic: &str, partition: u32) -> Vec<OwnedRecord> {
     }
 }
 
-/// The values of each key in a topic, in their order; those without key under `None`.
+/// Returns a topic's values grouped by key, in log order. Values without a key are sorted and listed under
+/// `None`.
 async fn by_key(api: &Api, topic: &str) -> BTreeMap<Option<String>, Vec<usize>> {
     let mut found = BTreeMap::<_, Vec<usize>>::new();
     let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).unwrap();
@@ -208,8 +209,8 @@ async fn by_key(api: &Api, topic: &str) -> BTreeMap<Option<String>, Vec<usize>> 
     found
 }
 
-/// Goal: no record is lost, repeated or overtaken on its way if the broker dies. Method: it is killed again and again while records are
-/// on their way.
+/// A route does not lose, duplicate or reorder records when the broker crashes. The broker is killed
+/// repeatedly while records are in flight.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn each_record_arrives_once_and_in_order_though_the_broker_is_killed() {
     const EACH: usize = 2_000;
@@ -219,7 +220,7 @@ async fn each_record_arrives_once_and_in_order_though_the_broker_is_killed() {
     let mut broker = start_on(config.clone(), disk.clone()).await.expect("failed to start the broker");
     broker.topic("from", PARTITIONS).await;
     broker.topic("to", PARTITIONS).await;
-    // Slow enough to be caught on the way.
+    // The rate is low enough that the broker is killed while records are in flight.
     let (url, batch, rate) = (Some("topic:to".into()), Some(50), Some(40));
     let push = PushWishes { url, batch, rate, ..PushWishes::default() };
     let wishes = QueueWishes { topics: vec!["from".into()], push: Some(push), ..QueueWishes::default() };
@@ -230,7 +231,7 @@ async fn each_record_arrives_once_and_in_order_though_the_broker_is_killed() {
     for life in 0..5 {
         let api = broker.node.api();
         let until = Instant::now() + PATIENCE;
-        // A new leader takes records only once it has found its place.
+        // A new leader accepts records only after it has finished initializing.
         while let Err(error) = &api.describe_topics(&context(), &["from".into()]).unwrap()[0].result {
             assert!(Instant::now() < until, "{error}");
         }

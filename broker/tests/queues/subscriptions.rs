@@ -1,4 +1,4 @@
-//! `altair cli sub` against a broker and an endpoint, which is a socket of this test.
+//! Tests of `altair cli sub` against a broker and a mock webhook endpoint.
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
@@ -8,10 +8,11 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use crate::support::{PATIENCE, TestBroker, start_with};
 use serde_json::{Value, json};
 
-/// More than a table at a terminal has room for.
+/// A response body that is too long for a table cell on a terminal.
 const ANSWER: &str = "there: whoever reads this through a pipe gets it to its end, and does not have to guess what was cut off";
 
-/// An endpoint that answers everything with this status, and the requests that it gets: headers, then the body.
+/// Starts an endpoint that responds to every request with `status`. Returns its URL and a channel of the
+/// received requests (headers followed by the body).
 fn endpoint(status: &'static str) -> (String, Receiver<String>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}/hook", listener.local_addr().unwrap());
@@ -61,7 +62,7 @@ async fn run(broker: &TestBroker, line: &str) -> Output {
         .unwrap()
 }
 
-/// Output of a command that must succeed.
+/// Runs a command that must succeed and returns its standard output.
 async fn fine(broker: &TestBroker, line: &str) -> String {
     let output = run(broker, line).await;
     assert!(output.status.success(), "{line}: {}", String::from_utf8_lossy(&output.stderr));

@@ -1,4 +1,5 @@
-//! Traces from a producer to an endpoint, with a collector that reads what OpenTelemetry's own protocol says.
+//! Tests of trace propagation from a producer to a webhook endpoint, using a mock OpenTelemetry (OTLP)
+//! collector.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,7 +17,8 @@ use tokio::time::timeout;
 const TRACE: &str = "4bf92f3577b34da6a3ce929d0e0e4736";
 const PRODUCER: &str = "00f067aa0ba902b7";
 
-/// What a collector reads of a span, by the numbers of `opentelemetry/proto/trace/v1/trace.proto`.
+/// The span fields that the tests check, with the field numbers from
+/// `opentelemetry/proto/trace/v1/trace.proto`.
 #[derive(Clone, PartialEq, Message)]
 struct Span {
     #[prost(bytes = "vec", tag = "1")]
@@ -51,7 +53,8 @@ struct Value {
     number: i64,
 }
 
-/// `resource_spans`, `scope_spans` and `spans` stand in each other, each as field 1 or 2.
+/// An OTLP export request. `resource_spans` (field 1) contains `scope_spans` (field 2), which contains
+/// `spans` (field 2).
 #[derive(Clone, PartialEq, Message)]
 struct Request {
     #[prost(message, repeated, tag = "1")]
@@ -85,7 +88,7 @@ impl Span {
     }
 }
 
-/// Takes what is sent to `/v1/traces` until the test ends.
+/// Runs a mock collector that forwards every span posted to `/v1/traces` until the test ends.
 async fn collect(listener: TcpListener, tell: mpsc::Sender<Span>) {
     while let Ok((stream, _)) = listener.accept().await {
         let tell = tell.clone();
@@ -126,7 +129,7 @@ async fn start(collector: &TcpListener) -> TestBroker {
     broker
 }
 
-/// Writes a message in a trace that is sampled or not.
+/// Produces a message with the given W3C trace flags (`01` means sampled).
 async fn write(broker: &TestBroker, flags: &str) {
     let trace = format!("traceparent: 00-{TRACE}-{PRODUCER}-{flags}\r\ntracestate: shop=7\r\n");
     let body = json!({"topic": "orders", "value": flags}).to_string();
@@ -135,7 +138,7 @@ async fn write(broker: &TestBroker, flags: &str) {
     assert_eq!(status, 200, "{answer}");
 }
 
-/// Goal: a record can be followed from the request that writes it to the endpoint and to a worker, in one trace.
+/// A single trace follows a record from the produce request to both the webhook endpoint and a queue worker.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_record_is_followed_from_its_producer_to_its_endpoint() {
     let collector = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -181,7 +184,7 @@ async fn a_record_is_followed_from_its_producer_to_its_endpoint() {
     broker.stop().await;
 }
 
-/// Goal: records go on without the collector, and what waited for it arrives when it is there.
+/// Producing continues while the collector is down, and the buffered spans are exported once it is back.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_dead_collector_harms_nothing() {
     let collector = TcpListener::bind("127.0.0.1:0").await.unwrap();

@@ -1,4 +1,4 @@
-//! One request of each kind. A new operation does not compile before it has one here.
+//! One sample request for each API operation. A new operation does not compile until it has a sample here.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -23,7 +23,8 @@ use wire::error_code::ErrorCode;
 use wire::ids::{BrokerId, Offset, PartitionIndex, ProducerId, TopicPartition};
 use wire::record::ProducerStamp;
 
-/// The topic, and the group or queue, that requests are about. Neither has to exist.
+/// The topic that the sample requests refer to. Neither this topic nor the group or queue named `GROUP` has
+/// to exist.
 pub const TOPIC: &str = "orders";
 pub const GROUP: &str = "billing";
 
@@ -36,13 +37,13 @@ fn queue_request() -> PutQueueRequest {
     PutQueueRequest { name: GROUP.to_owned(), wishes, dry_run: true }
 }
 
-/// A quota that limits nothing yet but requests, of which it allows many.
+/// Returns a quota that limits only the request rate, to a value that tests never reach.
 pub fn quota(kind: QuotaKind, name: &str) -> Quota {
     let requests = Some(1_000_000);
     Quota { kind, name: name.to_owned(), produced: None, fetched: None, requests, connections: None }
 }
 
-/// Asks for something; of several answers the first error counts.
+/// Sends the sample request for `operation`. If the response has several results, returns the first error.
 #[expect(clippy::too_many_lines, clippy::cognitive_complexity, reason = "one match arm per operation")]
 pub async fn ask(api: &Api, context: &RequestContext, operation: Operation) -> Result<(), ApiError> {
     match operation {

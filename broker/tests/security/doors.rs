@@ -1,4 +1,4 @@
-//! What doors take for a login, and what not.
+//! Tests which credentials the gRPC and HTTP frontends accept and reject.
 
 use std::time::Duration;
 
@@ -28,7 +28,7 @@ fn basic(name: &str, password: &str) -> String {
     format!("authorization: Basic {}\r\n", STANDARD.encode(format!("{name}:{password}")))
 }
 
-/// Makes a topic of this name.
+/// Creates the topic `orders` with one partition.
 async fn orders(api: &Api) {
     let request = CreateTopicRequest { name: "orders".into(), partitions: 1, ..Default::default() };
     api.create_topic(&by_broker(), request).await.unwrap();
@@ -110,11 +110,11 @@ async fn a_page_logs_in_with_a_cookie_that_scripts_cannot_read() {
     assert!(cookie.contains("HttpOnly") && cookie.contains("SameSite=Strict"), "{cookie}");
     let cookie = format!("cookie: {}\r\n", cookie.split(';').next().unwrap());
     assert_eq!(call(http(&broker), "GET /api/v1/cluster", &cookie, "").await.0, 200);
-    // A page of somebody else cannot use it to write.
+    // A cross-origin page cannot use the cookie to make changes (CSRF).
     let foreign = format!("{cookie}origin: http://evil.example\r\n{json}");
     let (status, ..) = call(http(&broker), "POST /api/v1/topics", &foreign, r#"{"name":"x"}"#).await;
     assert_eq!(status, 403);
-    // Another login of the same user goes on.
+    // Logging out does not affect another session of the same user.
     let (_, head, _) = call(http(&broker), "POST /api/v1/session", json, &login).await;
     let other =
         head.lines().find_map(|line| line.strip_prefix("set-cookie: ")).expect("cookie should be set");
@@ -127,13 +127,13 @@ async fn a_page_logs_in_with_a_cookie_that_scripts_cannot_read() {
         "session should have ended"
     );
     assert_eq!(call(http(&broker), "GET /api/v1/cluster", &other, "").await.0, 200);
-    // A proxy that speaks https for the broker: the browser says so.
+    // Behind a TLS-terminating proxy, the `Origin` header shows that the browser uses HTTPS.
     let safe = format!("{json}origin: https://{}\r\n", http(&broker));
     let (_, head, _) = call(http(&broker), "POST /api/v1/session", &safe, &login).await;
     assert!(head.contains("; Secure"), "{head}");
 }
 
-/// Goal: a session that was ended is over for good, however many others its user ends.
+/// A revoked session stays revoked, no matter how many other sessions its user logs out of.
 #[tokio::test(flavor = "multi_thread")]
 async fn no_session_comes_back_because_many_others_have_ended() {
     let broker = start().await;
@@ -196,7 +196,7 @@ async fn behind_a_trusted_proxy_clients_have_addresses_of_their_own() {
     }
 }
 
-/// Goal: whoever may look at a queue learns no secret of its endpoint.
+/// Permission to describe a queue does not reveal secrets in its webhook URL.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_address_of_an_endpoint_is_shown_to_who_has_a_right_on_it() {
     let mut config = secured();

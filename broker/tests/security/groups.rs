@@ -1,4 +1,4 @@
-//! What members of groups get of the topics that they ask for.
+//! Tests how ACLs restrict the topics that consumers and group members receive from their subscriptions.
 
 use std::collections::BTreeSet;
 
@@ -19,7 +19,7 @@ async fn topics(api: &Api, names: [&str; 2]) {
     }
 }
 
-/// Goal: a socket without a group leaves out what its user may see and not read.
+/// A WebSocket without a group skips topics that its user may describe but not read.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_pattern_of_a_socket_finds_what_may_be_read() {
     let broker = start().await;
@@ -47,7 +47,7 @@ async fn a_pattern_of_a_socket_finds_what_may_be_read() {
     broker.stop().await;
 }
 
-/// Goal: as with Kafka, a pattern stands for all topics that its user may read, and later ones.
+/// As in Kafka, a pattern matches all topics that its user may read, including topics created later.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_pattern_finds_what_may_be_read_and_a_name_is_refused_if_it_may_not() {
     let broker = start().await;

@@ -1,4 +1,5 @@
-//! The door for Kafka's clients: who has to log in does so before anything else, and who is over a quota waits.
+//! Tests security on the Kafka frontend: SASL authentication, ACLs and quotas, and the admin APIs that manage
+//! them.
 
 use std::collections::BTreeMap;
 use std::process::Command;
@@ -20,7 +21,7 @@ use super::support::kafka::{
 use super::support::{TestBroker, start_with};
 use super::{PASSWORD, by_broker, rule, start, user};
 
-/// Logs in as the first user; the error, too.
+/// Authenticates as the admin user with SASL/PLAIN. Returns the client and the error code.
 async fn log_in(broker: &TestBroker, password: &str) -> (Client, i16) {
     let mut client = Client::of(broker).await;
     let mut answer = client.ask(SASL_HANDSHAKE, 1, &text("PLAIN")).await;
@@ -42,7 +43,7 @@ async fn who_has_to_log_in_does_so_first() {
     assert!(!admin.ask(METADATA, 1, &(-1_i32).to_be_bytes()).await.is_empty());
 }
 
-/// Clients from before 2018 begin with the first version of the handshake, and what follows it has no header.
+/// Clients from before 2018 use SaslHandshake v0, after which SASL tokens are sent without a request header.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn old_clients_log_in_too() {
     let broker = start().await;
@@ -59,7 +60,7 @@ async fn old_clients_log_in_too() {
     }
 }
 
-/// Goal: whoever overhears a login cannot repeat it.
+/// A captured SCRAM exchange cannot be replayed on another connection.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_login_by_scram_is_good_for_its_own_connection() {
     let broker = start().await;
@@ -81,7 +82,7 @@ async fn a_login_by_scram_is_good_for_its_own_connection() {
     assert_eq!(refused.code(), tonic::Code::Unauthenticated);
 }
 
-/// Logs in by SCRAM; the error, too.
+/// Authenticates with SCRAM-SHA-256. Returns the client and the error code.
 async fn log_in_by_scram(broker: &TestBroker, user: &str, password: &str) -> (Client, i16) {
     let mut client = Client::of(broker).await;
     assert_eq!(client.ask(SASL_HANDSHAKE, 1, &text("SCRAM-SHA-256")).await.get_i16(), 0);
@@ -91,12 +92,12 @@ async fn log_in_by_scram(broker: &TestBroker, user: &str, password: &str) -> (Cl
     (client, error)
 }
 
-/// Sends a message of a login; the error, and what the broker says.
+/// Sends one SaslAuthenticate request. Returns the error code and the broker's SASL token.
 async fn authenticate(client: &mut Client, said: &str) -> (i16, String) {
     let body = [&i32::try_from(said.len()).unwrap().to_be_bytes()[..], said.as_bytes()].concat();
     let mut answer = client.ask(SASL_AUTHENTICATE, 0, &body).await;
     let error = answer.get_i16();
-    // No text of an error.
+    // The error message is null on success.
     if answer.get_i16() >= 0 {
         return (error, String::new());
     }
@@ -104,7 +105,7 @@ async fn authenticate(client: &mut Client, said: &str) -> (i16, String) {
     (error, String::from_utf8(answer.split_to(length).to_vec()).unwrap())
 }
 
-/// The kcat of a Debian repeats its own nonce in the last message of SCRAM, as librdkafka once did.
+/// Debian's kcat repeats its own nonce in the final SCRAM message, as older librdkafka versions do.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn kcat_logs_in_without_sending_its_password() {
     if Command::new("kcat").arg("-V").output().is_err() {
@@ -153,17 +154,17 @@ async fn who_is_over_a_quota_waits_and_keeps_the_order() {
     assert!(began.elapsed() >= owed, "fetched {bytes} bytes in only {:?}", began.elapsed());
 }
 
-/// A list as versions without varints have it.
+/// Encodes an array with a 32-bit length, as non-flexible API versions do.
 fn list(elements: &[&[u8]]) -> Vec<u8> {
     [&u32::try_from(elements.len()).unwrap().to_be_bytes()[..], &elements.concat()].concat()
 }
 
-/// A text, or a list of so many elements, as versions with varints have it.
+/// Encodes a compact string or byte array, as flexible API versions do.
 fn short(text: &[u8]) -> Vec<u8> {
     [&[u8::try_from(text.len() + 1).unwrap()], text].concat()
 }
 
-/// No error, and no text of one.
+/// Error code 0 followed by a null error message.
 const FINE: [u8; 4] = [0, 0, 0xff, 0xff];
 const NO_THROTTLE: [u8; 4] = [0; 4];
 
@@ -182,7 +183,7 @@ async fn kafkas_tools_find_the_acls_that_they_made_and_these_hold() {
     let records = batch(&["a"], Compression::None);
     assert_eq!(anna.produce(TOPIC, 0, -1, &records).await.0, 29);
 
-    // Anna may write orders. A filter for exactly this has the same bytes.
+    // This ACL lets anna write to `orders`. A filter that matches exactly this ACL has the same encoding.
     let entry = [&text("User:anna")[..], &text("*"), &[4, 3]].concat();
     let acl = |pattern| [&[2][..], &text(TOPIC), &[pattern], &entry].concat();
     let (good, any) = (acl(3), acl(1));
@@ -239,7 +240,7 @@ async fn kafkas_tools_change_the_limits_that_they_know() {
     {
         assert_eq!(admin.ask(ALTER, 0, &change(key, value, 0)).await[8..10], [0, 42], "{key} {value}");
     }
-    // Tools take back everything that there could be.
+    // Kafka's tools remove every quota key, whether or not it is set.
     for key in ["producer_byte_rate", "consumer_byte_rate", "request_percentage"] {
         assert_eq!(admin.ask(ALTER, 0, &change(key, 0.0, 1)).await, done);
     }
@@ -250,7 +251,7 @@ async fn kafkas_tools_change_the_limits_that_they_know() {
 async fn kafkas_tools_make_users_who_can_log_in() {
     const DESCRIBE: i16 = 50;
     const ALTER: i16 = 51;
-    /// `pencil` with the salt `salt`, hashed 4,096 times by SHA-256.
+    /// The password `pencil`, salted with `salt` using 4,096 iterations of PBKDF2-HMAC-SHA-256.
     const SALTED: [u8; 32] = [
         0x09, 0x97, 0x56, 0x4f, 0x29, 0x29, 0x23, 0x27, 0x13, 0x12, 0x69, 0x80, 0x37, 0xb6, 0xb0, 0xa0, 0x6a,
         0x8b, 0xe7, 0xfb, 0xd9, 0x12, 0x48, 0x08, 0x47, 0xc5, 0xa1, 0xac, 0xe4, 0xb8, 0xd1, 0xc7,
@@ -276,7 +277,7 @@ async fn kafkas_tools_make_users_who_can_log_in() {
         [&[0; 7][..], &[0, 2], &anna, &[0, 0, 0, 2, 1], &4_096_u32.to_be_bytes(), &[0, 0, 0]].concat();
     assert_eq!(admin.ask(DESCRIBE, 0, &asked).await, shown);
 
-    // An operator sends the same password every few minutes.
+    // A Kubernetes operator upserts the same password every few minutes, which must not close connections.
     assert!(admin.ask(ALTER, 0, &upsert(1, &SALTED)).await.starts_with(&told(0)));
     assert!(!client.ask(METADATA, 1, &(-1_i32).to_be_bytes()).await.is_empty());
     assert!(admin.ask(ALTER, 0, &delete).await.starts_with(&told(0)));
@@ -284,7 +285,7 @@ async fn kafkas_tools_make_users_who_can_log_in() {
     let users = broker.node.api().list_users(&by_broker()).unwrap();
     assert!(users.iter().all(|user| user.name != "anna"), "{users:?}");
 
-    // A rule that names a user without a password would be nobody's.
+    // The last credential of a user cannot be deleted while an ACL refers to that user.
     let api = broker.node.api();
     let own = rule("admin", Right::Alter, ResourceKind::Cluster, "*");
     api.change_rules(&by_broker(), vec![own], true).await.unwrap();

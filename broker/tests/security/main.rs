@@ -1,4 +1,5 @@
-//! Who gets in, and what they may do: every operation by every kind of caller, and every door with what it should not take.
+//! Authentication and authorization tests: every operation with every kind of caller, and every protocol
+//! frontend with requests that it must reject.
 
 #![expect(
     clippy::unwrap_used,
@@ -32,10 +33,10 @@ use tokio::time::Instant;
 
 use support::{PATIENCE, TestBroker};
 
-/// The first user's password.
+/// The password of the initial admin user.
 pub const PASSWORD: &str = "correct horse";
 
-/// Settings of a broker that asks for logins.
+/// Returns a broker configuration with authentication enabled.
 pub fn secured() -> BrokerConfig {
     let mut config = support::config();
     config.security.enabled = true;
@@ -43,14 +44,14 @@ pub fn secured() -> BrokerConfig {
     config
 }
 
-/// A broker that asks for logins, with its first user.
+/// Starts a broker with authentication enabled and waits for its initial admin user.
 pub async fn start() -> TestBroker {
     let broker = support::start_with(secured()).await;
     await_users(&broker).await;
     broker
 }
 
-/// Waits until somebody can log in.
+/// Waits until the initial admin user exists.
 pub async fn await_users(broker: &TestBroker) {
     let until = Instant::now() + PATIENCE;
     while broker.node.api().list_users(&by_broker()).is_ok_and(|users| users.is_empty()) {
@@ -59,30 +60,31 @@ pub async fn await_users(broker: &TestBroker) {
     }
 }
 
-/// A request of the broker itself.
+/// Returns a request context with the broker's own identity.
 pub fn by_broker() -> RequestContext {
     RequestContext::of_broker("test", Instant::now() + PATIENCE)
 }
 
-/// A request of somebody.
+/// Returns a request context for `principal`.
 pub fn by(principal: Principal) -> RequestContext {
     RequestContext { principal, ..RequestContext::anonymous("test", Instant::now() + PATIENCE) }
 }
 
-/// A user by certificate: whoever it is, the rules decide.
+/// Returns a principal authenticated by client certificate. The user need not exist: only the ACLs decide its
+/// access.
 pub fn named(name: &str) -> Principal {
     let (name, proof) = (name.to_owned(), Proof::Certificate);
     Principal::User(Arc::new(Login { name, proof, until_ms: None, roles: Vec::new() }))
 }
 
-/// Makes a user.
+/// Creates a user with a password.
 pub async fn user(api: &Api, name: &str, password: &str) {
     let password = Some(SecretText(password.to_owned()));
     let request = PutUserRequest { name: name.to_owned(), password, ..PutUserRequest::default() };
     api.put_user(&by_broker(), request).await.unwrap();
 }
 
-/// A rule that allows something.
+/// Returns an ACL that allows `principal` one operation on one resource.
 pub fn rule(who: &str, right: Right, kind: api::ResourceKind, name: &str) -> Rule {
     let (who, name) = (who.to_owned(), name.to_owned());
     Rule { who, kind, name, prefix: false, right, allow: true, host: "*".to_owned() }

@@ -1,5 +1,5 @@
-//! Every call of both doors by everybody who has proved nothing. The calls are those that the doors themselves describe, so that a
-//! new one is tried by itself.
+//! Sends every gRPC method and HTTP route without valid credentials. The lists come from the protobuf
+//! descriptors and the OpenAPI document, so new methods and routes are covered automatically.
 
 use api::CreateKeyRequest;
 use base64::Engine as _;
@@ -16,13 +16,14 @@ use super::support::TestBroker;
 use super::support::rest::{call, http};
 use super::{by_broker, start, user};
 
-/// What answers whoever has not logged in. A stream of records refuses each of them by itself.
+/// gRPC methods that do not require authentication. `ProduceStream` opens, but rejects each request
+/// individually.
 const OPEN_CALLS: &[&str] =
     &["/altair.v1.Security/Login", "/altair.v1.Security/WhoAmI", "/altair.v1.Broker/ProduceStream"];
 const OPEN_ROUTES: &[&str] =
     &["/api/v1/errors", "/api/v1/session", "/api/v1/session/rights", "/api/openapi.json", "/health"];
 
-/// Logins that hold nowhere.
+/// Returns bearer tokens that must be rejected everywhere, each with a description.
 async fn worthless(broker: &TestBroker) -> Vec<(&'static str, String)> {
     let api = broker.node.api();
     user(api, "mallory", "secret").await;
@@ -39,7 +40,7 @@ async fn worthless(broker: &TestBroker) -> Vec<(&'static str, String)> {
     ]
 }
 
-/// Paths of all calls that the protocol has.
+/// Returns the paths of all methods of the `altair.v1` gRPC services.
 fn calls() -> Vec<String> {
     let described = FileDescriptorSet::decode(pb::FILE_DESCRIPTOR_SET).unwrap();
     let files = described.file.iter().flat_map(|file| file.service.iter().map(move |one| (file, one)));
@@ -71,7 +72,7 @@ async fn no_call_of_either_door_is_served_without_a_login() {
     for path in &calls {
         if !OPEN_CALLS.contains(&path.as_str()) {
             let code = grpc(&broker, path, None).await;
-            // What cannot be understood is refused as such.
+            // The empty request may fail validation before authentication is checked.
             let is_refused = [Code::Unauthenticated, Code::InvalidArgument].contains(&code);
             assert!(is_refused, "{path} without credentials: {code:?}");
         }
@@ -92,7 +93,7 @@ async fn no_call_of_either_door_is_served_without_a_login() {
         }
     }
     assert!(routes > 40, "{routes} routes");
-    // Whoever is wrong waits, so these are tried with some calls only.
+    // Failed authentication attempts are throttled, so the invalid tokens are tried on only a few methods.
     for (what, token) in &worthless {
         for path in calls.iter().step_by(calls.len() / 2) {
             assert_eq!(grpc(&broker, path, Some(token)).await, Code::Unauthenticated, "{path} with {what}");

@@ -1,4 +1,4 @@
-//! Every operation by every kind of caller.
+//! Tests the authorization of every API operation for every kind of caller.
 
 use std::sync::Arc;
 
@@ -14,9 +14,10 @@ use super::support::PATIENCE;
 use super::support::transaction::open_transaction;
 use super::{by, by_broker, named, rule, start};
 
-/// What answers everybody about themselves.
+/// Operations that any caller may use, because they only describe the caller.
 const OPEN: &[Operation] = &[Operation::WhoAmI, Operation::ListOwnRights];
-/// What answers each user with what that one may see, which may be nothing.
+/// Operations that any authenticated user may call. They return only what that user may see, which may be
+/// nothing.
 const LISTS: &[Operation] = &[
     Operation::ListGroups,
     Operation::ListQueues,
@@ -44,7 +45,7 @@ async fn each_operation_is_refused_without_a_login_and_without_the_right() {
             }
             let eve = ask(api, &by(named("eve")), operation).await;
             let code = eve.expect_err(&format!("{operation:?} by eve should fail")).code;
-            // A record that waits is hidden like one that is not there.
+            // A delayed record that the caller may not see is reported as nonexistent.
             let hidden = operation == Operation::CancelScheduled && code == ErrorCode::UnknownSchedule;
             assert!(
                 code == ErrorCode::Denied || hidden,
@@ -111,7 +112,7 @@ async fn each_operation_is_let_through_by_its_right_and_by_no_other() {
     }
 }
 
-/// Goal: whoever may see a topic hears what is wrong with it, and nothing of the brokers.
+/// A user who may describe a topic gets its diagnosis, but no information about brokers.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_explanation_tells_nobody_more_than_they_may_see() {
     let broker = start().await;
@@ -158,7 +159,7 @@ async fn explain_shows_a_transactional_id_only_to_callers_who_may_describe_it() 
     broker.stop().await;
 }
 
-/// Goal: a read that waits for records gives none to who has lost the right meanwhile.
+/// A long-poll fetch returns no records if its permission was revoked while it waited.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_right_that_is_gone_holds_for_what_waits() {
     let broker = start().await;
@@ -184,7 +185,7 @@ async fn a_right_that_is_gone_holds_for_what_waits() {
     broker.stop().await;
 }
 
-/// Goal: nobody reads a topic by giving it another name.
+/// A user must not gain read access to a topic by undeleting it under another name.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_deleted_topic_gets_another_name_only_from_who_may_read_it() {
     let broker = start().await;

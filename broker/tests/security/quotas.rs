@@ -1,4 +1,4 @@
-//! Users, clients and topics that are at their limits, and those beside them.
+//! Tests quotas for users, clients and topics, and that throttling one of them does not affect the others.
 
 use std::time::Duration;
 
@@ -45,7 +45,7 @@ async fn a_producer_at_its_limit_waits_and_loses_nothing_while_others_go_on() {
         begun.elapsed()
     };
     let (slow, quick) = tokio::join!(write(&slow), write(&quick));
-    // 60,000 bytes at 20,000 a second, the first of which was there.
+    // 60,000 bytes at 20,000 bytes per second, minus an initial burst of one second's quota.
     assert!(slow >= Duration::from_millis(1_900), "{slow:?}");
     assert!(quick < slow, "only one producer should be throttled: {quick:?} vs {slow:?}");
 }
@@ -78,7 +78,7 @@ async fn who_is_over_a_limit_is_told_when_to_come_again() {
     assert!(api.describe_topics(&by(named("dave")), &[]).is_ok());
 }
 
-/// Closed while nobody uses it, it could be sent a request at that moment.
+/// The broker leaves the idle connection open, because closing it could race with a new request.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_idle_connection_of_a_deleted_user_stays_and_opens_nothing() {
     let broker = start().await;

@@ -1,4 +1,4 @@
-//! Encrypted connections: to brokers, and between them.
+//! Tests TLS and mTLS, both from clients to brokers and between brokers.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use wire::pb;
 use super::support::{PATIENCE, TestBroker, start_on};
 use super::{PASSWORD, await_users, secured};
 
-/// An authority of its own.
+/// A self-signed certificate authority (CA): its issuer and its certificate in PEM format.
 struct Authority(Issuer<'static, KeyPair>, String);
 
 impl Authority {
@@ -28,13 +28,14 @@ impl Authority {
         Self(Issuer::new(params, key), pem)
     }
 
-    /// A certificate and its key, for a broker or for a user only.
+    /// Issues a certificate and returns it with its key. A broker certificate is valid for server and client
+    /// authentication, a user certificate only for client authentication.
     fn sign(&self, name: &str, is_broker: bool) -> (String, String) {
         let names = vec!["localhost".to_owned(), "127.0.0.1".to_owned()];
         self.sign_with(CertificateParams::new(names).unwrap(), name, is_broker)
     }
 
-    /// As public authorities make them.
+    /// Issues a certificate that is valid only for server authentication, as public CAs do.
     fn sign_for_servers(&self) -> (String, String) {
         let mut params =
             CertificateParams::new(vec!["localhost".to_owned(), "127.0.0.1".to_owned()]).unwrap();
@@ -54,7 +55,7 @@ impl Authority {
     }
 }
 
-/// Goal: who runs a broker hears that its certificate ends before clients do.
+/// The health check warns operators about certificate expiry before clients are affected.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_certificate_that_ends_soon_or_has_ended_is_told() {
     let (authority, dir) = (Authority::new(), tempfile::tempdir().unwrap());
@@ -85,7 +86,8 @@ async fn a_certificate_that_ends_soon_or_has_ended_is_told() {
     }
 }
 
-/// Goal: a certificate that is good for servers only is for clients, and whoever gives brokers no other one hears of it at once.
+/// A server-only certificate can be presented to clients but cannot be used between brokers. Configuring it
+/// as the broker certificate fails validation.
 #[tokio::test(flavor = "multi_thread")]
 async fn clients_may_be_shown_a_certificate_that_opens_nothing_between_brokers() {
     let (authority, public) = (Authority::new(), Authority::new());
@@ -119,7 +121,7 @@ async fn clients_may_be_shown_a_certificate_that_opens_nothing_between_brokers()
     await_users(&broker).await;
     let admin = Login::password("admin", PASSWORD);
     assert_eq!(who(sdk(&broker).tls(Tls::trusting(public.1.clone())).login(admin)).await.unwrap(), "admin");
-    // As probes come in.
+    // Connect the way a health probe does.
     let stream = TcpStream::connect(broker.node.addresses().http).await.unwrap();
     assert!(tls.visit(Box::new(stream), "http/1.1").await.is_ok());
     broker.stop().await;
@@ -159,7 +161,8 @@ async fn who(config: ClientConfig) -> Result<String, client::ClientError> {
     client.security().who_am_i(pb::WhoAmIRequest {}).await.map(|user| user.name)
 }
 
-/// The first bytes that somebody at the peers' port is told; nothing if it is closed.
+/// Sends a plaintext handshake to the peer port. Returns the number of bytes received, which is 0 if the
+/// connection is closed.
 async fn told(address: SocketAddr) -> usize {
     let mut stream = TcpStream::connect(address).await.unwrap();
     stream.write_all(b"ALTPEER\x01\x01\0\0\0\0\0\0\0").await.unwrap();
@@ -206,7 +209,7 @@ async fn while_a_cluster_changes_over_both_kinds_of_connections_work() {
     assert_eq!(who(sdk(&brokers[2]).tls(tls).login(admin())).await.unwrap(), "admin");
 }
 
-/// Who has a certificate for users only is no broker.
+/// A certificate that is valid only for client authentication does not identify a peer broker.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_users_certificate_makes_no_broker() {
     use engine::runtime::{Net as _, PeerNet, TcpNet};
@@ -233,7 +236,8 @@ async fn a_users_certificate_makes_no_broker() {
                 stream.read_exact(&mut heard).await.is_ok()
             },
             async {
-                // In TLS 1.3 the one who connects hears of the refusal later.
+                // In TLS 1.3, the client learns that its certificate was rejected only after its handshake
+                // completes.
                 if let Ok(mut stream) = other.connect(&address, Duration::from_secs(10)).await {
                     drop(stream.write_all(b"hello").await);
                     drop(stream.flush().await);

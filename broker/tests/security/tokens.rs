@@ -1,4 +1,4 @@
-//! Tokens of an OpenID Connect issuer, which is a small server here.
+//! Tests OpenID Connect (OIDC) token authentication against a mock issuer.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -17,7 +17,8 @@ use super::support::rest::{call, http};
 use super::support::{PATIENCE, TestBroker, start_with};
 use super::{await_users, secured};
 
-/// An issuer with two keys, of which it shows the second one later. At first it does not answer.
+/// A mock OIDC issuer with two signing keys. It publishes the second key only once `publishes_both_keys` is
+/// set, and does not respond until `responding` is set.
 struct Issuer {
     address: String,
     keys: [EncodingKey; 2],
@@ -66,7 +67,7 @@ impl Issuer {
         Self { address, keys, shows_both, answers }
     }
 
-    /// A token for a user, signed with one of the keys.
+    /// Returns a token for `user`, signed with the key at `key_index`.
     fn token(&self, key: usize, user: &str, lasts_s: i64) -> String {
         let until = Clock::system().now_ms() / 1_000 + lasts_s;
         let claims = json!({

@@ -1,4 +1,4 @@
-//! What the audit trail has, and that nobody writes it by hand.
+//! Tests what the audit log records, and that clients cannot write to it.
 
 use api::{
     Acks, Api, CreateTopicRequest, DeleteTopicRequest, FetchItem, FetchRequest, Isolation, PlainRecord,
@@ -17,7 +17,7 @@ use super::support::rest::{call, http};
 use super::support::start_on;
 use super::{await_users, by, by_broker, named, rule, secured, start, user};
 
-/// All entries.
+/// Returns all entries of the audit log.
 async fn trail(api: &Api) -> Vec<Value> {
     let item = FetchItem {
         topic: AUDIT.into(),
@@ -36,7 +36,7 @@ async fn trail(api: &Api) -> Vec<Value> {
     };
     let fetched = loop {
         match api.fetch(&by_broker(), request.clone()).await.unwrap().remove(0).result {
-            // The broker has just started.
+            // Retry, because the broker may have only just started.
             Err(error) if error.retriable() => tokio::time::sleep(Duration::from_millis(50)).await,
             fetched => break fetched.unwrap(),
         }
@@ -45,7 +45,8 @@ async fn trail(api: &Api) -> Vec<Value> {
     records.map(|record| serde_json::from_slice(&record.value.unwrap()).unwrap()).collect()
 }
 
-/// Waits for an entry that is not held back for.
+/// Waits for a matching entry. Needed for entries that are written asynchronously, without delaying the
+/// response.
 async fn awaited(api: &Api, is: impl Fn(&Value) -> bool) -> Value {
     let found = tokio::time::timeout(super::support::PATIENCE, async {
         loop {
@@ -109,7 +110,7 @@ async fn a_change_is_written_before_it_is_answered_with_what_was_before_and_afte
     assert!(!all.contains("planted") && !all.contains("verifier"), "{all}");
 }
 
-/// Goal: an ordinary stop loses nothing of the trail, also not how often something came again.
+/// A graceful shutdown loses no audit entries, including the counts of repeated events.
 #[tokio::test(flavor = "multi_thread")]
 async fn what_was_refused_right_before_a_stop_is_written() {
     let disk = Arc::new(disk::faulty::FaultyDisk::quiet());

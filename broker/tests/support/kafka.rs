@@ -1,4 +1,4 @@
-//! A Kafka client that says whatever it is told to, byte by byte.
+//! A minimal Kafka client that sends hand-encoded requests, so that tests control every byte.
 
 use std::net::SocketAddr;
 
@@ -20,10 +20,10 @@ pub const OFFSET_FOR_LEADER_EPOCH: i16 = 23;
 pub const SASL_AUTHENTICATE: i16 = 36;
 pub const ALTER_PARTITION_REASSIGNMENTS: i16 = 45;
 
-/// A client that says what it is told to.
+/// A raw connection to the Kafka listener. Requests are sent without validation.
 pub struct Client(TcpStream);
 
-/// A request in a version whose lengths are no varints.
+/// Encodes a request frame for a non-flexible API version (no varint lengths).
 pub fn request(key: i16, version: i16, correlation: i32, body: &[u8]) -> Vec<u8> {
     let mut frame = BytesMut::new();
     frame.put_i32(i32::try_from(10 + body.len()).unwrap());
@@ -52,13 +52,14 @@ impl Client {
         self.0.write_all(bytes).await.unwrap();
     }
 
-    /// The next answer: correlation id and body. `None` if the broker has closed the connection.
+    /// Reads the next response and returns its correlation id and body, or `None` if the broker has closed
+    /// the connection.
     pub async fn hear(&mut self) -> Option<(i32, Bytes)> {
         let mut answer = self.hear_bytes().await?;
         Some((answer.get_i32(), answer))
     }
 
-    /// What follows the next length.
+    /// Reads the next length-prefixed frame and returns its payload.
     pub async fn hear_bytes(&mut self) -> Option<Bytes> {
         let read = async {
             let length = self.0.read_u32().await.ok()?;
@@ -80,7 +81,7 @@ impl Client {
         answer
     }
 
-    /// Writes bytes to a partition; the error, and the offset.
+    /// Produces encoded record batches to a partition. Returns the error code and the base offset.
     pub async fn produce(&mut self, topic: &str, partition: i32, acks: i16, records: &[u8]) -> (i16, i64) {
         self.say(&request(PRODUCE, 3, 7, &produce(topic, partition, acks, records))).await;
         let (_, mut answer) = self.hear().await.expect("the broker closed the connection without responding");
@@ -88,7 +89,7 @@ impl Client {
         (answer.get_i16(), answer.get_i64())
     }
 
-    /// Reads a partition from an offset; the error, and the records.
+    /// Fetches partition 0 from `offset`. Returns the error code and the record batches.
     pub async fn fetch(&mut self, topic: &str, offset: i64) -> (i16, Bytes) {
         let mut body = BytesMut::new();
         body.put_i32(-1);
@@ -110,7 +111,7 @@ impl Client {
     }
 }
 
-/// The request by which a consumer looks whether it read what is no longer there.
+/// Encodes the body of an OffsetForLeaderEpoch request, which a consumer uses to detect log truncation.
 pub fn epoch_end(topic: &str, epoch: i32) -> Vec<u8> {
     let mut body = BytesMut::new();
     body.put_i32(1);

@@ -1,4 +1,5 @@
-//! One broker in the test's own process, on loopback with ports of its own, reached through real sockets.
+//! Shared test helpers: an in-process broker that listens on ephemeral loopback ports and is reached through
+//! real sockets.
 
 #![allow(dead_code, reason = "each test binary uses only some of these helpers")]
 
@@ -22,17 +23,17 @@ use wire::pb;
 use wire::pb::admin_client::AdminClient;
 use wire::pb::broker_client::BrokerClient;
 
-/// Nothing in these tests takes longer on a machine that works.
+/// Timeout for any single wait in these tests. A healthy machine never reaches it.
 pub const PATIENCE: Duration = Duration::from_secs(40);
 
-/// A broker and the disk that it stands on.
+/// An in-process broker and its disk.
 pub struct TestBroker {
     pub node: Node,
     pub disk: Arc<dyn disk::Disk>,
     pub fatal: Fatal,
 }
 
-/// Defaults, with free ports and everything in memory.
+/// Returns the default configuration, with ephemeral ports and in-memory storage.
 pub fn config() -> BrokerConfig {
     let mut config = BrokerConfig::default();
     let any: SocketAddr = "127.0.0.1:0".parse().unwrap();
@@ -43,12 +44,12 @@ pub fn config() -> BrokerConfig {
     config
 }
 
-/// Starts a broker on a disk.
+/// Starts a broker on the given disk.
 pub async fn start_on(config: BrokerConfig, disk: Arc<dyn disk::Disk>) -> Result<TestBroker, StartError> {
     start_at(config, disk, Clock::system()).await
 }
 
-/// Starts a broker on a disk of a machine with this clock.
+/// Starts a broker with the given disk and clock.
 pub async fn start_at(
     config: BrokerConfig,
     disk: Arc<dyn disk::Disk>,
@@ -57,7 +58,7 @@ pub async fn start_at(
     start_all(doors(&config), config, disk, clock).await
 }
 
-/// Starts a broker in memory behind these doors.
+/// Starts an in-memory broker with the given protocol frontends.
 pub async fn start_behind(doors: Vec<Door>, config: BrokerConfig) -> TestBroker {
     let disk = Arc::new(disk::faulty::FaultyDisk::quiet());
     start_all(doors, config, disk, Clock::system()).await.expect("failed to start the broker")
@@ -78,7 +79,8 @@ async fn start_all(
         random: Random::from_os().unwrap(),
         tasks: Tasks::root(fatal.clone()),
         fatal: fatal.clone(),
-        // As a simulation does it; the tests of the binary have the thread.
+        // Runs the WAL as a task, as the simulator does. The tests of the binary cover the dedicated WAL
+        // thread.
         wal: engine::runtime::WalDriver::Task,
         probe: engine::runtime::Probe::default(),
     };
@@ -89,12 +91,12 @@ async fn start_all(
     Ok(TestBroker { node, disk, fatal })
 }
 
-/// Starts a broker in memory.
+/// Starts an in-memory broker.
 pub async fn start() -> TestBroker {
     start_with(config()).await
 }
 
-/// Starts a broker in memory with these settings.
+/// Starts an in-memory broker with the given configuration.
 pub async fn start_with(config: BrokerConfig) -> TestBroker {
     start_on(config, Arc::new(disk::faulty::FaultyDisk::quiet())).await.expect("failed to start the broker")
 }
@@ -133,10 +135,10 @@ impl TestBroker {
         assert!(created.ready_ms > 0, "{:?}", created.warnings);
     }
 
-    /// Sends bytes to a port as they are and reads what comes back until the other side closes.
+    /// Sends raw bytes to `address` and reads the response until the broker closes the connection.
     pub async fn raw(&self, address: SocketAddr, bytes: &[u8]) -> Vec<u8> {
         let mut stream = TcpStream::connect(address).await.unwrap();
-        // The other side may close before it has read everything.
+        // The broker may close the connection before it has read everything.
         let _ = stream.write_all(bytes).await;
         let _ = stream.shutdown().await;
         let mut answer = Vec::new();
@@ -145,21 +147,21 @@ impl TestBroker {
         answer
     }
 
-    /// GET over HTTP/1.1: status and body.
+    /// Sends an HTTP/1.1 GET request and returns the status and body.
     pub async fn get(&self, path: &str) -> (u16, String) {
         let request = format!("GET {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n");
         let answer = self.raw(self.node.addresses().http, request.as_bytes()).await;
         parse(&answer)
     }
 
-    /// Stops it cleanly.
+    /// Shuts the broker down gracefully and checks that no fatal error occurred.
     pub async fn stop(self) {
         assert!(self.node.shutdown(PATIENCE).await, "the broker should shut down gracefully");
         assert_eq!(self.fatal.reason(), None);
     }
 }
 
-/// Status and body of an HTTP answer; status 0 if it is none.
+/// Parses an HTTP response into status and body. The status is 0 if the response is not HTTP.
 pub fn parse(answer: &[u8]) -> (u16, String) {
     let text = String::from_utf8_lossy(answer);
     let status = text.split_whitespace().nth(1).and_then(|code| code.parse().ok()).unwrap_or(0);
@@ -167,7 +169,7 @@ pub fn parse(answer: &[u8]) -> (u16, String) {
     (status, body)
 }
 
-/// A plain record.
+/// Builds a record with a key and a value.
 pub fn record(key: &str, value: &str) -> pb::Record {
     pb::Record {
         key: Some(key.as_bytes().to_vec().into()),

@@ -1,4 +1,4 @@
-//! Requests over HTTP as clients send them, at one broker or at a cluster.
+//! Helpers for sending HTTP requests to a test broker or cluster.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use tokio::net::{TcpListener, TcpStream};
 
 use super::{PATIENCE, TestBroker, config, start_on};
 
-/// Brokers of one cluster, each with a disk in memory. They may send to endpoints on loopback.
+/// Starts a cluster of `count` brokers with in-memory disks. Webhooks to loopback endpoints are allowed.
 pub async fn cluster(count: u32) -> Vec<TestBroker> {
     let peers = local_cluster::supervise::free_addresses(count as usize).unwrap();
     let seeds: Vec<String> = peers.iter().map(ToString::to_string).collect();
@@ -29,7 +29,8 @@ pub fn http(broker: &TestBroker) -> SocketAddr {
     broker.node.addresses().http
 }
 
-/// Status, head and body of a request over HTTP/1.0, whose answers have no chunks.
+/// Sends a request and returns the response's status, head and body. Uses HTTP/1.0 to avoid chunked
+/// responses.
 pub async fn call(address: SocketAddr, line: &str, headers: &str, body: &str) -> (u16, String, String) {
     let mut stream = TcpStream::connect(address).await.unwrap();
     let length = body.len();
@@ -56,13 +57,13 @@ pub async fn send(address: SocketAddr, line: &str, body: Value) -> (u16, Value) 
     (status, serde_json::from_str(&answer).unwrap_or_else(|error| panic!("{line}: {error}: {answer}")))
 }
 
-/// Where an endpoint listens that takes whatever it is sent.
+/// Starts a webhook endpoint that accepts every request, and returns its address.
 pub async fn endpoint() -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     Tasks::root(Fatal::new()).spawn("endpoint", 0, async move {
         while let Ok((stream, _)) = listener.accept().await {
-            // Whoever goes away in the middle needs no answer.
+            // Ignore clients that disconnect in the middle of a request.
             let _ = take(stream).await;
         }
     });

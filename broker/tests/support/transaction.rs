@@ -1,4 +1,4 @@
-//! A transactional producer that uses the broker's own interface.
+//! A transactional producer helper that calls the broker's internal API.
 
 use api::{
     Acks, Api, BeginProducerRequest, Identity, ProduceItem, ProducePayload, ProduceRequest, RequestContext,

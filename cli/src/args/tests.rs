@@ -1,4 +1,4 @@
-//! The lines of the documentation parse, and contradictions do not.
+//! Tests that the documented command lines parse and that invalid ones are rejected.
 
 use clap::CommandFactory;
 

@@ -1,4 +1,4 @@
-//! `broker`: list, describe, drain, undrain, remove.
+//! The `broker` command: list, describe, drain, undrain and remove brokers.
 
 use wire::error_code::ErrorCode;
 use wire::pb;

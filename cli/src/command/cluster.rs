@@ -1,4 +1,4 @@
-//! `cluster`: status, health, rebalance, upgrade, recover.
+//! The `cluster` command: status, health, rebalance, upgrade and recover.
 
 mod ask;
 mod recovery;
@@ -46,9 +46,9 @@ kind! {
     stale_ms: "number or null", "age of the metadata in milliseconds, if no quorum could confirm that it is current" = status.stale_ms;
 }
 
-/// The verdict on a cluster in which all is well.
+/// The `verdict` value of a healthy cluster.
 const HEALTHY: &str = "healthy";
-/// Time until `--wait` says what it waits for, and between two such lines.
+/// Delay before `--wait` first prints what it is waiting for, and the minimum interval between such messages.
 const WAIT_TOLD_AFTER: Duration = Duration::from_secs(3);
 
 pub(crate) async fn run(context: &Context, command: Cluster) -> Result<(), Failure> {
@@ -119,7 +119,7 @@ fn described(status: &pb::ClusterStatusResponse) -> String {
     text
 }
 
-/// The status as it is for somebody who expects so many brokers.
+/// Downgrades `status` to degraded, with a reason, if fewer than `brokers` brokers are unfenced.
 fn expecting(brokers: usize, mut status: pb::ClusterStatusResponse) -> pb::ClusterStatusResponse {
     let is_there = |broker: &&pb::BrokerInfo| broker.state() != pb::BrokerState::Fenced;
     let there = status.brokers.iter().filter(is_there).count();
@@ -143,7 +143,8 @@ fn show_health(context: &Context, status: &pb::ClusterStatusResponse) -> Result<
     if healthy { Ok(()) } else { Err(Failure::Told(UNHEALTHY)) }
 }
 
-/// Looks until the cluster is healthy, and says what it waits for. What was last known is shown when the time is over.
+/// Polls until the cluster is healthy, printing the reasons why it is not. On timeout, shows the last known
+/// status.
 async fn wait_for_health(context: &Context, brokers: usize) -> Result<(), Failure> {
     let deadline = Instant::now() + context.timeout();
     let mut last: Option<pb::ClusterStatusResponse> = None;
@@ -165,11 +166,12 @@ async fn wait_for_health(context: &Context, brokers: usize) -> Result<(), Failur
                 last = Some(status);
             }
             Ok(Err(Failure::Api(error))) if error.retriable() => {
-                // It may be the wrong port, or a proxy whose broker is about to come.
+                // Show the diagnosis but keep polling: this may be the wrong port, or a proxy whose broker is
+                // still starting.
                 tell(&[context.explained(error).await.message]);
             }
             Ok(Err(failure)) => return Err(failure),
-            // The time is over.
+            // The deadline has passed.
             Err(_) => {}
         }
         if Instant::now() + HEALTH_PAUSE >= deadline {

@@ -1,4 +1,4 @@
-//! `consume`: from a place to another, or on and on.
+//! The `consume` command: reads a range of records from a topic, or follows the topic indefinitely.
 
 mod group;
 mod plan;
@@ -90,7 +90,7 @@ struct Reader<'a> {
     args: &'a Consume,
     consumer: Consumer,
     printer: Printer,
-    /// The topic is another one than at the start.
+    /// Set when the topic has been deleted and recreated since the command started.
     is_recreated: Arc<AtomicBool>,
 }
 
@@ -99,7 +99,8 @@ impl Reader<'_> {
         self.args.count == Some(self.printer.printed)
     }
 
-    /// Reads on and on. Partitions without a leader come in when they have one, new ones from their beginning.
+    /// Follows the topic indefinitely. Leaderless partitions are read once they have a leader, and new
+    /// partitions are read from the beginning.
     async fn follow(&mut self, client: &Client) -> Result<(), Failure> {
         let from = match self.args.from {
             Some(Range { from: Some(place), .. }) => place,
@@ -111,7 +112,7 @@ impl Reader<'_> {
             Place::Latest => all_at(of, Position::Latest),
             Place::Time(ms) => all_at(of, Position::Timestamp(ms)),
             Place::Ago(ms) => all_at(of, Position::Timestamp(brokers_time::ago(client, ms).await?)),
-            // Where that is, only the leaders know.
+            // Only the partition leaders can resolve these positions.
             Place::Offset(_) | Place::Before(_) => self.planned(client).await?,
         };
         self.assign().await?;
@@ -141,7 +142,8 @@ impl Reader<'_> {
         Ok(())
     }
 
-    /// Reads what was asked for: the topic with all partitions that it will have, or some of them.
+    /// Assigns the requested partitions to the consumer, or the whole topic, including partitions that are
+    /// added later.
     async fn assign(&mut self) -> Result<(), ClientError> {
         let Consume { topic, partition, .. } = self.args;
         if partition.is_empty() {
@@ -150,7 +152,8 @@ impl Reader<'_> {
         self.consumer.assign(partition.iter().map(|partition| (topic.as_str(), *partition))).await
     }
 
-    /// Goes on once a topic of the name is there: where it was if the deletion was undone, else with the first record.
+    /// Waits until a topic with this name exists again. Reading resumes at the previous position if the topic
+    /// was undeleted, and at the first record otherwise.
     async fn wait_for_topic(&mut self) -> Result<(), Failure> {
         loop {
             match self.assign().await {
@@ -160,7 +163,7 @@ impl Reader<'_> {
         }
     }
 
-    /// The places of all partitions; waits until each has a leader.
+    /// Resolves the start offset of every selected partition. Waits until all of them have a leader.
     async fn planned(&self, client: &Client) -> Result<BTreeMap<TopicPartition, Position>, Failure> {
         let mut is_told = false;
         loop {
@@ -183,7 +186,8 @@ impl Reader<'_> {
         }
     }
 
-    /// Reads until every span is at its end, `-n` is reached, or nothing comes for too long. What nobody leads is named then.
+    /// Reads until every range is exhausted, `-n` is reached, or no progress is made within the timeout.
+    /// Leaderless partitions are reported as an error at the end.
     async fn read(&mut self, plan: Plan) -> Result<(), Failure> {
         let Plan { mut spans, missing } = plan;
         let topic = self.args.topic.as_str();
@@ -206,7 +210,7 @@ impl Reader<'_> {
         if self.has_enough() { Ok(()) } else { plan::unread(&missing) }
     }
 
-    /// Prints what has come; true if it came further.
+    /// Polls once and prints the records received. Returns true if the consumer made progress.
     async fn take(&mut self, spans: &mut BTreeMap<u32, Span>) -> Result<bool, Failure> {
         let records = self.consumer.poll(self.context.timeout().min(POLL)).await?;
         if self.is_recreated.load(Ordering::Relaxed) {
@@ -226,7 +230,7 @@ impl Reader<'_> {
         }
         self.printer.flush().await?;
         let mut goes_on = !records.is_empty();
-        // Where offsets were removed or left out, the position moves on without a record.
+        // The position can advance without a record where offsets were removed or filtered out.
         for (at, position) in self.consumer.positions() {
             if let (Some(span), Some(position)) = (spans.get_mut(&at.partition.0), position) {
                 goes_on |= position > span.next;

@@ -1,4 +1,4 @@
-//! `error`: the table of errors, offline.
+//! The `error` command: lists and explains error codes without contacting a broker.
 
 use wire::error_code::ErrorCode;
 

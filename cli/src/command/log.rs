@@ -1,7 +1,7 @@
-//! `log dump`: what stands in the data directory of a stopped broker. Reads only, and only while it holds the lock that
-//! a running broker would hold.
+//! The `log dump` command: lists the contents of a stopped broker's data directory. It never writes, and it
+//! holds the same directory lock as a running broker while it reads.
 //!
-//! The one place of this crate that opens a broker's files.
+//! This is the only module in the crate that opens a broker's files.
 
 mod segment;
 mod wal;
@@ -78,7 +78,8 @@ pub(crate) fn run(context: &Context, command: Log) -> Result<(), Failure> {
     context.out.show(View::list(&FILES, dump.rows))
 }
 
-/// Takes the lock of the directory, so that no broker starts on it meanwhile, and refuses one that is in use.
+/// Locks the data directory so that no broker can start on it during the dump. Fails if the directory is in
+/// use.
 fn lock(disk: &OsDisk, root: &Path) -> Result<Option<Box<dyn DiskLock>>, Failure> {
     let shown = root.display();
     if !disk.exists(&layout::meta_properties(root)) {
@@ -89,7 +90,7 @@ fn lock(disk: &OsDisk, root: &Path) -> Result<Option<Box<dyn DiskLock>>, Failure
                 .hint("pass the directory that is configured as the broker's storage.data_dir"),
         ));
     }
-    // A directory that was copied may lack the file; it is not made here.
+    // A copied directory may have no lock file. Do not create one: the dump is read-only.
     let path = layout::lock_file(root);
     if !disk.exists(&path) {
         return Ok(None);
@@ -122,7 +123,7 @@ struct Dump<'a> {
     rows: Vec<Row>,
 }
 
-/// A replica's directory.
+/// Identifies the replica that a directory belongs to.
 #[derive(Clone, Copy)]
 struct Owner {
     group: u64,
@@ -163,7 +164,7 @@ impl Dump<'_> {
         Ok(())
     }
 
-    /// Entries of a directory; none if it is not there.
+    /// Lists a directory. A missing directory is treated as empty.
     fn list(&self, dir: &Path) -> Result<Vec<disk::DirEntry>, Failure> {
         match self.disk.list(dir) {
             Ok(entries) => Ok(entries),
@@ -172,7 +173,7 @@ impl Dump<'_> {
         }
     }
 
-    /// Files whose content belongs to the broker alone.
+    /// Lists the files in `dir` without decoding their contents, which only the broker can interpret.
     fn plain_files(
         &mut self,
         kind: &str,
@@ -347,7 +348,7 @@ mod tests {
         let config = LogConfig { segment_bytes: 1_000, write_once_bytes: 0, ..LogConfig::default() };
         let (mut log, _) = PartitionLog::open(Arc::new(OsDisk::new()), &replica, config, None, None).unwrap();
         log.append(batch(0, 3).into(), LeaderEpoch(3), 1_000).unwrap();
-        // Now it is busy.
+        // After the first append and flush, the log counts as busy.
         log.flush_plan().unwrap().run().unwrap();
         let durable = DurableCopy { file: 7, path: dir.path().join("7.wal"), offset: 0 };
         write(&durable.path, &batch(0, 2));

@@ -1,4 +1,4 @@
-//! `partition`: list, transfer-leader, recover, move.
+//! The `partition` command: list, transfer-leader, recover and move.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -94,7 +94,7 @@ async fn list(context: &Context, topic: Option<&str>) -> Result<(), Failure> {
     context.out.show(View::list(&PARTITIONS, rows(context, topic).await?))
 }
 
-/// The partitions of one topic, or of all.
+/// Returns one row per partition of `topic`, or of all topics if it is `None`.
 pub(super) async fn rows(context: &Context, topic: Option<&str>) -> Result<Vec<Row>, Failure> {
     let admin = context.client()?.admin();
     let names: Vec<String> = topic.iter().map(|name| (*name).to_owned()).collect();
@@ -116,7 +116,7 @@ pub(super) async fn rows(context: &Context, topic: Option<&str>) -> Result<Vec<R
         for partition in &topic.partitions {
             let key = (topic.name.clone(), partition.partition);
             let replicas = statuses.remove(&key).unwrap_or_default();
-            // What the leader says counts; a leader that does not answer leaves its columns empty.
+            // Show the leader's view. If the leader did not respond, its columns stay empty.
             let is_leader =
                 |r: &&pb::ReplicaStatus| Some(r.broker_id) == partition.leader && r.error.is_empty();
             rows.push(row(&topic.name, partition, replicas.iter().find(is_leader), &replicas));
@@ -153,7 +153,8 @@ async fn transfer(context: &Context, partition: &str, to: Option<u32>) -> Result
     let admin = context.client()?.admin();
     let answer =
         admin.transfer_leader(context.call("Admin/TransferLeader", request)).await.map_err(|error| {
-            // Brokers of earlier versions answer as to a client that reads, for which another try elsewhere helps.
+            // Older brokers return `NotReplica`, which is meant for consumers and suggests retrying on
+            // another broker. Here it is a usage error.
             if error.code() == ErrorCode::NotReplica {
                 Failure::usage(
                     error.into_api().message,
@@ -172,7 +173,8 @@ async fn transfer(context: &Context, partition: &str, to: Option<u32>) -> Result
     context.out.show(View::one(&PARTITIONS, Row::called(partition, json)).detail(text).note(next))
 }
 
-/// What the lost brokers alone acknowledged is gone, which somebody has to want.
+/// The error for a recovery without `--unsafe`. Data that only the lost brokers stored is gone afterwards, so
+/// the operator must opt in.
 pub(super) fn loss_not_accepted() -> Failure {
     Failure::usage(
         "recovery can lose acknowledged data that only the lost brokers stored, and fences them \
@@ -181,18 +183,19 @@ pub(super) fn loss_not_accepted() -> Failure {
     )
 }
 
-/// Partitions that are recovered at the same time: each waits for its new leader.
+/// Maximum number of partitions recovered concurrently. Each recovery waits for the partition's new leader.
 const RECOVERED_AT_ONCE: usize = 32;
 
 /// A partition to recover.
 struct Chosen {
     topic: String,
     partition: u32,
-    /// It was named itself, so it is told if it needs nothing.
+    /// True if the user named this partition explicitly. It is then reported even if it needs no recovery.
     named: bool,
 }
 
-/// The partitions that were named, and those without a majority of topics that were named.
+/// Resolves `names` to the explicitly named partitions, plus the partitions of the named topics that have
+/// lost quorum.
 async fn chosen(context: &Context, names: Vec<String>) -> Result<Vec<Chosen>, Failure> {
     let (partitions, topics): (Vec<String>, Vec<String>) =
         names.into_iter().partition(|name| name.contains('/'));
@@ -207,7 +210,7 @@ async fn chosen(context: &Context, names: Vec<String>) -> Result<Vec<Chosen>, Fa
     Ok(chosen)
 }
 
-/// Partitions that have no leader or no majority, of these topics or of all.
+/// Finds the partitions that have no leader or no quorum in `topics`, or in all topics if `topics` is empty.
 async fn needy(context: &Context, topics: &[String]) -> Result<Vec<Chosen>, Failure> {
     let admin = context.client()?.admin();
     let request = context.call("Admin/DescribeTopics", pb::DescribeTopicsRequest { names: topics.to_vec() });
@@ -217,7 +220,8 @@ async fn needy(context: &Context, topics: &[String]) -> Result<Vec<Chosen>, Fail
         admin.cluster_status(context.call("Admin/ClusterStatus", pb::ClusterStatusRequest {})).await?;
     let all = status.leaderless.into_iter().chain(status.without_majority);
     let mut found: BTreeSet<_> = all.map(|found| (found.topic, found.partition)).collect();
-    // Shortly after the loss the image may name leaders that lead no more.
+    // Shortly after a failure, the metadata image may still list leaders that are gone, so also count live
+    // replicas.
     let answering = status.brokers.iter().filter(|broker| broker.state() != pb::BrokerState::Fenced);
     let answering: BTreeSet<u32> = answering.map(|broker| broker.id).collect();
     for topic in &described {
@@ -232,7 +236,7 @@ async fn needy(context: &Context, topics: &[String]) -> Result<Vec<Chosen>, Fail
     Ok(found.map(|(topic, partition)| Chosen { topic, partition, named: false }).collect())
 }
 
-/// Recovers partitions; one that is refused does not keep the others from it.
+/// Recovers the partitions. A rejected recovery does not stop the others.
 async fn recover(
     context: &Context,
     partitions: Vec<Chosen>,
@@ -284,7 +288,7 @@ async fn recover(
     refusal.map_or(Ok(()), |error| Err(error.into()))
 }
 
-/// A recovery as a row, and in sentences.
+/// Formats a recovery result as a table row and as descriptive text.
 fn recovery(topic: &str, index: u32, answer: &pb::RecoverPartitionResponse, dry_run: bool) -> (Row, String) {
     let partition = format!("{topic}/{index}");
     let mut text = match (dry_run, answer.leader_epoch) {
@@ -312,7 +316,7 @@ fn recovery(topic: &str, index: u32, answer: &pb::RecoverPartitionResponse, dry_
     (recovery_row(topic, index, answer, dry_run), text)
 }
 
-/// What may be missing, in words.
+/// Describes which acknowledged records may have been lost.
 fn missing(answer: &pb::RecoverPartitionResponse) -> String {
     match answer.missing.as_str() {
         "nothing" => "no acknowledged records".to_owned(),

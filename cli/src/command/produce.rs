@@ -1,4 +1,4 @@
-//! `produce`: one record, or a stream of them.
+//! The `produce` command: writes a single record, or a stream of records from a file or standard input.
 
 pub(crate) mod args;
 mod atomic;
@@ -27,15 +27,16 @@ use crate::exit::Failure;
 use crate::output::View;
 use crate::terminal;
 
-/// A stream fills batches of this size; larger ones gain little and delay what they hold back.
+/// Batch size for streaming input. Larger batches add latency for little gain in throughput.
 const STREAM_BATCH_BYTES: u32 = 256 << 10;
-/// How long a stream's batch waits for more records. A pipe that fills slower than this wants its records sent.
+/// How long a batch waits for more records when streaming. Records from a slower pipe are sent without
+/// further delay.
 const STREAM_LINGER_MS: u32 = 10;
 
 pub(crate) async fn run(context: &Context, args: &Produce) -> Result<(), Failure> {
     let single = args.value.is_some();
     context.out.explained(if single { &RECEIPT } else { &SUMMARY })?;
-    // What is wrong with the command line needs no cluster.
+    // Validate the command line before connecting to the cluster.
     let cut = if single { None } else { Some(format::cut(args)?) };
     let client = context.client()?;
     let partitions = check_topic(&client, args).await?;
@@ -46,7 +47,7 @@ pub(crate) async fn run(context: &Context, args: &Produce) -> Result<(), Failure
     };
     let largest = largest_batch(context, &client, &args.topic).await?;
     let bytes = STREAM_BATCH_BYTES.min(u32::try_from(largest).unwrap_or(u32::MAX));
-    // Nothing may be written behind a gap in the input.
+    // Halt on the first failure so that no record is written after a gap.
     let streaming = ProducerConfig {
         batch_size: bytes,
         linger_ms: STREAM_LINGER_MS,
@@ -62,8 +63,8 @@ pub(crate) async fn run(context: &Context, args: &Produce) -> Result<(), Failure
     Box::pin(stream::run(context, args, target, cut)).await
 }
 
-/// Names what is wrong before anything is read: an unknown topic should not cost a pipe its contents. Answers how many
-/// partitions the topic has.
+/// Checks the topic and partition before reading any input, so that a mistyped topic does not consume the
+/// contents of a pipe. Returns the topic's partition count.
 async fn check_topic(client: &Client, args: &Produce) -> Result<u32, Failure> {
     let partitions = client.partitions_to_write(&args.topic).await?;
     match args.partition {
@@ -79,7 +80,7 @@ async fn check_topic(client: &Client, args: &Produce) -> Result<u32, Failure> {
     }
 }
 
-/// Bytes of the largest batch that the topic takes.
+/// Returns the maximum batch size that the topic accepts, in bytes.
 async fn largest_batch(context: &Context, client: &Client, topic: &str) -> Result<usize, Failure> {
     let request = pb::DescribeTopicsRequest { names: vec![topic.to_owned()] };
     let described = client.admin().describe_topics(context.call("Admin/DescribeTopics", request)).await?;
@@ -103,7 +104,7 @@ fn config(args: &Produce) -> ProducerConfig {
     }
 }
 
-/// What all records have in common.
+/// Builds a record with the fields that all produced records share.
 fn template(args: &Produce) -> ProducerRecord {
     let TimeArgs { delay, at, ttl } = args.time;
     let at = at.map(|ms| UNIX_EPOCH + Duration::from_millis(u64::try_from(ms).unwrap_or_default()));

@@ -1,4 +1,4 @@
-//! Records as people and scripts see them.
+//! Formats records as text and as JSON.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -11,7 +11,7 @@ use wire::record::is_null;
 use crate::convert::time_text;
 use crate::visible;
 
-/// A record that a broker answered with, at its place.
+/// Converts a stored record from a broker response into a `ConsumedRecord` of the given partition.
 pub(crate) fn stored(topic: &str, partition: u32, record: Option<pb::StoredRecord>) -> ConsumedRecord {
     let pb::StoredRecord { offset, record } = record.unwrap_or_default();
     let mut record = record.unwrap_or_default();
@@ -26,7 +26,8 @@ pub(crate) fn stored(topic: &str, partition: u32, record: Option<pb::StoredRecor
     }
 }
 
-/// The JSON of a record: `produce --format json` reads it. `partitions` is how many its topic has, if that is known.
+/// Encodes a record as JSON, in the format that `produce --format json` reads. `partitions` is the topic's
+/// partition count, if known.
 pub(crate) fn record_json(record: &ConsumedRecord, partitions: Option<u32>) -> Value {
     let headers = record.headers.iter().map(|(key, value)| header_json(key, value));
     let mut json = json!({
@@ -42,7 +43,8 @@ pub(crate) fn record_json(record: &ConsumedRecord, partitions: Option<u32>) -> V
     json
 }
 
-/// The JSON of a record without its place. It has no time if the broker shall set it.
+/// Encodes a record as JSON without its topic, partition and offset. The timestamp is omitted if the broker
+/// will assign it.
 pub(crate) fn contents_json(record: &pb::Record) -> Value {
     let headers = record.clone().take_headers();
     let headers = headers.iter().map(|(key, value)| header_json(key, value));
@@ -61,7 +63,8 @@ fn header_json(key: &str, value: &Bytes) -> Value {
     header
 }
 
-/// Text as it is; other bytes in base64 under a name of their own, so that nobody takes one for the other.
+/// Stores UTF-8 data under `name`, and binary data as base64 under `<name>_base64`, so that the two cannot be
+/// confused.
 fn put_bytes(json: &mut Value, name: &str, bytes: Option<&Bytes>) {
     match bytes.map(|bytes| std::str::from_utf8(bytes).map_err(|_| bytes)) {
         None => json[name] = Value::Null,
@@ -70,12 +73,12 @@ fn put_bytes(json: &mut Value, name: &str, bytes: Option<&Bytes>) {
     }
 }
 
-/// On one line, without what would move the cursor.
+/// Formats bytes as a single line with control characters escaped.
 pub(crate) fn shown(bytes: Option<&Bytes>) -> String {
     bytes.map_or_else(|| "-".to_owned(), |bytes| visible::line(&String::from_utf8_lossy(bytes)).into_owned())
 }
 
-/// The beginning, for the cell of a table.
+/// Formats a truncated prefix of the bytes for a table cell.
 pub(crate) fn brief(bytes: Option<&Bytes>) -> String {
     const MOST: usize = 200;
     let begin = bytes.map(|bytes| bytes.slice(..bytes.len().min(MOST)));
@@ -83,7 +86,7 @@ pub(crate) fn brief(bytes: Option<&Bytes>) -> String {
     shown(begin.as_ref()) + rest
 }
 
-/// Key, headers and value for people, a line each.
+/// Formats the key, each header and the value on separate lines.
 pub(crate) fn contents_text(record: &pb::Record) -> String {
     let mut text = format!("  key: {}", shown(record.key.as_ref()));
     for (key, value) in record.clone().take_headers() {

@@ -1,4 +1,4 @@
-//! Pieces of the broker's answers as people and scripts see them; what more than one command shows.
+//! Formatting helpers for broker responses, shared by several commands.
 
 use serde_json::{Value, json};
 use wire::api_error::ApiError;
@@ -9,17 +9,17 @@ use crate::exit::Failure;
 use crate::output::{first_of, most};
 use crate::terminal;
 
-/// `3` or `-`.
+/// Formats a number, or `-` if there is none.
 pub(crate) fn optional(number: Option<impl ToString>) -> String {
     number.map_or_else(|| "-".to_owned(), |number| number.to_string())
 }
 
-/// "broker 2", "brokers 2,3".
+/// Formats broker IDs as "broker 2" or "brokers 2,3".
 pub(crate) fn brokers(list: &[u32]) -> String {
     format!("broker{} {}", if list.len() == 1 { "" } else { "s" }, ids(list))
 }
 
-/// `1,2,3`.
+/// Formats IDs as `1,2,3`, or `-` if the list is empty.
 pub(crate) fn ids(list: &[u32]) -> String {
     if list.is_empty() {
         return "-".to_owned();
@@ -39,7 +39,7 @@ pub(crate) fn partitions_json(list: &[pb::PartitionRef]) -> Value {
     json!(partition_names(list))
 }
 
-/// State of a broker in one word.
+/// Returns the name of the broker's state.
 pub(crate) fn broker_state(broker: &pb::BrokerInfo) -> &'static str {
     match broker.state() {
         pb::BrokerState::Alive => "alive",
@@ -49,7 +49,7 @@ pub(crate) fn broker_state(broker: &pb::BrokerInfo) -> &'static str {
     }
 }
 
-/// How a topic is, from its partitions.
+/// Summarizes the health of a topic from the state of its partitions.
 pub(crate) fn topic_status(topic: &pb::TopicInfo) -> String {
     if topic.overridden.iter().any(|key| key == "restoring") {
         return "being restored".to_owned();
@@ -64,7 +64,7 @@ pub(crate) fn topic_status(topic: &pb::TopicInfo) -> String {
     }
 }
 
-/// Retention of a topic for people.
+/// Formats the topic's retention for display.
 pub(crate) fn retention(topic: &pb::TopicInfo) -> String {
     if topic.config.get("cleanup_policy").is_some_and(|policy| policy == "compact") {
         return "by key".to_owned();
@@ -76,7 +76,8 @@ pub(crate) fn retention(topic: &pb::TopicInfo) -> String {
     }
 }
 
-/// Says that an answer is old, whatever form it is shown in: a script must not take it for the present either.
+/// Warns that a response is based on stale metadata. The warning is printed for every output format, because
+/// scripts must not mistake the data for current either.
 pub(crate) fn warn_if_stale(stale_ms: Option<u64>) {
     if let Some(ms) = stale_ms {
         let age = duration_text(ms / 1000 * 1000);
@@ -84,7 +85,7 @@ pub(crate) fn warn_if_stale(stale_ms: Option<u64>) {
     }
 }
 
-/// The error inside an answer about one thing, if there is one.
+/// Converts the per-item error of a response, if any, into a `Failure`.
 pub(crate) fn checked(error: Option<pb::ErrorDetail>) -> Result<(), Failure> {
     match error {
         Some(detail) if !detail.code.is_empty() => Err(ApiError::from(detail).into()),
@@ -92,22 +93,22 @@ pub(crate) fn checked(error: Option<pb::ErrorDetail>) -> Result<(), Failure> {
     }
 }
 
-/// A time that may be missing.
+/// Maps the timestamp 0, which means unset, to `None`.
 pub(crate) fn time(ms: i64) -> Option<i64> {
     Some(ms).filter(|ms| *ms != 0)
 }
 
-/// A text that may be missing.
+/// Maps an empty string to `None`.
 pub(crate) fn text(value: &str) -> Option<&str> {
     Some(value).filter(|text| !text.is_empty())
 }
 
-/// Records, for people.
+/// Formats a record count, or `?` if it is unknown.
 pub(crate) fn records(lag: Option<u64>) -> String {
     lag.map_or_else(|| "?".to_owned(), count_text)
 }
 
-/// A time behind, for people.
+/// Formats a time lag: `?` if it is unknown, `-` if it is zero.
 pub(crate) fn behind(lag_ms: Option<u64>) -> String {
     match lag_ms {
         None => "?".to_owned(),

@@ -1,4 +1,4 @@
-//! `topic`: create, list, describe, update, delete, and back.
+//! The `topic` command: create, list, describe, update, compact, delete and undelete.
 
 mod confirm;
 mod deleted;
@@ -48,7 +48,7 @@ pub(crate) async fn run(context: &Context, command: Topic) -> Result<(), Failure
     }
 }
 
-/// The settings of all flags together; a flag of its own wins over `--config`.
+/// Merges all flags into one map of topic settings. A dedicated flag overrides `--config`.
 fn settings(args: &TopicSettings) -> Result<BTreeMap<String, String>, Failure> {
     let mut all: BTreeMap<String, String> = args.config.iter().cloned().collect();
     let flags = [
@@ -68,7 +68,8 @@ fn settings(args: &TopicSettings) -> Result<BTreeMap<String, String>, Failure> {
     Ok(all)
 }
 
-/// Warns about a small retention without a unit. Scripts write milliseconds like that; people usually mean something else.
+/// Warns about a small retention value without a unit. It is interpreted as milliseconds, which suits scripts
+/// but is rarely what a person means.
 fn tell_of_milliseconds(args: &TopicSettings) {
     let bare = args.retention.as_deref().and_then(|text| text.trim().parse::<u64>().ok());
     if let Some(ms) = bare.filter(|ms| *ms > 0 && *ms < SECOND_MS) {
@@ -89,7 +90,7 @@ async fn create(context: &Context, args: &TopicCreate) -> Result<(), Failure> {
     let create = async |name: &str| {
         let request = pb::CreateTopicRequest {
             name: name.to_owned(),
-            // 0 leaves the choice to the broker.
+            // 0 selects the broker's default.
             partitions: args.partitions.unwrap_or(0),
             replication_factor: args.rf.unwrap_or(0),
             config: config.clone(),
@@ -143,7 +144,7 @@ async fn compact(context: &Context, names: &[String]) -> Result<(), Failure> {
     end
 }
 
-/// All topics.
+/// Returns one row per topic.
 pub(super) async fn rows(context: &Context) -> Result<Vec<Row>, Failure> {
     let request = context.call("Admin/DescribeTopics", pb::DescribeTopicsRequest::default());
     let topics = context.client()?.admin().describe_topics(request).await?.topics;
@@ -188,7 +189,8 @@ kind! {
     ]
 }
 
-/// Scripts read the broker's numbers, `people` what they may type.
+/// Formats the output of `topic describe`. Settings are shown with units if `human_readable` is set, and as
+/// the broker's raw values for scripts otherwise.
 fn described(topic: &pb::TopicInfo, people: bool) -> String {
     let mut text = format!(
         "topic {}   {}\nid {}   {}   replication factor {}",
@@ -283,7 +285,7 @@ fn now(topic: &pb::TopicInfo, key: &str) -> Option<String> {
     Some(format!("{key} is now {}", convert::setting_text(key, topic.config.get(key)?)))
 }
 
-/// Has the cluster add or remove replicas.
+/// Starts a job that changes the topic's replication factor.
 async fn replicate(context: &Context, replicas: pb::SetReplicas, manner: Manner) -> Result<(), Failure> {
     let started = job::start(context, Order::Replicas(replicas.clone()), manner).await;
     started.map_err(|failure| match failure {
@@ -294,7 +296,7 @@ async fn replicate(context: &Context, replicas: pb::SetReplicas, manner: Manner)
     })
 }
 
-/// More replicas must be in sync than there would be: one command lowers both.
+/// Adds a hint for a replication factor below `min_insync_replicas`: a single command that lowers both.
 fn with_fewer_in_sync(error: ApiError, replicas: &pb::SetReplicas) -> ApiError {
     let (Some(topic), factor) = (word(&replicas.topic), replicas.replication_factor) else { return error };
     error.hint(format!("altair-cli topic update {topic} --min-insync-replicas {factor} --rf {factor}"))
@@ -329,7 +331,7 @@ async fn delete(context: &Context, names: &[String], yes: bool, dry_run: bool) -
     end
 }
 
-/// When the disks have the room of deleted topics back.
+/// Formats the note that says when the disk space of deleted topics is reclaimed.
 fn room_comes_back(wait_ms: u64) -> String {
     let wait = humantime::format_duration(Duration::from_millis(wait_ms));
     format!("disk space is reclaimed in {wait}, or immediately if a disk is nearly full")

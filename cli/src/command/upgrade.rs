@@ -1,4 +1,4 @@
-//! `cluster upgrade`: status, finalize.
+//! The `cluster upgrade` command: shows the status of a rolling upgrade and finalizes it.
 
 use std::fmt::Write;
 
@@ -40,7 +40,7 @@ kind! {
     dry_run: "boolean", "true if this was a dry run and nothing was changed";
 }
 
-/// A broker that names no feature level knows this one.
+/// The feature level assumed for a broker that does not report one.
 const FIRST_LEVEL: u32 = 1;
 const FINALIZE: &str = "altair-cli cluster upgrade finalize";
 
@@ -72,7 +72,7 @@ pub(super) async fn ask(context: &Context) -> Result<pb::UpgradeStatusResponse, 
     }
 }
 
-/// The status of a cluster in which no broker knows the question.
+/// Builds the upgrade status for a cluster whose brokers are all too old to support the `UpgradeStatus` RPC.
 async fn all_old(context: &Context) -> Result<pb::UpgradeStatusResponse, Failure> {
     let request = context.call("Admin/ListBrokers", pb::ListBrokersRequest {});
     let answer = context.client()?.admin().list_brokers(request).await?;
@@ -135,14 +135,15 @@ fn broker_json(broker: &pb::BrokerVersion) -> Value {
     json!({ "id": broker.id, "version": broker.version, "feature_level": broker.feature_level })
 }
 
-/// What to do now; `None` if nothing is to be done.
+/// Returns the suggested next step, or `None` if there is nothing to do.
 fn next(status: &pb::UpgradeStatusResponse) -> Option<String> {
     match status.phase.as_str() {
         "ready" => return Some(FINALIZE.to_owned()),
         "rolling" => {}
         _ => return None,
     }
-    // One that is away is mended first: without it the next restart could leave partitions without a majority.
+    // Suggest offline brokers first: restarting another broker while one is down could leave partitions
+    // without a quorum.
     let behind = |broker: &&pb::BrokerVersion| broker.feature_level < Some(status.feature_level_next);
     let broker =
         status.brokers.iter().filter(behind).min_by_key(|broker| (broker.feature_level, broker.id))?;
@@ -171,7 +172,8 @@ async fn finalize(context: &Context, dry_run: bool) -> Result<(), Failure> {
     context.out.show(View::one(&FINALIZED, row).detail(text).note_if(dry_run && after > before, warning))
 }
 
-/// The broker that was asked knows nothing of upgrades, so it is in the way of this one.
+/// The error for a broker that does not support `FinalizeUpgrade`. Such a broker is outdated, so it blocks
+/// the upgrade.
 fn asked_an_old_one() -> Failure {
     let error = wire::api_error::ApiError::new(ErrorCode::Conflict, "the upgrade cannot be finalized yet");
     Failure::Api(error.reason("some brokers run an older version").hint(

@@ -1,4 +1,4 @@
-//! `version` and `completion`: what concerns the program itself.
+//! The `version` and `completion` commands, which need no broker.
 
 use std::io::Write;
 
@@ -23,7 +23,7 @@ pub(crate) fn run(context: &Context) -> Result<(), Failure> {
     context.out.show(View::one(&VERSION, row).detail(format!("{program} {version} ({api})")))
 }
 
-/// Prints a completion script; the output form does not apply to it.
+/// Prints a shell completion script. The output format (`-o`) is ignored.
 pub(crate) fn completion(shell: &str) -> Result<(), Failure> {
     std::io::stdout().lock().write_all(&completion::script(shell)?)?;
     Ok(())

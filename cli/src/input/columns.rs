@@ -1,4 +1,4 @@
-//! Which columns of a table become key, value and headers of its records.
+//! Maps CSV columns to the key, value and headers of records.
 
 use std::ops::Range;
 
@@ -7,21 +7,21 @@ use clap::Args;
 
 use super::piece::Parts;
 
-/// Which columns become what.
+/// Flags that select the CSV columns for the key, value and headers.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Args)]
 pub(crate) struct Columns {
-    /// Name of the csv column with the keys [default: key, if there is one]
+    /// Name of the CSV column that holds the record key [default: key, if present]
     #[arg(id = "key_column", long = "key-column", value_name = "NAME")]
     pub(crate) key: Option<String>,
-    /// Name of the csv column with the values [default: value]
+    /// Name of the CSV column that holds the record value [default: value]
     #[arg(id = "value_column", long = "value-column", value_name = "NAME")]
     pub(crate) value: Option<String>,
-    /// Name of a csv column to write as a header of each record; can be repeated
+    /// Name of a CSV column to write as a record header; can be repeated
     #[arg(id = "header_columns", long = "header-column", value_name = "NAME")]
     pub(crate) headers: Vec<String>,
 }
 
-/// Where the columns of a table stand.
+/// The indexes of the selected columns in a CSV row.
 #[derive(Debug)]
 pub(super) struct Layout {
     pub(super) width: usize,
@@ -31,12 +31,13 @@ pub(super) struct Layout {
 }
 
 impl Columns {
-    /// Where the wanted columns stand among these; else what is missing, and what to do.
+    /// Finds the selected columns among the header row's `names`. Fails with a message and a hint if one is
+    /// missing.
     pub(super) fn layout(&self, names: &[String]) -> Result<Layout, (String, &'static str)> {
         let place = |wanted: &str| {
             let same = |name: &&String| name.to_lowercase() == wanted.trim().to_lowercase();
             let exact = names.iter().position(|name| name == wanted);
-            // With capital letters in other places only if it is clear which one is meant.
+            // Fall back to a case-insensitive match only if it is unambiguous.
             exact.or_else(|| {
                 names.iter().position(|name| same(&name)).filter(|_| names.iter().filter(same).count() == 1)
             })
@@ -63,10 +64,11 @@ impl Columns {
 }
 
 impl Layout {
-    /// The record of a row, whose cells are these parts of its text. An empty cell is an empty value, but no key and no header.
+    /// Builds the record for a row whose cells are the given `ranges` of `text`. An empty cell gives an empty
+    /// value, but no key and no header.
     ///
     /// # Errors
-    /// The row has too many cells or too few.
+    /// Fails if the row has too many or too few cells.
     pub(super) fn record(&self, text: &str, ranges: &[Range<usize>]) -> Result<Parts, String> {
         let is_wider = ranges.iter().skip(self.width).any(|range| !range.is_empty());
         if is_wider || ranges.len() < self.width {

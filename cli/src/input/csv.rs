@@ -1,10 +1,11 @@
-//! Records as rows of a table, as spreadsheets and databases write them (RFC 4180).
+//! Parses CSV input (RFC 4180) into records.
 //!
-//! Between the columns stands a comma, a semicolon or a tab: the line that names them shows which. What stands in quotes is
-//! taken exactly as it is, line breaks too.
+//! The separator is a comma, semicolon or tab, and is detected from the header row. Quoted text is taken
+//! literally, including line breaks.
 //!
-//! The `csv` crate reads any text as a table: without its second quote, a value silently takes in the rest of the file. Here that is
-//! an error with its place, for which every quote must be followed anyway. On sound tables a test compares the two.
+//! The `csv` crate is not used because it accepts any input: a value with a missing closing quote silently
+//! consumes the rest of the file. This parser reports that as an error with its position, which requires
+//! tracking every quote anyway. A test compares the two on valid input.
 
 use std::ops::Range;
 
@@ -16,27 +17,27 @@ use super::columns::{Columns, Layout};
 use super::piece::{Content, Fault};
 use super::text::Text;
 
-/// What may stand between columns if nobody says it.
+/// The separators that are detected automatically.
 const SEPARATORS: [char; 3] = [',', ';', '\t'];
-/// The names of the columns are no longer than this.
+/// Maximum size of the header row.
 const NAMES_BYTES_MAX: usize = 1 << 20;
 
-/// Reads a table whose first row names the columns.
+/// Parses CSV input whose first row contains the column names.
 #[derive(Debug)]
 pub(crate) struct Csv {
     columns: Columns,
     keep_empty: bool,
-    /// `None`: as the first row shows.
+    /// `None` means that the separator is detected from the header row.
     separator: Option<char>,
-    /// Line of the first row that is wanted.
+    /// Line number of the first row to emit.
     from: u64,
     bytes_max: usize,
 }
 
-/// A row of the table.
+/// One parsed CSV row.
 #[derive(Debug, Default)]
 struct Row {
-    /// Contents of its cells, one after the other.
+    /// The contents of all cells, concatenated.
     text: String,
     /// Where each cell ends in `text`.
     ends: Vec<usize>,
@@ -47,7 +48,7 @@ impl Csv {
         Self { columns, keep_empty, separator, from: 1, bytes_max: BATCH_BYTES_MAX }
     }
 
-    /// Leaves out the rows before this line, but for the one that names the columns.
+    /// Skips the rows before this line, except for the header row.
     pub(crate) fn starting_at(self, from: u64) -> Self {
         Self { from, ..self }
     }
@@ -60,7 +61,7 @@ impl Csv {
         let mut layout: Option<Layout> = None;
         while let Some(row) = self.row(&mut text, separator)? {
             let (number, is_empty) = (text.begun, row.text.is_empty());
-            // A line without anything is no row; where there are several columns, one with spaces alone is none either.
+            // Skip empty lines. If there are several columns, also skip lines that contain only whitespace.
             let has_one_column = layout.as_ref().is_some_and(|layout| layout.width == 1);
             if row.ends.len() == 1 && (is_empty || (!has_one_column && row.text.trim().is_empty())) {
                 continue;
@@ -80,7 +81,7 @@ impl Csv {
         Ok(())
     }
 
-    /// Looks for the separator in the first row; Excel may write it above.
+    /// Detects the separator from the header row, or from the `sep=` line that Excel may write above it.
     fn find_separator(&self, text: &mut Text<'_>) -> Result<char, Stop> {
         let head = loop {
             let (ahead, mut is_quoted) = (text.ahead(), false);
@@ -110,7 +111,8 @@ impl Csv {
         Ok(separator)
     }
 
-    /// The separator that stands in the first row; of several the one that cuts it into the columns that are wanted.
+    /// Returns the separator that occurs in the header row. If several do, chooses the one that yields the
+    /// selected columns.
     fn most_likely(&self, head: &str) -> Result<char, Fault> {
         let names = |separator: char| {
             let mut is_quoted = false;
@@ -124,7 +126,8 @@ impl Csv {
         let mut fitting = there.iter().filter(|one| self.columns.layout(&names(**one)).is_ok());
         match (there.first(), fitting.next(), fitting.next()) {
             (None, ..) => Ok(','),
-            // Where no column is found, the names that were read say why.
+            // If no separator yields the selected columns, use the first one, so that the later error lists
+            // the column names.
             (Some(first), None, _) | (_, Some(first), None) => Ok(*first),
             _ => {
                 let message =
@@ -145,7 +148,7 @@ impl Csv {
             let first = text.next()?;
             if row.ends.is_empty() {
                 match first {
-                    // The second half of a `\r\n` moves on no line.
+                    // The `\n` of a `\r\n` does not start a new line.
                     Some('\n') if text.place.line() == place.line() => continue,
                     None => return Ok(None),
                     _ => {}
@@ -162,7 +165,7 @@ impl Csv {
         }
     }
 
-    /// Takes a cell without quotes, from its first character on; returns what ends it.
+    /// Reads an unquoted cell that starts with `next`, and returns the character that ends it.
     fn plain(
         &self,
         text: &mut Text<'_>,
@@ -186,7 +189,7 @@ impl Csv {
         Ok(next)
     }
 
-    /// Takes a cell behind the quote that stands at `opened`; returns what ends it.
+    /// Reads a quoted cell whose opening quote is at `opened_at`, and returns the character that ends it.
     fn quoted(
         &self,
         text: &mut Text<'_>,
@@ -228,7 +231,7 @@ impl Row {
         begins.zip(&self.ends).map(|(begin, end)| begin..*end)
     }
 
-    /// Its cells as names of columns.
+    /// Returns the trimmed cells as column names.
     fn names(&self) -> Vec<String> {
         self.ranges().map(|range| self.text.get(range).unwrap_or_default().trim().to_owned()).collect()
     }
@@ -330,7 +333,7 @@ mod tests {
         assert!(read(quotes.as_bytes(), 7, small).unwrap_err().error.message.contains("within 20 bytes"));
     }
 
-    /// Cells with and without quotes.
+    /// A regular expression that generates quoted and unquoted cells.
     const CELL: &str = r#"[ab ]{0,3}|"([ab, \n\r]|""){0,3}"|[ab]"[ab]?"#;
 
     proptest! {
@@ -345,12 +348,13 @@ mod tests {
                 .collect::<Result<_, _>>()
                 .unwrap();
             let found: Vec<_> = plain(&text).unwrap().into_iter().map(|(_, key, value)| (key.unwrap_or_default(), value)).collect();
-            // Rows without anything are no records.
+            // Rows whose cells are all empty produce no record.
             let is_filled = |(key, value): &(String, String)| !key.is_empty() || !value.is_empty();
             prop_assert_eq!(found, expected.into_iter().filter(is_filled).collect::<Vec<_>>(), "{:?}", text);
         }
 
-        /// Method: a table written with every separator, line end and encoding, and handed over in pieces of any size.
+        /// Method: write the same table with every separator, line ending and encoding, and feed it in chunks
+        /// of any size.
         #[test]
         fn a_table_is_the_same_in_every_form(
             rows in prop::collection::vec(("[a-c,;\t\n\"ß]{1,4}", "[a-c,;\t\n\"🦀]{0,4}"), 0..5),

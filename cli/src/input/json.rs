@@ -1,5 +1,5 @@
-//! Records as JSON objects: those that `consume -o json` prints one a line, and those of a list or over several lines, as other
-//! programs export them.
+//! Parses JSON objects into records. Accepts one object per line, as `consume -o json` prints them, as well
+//! as arrays and multi-line objects, as other tools export them.
 
 use std::collections::BTreeMap;
 
@@ -16,28 +16,28 @@ use super::Stop;
 use super::piece::{Content, Fault, Parts};
 use super::text::Text;
 
-/// The longest text of a record that a topic can take: JSON may write one byte as six (`\u0000`).
+/// Maximum size of the JSON text of one record. JSON can encode one byte as six (`\u0000`).
 const OBJECT_BYTES_MAX: usize = 6 * BATCH_BYTES_MAX + (1 << 20);
 const FIELDS: &str =
     "a record needs value (or value_base64), and may have key, headers, timestamp_ms and partition";
 
-/// What may stand between two objects.
+/// The parser's state between two objects, which determines what may come next.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Between {
-    /// Anything but the signs of a list, or the beginning of one.
+    /// Outside an array. Expects an object or `[`.
     Objects,
-    /// The end of a list, or its first object.
+    /// After `[`. Expects an object or `]`.
     ListBegun,
-    /// The end of a list, or a comma.
+    /// After an array element. Expects `,` or `]`.
     AfterElement,
-    /// An object.
+    /// After `,`. Expects an object.
     AfterComma,
-    /// Reading began in the middle of the input: anything.
+    /// Parsing started in the middle of the input, so any of these is accepted.
     Unknown,
 }
 
-/// Cuts a text into the records that its objects are: one behind the other or in a list, on one line or over several. What stands
-/// before the line `first` is left out, whatever it is.
+/// Parses a sequence or an array of JSON objects into records. An object may span several lines. Everything
+/// before line `first_line` is skipped without being parsed.
 pub(crate) fn cut(mut text: Text<'_>, first: u64) -> Result<(), Stop> {
     let mut between = if first > 1 { Between::Unknown } else { Between::Objects };
     text.skip_to(first)?;
@@ -67,11 +67,11 @@ fn cut_off(what: &str, place: Place) -> Stop {
     Fault::new(place.line(), what, hint).at(place).into()
 }
 
-/// The text of the object whose first sign was taken.
+/// Reads the text of an object whose opening brace has been consumed.
 fn object(text: &mut Text<'_>, begun: Place) -> Result<String, Stop> {
     let mut object = "{".to_owned();
     let (mut depth, mut in_text, mut is_escaped) = (1, false, false);
-    // Its size when it was last looked at whether it can become whole.
+    // The size of the object at the last syntax check.
     let mut checked = 0;
     while depth > 0 {
         let Some(sign) = text.next()? else { return Err(cut_off("unterminated JSON object", begun)) };
@@ -85,8 +85,8 @@ fn object(text: &mut Text<'_>, begun: Place) -> Result<String, Stop> {
             '}' | ']' => depth -= 1,
             _ => {}
         }
-        // An object that can never become whole is found before the rest of the input is taken for a part of it. As much has come
-        // since the last check as there was then: so all checks together read each byte twice.
+        // Detect a malformed object before it consumes the rest of the input. The check runs each time the
+        // size has doubled, so all checks together read each byte about twice.
         if sign == '\n' && (in_text || object.len() >= 2 * checked) {
             checked = object.len();
             if let Err(error) = serde_json::from_str::<&RawValue>(&object)
@@ -104,7 +104,7 @@ fn object(text: &mut Text<'_>, begun: Place) -> Result<String, Stop> {
 }
 
 impl Between {
-    /// What may follow a sign that stands outside of objects, or begins one.
+    /// Returns the next state after a character that is outside any object or that starts one.
     fn then(self, sign: char, place: Place) -> Result<Self, Fault> {
         use Between::{AfterComma, AfterElement, ListBegun, Objects, Unknown};
         Ok(match (sign, self) {
@@ -127,11 +127,11 @@ impl Between {
     }
 }
 
-/// What is wrong with an object that begins at `begun`.
+/// Converts a syntax error in the object that starts at `start` to an error with its position in the input.
 fn malformed(begun: Place, error: &serde_json::Error) -> Fault {
     let text = error.to_string();
     let what = text.rsplit_once(" at line ").map_or(text.as_str(), |(what, _)| what);
-    // In column 0 is the end of the line before.
+    // Column 0 refers to the end of the previous line.
     let lines = error.line().saturating_sub(1 + usize::from(error.column() == 0)) as u64;
     let column = error.column() as u64;
     let column = if lines == 0 { begun.column() - 1 + column } else { column };
@@ -139,19 +139,19 @@ fn malformed(begun: Place, error: &serde_json::Error) -> Fault {
     Fault { line: begun.line() + lines, column, ..fault }
 }
 
-/// The fields of an object, each as it stands there: numbers keep all their digits.
+/// The fields of an object as raw JSON text, so that numbers keep all their digits.
 type Fields = BTreeMap<String, Box<RawValue>>;
 
-/// The record that an object says, and a warning about it.
+/// Parses an object into the fields of a record and an optional warning.
 fn record(begun: Place, object: &str) -> Result<(Parts, Option<String>), Fault> {
     let fields: Fields = serde_json::from_str(object).map_err(|error| malformed(begun, &error))?;
     parts(fields).map_err(|(message, hint)| Fault::new(begun.line(), message, hint))
 }
 
-/// What is wrong with a field, and what to do.
+/// An invalid field: the error message and a hint.
 type Refusal = (String, &'static str);
 
-/// A field may say that there is nothing: the outer `None` is a field that is not there.
+/// An optional, nullable field. The outer `None` means absent, and the inner `None` means `null`.
 type Field<T> = Option<Option<T>>;
 
 fn parts(fields: Fields) -> Result<(Parts, Option<String>), Refusal> {
@@ -174,7 +174,7 @@ fn parts(fields: Fields) -> Result<(Parts, Option<String>), Refusal> {
             "timestamp" => (time, warning) = (timestamp(&field)?, unit_warning(&field)),
             "partition" => parts.partition = number(&name, &field)?,
             "partitions" => parts.partitions = number(&name, &field)?,
-            // Where the record was read, and what `queue receive` says of it.
+            // Ignore the fields that `consume` and `queue receive` add about the record's origin and lease.
             "topic" | "offset" | "lease" | "attempt" | "lease_until_ms" => {}
             _ => return Err((format!("unknown field {:?}", short(&name)), FIELDS)),
         }
@@ -186,7 +186,8 @@ fn parts(fields: Fields) -> Result<(Parts, Option<String>), Refusal> {
     Ok((parts, warning.filter(|_| time_ms.is_none())))
 }
 
-/// Warns if a numeric `timestamp` is probably in seconds, microseconds or nanoseconds. The name of that field gives no unit.
+/// Warns if a numeric `timestamp` is probably in seconds, microseconds or nanoseconds, because the field's
+/// name does not state a unit.
 fn unit_warning(field: &Value) -> Option<String> {
     /// From March 1973 to the year 5138.
     const PLAUSIBLE_MS: std::ops::Range<i64> = 100_000_000_000..100_000_000_000_000;
@@ -207,7 +208,8 @@ fn put<T>(field: &mut Field<T>, found: Option<T>, name: &str) -> Result<(), Refu
     }
 }
 
-/// A text is written as its text, anything else as it stands in the input, as over HTTP.
+/// Converts the `value` field to bytes, as the REST API does: a string becomes its content, and any other
+/// JSON is kept verbatim.
 fn content(raw: &RawValue) -> Result<Option<Bytes>, Refusal> {
     match raw.get() {
         "null" => Ok(None),
@@ -248,7 +250,8 @@ fn number<T: TryFrom<i64>>(name: &str, field: &Value) -> Result<Option<T>, Refus
     })
 }
 
-/// A time as `consume` prints it: RFC 3339, and ms where that has no name for it.
+/// Parses a timestamp as `consume` prints it: RFC 3339, or Unix milliseconds if it is outside the range of
+/// that format.
 fn timestamp(field: &Value) -> Result<Option<i64>, Refusal> {
     let Value::String(text) = field else { return number("timestamp", field) };
     let since =
@@ -262,12 +265,13 @@ fn timestamp(field: &Value) -> Result<Option<i64>, Refusal> {
     })
 }
 
-/// As much of a text as a message has room for.
+/// Truncates text for use in an error message.
 fn short(text: &str) -> String {
     text.chars().take(60).collect()
 }
 
-/// A list of objects with `key` and `value`, or one object with a field for each header.
+/// Parses headers, given as an array of objects with `key` and `value`, or as one object with a field per
+/// header.
 fn headers(field: Value) -> Result<Vec<(String, Bytes)>, Refusal> {
     const SHAPE: &str = "headers are [{\"key\": \"a\", \"value\": \"1\"}] or {\"a\": \"1\"}";
     let wrong = || ("invalid header format".to_owned(), SHAPE);
@@ -304,12 +308,12 @@ mod tests {
     use super::super::tests::{self, whole};
     use super::*;
 
-    /// The pieces of a text from a line on, given `step` bytes at a time.
+    /// Parses `text` from line `first_line` on, feeding it in chunks of `step` bytes.
     fn from_line(first: u64, text: &str, step: usize) -> Result<Vec<Piece>, Fault> {
         whole(tests::cut(text.as_bytes(), step, move |source| cut(Text::new(source, Decoder::new()), first)))
     }
 
-    /// Every record with its line.
+    /// Parses all records and returns each with its line number.
     fn all(text: &str, step: usize) -> Result<Vec<(u64, Parts)>, Fault> {
         let parts = |piece: Piece| match piece.content {
             Content::Parts(parts) => (piece.number, *parts),

@@ -1,22 +1,22 @@
-//! Keys that stand in the text of a record.
+//! Extracts the key from the text of an input record.
 
 use bytes::Bytes;
 
 use super::split::find;
 
-/// Where a record's key comes from.
+/// How to extract a record's key from its text.
 #[derive(Debug, Clone)]
 pub(crate) enum KeyRule {
-    /// The text has none.
+    /// The record has no key.
     None,
-    /// What stands before the separator; the value is what follows it.
+    /// The key is the text before the separator, and the value is the text after it.
     Separator(Vec<u8>),
-    /// What follows `NAME:` at the beginning of a line; the record stays whole.
+    /// The key is the text after `NAME:` at the start of a line, and the value is the whole record.
     Field(String),
 }
 
 impl KeyRule {
-    /// Key and value of a record; the message says what is missing.
+    /// Splits a record into key and value. The error is a sentence fragment that says what the record lacks.
     pub(crate) fn apply(&self, record: Bytes) -> Result<(Option<Bytes>, Bytes), String> {
         match self {
             Self::None => Ok((None, record)),
@@ -32,7 +32,7 @@ impl KeyRule {
     }
 }
 
-/// The value of `name:` in a text of `Name: value` lines, blanks around it removed.
+/// Returns the trimmed value of `name:` in a text of `Name: value` lines.
 fn field<'a>(record: &'a [u8], name: &str) -> Option<&'a [u8]> {
     record
         .split(|byte| *byte == b'\n')

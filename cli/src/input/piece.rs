@@ -1,27 +1,28 @@
-//! A record of an input, and why there are no more.
+//! The records that input parsers produce, and the error that stops parsing.
 
 use bytes::Bytes;
 use plain_text::Place;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
-/// A record of the input.
+/// A record parsed from the input, before it is converted for the producer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Piece {
-    /// Its place, from 1. Empty records count also where they are skipped; in formats with lines it is the record's first line.
+    /// The record's 1-based number. Empty records are counted even if they are skipped. In line-based
+    /// formats, this is the record's first line.
     pub(crate) number: u64,
     pub(crate) content: Content,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Content {
-    /// The record as it stands in the input; its key may be part of it.
+    /// The record's bytes as they appear in the input. They may include the key.
     Plain(Bytes),
-    /// What a format says of each of its parts.
+    /// A record from a structured format (CSV or JSON).
     Parts(Box<Parts>),
 }
 
-/// A record whose parts are named.
+/// The fields of a record from a structured format.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Parts {
     pub(crate) key: Option<Bytes>,
@@ -29,30 +30,30 @@ pub(crate) struct Parts {
     pub(crate) headers: Vec<(String, Bytes)>,
     pub(crate) timestamp_ms: Option<i64>,
     pub(crate) partition: Option<u32>,
-    /// How many partitions the topic had that it was read from.
+    /// The partition count of the topic that the record was consumed from.
     pub(crate) partitions: Option<u32>,
 }
 
-/// Why no more records can be cut out of an input.
+/// An error that stops the parsing of an input.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Fault {
-    /// The first record that is missing.
+    /// Number of the first record that was not emitted.
     pub(crate) number: u64,
-    /// Line of the fault; the record's number where the format has no lines.
+    /// Line of the error, or the record's number if the format has no lines.
     pub(crate) line: u64,
-    /// From 1; 0 if it is not known.
+    /// 1-based column of the error, or 0 if it is unknown.
     pub(crate) column: u64,
     pub(crate) error: Box<ApiError>,
 }
 
 impl Fault {
-    /// A record that the input does not say as its format demands.
+    /// Creates the error for a record that is invalid in the input's format.
     pub(crate) fn new(number: u64, message: impl Into<String>, hint: impl Into<String>) -> Self {
         let error = ApiError::new(ErrorCode::InvalidRecord, message).hint(hint);
         Self { number, line: number, column: 0, error: Box::new(error) }
     }
 
-    /// A record without an end within so many bytes.
+    /// Creates the error for a record that is larger than `max` bytes.
     pub(crate) fn too_long(number: u64, max: usize, hint: &str) -> Self {
         let message = format!("the record is larger than {max} bytes");
         let error = ApiError::new(ErrorCode::RecordTooLarge, message).hint(hint);

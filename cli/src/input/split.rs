@@ -1,4 +1,4 @@
-//! Records as bytes between delimiters, exactly as they are.
+//! Splits raw input into records at a delimiter, without changing any bytes.
 
 use bytes::{Buf as _, BytesMut};
 use wire::limits::BATCH_BYTES_MAX;
@@ -7,13 +7,13 @@ use super::piece::{Content, Fault};
 use super::{Source, Stop};
 use crate::terminal;
 
-/// Cuts bytes at every delimiter. The delimiter ends a record and belongs to none; what follows the last one is a record
-/// too. Without a delimiter the whole input is one record.
+/// Splits the input at every delimiter. The delimiter is not part of any record, and the bytes after the last
+/// one form a record too. With an empty delimiter, the whole input is one record.
 #[derive(Debug)]
 pub(crate) struct Splitter {
     delimiter: Vec<u8>,
     keep_empty: bool,
-    /// Number of the first record that is wanted.
+    /// Number of the first record to emit.
     first: u64,
     record_max: usize,
 }
@@ -23,7 +23,7 @@ impl Splitter {
         Self { delimiter, keep_empty, first: 1, record_max: BATCH_BYTES_MAX }
     }
 
-    /// Leaves out what stands before the record with this number, whatever it is.
+    /// Skips the records before the one with this number, without validating them.
     pub(crate) fn starting_at(self, first: u64) -> Self {
         Self { first, ..self }
     }
@@ -33,7 +33,7 @@ impl Splitter {
             terminal::note(remark);
         }
         let (mut rest, mut number) = (BytesMut::new(), 1);
-        // Bytes of the rest in which no delimiter begins.
+        // Length of the prefix of `pending` that is known not to contain the start of a delimiter.
         let mut searched = 0;
         while let Some(bytes) = source.take()? {
             rest.extend_from_slice(bytes);
@@ -42,7 +42,7 @@ impl Splitter {
                 rest.advance(self.delimiter.len());
                 (number, searched) = (number + 1, 0);
             }
-            // A delimiter may have begun in the last bytes.
+            // The last bytes may be the start of a delimiter.
             searched = (rest.len() + 1).saturating_sub(self.delimiter.len());
             if number < self.first {
                 rest.advance(std::mem::take(&mut searched).min(rest.len()));
@@ -74,8 +74,8 @@ impl Splitter {
         Fault::too_long(number, self.record_max, hint).into()
     }
 
-    /// What a person should know who sees these first bytes: lines of a text file that others than Unix programs wrote, whose bytes
-    /// go into the records too.
+    /// Returns a warning if the first bytes suggest a non-Unix text file (UTF-16, a byte-order mark or other
+    /// line endings), whose extra bytes would end up in the records.
     fn remark(&self, first: &[u8]) -> Option<&'static str> {
         if self.delimiter != b"\n" {
             return None;
@@ -108,7 +108,8 @@ impl Splitter {
     }
 }
 
-/// Where `needle` stands in `bytes`, not before `from`. An empty one stands nowhere.
+/// Returns the index of the first occurrence of `needle` in `bytes` at or after `from`. An empty needle never
+/// matches.
 pub(super) fn find(bytes: &[u8], needle: &[u8], from: usize) -> Option<usize> {
     let first = *needle.first()?;
     let mut at = from;

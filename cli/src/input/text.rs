@@ -1,4 +1,4 @@
-//! Text, whatever program saved it, and its lines.
+//! Decodes text input in any supported encoding and splits it into lines.
 
 use bytes::Bytes;
 use plain_text::{Decoder, NotText, Place};
@@ -9,19 +9,19 @@ use super::split::Splitter;
 use super::{Source, Stop};
 use crate::terminal;
 
-/// The characters of an input in any encoding.
+/// Reads the characters of an input in any supported encoding.
 pub(crate) struct Text<'s> {
     source: &'s mut Source,
     decoder: Decoder,
-    /// Decoded last; what stands before `at` is taken.
+    /// The most recently decoded text. The part before `consumed` has been read.
     text: String,
     at: usize,
-    /// Follows the text, and is none.
+    /// A decoding error that follows the text in `buffer`.
     bad: Option<NotText>,
     is_over: bool,
-    /// Of the next character.
+    /// The position of the next character.
     pub(super) place: Place,
-    /// Line in which the present record begins.
+    /// The line on which the current record starts.
     pub(super) begun: u64,
 }
 
@@ -31,7 +31,7 @@ impl<'s> Text<'s> {
         Self { source, decoder, text, at: 0, bad: None, is_over: false, place, begun: 1 }
     }
 
-    /// Takes the next character; `None` at the end.
+    /// Consumes the next character. Returns `None` at the end of the input.
     pub(super) fn next(&mut self) -> Result<Option<char>, Stop> {
         loop {
             if let Some(next) = self.ahead().chars().next() {
@@ -45,12 +45,13 @@ impl<'s> Text<'s> {
         }
     }
 
-    /// What was decoded and not taken yet.
+    /// Returns the text that has been decoded but not consumed yet.
     pub(super) fn ahead(&self) -> &str {
         self.text.get(self.at..).unwrap_or_default()
     }
 
-    /// Decodes more; false at the end. The text before a fault is taken first: its records are sound.
+    /// Decodes more input, and returns false at the end. A decoding error is reported only on the following
+    /// call, so that the valid records before it are emitted first.
     pub(super) fn read(&mut self) -> Result<bool, Stop> {
         if let Some(reason) = &self.bad {
             let mut place = self.place;
@@ -74,23 +75,23 @@ impl<'s> Text<'s> {
         Ok(true)
     }
 
-    /// Leaves out what stands before the line with this number, whatever it is.
+    /// Skips the input before this line, without parsing it.
     pub(super) fn skip_to(&mut self, line: u64) -> Result<(), Stop> {
         self.begun = line;
         while self.place.line() < line && self.next()?.is_some() {}
         Ok(())
     }
 
-    /// Gives back a record.
+    /// Emits a parsed record.
     pub(super) fn put(&mut self, number: u64, content: Content) {
         self.source.put(number, content);
     }
 }
 
-/// Each line of a text is a record. Lines end with `\n`, `\r\n` or `\r`.
+/// Parses each line of text as one record. Lines end with `\n`, `\r\n` or `\r`.
 #[derive(Debug)]
 pub(crate) struct TextLines {
-    /// Number of the first line that is wanted.
+    /// Number of the first line to emit.
     first: u64,
     keep_empty: bool,
     bytes_max: usize,
@@ -109,7 +110,7 @@ impl TextLines {
             text.begun = number;
             let next = text.next()?;
             match next {
-                // The second half of a `\r\n` moves on no line.
+                // The `\n` of a `\r\n` does not start a new line.
                 Some('\n') if text.place.line() == number => {}
                 Some('\n' | '\r') | None => {
                     if !line.is_empty() || (self.keep_empty && next.is_some()) {
@@ -130,8 +131,9 @@ impl TextLines {
     }
 }
 
-/// Lines of an input whose format nobody named: taken byte for byte, unless the input itself says that it is UTF-16. There the byte
-/// `\n` is also a part of other characters, so that its lines cannot be found as bytes.
+/// Parses lines when no format was specified. The input is split as bytes, unless it starts with a UTF-16
+/// byte-order mark. In UTF-16 the byte `\n` also occurs inside other characters, so the text must be decoded
+/// first.
 pub(crate) fn unnamed_lines(source: &mut Source, bytes: Splitter, text: TextLines) -> Result<(), Stop> {
     if !matches!(source.head()?, [0xff, 0xfe, ..] | [0xfe, 0xff, ..]) {
         return bytes.cut(source);
@@ -178,7 +180,7 @@ mod tests {
         assert_eq!(plain(found[0].clone()), "abc");
     }
 
-    /// `Ċ` has the byte `\n` in it.
+    /// The UTF-16 encoding of `Ċ` contains the byte `\n`.
     #[test]
     fn marked_utf16_is_read_as_text_and_all_else_byte_for_byte() {
         let lines = |input: &[u8], step| {
@@ -202,7 +204,8 @@ mod tests {
     }
 
     proptest! {
-        /// Method: lines written with every line end, in UTF-8 and UTF-16, and handed over in pieces of any size.
+        /// Method: write the same lines with every line ending, in UTF-8 and UTF-16, and feed them in chunks
+        /// of any size.
         #[test]
         fn lines_are_the_same_in_every_form(lines in prop::collection::vec("[a-zß🦀]{0,5}", 1..8), step in 1_usize..9) {
             let expected: Vec<_> = (1..).zip(&lines).map(|(number, line)| (number, Bytes::from(line.clone()))).collect();

@@ -1,32 +1,33 @@
-//! What a command shows of a thing: one description makes its tables out of its JSON, and explains that.
+//! Output schemas and rows. One schema per command derives the table from the JSON output and documents the
+//! JSON fields for `-o help`.
 
 use serde_json::{Value, json};
 
 use crate::convert::{count_text, duration_text, size_text, time_text};
 
-/// How a column shows a field.
+/// How a table column formats a JSON field.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Form {
-    /// As it is; several with commas.
+    /// The value as it is. Array items are joined with commas.
     Text,
-    /// As it is, and an empty text as a dash.
+    /// Like `Text`, but an empty string is shown as a dash.
     Dash,
-    /// Several with commas and spaces.
+    /// Array items are joined with a comma and a space.
     List,
-    /// `orders/3`, for the partition of a topic.
+    /// A partition index with its topic, such as `orders/3`.
     Place,
-    /// A time in ms since 1970.
+    /// A Unix time in milliseconds, shown as a timestamp.
     Time,
     Number,
-    /// A number that may be unknown.
+    /// A number, or `?` if it is unknown.
     Known,
-    /// A number for people, which may be unknown.
+    /// A count in human-readable form, or `?` if it is unknown.
     Count,
-    /// Bytes.
+    /// A size in bytes, shown with a unit.
     Size,
-    /// A time that something took, in ms.
+    /// A duration in milliseconds, shown with a unit.
     Duration,
-    /// How far something is behind, in ms; it may be unknown.
+    /// A lag in milliseconds. Zero is shown as a dash, and an unknown lag as `?`.
     Lag,
 }
 
@@ -35,23 +36,23 @@ pub(crate) enum Form {
 pub(crate) struct Column {
     pub(super) title: &'static str,
     pub(super) wide: bool,
-    /// Empty if no field of the JSON has it.
+    /// The JSON field that the column shows. Empty if the caller supplies the cell.
     field: &'static str,
     form: Form,
 }
 
 impl Column {
-    /// Text.
+    /// Creates a left-aligned text column.
     pub(crate) const fn text(title: &'static str) -> Self {
         Self { title, wide: false, field: "", form: Form::Text }
     }
 
-    /// A number.
+    /// Creates a right-aligned number column.
     pub(crate) const fn number(title: &'static str) -> Self {
         Self::text(title).form(Form::Number)
     }
 
-    /// Only with `-o wide`.
+    /// Shows the column only with `-o wide`.
     pub(crate) const fn wide(self) -> Self {
         Self { wide: true, ..self }
     }
@@ -68,7 +69,8 @@ impl Column {
         !matches!(self.form, Form::Text | Form::Dash | Form::List | Form::Place | Form::Time)
     }
 
-    /// What it shows of a thing. A field that is not there says nothing; one that is null may be unknown.
+    /// Formats this column's cell for an item. A missing field is shown as a dash; a null field may be shown
+    /// as unknown.
     fn cell(&self, thing: &Value) -> String {
         let dash = || "-".to_owned();
         let Some(value) = thing.get(self.field) else { return dash() };
@@ -104,18 +106,18 @@ fn text(value: &Value, between: &str) -> String {
     }
 }
 
-/// What a command shows: names, columns, and the fields of its JSON with their meaning.
+/// The output schema of a command: its table columns and its documented JSON fields.
 #[derive(Debug)]
 pub(crate) struct Kind {
-    /// Key of the list in JSON.
+    /// The key of the item list in JSON output, such as `topics`.
     pub(crate) many: &'static str,
     pub(crate) columns: &'static [Column],
-    /// Name, type, meaning.
+    /// The name, type and description of each JSON field.
     pub(crate) fields: &'static [(&'static str, &'static str, &'static str)],
 }
 
-/// Columns of a table: the field that each shows, if one does, its title, and its [`Form`] if that is not `Text`. For a [`kind`] that
-/// makes rows, what the column shows instead of a field.
+/// Defines table columns. Each has an optional JSON field, a title, and a [`CellFormat`] if that is not
+/// `Text`. In a [`kind`] that generates a row function, `= expr` supplies the cell instead of a field.
 macro_rules! columns {
     (@own $row:ident $kind:ident
         $($($field:ident)? $title:literal $($form:ident)? $(+ $wide:ident)? $(= $own:expr)?),* $(,)?
@@ -130,10 +132,11 @@ macro_rules! columns {
     };
 }
 
-/// A [`Kind`]: the name of many, the [`columns`], and each field of the JSON with its type and meaning.
+/// Defines an [`OutputSchema`]: the list key, the [`columns`], and the type and description of each JSON
+/// field.
 ///
-/// With the head of a function behind the columns there is one that makes a [`Row`]. Fields are followed by their values then; those
-/// without one come by [`Row::add`].
+/// If a function signature follows the columns, the macro also generates that function, which builds a
+/// [`Row`]. Each field is then followed by its value; fields without one are added with [`Row::add`].
 macro_rules! kind {
     (
         $(#[$about:meta])* $visible:vis $name:ident = $many:literal [$($columns:tt)*]
@@ -167,31 +170,31 @@ macro_rules! kind {
 
 pub(crate) use {columns, kind};
 
-/// One thing shown.
+/// One item of a command's output.
 #[derive(Debug)]
 pub(crate) struct Row {
-    /// For `-o name` and `-q`.
+    /// The name that `-o name` and `-q` print.
     pub(crate) name: String,
-    /// One for each column.
+    /// The table cells, one per column.
     pub(crate) cells: Vec<String>,
     /// The JSON object.
     pub(crate) json: Value,
 }
 
 impl Row {
-    /// A thing as its JSON says it, called by what stands in the first column.
+    /// Builds a row from a JSON object. The first cell becomes the row's name.
     pub(crate) fn of(kind: &Kind, json: Value) -> Self {
         let cells: Vec<String> = kind.columns.iter().map(|column| column.cell(&json)).collect();
         let name = cells.first().filter(|name| *name != "-").cloned().unwrap_or_default();
         Self { name, cells, json }
     }
 
-    /// The same, but for what some columns show, by their titles.
+    /// Like [`Row::from_json`], but overrides the cells of some columns, identified by title.
     pub(crate) fn with<const N: usize>(kind: &Kind, json: Value, own: [(&str, String); N]) -> Self {
         Self::of(kind, json).but(kind, own)
     }
 
-    /// Shows something else in some columns, by their titles.
+    /// Overrides the cells of some columns, identified by title.
     pub(crate) fn but<const N: usize>(mut self, kind: &Kind, own: [(&str, String); N]) -> Self {
         for (title, text) in own {
             let at = kind.columns.iter().position(|column| column.title == title);
@@ -203,18 +206,18 @@ impl Row {
         self
     }
 
-    /// A thing that is never in a table, only in sentences.
+    /// Builds a row without cells, for an item that is never shown in a table.
     pub(crate) fn called(name: impl ToString, json: Value) -> Self {
         Self { name: name.to_string(), cells: Vec::new(), json }
     }
 
-    /// Puts a field into its JSON.
+    /// Adds a field to the row's JSON object.
     pub(crate) fn add(&mut self, key: &str, value: Value) {
         extend(&mut self.json, json!({ key: value }));
     }
 }
 
-/// Puts the fields of another JSON object into this one.
+/// Copies the fields of the JSON object `more` into `object`.
 pub(crate) fn extend(object: &mut Value, more: Value) {
     if let (Value::Object(object), Value::Object(more)) = (object, more) {
         object.extend(more);

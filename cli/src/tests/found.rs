@@ -1,15 +1,16 @@
-//! Commands that the product and its documents propose, found in their text.
+//! Scans the source code and the documentation for suggested commands.
 
 use std::path::{Path, PathBuf};
 
-/// Where nothing is proposed to users: decisions speak of what might have been, and one page has a test of its own.
+/// Paths that are not scanned. They contain no suggestions for users (ADRs also describe rejected designs),
+/// or have their own test (`operations.md`).
 const LEFT_OUT: &[&str] =
     &["target", "data", "adr", "CHANGELOG.md", "operations.md", "cluster-test", "tests", "tests.rs"];
-/// Files with text for people.
+/// Extensions of the files that contain user-facing text.
 const ENDINGS: &[&str] = &["rs", "md", "yml", "sh", "proto"];
 
-/// Every place where `program` stands before a space, with what follows it as words of a shell; names in it that only the user
-/// knows are `1`.
+/// Finds every occurrence of `program` followed by a space in the repository, and returns its file and its
+/// arguments as shell words. Placeholders are replaced with `1`.
 pub(crate) fn commands(program: &str) -> Vec<(PathBuf, Vec<String>)> {
     let mut found = Vec::new();
     let mut folders = vec![Path::new(env!("CARGO_MANIFEST_DIR")).join("..")];
@@ -23,7 +24,7 @@ pub(crate) fn commands(program: &str) -> Vec<(PathBuf, Vec<String>)> {
                 folders.push(path);
             } else if ENDINGS.iter().any(|ending| name.ends_with(&format!(".{ending}"))) {
                 let text = std::fs::read_to_string(&path).expect("the file is readable UTF-8");
-                // The unit tests at the end of a file propose nothing.
+                // Skip the unit tests at the end of a file.
                 let text = text.split("\n#[cfg(test)]").next().unwrap_or_default();
                 found.extend(within(text, program).into_iter().map(|words| (path.clone(), words)));
             }
@@ -32,7 +33,7 @@ pub(crate) fn commands(program: &str) -> Vec<(PathBuf, Vec<String>)> {
     found
 }
 
-/// The commands in a text.
+/// Returns the arguments of each `program` command in `text`.
 pub(crate) fn within(text: &str, program: &str) -> Vec<Vec<String>> {
     let start = format!("{program} ");
     let is_begin = |at: usize| {
@@ -42,7 +43,8 @@ pub(crate) fn within(text: &str, program: &str) -> Vec<Vec<String>> {
     starts.filter_map(|(at, _)| words(&text[at + start.len()..])).collect()
 }
 
-/// The words up to where the command ends. `None` for the pattern of a command, which nobody types.
+/// Splits `text` into words up to the end of the command. Returns `None` for a usage pattern, which is not
+/// meant to be run.
 fn words(text: &str) -> Option<Vec<String>> {
     let mut words = vec![String::new()];
     let (mut quote, mut place) = (None, None);
@@ -52,7 +54,7 @@ fn words(text: &str) -> Option<Vec<String>> {
         let is_new_word = words.last().is_some_and(String::is_empty);
         match (letter, quote, place) {
             ('\n', ..) => break,
-            // `<name>`, `{name}`
+            // Placeholders: `<name>` or `{name}`.
             ('>' | '}', _, Some(end)) if letter == end => place = None,
             (_, _, Some(_)) => {}
             ('<', None, _) if next.is_some_and(char::is_alphabetic) => place = Some('>'),

@@ -1,42 +1,42 @@
-//! Brokers and their replicas.
+//! Descriptions of brokers and their replicas.
 
 use wire::pb;
 
 use super::described::{described, text};
 
 described! {
-    /// A broker of the cluster.
+    /// A description of a broker in the cluster.
     BrokerDescription from broker: BrokerInfo {
-        /// Its number.
+        /// The broker ID.
         id: u32 = broker.id,
-        /// Where clients reach it, `host:port`.
+        /// The gRPC address that clients connect to, as `host:port`.
         address: String = broker.grpc_address,
-        /// Its HTTP address, `host:port`.
+        /// The HTTP address, as `host:port`.
         http_address: String = broker.http_address,
-        /// Its failure domain, if one is configured.
+        /// The broker's rack (failure domain), if one is configured.
         rack: Option<String> = text(broker.rack),
-        /// Whether it is part of the cluster's work.
+        /// Whether the broker is alive, fenced or draining.
         state: BrokerState = state(broker.state),
-        /// The version that it runs.
+        /// The Altair version that the broker runs.
         version: String = broker.version,
-        /// Replicas that it has.
+        /// The number of replicas that the broker hosts.
         replicas: u32 = broker.replicas,
-        /// Partitions that it leads.
+        /// The number of partitions that the broker leads.
         leaders: u32 = broker.leaders,
     }
 }
 
-/// Whether a broker is part of the cluster's work.
+/// The membership state of a broker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum BrokerState {
-    /// It is.
+    /// The broker is in service.
     Alive,
-    /// The other brokers cannot reach it, and it leads nothing.
+    /// The other brokers cannot reach the broker, and it leads no partitions.
     Fenced,
-    /// It is being emptied.
+    /// The broker's replicas are being moved to other brokers.
     Draining,
-    /// A state that this version of the client does not know.
+    /// A state that this client version does not recognize.
     Unknown,
 }
 
@@ -50,40 +50,41 @@ fn state(number: i32) -> BrokerState {
 }
 
 described! {
-    /// A replica of a partition, as its own broker sees it.
+    /// A partition replica, as reported by the broker that hosts it.
     ReplicaDescription from replica: ReplicaStatus {
-        /// Number of the partition.
+        /// The partition number.
         partition: u32 = replica.partition,
-        /// The broker that has it.
+        /// The ID of the broker that hosts the replica.
         broker: u32 = replica.broker_id,
-        /// Its role in the partition.
+        /// The replica's role in the partition.
         role: ReplicaRole = role(&replica.role),
         /// Offset of the oldest record.
         log_start_offset: u64 = replica.log_start_offset,
-        /// Offset after the newest record that consumers may see.
+        /// The high watermark: the offset after the last record that is visible to consumers.
         high_watermark: u64 = replica.high_watermark,
-        /// Its size on disk. Unit: bytes.
+        /// The replica's size on disk, in bytes.
         size_bytes: u64 = replica.size_bytes,
-        /// Why its state is unknown, for example because its broker does not answer; all numbers are 0 then.
+        /// Why the replica's state is unavailable, for example because its broker did not respond. If set,
+        /// all offsets and sizes are 0.
         error: Option<String> = text(replica.error),
     }
 }
 
-/// Role of a replica.
+/// The Raft role of a replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ReplicaRole {
-    /// It takes writes and answers reads.
+    /// The replica accepts writes and serves reads.
     Leader,
-    /// It copies the leader, and votes.
+    /// The replica replicates from the leader and votes in elections.
     Follower,
-    /// It stands for election.
+    /// The replica is campaigning to become leader.
     Candidate,
-    /// It copies the leader, and does not vote yet.
+    /// The replica replicates from the leader but does not vote yet.
     Learner,
-    /// It does nothing.
+    /// The replica is not running.
     Stopped,
-    /// The role could not be determined, or this version of the client does not know it.
+    /// The role could not be determined, or this client version does not recognize it.
     Unknown,
 }
 

@@ -1,9 +1,10 @@
-//! The calls of the protocol, message by message: a line says all of one.
+//! The macro that generates admin handles from a list of RPCs, one per line.
 
 use std::time::Duration;
 
-/// Makes a handle for a service whose calls any broker answers, with a method for each line: the messages, when the call is
-/// repeated, and the time that the broker itself may take for it, if it is not short. `as` names a call of another service.
+/// Defines a handle for a service whose RPCs any broker can serve. Each line becomes a method and specifies
+/// the request and response types, the retry policy and, for slow RPCs, the extra time that the broker may
+/// take. `as` forwards the method to an RPC of another service.
 macro_rules! calls {
     (
         $(#[$admin_doc:meta])*
@@ -20,7 +21,7 @@ macro_rules! calls {
             core: std::sync::Arc<crate::core::ClientCore>,
         }
 
-        /// The protocol's own calls, for tools that need every field of its messages.
+        /// Raw RPCs, for tools that need every field of the protocol messages.
         impl $admin {
             pub(crate) fn new(core: std::sync::Arc<crate::core::ClientCore>) -> Self {
                 Self { core }
@@ -30,8 +31,8 @@ macro_rules! calls {
                 $(#[$doc])*
                 ///
                 /// # Errors
-                /// [`ClientError::Failed`] when it certainly had no effect, [`ClientError::Unknown`] when it
-                /// may have had.
+                /// Returns [`ClientError::Failed`] if the request definitely had no effect, and
+                /// [`ClientError::Unknown`] if it may have taken effect.
                 pub async fn $name(&self, request: pb::$request) -> Result<pb::$answer, ClientError> {
                     let wait = std::time::Duration::ZERO $(+ crate::admin::calls::wait(&request, $wait))?;
                     let call = |connection: crate::connection::Connection, request| async move {
@@ -52,7 +53,7 @@ macro_rules! calls {
 
 pub(super) use calls;
 
-/// How long a broker may take for a request, besides the time of other calls.
+/// Returns the time that a broker may take for `request` in addition to the normal request timeout.
 pub(super) fn wait<Q>(request: &Q, of: impl Fn(&Q) -> Duration) -> Duration {
     of(request)
 }

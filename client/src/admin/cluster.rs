@@ -1,4 +1,4 @@
-//! Administration of topics, partitions and brokers.
+//! Admin operations on topics, partitions and brokers.
 
 use std::time::Duration;
 
@@ -12,59 +12,65 @@ use crate::any_broker::ask;
 use crate::error::ClientError;
 use crate::time::ms;
 
-/// Lost brokers are asked once more, and the one that goes on has to be elected.
+/// Extra timeout for unclean recovery, which contacts the lost brokers once more and then waits for the
+/// surviving replica to be elected.
 const RECOVERY: Duration = Duration::from_secs(10);
 
 calls! {
-    /// Administration of topics, partitions and brokers. Any broker can answer. Calls that change something are
-    /// repeated only if the failed attempt certainly had no effect, so after a [`ClientError::Unknown`] check the
-    /// result before you repeat the call.
+    /// Manages topics, partitions and brokers. Any broker can serve these requests.
+    ///
+    /// A request that modifies state is retried only if the failed attempt definitely had no effect. After a
+    /// [`ClientError::Unknown`], check whether the request took effect before you retry it.
     Admin, admin:
-    /// Deleted topics that can come back.
+    /// Lists the deleted topics that can still be restored.
     list_deleted_topics(ListDeletedTopicsRequest) -> ListDeletedTopicsResponse, Always;
-    /// Compacts a topic at once, without waiting until enough of it is new.
+    /// Compacts a topic immediately, without waiting for the minimum dirty ratio.
     compact_topic(CompactTopicRequest) -> CompactTopicResponse, Always;
-    /// Describes topics by name; an empty list asks for all.
+    /// Describes the named topics, or all topics if the list is empty.
     describe_topics(DescribeTopicsRequest) -> DescribeTopicsResponse, Always;
-    /// Offsets, sizes and Raft state of partitions, from all their replicas.
+    /// Returns the offsets, sizes and Raft state of every replica of the requested partitions.
     describe_partitions(DescribePartitionsRequest) -> DescribePartitionsResponse, Always;
-    /// All brokers of the cluster.
+    /// Lists all brokers in the cluster.
     list_brokers(ListBrokersRequest) -> ListBrokersResponse, Always;
-    /// One broker with the partitions that it leads and follows.
+    /// Describes one broker, including the partitions that it leads and follows.
     describe_broker(DescribeBrokerRequest) -> DescribeBrokerResponse, Always;
-    /// Health of the cluster, with reasons.
+    /// Returns the cluster's health status and the reasons for it.
     cluster_status(ClusterStatusRequest) -> ClusterStatusResponse, Always;
-    /// Health, metrics, settings and the last log lines of one broker, without secrets.
+    /// Returns the health, metrics, configuration and recent log lines of one broker, without secrets.
     inspect_broker(InspectBrokerRequest) -> InspectBrokerResponse, Always;
-    /// What is wrong with something, why, and what to do next. Brokers of earlier versions do not know this call.
+    /// Diagnoses a resource: what is wrong, why, and what to do next. Older broker versions do not support
+    /// this RPC.
     explain(ExplainRequest) -> ExplainResponse, Always;
-    /// How far a rolling upgrade is. Brokers of the oldest version do not know this call: others are asked then.
+    /// Returns the progress of a rolling upgrade. Brokers of the oldest version do not support this RPC, in
+    /// which case other brokers are tried.
     upgrade_status(UpgradeStatusRequest) -> UpgradeStatusResponse, Always;
     /// Enables the features of the newest version, once every broker runs it. This cannot be undone.
     finalize_upgrade(FinalizeUpgradeRequest) -> FinalizeUpgradeResponse, IfDefinite;
-    /// Empties or removes a broker, moves a partition, or gives a topic another number of replicas.
+    /// Starts a reassignment job: drains or removes a broker, moves a partition, or changes a topic's
+    /// replication factor.
     start_job(StartJobRequest) -> StartJobResponse, IfDefinite;
-    /// What the brokers move, and what they have moved lately.
+    /// Lists running and recently finished reassignment jobs.
     list_jobs(ListJobsRequest) -> ListJobsResponse, Always;
-    /// Takes an order back.
+    /// Cancels a reassignment job.
     cancel_job(CancelJobRequest) -> CancelJobResponse, IfDefinite;
-    /// Takes a drained broker back into service.
+    /// Returns a drained broker to service.
     undrain_broker(UndrainBrokerRequest) -> UndrainBrokerResponse, IfDefinite;
-    /// Moves the leadership of a partition.
+    /// Transfers the leadership of a partition.
     transfer_leader(TransferLeaderRequest) -> TransferLeaderResponse, IfDefinite,
         |request| ms(request.timeout_ms.max(5_000));
-    /// Lets a partition go on with the replica that has most, after its majority was lost for good.
+    /// Performs unclean recovery of a partition that has permanently lost its quorum, using the most
+    /// up-to-date surviving replica.
     recover_partition(RecoverPartitionRequest) -> RecoverPartitionResponse, IfDefinite, |_| RECOVERY;
-    /// Lets the cluster go on after most brokers that vote on its metadata were lost for good.
+    /// Recovers the cluster after a majority of the metadata voters has been permanently lost.
     recover_cluster(RecoverClusterRequest) -> RecoverClusterResponse, IfDefinite, |_| RECOVERY;
 }
 
 impl Admin {
-    /// Creates a topic and returns its description: takes a [`NewTopic`](super::NewTopic).
+    /// Creates a topic from a [`NewTopic`](super::NewTopic) and returns its description.
     ///
     /// # Errors
-    /// [`ClientError::Failed`] when it certainly was not created, such as `TopicExists`;
-    /// [`ClientError::Unknown`] when it may have been.
+    /// Returns [`ClientError::Failed`] if the topic was definitely not created (for example, `TopicExists`),
+    /// and [`ClientError::Unknown`] if it may have been created.
     pub async fn create_topic<T>(&self, topic: T) -> Result<T::Answer, ClientError>
     where
         T: Request<pb::CreateTopicRequest, pb::CreateTopicResponse>,
@@ -74,11 +80,11 @@ impl Admin {
         T::answer(ask!(self.core, IfDefinite, admin.create_topic(request), wait)?)
     }
 
-    /// Deletes a topic with all of its records: takes its name.
+    /// Deletes the named topic and all of its records.
     ///
     /// # Errors
-    /// [`ClientError::Failed`] when it certainly had no effect, such as `UnknownTopic`;
-    /// [`ClientError::Unknown`] when it may have had one.
+    /// Returns [`ClientError::Failed`] if the topic was definitely not deleted (for example, `UnknownTopic`),
+    /// and [`ClientError::Unknown`] if it may have been deleted.
     pub async fn delete_topic<T>(&self, topic: T) -> Result<T::Answer, ClientError>
     where
         T: Request<pb::DeleteTopicRequest, pb::DeleteTopicResponse>,
@@ -86,12 +92,14 @@ impl Admin {
         T::answer(ask!(self.core, IfDefinite, admin.delete_topic(topic.into_message()))?)
     }
 
-    /// Brings a deleted topic back, with its records and the offsets that groups committed: takes its name, or
-    /// an [`Undelete`](super::Undelete) to choose among several or to give it another name.
+    /// Restores a deleted topic, including its records and the committed offsets of consumer groups. Pass the
+    /// topic name, or an [`Undelete`](super::Undelete) to choose among several deleted topics with that name
+    /// or to restore it under a new name.
     ///
     /// # Errors
-    /// [`ClientError::Failed`] when it certainly did not come back: `UnknownTopic` if its records are gone,
-    /// `TopicExists` if another topic has the name by now. [`ClientError::Unknown`] when it may have come back.
+    /// Returns [`ClientError::Failed`] if the topic was definitely not restored: `UnknownTopic` if its
+    /// records have been purged, or `TopicExists` if another topic has taken the name. Returns
+    /// [`ClientError::Unknown`] if it may have been restored.
     pub async fn undelete_topic<T>(&self, topic: T) -> Result<T::Answer, ClientError>
     where
         T: Request<pb::UndeleteTopicRequest, pb::UndeleteTopicResponse>,
@@ -99,39 +107,39 @@ impl Admin {
         T::answer(ask!(self.core, IfDefinite, admin.undelete_topic(topic.into_message()))?)
     }
 
-    /// Deleted topics that can come back, the one that was deleted last first.
+    /// Lists the deleted topics that can still be restored, most recently deleted first.
     ///
     /// # Errors
-    /// No broker answered.
+    /// Fails if no broker responds.
     pub async fn deleted_topics(&self) -> Result<Vec<DeletedTopic>, ClientError> {
         let answer = self.list_deleted_topics(pb::ListDeletedTopicsRequest {}).await?;
         Ok(answer.topics.into_iter().map(Into::into).collect())
     }
 
-    /// Adds partitions to a topic or changes its settings; returns the new description. This client knows the
-    /// new partitions when the call returns.
+    /// Adds partitions to a topic or changes its configuration, and returns the updated description. This
+    /// client's metadata includes the new partitions when the call returns.
     ///
     /// # Errors
-    /// [`ClientError::Failed`] when it certainly had no effect, such as `InvalidConfig`;
-    /// [`ClientError::Unknown`] when it may have had one.
+    /// Returns [`ClientError::Failed`] if the request definitely had no effect (for example,
+    /// `InvalidConfig`), and [`ClientError::Unknown`] if it may have taken effect.
     pub async fn alter_topic(&self, change: TopicChange) -> Result<TopicDescription, ClientError> {
         let answer = self.update_topic(change.into()).await?;
         answer.topic.map(Into::into).ok_or_else(|| incomplete("the topic"))
     }
 
-    /// All topics.
+    /// Describes all topics.
     ///
     /// # Errors
-    /// No broker answered.
+    /// Fails if no broker responds.
     pub async fn topics(&self) -> Result<Vec<TopicDescription>, ClientError> {
         let answer = self.describe_topics(pb::DescribeTopicsRequest::default()).await?;
         Ok(answer.topics.into_iter().map(Into::into).collect())
     }
 
-    /// One topic: its partitions with their leaders, and its settings.
+    /// Describes one topic: its partitions, their leaders and its configuration.
     ///
     /// # Errors
-    /// `UnknownTopic`, or no broker answered.
+    /// Fails with `UnknownTopic` if the topic does not exist, or if no broker responds.
     pub async fn topic(&self, name: &str) -> Result<TopicDescription, ClientError> {
         let request = pb::DescribeTopicsRequest { names: vec![name.to_owned()] };
         let found = self.describe_topics(request).await?.topics.pop();
@@ -142,32 +150,32 @@ impl Admin {
         }
     }
 
-    /// All replicas of a topic's partitions, with their offsets and sizes.
+    /// Describes all replicas of a topic's partitions, including their offsets and sizes.
     ///
     /// # Errors
-    /// `UnknownTopic`, or no broker answered. If a single broker does not answer, the `error` of its replicas
-    /// says so.
+    /// Fails with `UnknownTopic` if the topic does not exist, or if no broker responds. If an individual
+    /// broker does not respond, this is reported in the `error` field of its replicas.
     pub async fn replicas(&self, topic: &str) -> Result<Vec<ReplicaDescription>, ClientError> {
         let request = pb::DescribePartitionsRequest { topic: topic.to_owned(), ..Default::default() };
         let answer = self.describe_partitions(request).await?;
         Ok(answer.replicas.into_iter().map(Into::into).collect())
     }
 
-    /// All brokers of the cluster.
+    /// Describes all brokers in the cluster.
     ///
     /// # Errors
-    /// No broker answered.
+    /// Fails if no broker responds.
     pub async fn brokers(&self) -> Result<Vec<BrokerDescription>, ClientError> {
         let answer = self.list_brokers(pb::ListBrokersRequest {}).await?;
         Ok(answer.brokers.into_iter().map(Into::into).collect())
     }
 
-    /// Adds partitions, sets and resets settings of a topic. This client knows the new partitions when the
-    /// call returns.
+    /// Adds partitions to a topic, and sets or resets its configuration values. This client's metadata
+    /// includes the new partitions when the call returns.
     ///
     /// # Errors
-    /// [`ClientError::Failed`] when it certainly had no effect, [`ClientError::Unknown`] when it may have had
-    /// one.
+    /// Returns [`ClientError::Failed`] if the request definitely had no effect, and [`ClientError::Unknown`]
+    /// if it may have taken effect.
     pub async fn update_topic(
         &self,
         request: pb::UpdateTopicRequest,
@@ -180,10 +188,11 @@ impl Admin {
         Ok(answer)
     }
 
-    /// Brokers, topics, partitions and leaders as one broker sees them; an empty list asks for all topics.
+    /// Returns one broker's view of the brokers, topics, partitions and leaders. An empty list requests all
+    /// topics.
     ///
     /// # Errors
-    /// [`ClientError`] when no broker answered.
+    /// Fails if no broker responds.
     pub async fn metadata(&self, topics: Vec<String>) -> Result<pb::GetMetadataResponse, ClientError> {
         ask!(self.core, Always, broker.get_metadata(pb::GetMetadataRequest { topics }))
     }

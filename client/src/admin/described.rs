@@ -1,6 +1,7 @@
-//! Types that say what messages of the protocol say.
+//! The macro and helpers that convert protocol responses into the SDK's description types.
 
-/// Makes types from messages: each field stands with its type and with where it comes from.
+/// Defines structs that are converted from protocol messages. Each field is declared with its type and the
+/// expression that computes it from the message.
 macro_rules! described {
     ($(
         $(#[$doc:meta])*
@@ -25,12 +26,12 @@ macro_rules! described {
 
 pub(super) use described;
 
-/// In the protocol, an empty text means that there is none.
+/// Converts an empty string, which the protocol uses for an absent value, to `None`.
 pub(super) fn text(text: String) -> Option<String> {
     Some(text).filter(|text| !text.is_empty())
 }
 
-/// A list of such types.
+/// Converts each message in a list.
 pub(super) fn all<M, T: From<M>>(messages: Vec<M>) -> Vec<T> {
     messages.into_iter().map(T::from).collect()
 }

@@ -1,4 +1,4 @@
-//! Administration of consumer groups: members, offsets, resets.
+//! Admin operations on consumer groups: members, committed offsets and offset resets.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -13,42 +13,43 @@ use crate::consumer::{Position, place};
 use crate::error::ClientError;
 
 calls! {
-    /// Administration of consumer groups. Any broker can answer. A call that must not be applied twice is
-    /// repeated only if the failed attempt certainly had no effect.
+    /// Manages consumer groups. Any broker can serve these requests. A request that is not idempotent is
+    /// retried only if the failed attempt definitely had no effect.
     GroupAdmin, groups:
-    /// All groups, or those whose id contains a text.
+    /// Lists all groups, or only those whose ID contains a given substring.
     list_groups(ListGroupsRequest) -> ListGroupsResponse, Always;
-    /// Members, assignment and offsets of groups; with `lag` also how far they are behind.
+    /// Returns the members, assignments and offsets of groups. With `lag`, also returns their lag.
     describe_groups(DescribeGroupsRequest) -> DescribeGroupsResponse, Always;
-    /// Committed offsets; with `linearizable` they include every commit that was acknowledged before the
-    /// call.
+    /// Returns committed offsets. With `linearizable`, the result includes every commit that was acknowledged
+    /// before the call.
     fetch_offsets(FetchOffsetsRequest) -> FetchOffsetsResponse, Always;
     /// Commits offsets for a group that has no members.
     commit_offsets(CommitOffsetsRequest) -> CommitOffsetsResponse, Idempotent;
-    /// Moves committed offsets, forwards or backwards; with `dry_run` only returns the new offsets.
+    /// Resets committed offsets, forwards or backwards. With `dry_run`, returns the new offsets without
+    /// applying them.
     reset_offsets(ResetOffsetsRequest) -> ResetOffsetsResponse, IfDefinite;
-    /// Forgets committed offsets of partitions that no member owns.
+    /// Deletes the committed offsets of partitions that are not assigned to any member.
     delete_offsets(DeleteOffsetsRequest) -> DeleteOffsetsResponse, IfDefinite;
-    /// Removes a group without members.
+    /// Deletes a group that has no members.
     delete_group(DeleteGroupRequest) -> DeleteGroupResponse, IfDefinite;
-    /// Makes all members stop reading, or continue.
+    /// Pauses or resumes consumption for all members of a group.
     pause_group(PauseGroupRequest) -> PauseGroupResponse, IfDefinite;
 }
 
 impl GroupAdmin {
-    /// All groups.
+    /// Lists all consumer groups.
     ///
     /// # Errors
-    /// No broker answered.
+    /// Fails if no broker responds.
     pub async fn list(&self) -> Result<Vec<GroupListing>, ClientError> {
         let answer = self.list_groups(pb::ListGroupsRequest::default()).await?;
         Ok(answer.groups.into_iter().map(Into::into).collect())
     }
 
-    /// One group: its members, its partitions, and its lag.
+    /// Describes one group: its members, partitions and lag.
     ///
     /// # Errors
-    /// `UnknownGroup`, or no broker answered.
+    /// Fails with `UnknownGroup` if the group does not exist, or if no broker responds.
     pub async fn describe(&self, group: &str) -> Result<GroupDescription, ClientError> {
         let request = pb::DescribeGroupsRequest { group_ids: vec![group.to_owned()], lag: true };
         let found = self.describe_groups(request).await?.groups.pop();
@@ -59,11 +60,12 @@ impl GroupAdmin {
         }
     }
 
-    /// The committed offset (the next record to read) of each partition that has one. Includes every commit
-    /// that was acknowledged before the call.
+    /// Returns the committed offset (the next offset to read) of each partition that has one. The result
+    /// includes every commit that was acknowledged before the call.
     ///
     /// # Errors
-    /// `UnknownGroup`, the first partition's error, or no broker answered.
+    /// Fails with `UnknownGroup` if the group does not exist, with the first per-partition error, or if no
+    /// broker responds.
     pub async fn offsets(&self, group: &str) -> Result<BTreeMap<TopicPartition, u64>, ClientError> {
         let request =
             pb::FetchOffsetsRequest { group_id: group.to_owned(), linearizable: true, ..Default::default() };
@@ -77,56 +79,57 @@ impl GroupAdmin {
         Ok(offsets)
     }
 
-    /// Moves committed offsets, forwards or backwards, and returns the changes. Active members continue from
-    /// the new offsets at once.
+    /// Resets committed offsets, forwards or backwards, and returns the changes. Active members immediately
+    /// resume from the new offsets.
     ///
     /// # Errors
-    /// [`ClientError::Failed`] when it certainly had no effect, such as `UnknownGroup`;
-    /// [`ClientError::Unknown`] when it may have had one.
+    /// Returns [`ClientError::Failed`] if the request definitely had no effect (for example, `UnknownGroup`),
+    /// and [`ClientError::Unknown`] if it may have taken effect.
     pub async fn reset(&self, reset: GroupReset) -> Result<Vec<MovedOffset>, ClientError> {
         let answer = self.reset_offsets(reset.into()).await?;
         Ok(answer.partitions.into_iter().map(Into::into).collect())
     }
 
-    /// Removes a group without members, with its offsets.
+    /// Deletes a group that has no members, including its committed offsets.
     ///
     /// # Errors
-    /// [`ClientError::Failed`] when it certainly had no effect, such as `GroupNotEmpty`;
-    /// [`ClientError::Unknown`] when it may have had one.
+    /// Returns [`ClientError::Failed`] if the request definitely had no effect (for example,
+    /// `GroupNotEmpty`), and [`ClientError::Unknown`] if it may have taken effect.
     pub async fn delete(&self, group: &str) -> Result<(), ClientError> {
         let request = pb::DeleteGroupRequest { group_id: group.to_owned(), dry_run: false };
         self.delete_group(request).await.map(drop)
     }
 
-    /// Makes all members stop reading; they keep their partitions until [`resume`](Self::resume).
+    /// Pauses consumption for all members until [`resume`](Self::resume) is called. The members keep their
+    /// partitions.
     ///
     /// # Errors
-    /// As [`reset`](Self::reset).
+    /// Same as [`reset`](Self::reset).
     pub async fn pause(&self, group: &str) -> Result<(), ClientError> {
         self.pause_group(pb::PauseGroupRequest { group_id: group.to_owned(), paused: true }).await.map(drop)
     }
 
-    /// Ends a pause.
+    /// Resumes a paused group.
     ///
     /// # Errors
-    /// As [`reset`](Self::reset).
+    /// Same as [`reset`](Self::reset).
     pub async fn resume(&self, group: &str) -> Result<(), ClientError> {
         self.pause_group(pb::PauseGroupRequest { group_id: group.to_owned(), paused: false }).await.map(drop)
     }
 }
 
 described! {
-    /// A consumer group in a list.
+    /// A summary of a consumer group, as returned by [`GroupAdmin::list`].
     GroupListing from group: GroupSummary {
-        /// Its id.
+        /// The group ID.
         id: String = group.group_id,
-        /// Its state.
+        /// The state of the group.
         state: GroupState = state(&group.state),
         /// True while the group is paused.
         paused: bool = group.paused,
-        /// How many members it has.
+        /// The number of members.
         members: u32 = group.members,
-        /// The topics that it reads.
+        /// The topics that the group consumes.
         topics: Vec<String> = group.topics,
     }
 }
@@ -135,13 +138,13 @@ described! {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum GroupState {
-    /// It has no members.
+    /// The group has no members.
     Empty,
-    /// Partitions are moving between members.
+    /// Partitions are being reassigned between members.
     Rebalancing,
-    /// Each member has its partitions.
+    /// Every member has received its assigned partitions.
     Stable,
-    /// A state that this version of the client does not know.
+    /// A state that this client version does not recognize.
     Unknown,
 }
 
@@ -158,62 +161,66 @@ fn state(word: &str) -> GroupState {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct GroupDescription {
-    /// Its id.
+    /// The group ID.
     pub id: String,
-    /// Its state.
+    /// The state of the group.
     pub state: GroupState,
     /// True while the group is paused.
     pub paused: bool,
-    /// How partitions are distributed; see [`Assignor`](crate::Assignor).
+    /// The partition assignment strategy. See [`Assignor`](crate::Assignor).
     pub assignor: String,
-    /// Rebalances so far.
+    /// The group generation: the number of rebalances so far.
     pub generation: u64,
-    /// Its members.
+    /// The members of the group.
     pub members: Vec<GroupMember>,
-    /// Its partitions and their offsets.
+    /// The group's partitions and their offsets.
     pub partitions: Vec<GroupPartition>,
-    /// Records of all partitions that are not committed yet. `None` if a leader did not answer.
+    /// Total lag: the number of records after the committed offsets, across all partitions. `None` if a
+    /// partition leader did not respond.
     pub lag_records: Option<u64>,
-    /// Age of the oldest of them; zero if there are none, `None` if a leader did not answer.
+    /// Age of the oldest record that the group has not committed, or zero if there is no lag. `None` if a
+    /// partition leader did not respond.
     pub lag: Option<Duration>,
-    /// Records that were removed before the group committed them, and would be the next to read. `None` if a leader did not answer.
+    /// Number of records at the group's committed offsets that were deleted before the group committed them.
+    /// `None` if a partition leader did not respond.
     pub lost_records: Option<u64>,
 }
 
 described! {
     /// A member of a consumer group.
     GroupMember from member: GroupMember {
-        /// Its id.
+        /// The member ID.
         id: String = member.member_id,
-        /// Name of a static member.
+        /// The instance ID, if this is a static member.
         instance_id: Option<String> = text(member.instance_id),
-        /// Name of its client.
+        /// The member's client ID.
         client_id: String = member.client_id,
-        /// The host from which it connects.
+        /// The host that the member connects from.
         host: String = member.host,
-        /// Topics and patterns of its subscription.
+        /// The topics and topic patterns that the member subscribes to.
         subscription: Vec<String> = member.topics.into_iter().chain(member.patterns).collect(),
-        /// Partitions that it has.
+        /// The number of partitions assigned to the member.
         partitions: u32 = member.partitions,
-        /// True for a static member that closed and is expected back.
+        /// True for a static member that has closed and is expected to rejoin.
         away: bool = member.away,
     }
 
-    /// State of a group in one partition.
+    /// A consumer group's offsets and lag in one partition.
     GroupPartition from partition: GroupPartition {
-        /// The partition.
+        /// The topic and partition.
         at: TopicPartition = place(partition.topic, partition.partition),
-        /// Id of the member that reads it.
+        /// The ID of the member that the partition is assigned to.
         member: Option<String> = text(partition.member_id),
-        /// The next record to read; `None` if nothing was committed.
+        /// The committed offset (the next offset to read), or `None` if nothing has been committed.
         committed: Option<u64> = partition.committed_offset,
-        /// Offset after the newest record. `None` if the leader did not answer, as for the next fields.
+        /// The offset after the newest record. This field and the following ones are `None` if the partition
+        /// leader did not respond.
         high_watermark: Option<u64> = partition.high_watermark,
-        /// Records that are not committed yet.
+        /// The lag: the number of records after the committed offset.
         lag_records: Option<u64> = partition.lag_records,
-        /// Age of the oldest of them; zero if there are none.
+        /// Age of the oldest record that the group has not committed, or zero if there is no lag.
         lag: Option<Duration> = partition.lag_ms.map(Duration::from_millis),
-        /// Records that were removed before they were committed, and would be the next to read.
+        /// Number of records at the committed offset that were deleted before the group committed them.
         lost_records: Option<u64> = partition.lost_records,
     }
 }
@@ -236,31 +243,31 @@ impl From<pb::GroupDescription> for GroupDescription {
     }
 }
 
-/// New position of a group: see [`GroupAdmin::reset`](super::GroupAdmin::reset).
+/// A request to reset the offsets of a consumer group. See [`GroupAdmin::reset`](super::GroupAdmin::reset).
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[must_use = "a reset does nothing until it is passed to GroupAdmin::reset"]
 pub struct GroupReset {
     group: String,
     to: Position,
-    /// By topic; `None` = all of its partitions.
+    /// The partitions to reset, by topic. `None` selects all partitions of the topic.
     scope: BTreeMap<String, Option<BTreeSet<u32>>>,
     dry_run: bool,
 }
 
 impl GroupReset {
-    /// Applies to every partition that the group has committed or is assigned. An offset outside of a
-    /// partition's log is replaced by the nearest end of the log.
+    /// Creates a reset that applies to every partition that is assigned to the group or has a committed
+    /// offset. An offset outside a partition's log is clamped to the nearest end of the log.
     pub fn new(group: impl Into<String>, to: Position) -> Self {
         Self { group: group.into(), to, scope: BTreeMap::new(), dry_run: false }
     }
 
-    /// Limits the reset to this topic and others that are named.
+    /// Restricts the reset to this topic, plus any other topics and partitions selected on this builder.
     pub fn topic(mut self, topic: impl Into<String>) -> Self {
         self.scope.insert(topic.into(), None);
         self
     }
 
-    /// Limits the reset to this partition and others that are named.
+    /// Restricts the reset to this partition, plus any other topics and partitions selected on this builder.
     pub fn partition(mut self, topic: impl Into<String>, partition: u32) -> Self {
         if let Some(partitions) = self.scope.entry(topic.into()).or_insert_with(|| Some(BTreeSet::new())) {
             partitions.insert(partition);
@@ -268,7 +275,7 @@ impl GroupReset {
         self
     }
 
-    /// Only returns the new positions, without changing anything.
+    /// Returns the new offsets without applying them.
     pub fn dry_run(mut self) -> Self {
         self.dry_run = true;
         self
@@ -297,11 +304,11 @@ impl From<GroupReset> for pb::ResetOffsetsRequest {
 }
 
 described! {
-    /// A committed offset that was moved.
+    /// A committed offset that was changed by a reset.
     MovedOffset from moved: ResetOffset {
-        /// The partition.
+        /// The topic and partition.
         at: TopicPartition = place(moved.topic, moved.partition),
-        /// The old offset; `None` if nothing was committed.
+        /// The previous offset, or `None` if nothing had been committed.
         before: Option<u64> = moved.before,
         /// The new offset.
         after: u64 = moved.after,

@@ -1,4 +1,4 @@
-//! Administration: topics, partitions, brokers, consumer groups and queues.
+//! Admin API for topics, partitions, brokers, consumer groups and queues.
 //!
 //! ```no_run
 //! # async fn run(client: altair_client::Client) -> Result<(), altair_client::ClientError> {
@@ -21,8 +21,8 @@
 //! # }
 //! ```
 //!
-//! [`Admin`], [`GroupAdmin`] and [`QueueAdmin`] have the calls of the protocol as well, for tools that need every field of
-//! it: these take and return the messages of the crate `altair-wire`.
+//! [`Admin`], [`GroupAdmin`] and [`QueueAdmin`] also expose the raw RPCs, for tools that need every protocol
+//! field. Those methods take and return the message types of the `altair-wire` crate.
 
 mod broker;
 mod calls;

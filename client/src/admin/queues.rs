@@ -1,4 +1,4 @@
-//! Administration of queues.
+//! Admin operations on queues, webhook subscriptions, dead letters and delayed records.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -13,66 +13,70 @@ use crate::error::ClientError;
 use crate::retry::unanswered;
 use crate::time::{ms, to_ms};
 
-/// The longest answer of an endpoint that a test waits for. Brokers end every call after 150 s.
+/// Maximum time that an endpoint test waits for the endpoint's response. Brokers time out every call after
+/// 150 s.
 const ENDPOINT_ANSWERS_WITHIN: Duration = Duration::from_secs(140);
-/// Time for writing dead letters to their topics again, besides that of other calls.
+/// Extra time allowed for redriving dead letters, in addition to the normal request timeout.
 const LETTERS_WITHIN: Duration = Duration::from_secs(60);
 
 calls! {
-    /// Administration of queues, and of what they give up or keep for later. Any broker can answer. A call that
-    /// must not be applied twice is repeated only if the failed attempt certainly had no effect.
+    /// Manages queues, dead letters and delayed records. Any broker can serve these requests. A request that
+    /// is not idempotent is retried only if the failed attempt definitely had no effect.
     ///
-    /// Applications that work on the records of a queue use [`Client::queue`](crate::Client::queue).
+    /// To process the records of a queue, use [`Client::queue`](crate::Client::queue) instead.
     QueueAdmin, queues:
-    /// Leases records to the caller, who says with [`settle`](Self::settle) what became of them. Waits for
-    /// the first one as long as the request says. If the answer is lost, the records come again when their
-    /// leases end.
+    /// Leases records to the caller, which reports their outcomes with [`settle`](Self::settle). Waits up to
+    /// the request's `wait_ms` for the first record. If the response is lost, the records are redelivered
+    /// when their leases (visibility timeouts) expire.
     receive(ReceiveRequest) -> ReceiveResponse, IfDefinite, |request| ms(request.wait_ms);
-    /// Changes the settings that are named.
+    /// Updates the queue settings that are present in the request.
     update_queue(UpdateQueueRequest) -> QueueDescription, IfDefinite;
-    /// Removes a queue, with what it knows of its records. The records stay.
+    /// Deletes a queue and its delivery state. The records remain in their topics.
     delete_queue(DeleteQueueRequest) -> DeleteQueueResponse, IfDefinite;
-    /// All queues, or those whose name contains a text.
+    /// Lists all queues, or only those whose name contains a given substring.
     list_queues(ListQueuesRequest) -> ListQueuesResponse, Always;
-    /// One queue, with its partitions and the last requests to its endpoint.
+    /// Describes one queue, including its partitions and the most recent requests to its webhook endpoint.
     describe_queue(DescribeQueueRequest) -> QueueDescription, Always;
-    /// Stops handing out records, or goes on with it.
+    /// Pauses or resumes delivery.
     pause_queue(PauseQueueRequest) -> QueueDescription, IfDefinite;
-    /// Moves a queue: everything from a place on is handed out once more, and nothing before it is.
+    /// Resets the position of a queue. Every record from the new position onwards is delivered again, and
+    /// earlier records are skipped.
     seek_queue(SeekQueueRequest) -> SeekQueueResponse, IfDefinite;
-    /// Makes another signing secret. It is in this answer and in no other.
+    /// Generates a new webhook signing secret. The secret is returned only in this response.
     rotate_secret(RotateSecretRequest) -> QueueDescription, IfDefinite;
-    /// Sends a made-up record to the endpoint, once, and returns the answer.
+    /// Sends one test record to the webhook endpoint, without retries, and returns the endpoint's response.
     test_endpoint(TestEndpointRequest) -> DeliveryAttempt, IfDefinite, |_| ENDPOINT_ANSWERS_WITHIN;
-    /// Says what became of leased records. Each is accepted or refused by itself.
+    /// Reports the outcomes of leased records. Each settlement is accepted or rejected individually.
     settle(SettleRequest) -> SettleResponse, IfDefinite;
-    /// Records that were given up; without a topic, the topics that have some.
+    /// Lists dead letters. If the request names no topic, lists the topics that have dead letters.
     list_dead_letters(ListDeadLettersRequest) -> ListDeadLettersResponse, Always;
-    /// Writes dead letters to the topics that they are from, or drops them.
+    /// Redrives dead letters to their original topics, or discards them.
     settle_dead_letters(SettleDeadLettersRequest) -> SettleDeadLettersResponse, IfDefinite, |_| LETTERS_WITHIN;
-    /// Records that wait for their time.
+    /// Lists the delayed records that have not been delivered yet.
     list_scheduled(ListScheduledRequest) -> ListScheduledResponse, Always;
-    /// Drops a record that waits for its time.
+    /// Cancels a delayed record that has not been delivered yet.
     cancel_scheduled(CancelScheduledRequest) -> CancelScheduledResponse, IfDefinite;
-    /// One record, and what each group did with it.
+    /// Returns one record and its delivery status in each group.
     trace_record(TraceRecordRequest) -> TraceRecordResponse, Always;
-    /// Which records of each partition are done: what a copy of a queue needs. Fails also if the leader of one partition
-    /// does not answer.
+    /// Returns which records of each partition have been acknowledged, as needed to copy or back up a queue.
+    /// Fails if the leader of any partition does not respond.
     progress(QueueProgressRequest) -> QueueProgressResponse, Always, as backup.queue_progress;
-    /// Creates a queue that hands out nothing until [`pause_queue`](Self::pause_queue) lets it go on.
+    /// Creates a paused queue, which delivers nothing until it is resumed with
+    /// [`pause_queue`](Self::pause_queue).
     create_paused(CreateQueueRequest) -> QueueDescription, IfDefinite, as backup.create_paused_queue;
-    /// Says which records of a partition are done. After an error a part may be set, and the same request again sets the
-    /// whole.
+    /// Sets which records of a partition count as acknowledged. A failed request may be partially applied.
+    /// Retrying the same request applies it completely.
     set_progress(SetQueueProgressRequest) -> SetQueueProgressResponse, Idempotent, as backup.set_queue_progress;
 }
 
 impl QueueAdmin {
-    /// Creates a queue from a [`NewQueue`](super::NewQueue), or from the protocol's own message. The secrets for its endpoint, if it has
-    /// one, are in this answer and in no other.
+    /// Creates a queue from a [`NewQueue`](super::NewQueue) or from the raw protocol request. If the queue
+    /// has a webhook endpoint, its signing secrets are returned only in this response.
     ///
     /// # Errors
-    /// [`ClientError::Failed`] when it certainly had no effect, such as `GroupModeDiffers` for a name that is taken;
-    /// [`ClientError::Unknown`] when it may have had.
+    /// Returns [`ClientError::Failed`] if the request definitely had no effect (for example,
+    /// `GroupModeDiffers` if the name is already in use), and [`ClientError::Unknown`] if it may have taken
+    /// effect.
     pub async fn create_queue(
         &self,
         queue: impl Into<pb::CreateQueueRequest>,
@@ -80,24 +84,25 @@ impl QueueAdmin {
         ask!(self.core, IfDefinite, queues.create_queue(queue.into()))
     }
 
-    /// [`receive`](Self::receive) without end: the broker sends records while the caller has fewer than `max_records` of which it did
-    /// not say what became of them.
+    /// The streaming version of [`receive`](Self::receive). The broker keeps sending records while the caller
+    /// has fewer than `max_records` unsettled records.
     ///
     /// # Errors
-    /// As [`receive`](Self::receive). An error on the stream ends it; another stream goes on where it was.
+    /// Same as [`receive`](Self::receive). An error on the stream ends it. Open a new stream to continue
+    /// receiving.
     pub async fn receive_stream(
         &self,
         request: pb::ReceiveRequest,
     ) -> Result<impl Stream<Item = Result<pb::ReceiveResponse, ClientError>> + Send + use<>, ClientError>
     {
         let answers = ask!(self.core, IfDefinite, queues.receive_stream(request))?;
-        // Receiving has no effect that could be in doubt: what was leased comes again.
+        // A failed receive is always a definite failure, because any records it leased are redelivered.
         let told = |status: tonic::Status| ClientError::Failed(unanswered(ApiError::from_status(&status)));
         Ok(answers.map(move |answer| answer.map_err(told)))
     }
 }
 
-/// A queue to be created: see [`QueueAdmin::create_queue`](super::QueueAdmin::create_queue).
+/// A builder for a new queue. See [`QueueAdmin::create_queue`](super::QueueAdmin::create_queue).
 #[derive(Debug, Clone, PartialEq)]
 #[must_use = "the queue is not created until this is passed to QueueAdmin::create_queue"]
 pub struct NewQueue {
@@ -107,52 +112,55 @@ pub struct NewQueue {
 }
 
 impl NewQueue {
-    /// A queue over the [topics](Self::topic) that are named next. It begins with their oldest records; one with an
-    /// [endpoint](Self::endpoint) with those that come next.
+    /// Starts building a queue. Add its source topics with [`topic`](Self::topic). By default the queue
+    /// starts at the oldest records, or at new records only if it has an [`endpoint`](Self::endpoint).
     pub fn new(name: impl Into<String>) -> Self {
         Self { name: name.into(), settings: pb::QueueSettings::default(), dry_run: false }
     }
 
-    /// Adds a topic, by name or pattern (`orders.*` matches exactly one part, `orders.>` one or more).
+    /// Adds a source topic, by name or by pattern (`orders.*` matches exactly one name segment, and
+    /// `orders.>` matches one or more).
     pub fn topic(mut self, topic: impl Into<String>) -> Self {
         self.settings.topics.push(topic.into());
         self
     }
 
-    /// Hands out records of one key one after the other. Other keys go on meanwhile.
+    /// Delivers records with the same key one at a time, in order (FIFO per key). Records with other keys are
+    /// not blocked.
     pub fn keyed(mut self) -> Self {
         self.settings.mode = Some("keyed-queue".to_owned());
         self
     }
 
-    /// Begins with the oldest records.
+    /// Starts at the oldest available records.
     pub fn from_earliest(mut self) -> Self {
         self.settings.start = Some("earliest".to_owned());
         self
     }
 
-    /// Begins with the records that come next.
+    /// Starts at the end of the topics, so that only new records are delivered.
     pub fn from_latest(mut self) -> Self {
         self.settings.start = Some("latest".to_owned());
         self
     }
 
-    /// Sets how long a worker has for a record if it does not say. Default 30 s.
+    /// Sets the lease duration (visibility timeout) that applies when a worker does not request one. Default:
+    /// 30 s.
     pub fn lease(mut self, time: Duration) -> Self {
         self.settings.lease_ms = Some(to_ms(time));
         self
     }
 
-    /// Gives a record up after so many attempts, and writes it to another topic, which must exist. Records can be
-    /// rejected as well then. Default: they are tried for ever.
+    /// Moves a record to a dead-letter topic (DLQ) after `max_attempts` delivery attempts. The topic must
+    /// exist. This also allows workers to reject records. By default, records are retried indefinitely.
     pub fn dead_letters(mut self, max_attempts: u32, topic: impl Into<String>) -> Self {
         self.settings.max_attempts = Some(max_attempts);
         self.settings.dead_letters = Some(topic.into());
         self
     }
 
-    /// Sets the pause after the first failure of a record, which doubles with each one, and the longest. Default 1 s to
-    /// 10 min.
+    /// Sets the retry backoff. The start of the range is the delay after a record's first failure. The delay
+    /// doubles with each further failure, up to the end of the range. Default: 1 s to 10 min.
     pub fn backoff(mut self, pause: RangeInclusive<Duration>) -> Self {
         let ms = |time: &Duration| Some(u64::try_from(time.as_millis()).unwrap_or(u64::MAX));
         self.settings.backoff_first_ms = ms(pause.start());
@@ -160,26 +168,29 @@ impl NewQueue {
         self
     }
 
-    /// Gives up records that are older. Default: none.
+    /// Sets the time to live (TTL). Records older than this expire, and are dead-lettered if the queue has a
+    /// dead-letter topic. Default: no TTL.
     pub fn ttl(mut self, time: Duration) -> Self {
         self.settings.ttl_ms = Some(u64::try_from(time.as_millis()).unwrap_or(u64::MAX));
         self
     }
 
-    /// Hands out only records that pass, for example `key = 7 and header.type ~ "order-*"`. The others count as done.
+    /// Delivers only records that match the filter expression, such as `key = 7 and header.type ~ "order-*"`.
+    /// Other records count as acknowledged.
     pub fn filter(mut self, filter: impl Into<String>) -> Self {
         self.settings.filter = Some(filter.into());
         self
     }
 
-    /// Lets the brokers hand the records to an HTTP endpoint, or write them to another topic, as `topic:orders.eu`. The secret that its requests are signed with is in the
-    /// answer to the creation, and in no other.
+    /// Makes the brokers push records to an HTTP endpoint (a webhook), or route them to another topic with a
+    /// URL such as `topic:orders.eu`. The secret that signs webhook requests is returned only in the response
+    /// to the create request.
     pub fn endpoint(mut self, url: impl Into<String>) -> Self {
         self.settings.push.get_or_insert_default().url = Some(url.into());
         self
     }
 
-    /// Only checks the request, without creating the queue.
+    /// Validates the request without creating the queue.
     pub fn dry_run(mut self) -> Self {
         self.dry_run = true;
         self

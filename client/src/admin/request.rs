@@ -1,4 +1,5 @@
-//! Arguments for calls that accept both the SDK's types and the protocol's messages.
+//! The `Request` trait, which lets topic admin methods accept both SDK builder types and raw protocol
+//! messages.
 
 use std::convert::identity;
 
@@ -9,19 +10,19 @@ use wire::pb;
 use super::topic::{NewTopic, TopicDescription, Undelete};
 use crate::error::ClientError;
 
-/// Argument of [`Admin::create_topic`](super::Admin::create_topic),
-/// [`Admin::delete_topic`](super::Admin::delete_topic) and
-/// [`Admin::undelete_topic`](super::Admin::undelete_topic): a [`NewTopic`], an [`Undelete`] or a name, or the
-/// protocol's own message, which is answered with one.
+/// An argument for [`Admin::create_topic`](super::Admin::create_topic),
+/// [`Admin::delete_topic`](super::Admin::delete_topic) or
+/// [`Admin::undelete_topic`](super::Admin::undelete_topic): a [`NewTopic`], an [`Undelete`], a topic name or
+/// a raw protocol request. With a raw request, the method returns the raw response.
 pub trait Request<Message, Told>: sealed::Sealed {
-    /// What the call returns.
+    /// The type that the method returns for this argument.
     type Answer;
 
-    /// The message that is sent.
+    /// Converts the argument into the protocol request.
     #[doc(hidden)]
     fn into_message(self) -> Message;
 
-    /// Converts the broker's answer.
+    /// Converts the broker's response into the method's return value.
     #[doc(hidden)]
     fn answer(told: Told) -> Result<Self::Answer, ClientError>;
 }
@@ -90,7 +91,7 @@ fn undeleted(told: pb::UndeleteTopicResponse) -> Result<TopicDescription, Client
     told.topic.map(Into::into).ok_or_else(|| incomplete("the topic"))
 }
 
-/// A broker's answer lacks a required part. The call may have had its effect.
+/// Returns the error for a response that lacks a required field. The request may have taken effect.
 pub(super) fn incomplete(what: &str) -> ClientError {
     ClientError::Unknown(ApiError::new(
         ErrorCode::Internal,

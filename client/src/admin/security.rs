@@ -1,4 +1,4 @@
-//! Administration of users, keys and rules.
+//! Admin operations on users, API tokens, ACLs and quotas.
 
 use wire::pb;
 
@@ -6,34 +6,35 @@ use super::calls::calls;
 use crate::error::ClientError;
 
 calls! {
-    /// Administration of users, keys, and of the rules that say who may do what. Any broker can answer.
+    /// Manages users, API tokens, ACLs and quotas. Any broker can serve these requests.
     SecurityAdmin, security:
-    /// Who the brokers take this client for.
+    /// Returns the user that this client is authenticated as.
     who_am_i(WhoAmIRequest) -> User, Always;
-    /// Makes a user, or gives one other roles.
+    /// Creates a user, or changes the roles of an existing user.
     put_user(PutUserRequest) -> User, IfDefinite;
-    /// Gives a user another password.
+    /// Changes a user's password.
     change_password(ChangePasswordRequest) -> ChangePasswordResponse, IfDefinite;
-    /// Removes a user with its keys.
+    /// Deletes a user and the user's API tokens.
     delete_user(DeleteUserRequest) -> DeleteUserResponse, IfDefinite;
-    /// All users.
+    /// Lists all users.
     list_users(ListUsersRequest) -> ListUsersResponse, Always;
-    /// Adds rules, or removes them. Returns those that changed something.
+    /// Adds or removes ACLs. Returns the ACLs that were actually added or removed.
     change_rules(ChangeRulesRequest) -> ListRulesResponse, IfDefinite;
-    /// All rules.
+    /// Lists all ACLs.
     list_rules(ListRulesRequest) -> ListRulesResponse, Always;
-    /// What the rules say of a user and a thing.
+    /// Checks whether the ACLs grant a user a permission on a resource.
     check_right(CheckRightRequest) -> CheckRightResponse, Always;
-    /// Makes a key with which a program acts for a user. The key is in this answer and in no other.
+    /// Creates an API token with which an application can act as a user. The token is returned only in this
+    /// response.
     create_key(CreateKeyRequest) -> CreateKeyResponse, IfDefinite;
-    /// Removes a key.
+    /// Deletes an API token.
     delete_key(DeleteKeyRequest) -> DeleteKeyResponse, IfDefinite;
-    /// Gives a user, a client or a topic a quota, in the place of the one that it has.
+    /// Sets the quota of a user, client or topic, replacing any existing quota.
     set_quota(SetQuotaRequest) -> SetQuotaResponse, IfDefinite;
     /// Removes a quota.
     delete_quota(DeleteQuotaRequest) -> DeleteQuotaResponse, IfDefinite;
-    /// All quotas.
+    /// Lists all quotas.
     list_quotas(ListQuotasRequest) -> ListQuotasResponse, Always;
-    /// All keys, without what they are.
+    /// Lists all API tokens, without their secrets.
     list_keys(ListKeysRequest) -> ListKeysResponse, Always;
 }

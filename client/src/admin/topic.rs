@@ -1,4 +1,4 @@
-//! Topics: requests and descriptions.
+//! Request builders and description types for topics.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use wire::pb;
 use super::described::{all, described};
 use crate::time::to_ms;
 
-/// A topic to be created: see [`Admin::create_topic`](super::Admin::create_topic).
+/// A builder for a new topic. See [`Admin::create_topic`](super::Admin::create_topic).
 #[derive(Debug, Clone, PartialEq)]
 #[must_use = "the topic is not created until this is passed to Admin::create_topic"]
 pub struct NewTopic(pb::CreateTopicRequest);
@@ -16,52 +16,52 @@ pub struct NewTopic(pb::CreateTopicRequest);
 impl Eq for NewTopic {}
 
 impl NewTopic {
-    /// A topic with the number of partitions and replicas from the brokers' configuration. The call returns
-    /// when each partition has a leader, or after 10 s.
+    /// Starts building a topic with the brokers' default partition count and replication factor. By default,
+    /// the create call returns once every partition has a leader, or after 10 s.
     pub fn new(name: impl Into<String>) -> Self {
         Self(pb::CreateTopicRequest { name: name.into(), wait_ms: 10_000, ..Default::default() })
     }
 
-    /// Sets the number of partitions. It can grow later, but never shrink.
+    /// Sets the number of partitions. It can be increased later, but never decreased.
     pub fn partitions(mut self, partitions: u32) -> Self {
         self.0.partitions = partitions;
         self
     }
 
-    /// Sets the number of replicas of each partition. They are on different brokers.
+    /// Sets the number of replicas of each partition. Each replica is placed on a different broker.
     pub fn replication_factor(mut self, replicas: u32) -> Self {
         self.0.replication_factor = replicas;
         self
     }
 
-    /// Sets `retention_ms`, `retention_bytes`, `segment_bytes`, `max_batch_bytes`, `min_insync_replicas` or
-    /// `description`.
+    /// Sets a topic configuration value, such as `retention_ms`, `retention_bytes`, `segment_bytes`,
+    /// `max_batch_bytes`, `min_insync_replicas` or `description`.
     pub fn config(mut self, key: impl Into<String>, value: impl ToString) -> Self {
         self.0.config.insert(key.into(), value.to_string());
         self
     }
 
-    /// Adds a label, such as `team` = `shop`. Find topics by them in [`TopicDescription::labels`].
+    /// Adds a label, such as `team` = `shop`. Labels are returned in [`TopicDescription::labels`].
     pub fn label(mut self, key: impl Into<String>, value: impl Into<String>) -> Self {
         self.0.labels.insert(key.into(), value.into());
         self
     }
 
-    /// Protects the topic: until [`TopicChange::unprotect`] it can neither be deleted nor told to keep fewer
-    /// records.
+    /// Enables deletion protection. The topic cannot be deleted, and its retention cannot be reduced, until
+    /// [`TopicChange::unprotect`] is applied.
     pub fn protect(mut self) -> Self {
         self.0.protected = true;
         self
     }
 
-    /// Sets how long the call waits for a leader of each partition; zero = not at all. The topic exists even
-    /// if there are no leaders yet.
+    /// Sets how long the create call waits for every partition to have a leader. With zero it does not wait.
+    /// The topic is created even if no leader has been elected yet.
     pub fn ready_within(mut self, longest: Duration) -> Self {
         self.0.wait_ms = to_ms(longest);
         self
     }
 
-    /// Only checks the request, without creating the topic.
+    /// Validates the request without creating the topic.
     pub fn dry_run(mut self) -> Self {
         self.0.dry_run = true;
         self
@@ -74,8 +74,8 @@ impl From<NewTopic> for pb::CreateTopicRequest {
     }
 }
 
-/// A change of a topic: see [`Admin::alter_topic`](super::Admin::alter_topic). Everything that is not named
-/// stays as it is.
+/// A builder for changes to an existing topic. Anything that is not set remains unchanged. See
+/// [`Admin::alter_topic`](super::Admin::alter_topic).
 #[derive(Debug, Clone, PartialEq)]
 #[must_use = "the change is not applied until this is passed to Admin::alter_topic"]
 pub struct TopicChange(pb::UpdateTopicRequest);
@@ -83,31 +83,31 @@ pub struct TopicChange(pb::UpdateTopicRequest);
 impl Eq for TopicChange {}
 
 impl TopicChange {
-    /// A change without any effect yet.
+    /// Creates an empty change for the named topic.
     pub fn new(name: impl Into<String>) -> Self {
         Self(pb::UpdateTopicRequest { name: name.into(), ..Default::default() })
     }
 
-    /// Sets the number of partitions, at least the present one. Records of a key may then go to another
-    /// partition than before.
+    /// Sets the number of partitions, which must not be less than the current number. After an increase, a
+    /// key may map to a different partition than before.
     pub fn partitions(mut self, partitions: u32) -> Self {
         self.0.partitions = partitions;
         self
     }
 
-    /// Changes a setting; see [`NewTopic::config`] for their names.
+    /// Sets a configuration value. See [`NewTopic::config`] for the keys.
     pub fn config(mut self, key: impl Into<String>, value: impl ToString) -> Self {
         self.0.set.insert(key.into(), value.to_string());
         self
     }
 
-    /// Resets a setting to its default.
+    /// Resets a configuration value to its default.
     pub fn reset(mut self, key: impl Into<String>) -> Self {
         self.0.reset.push(key.into());
         self
     }
 
-    /// Sets a label; the others stay.
+    /// Sets a label, leaving other labels unchanged.
     pub fn label(mut self, key: impl Into<String>, value: impl Into<String>) -> Self {
         let key = key.into();
         self.0.remove_labels.retain(|removed| *removed != key);
@@ -123,19 +123,19 @@ impl TopicChange {
         self
     }
 
-    /// Protects the topic: it can neither be deleted nor told to keep fewer records.
+    /// Enables deletion protection: the topic cannot be deleted, and its retention cannot be reduced.
     pub fn protect(mut self) -> Self {
         self.0.protected = Some(true);
         self
     }
 
-    /// Lifts the protection.
+    /// Disables deletion protection.
     pub fn unprotect(mut self) -> Self {
         self.0.protected = Some(false);
         self
     }
 
-    /// Only checks the request, without changing the topic.
+    /// Validates the request without changing the topic.
     pub fn dry_run(mut self) -> Self {
         self.0.dry_run = true;
         self
@@ -148,30 +148,32 @@ impl From<TopicChange> for pb::UpdateTopicRequest {
     }
 }
 
-/// A deleted topic to bring back: see [`Admin::undelete_topic`](super::Admin::undelete_topic).
+/// A request to restore a deleted topic. See [`Admin::undelete_topic`](super::Admin::undelete_topic).
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[must_use = "the topic is not restored until this is passed to Admin::undelete_topic"]
 pub struct Undelete(pb::UndeleteTopicRequest);
 
 impl Undelete {
-    /// The topic of this name that was deleted last.
+    /// Selects the most recently deleted topic with this name.
     pub fn new(name: impl Into<String>) -> Self {
         Self(pb::UndeleteTopicRequest { name: name.into(), ..Default::default() })
     }
 
-    /// Chooses among several that had the name: [`DeletedTopic::topic`] has their ids.
+    /// Selects a topic by ID, if several deleted topics had the same name. The IDs are in
+    /// [`DeletedTopic::topic`].
     pub fn id(mut self, id: impl Into<String>) -> Self {
         self.0.topic_id = id.into();
         self
     }
 
-    /// Gives it another name, for example because a new topic has the old one.
+    /// Restores the topic under a different name, for example because a new topic has taken the original
+    /// name.
     pub fn named(mut self, name: impl Into<String>) -> Self {
         self.0.new_name = name.into();
         self
     }
 
-    /// Only checks the request, without bringing the topic back.
+    /// Validates the request without restoring the topic.
     pub fn dry_run(mut self) -> Self {
         self.0.dry_run = true;
         self
@@ -185,25 +187,25 @@ impl From<Undelete> for pb::UndeleteTopicRequest {
 }
 
 described! {
-    /// A deleted topic that can come back.
+    /// A deleted topic that can still be restored.
     DeletedTopic from deleted: DeletedTopicInfo {
-        /// The topic as it was.
+        /// The topic's description at the time of deletion.
         topic: TopicDescription = deleted.topic.unwrap_or_default().into(),
-        /// When it was deleted, in milliseconds since 1970.
+        /// When the topic was deleted, as Unix time in milliseconds.
         deleted_ms: i64 = deleted.deleted_ms,
-        /// How long its records are kept from now on. They go earlier if a disk is nearly full.
+        /// The time remaining until its records are purged. They are purged earlier if a disk is nearly full.
         left: Duration = Duration::from_millis(deleted.left_ms),
     }
 
-    /// Description of a topic.
+    /// A description of a topic.
     TopicDescription from topic: TopicInfo {
-        /// Its name.
+        /// The topic name.
         name: String = topic.name,
-        /// Its id. A topic that is deleted and created again under the same name has another id.
+        /// The topic ID. A topic that is deleted and recreated under the same name gets a new ID.
         id: String = topic.topic_id,
-        /// Replicas of each partition.
+        /// The number of replicas of each partition.
         replication_factor: u32 = topic.replication_factor,
-        /// By number, from 0.
+        /// The partitions, ordered by partition number starting at 0.
         partitions: Vec<PartitionDescription> = all(topic.partitions),
         /// The effective values of all settings.
         config: BTreeMap<String, String> = topic.config,
@@ -211,24 +213,25 @@ described! {
         overridden: Vec<String> = topic.overridden,
         /// Labels, such as `team` = `shop`.
         labels: BTreeMap<String, String> = topic.labels,
-        /// Whether it can neither be deleted nor told to keep fewer records.
+        /// Whether deletion protection is enabled: the topic cannot be deleted, and its retention cannot be
+        /// reduced.
         protected: bool = topic.protected,
     }
 
-    /// Leader and replicas of a partition. [`Admin::replicas`](super::Admin::replicas) has their sizes and
-    /// offsets.
+    /// The leader and replicas of a partition. Use [`Admin::replicas`](super::Admin::replicas) to get the
+    /// sizes and offsets of the replicas.
     PartitionDescription from partition: PartitionInfo {
-        /// Its number.
+        /// The partition number.
         partition: u32 = partition.partition,
-        /// The broker that leads it; `None` while there is none.
+        /// The ID of the leader broker, or `None` if the partition has no leader.
         leader: Option<u32> = partition.leader,
-        /// Increases with each new leader.
+        /// The leader epoch, which increases with each new leader.
         leader_epoch: u32 = partition.leader_epoch,
-        /// The broker that should lead it when all replicas are healthy.
+        /// The broker that should lead the partition when all replicas are healthy.
         preferred_leader: u32 = partition.preferred_leader,
-        /// Brokers with a replica.
+        /// The IDs of the brokers that host a replica.
         replicas: Vec<u32> = partition.replicas,
-        /// Those of them that are in sync.
+        /// The IDs of the brokers with an in-sync replica (the ISR).
         in_sync: Vec<u32> = partition.isr,
     }
 }

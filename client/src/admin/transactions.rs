@@ -1,4 +1,4 @@
-//! Transactions of producers, for people who look for one that is stuck.
+//! Admin operations on producer transactions, such as finding and aborting a stuck transaction.
 
 use wire::pb;
 
@@ -6,13 +6,14 @@ use super::calls::calls;
 use crate::error::ClientError;
 
 calls! {
-    /// Transactions of producers. Any broker can answer. Applications write in one by
-    /// [`Producer::begin`](crate::Producer::begin).
+    /// Manages producer transactions. Any broker can serve these requests. To write records in a transaction,
+    /// use [`Producer::begin`](crate::Producer::begin).
     TransactionAdmin, transactions:
-    /// The transactional ids that were used lately.
+    /// Lists the recently used transactional IDs.
     list_transactions(ListTransactionsRequest) -> ListTransactionsResponse, Always;
     /// Aborts an open transaction, and fences its producer.
     abort_transaction(AbortTransactionRequest) -> AbortTransactionResponse, IfDefinite;
-    /// Which transactions are decided, and the offsets of consumer groups at the same point, for a backup.
+    /// Returns a snapshot for a backup: the transactions that have been decided, and the consumer group
+    /// offsets at the same point.
     snapshot(SnapshotTransactionsRequest) -> SnapshotTransactionsResponse, Always, as backup.snapshot_transactions;
 }

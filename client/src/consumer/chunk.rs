@@ -1,4 +1,4 @@
-//! Decodes fetched batches one after the other, as the application takes their records.
+//! Lazily decodes fetched record batches as the application consumes their records.
 
 use std::collections::VecDeque;
 
@@ -17,10 +17,10 @@ use crate::error::ClientError;
 pub(super) struct OpenChunk {
     pub(super) chunk: Chunk,
     rest: VecDeque<Bytes>,
-    /// The batch that `records` came from.
+    /// The batch that `records` was decoded from.
     batch: Option<Bytes>,
     records: std::vec::IntoIter<OwnedRecord>,
-    /// Position after the batch that `records` came from.
+    /// The offset following the last offset of `batch`.
     batch_end: u64,
     /// Offset of the next record to return.
     position: u64,
@@ -33,7 +33,7 @@ impl OpenChunk {
         Self { position, chunk, rest, batch: None, records: Vec::new().into_iter(), batch_end: 0 }
     }
 
-    /// The chunk without the records that were already returned.
+    /// Converts back into a `Chunk` that starts at the first record not yet returned.
     pub(super) fn put_back(self) -> Chunk {
         let Self { mut chunk, rest, batch, position, .. } = self;
         chunk.from = position;
@@ -41,7 +41,8 @@ impl OpenChunk {
         chunk
     }
 
-    /// Moves records to `out` until it has `most` of them. False once the chunk has none that are still needed.
+    /// Appends records to `out` until it holds `limit` records. Returns false if the chunk is exhausted or
+    /// stale.
     pub(super) fn read(
         &mut self,
         config: &ConsumerConfig,
@@ -67,13 +68,13 @@ impl OpenChunk {
                 shared.advance(&self.chunk, self.position, returned);
                 return Ok(true);
             }
-            // Move past the end of the batch even if its last records are missing: a position inside would
-            // fetch the same batch for ever.
+            // Advance to the end of the batch even if its last records were removed. A position inside the
+            // batch would fetch the same batch forever.
             self.position = self.position.max(self.batch_end);
             shared.advance(&self.chunk, self.position, returned);
             self.batch = None;
             let Some(batch) = self.rest.front() else { return Ok(false) };
-            // A batch that begins later than the one before ends stands behind records that compaction removed.
+            // An offset gap between consecutive batches is normal: compaction removed those records.
             let (header, records) = decode_batch(batch, config.inflated_bytes_max as usize, config.check_crc)
                 .map_err(|error| ClientError::Failed(error.into()))?;
             self.batch_end = header.next_offset().0;
@@ -95,8 +96,8 @@ impl OpenChunk {
     }
 }
 
-/// Cuts an answer into batches, and returns the offset after the last one. A damaged batch ends the list,
-/// because the next one cannot be found.
+/// Splits fetched bytes into batches. Also returns the offset after the last batch and the corruption error,
+/// if any. Splitting stops at a corrupt batch, because the start of the next batch is unknown.
 pub(super) fn batches_of(bytes: Bytes) -> (VecDeque<Bytes>, Option<Offset>, Option<ApiError>) {
     let mut batches = VecDeque::new();
     let mut end = None;

@@ -1,7 +1,8 @@
-//! The task of a consumer that fetches records, with long polls to the leaders of the assigned partitions.
+//! The consumer's background fetch task, which long-polls the leaders of the assigned partitions.
 //!
-//! A partition is in at most one call. Free partitions with the same leader share a call. The number of calls
-//! to a broker is limited, so that partitions whose calls have drifted apart are combined again.
+//! A partition is part of at most one in-flight request. Fetchable partitions with the same leader share a
+//! request. The number of requests per broker is limited, so partitions that have ended up in separate
+//! requests are merged again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -27,7 +28,7 @@ use crate::error::{CallFailure, ClientError};
 use crate::metadata::{MetadataChanges, Route, TopicView, View};
 use crate::time::{ms, sleep_until};
 
-/// Time for a healthy broker to answer after the long poll has ended.
+/// Time allowed for a healthy broker to respond after the long poll has expired.
 const ANSWER_GRACE: Duration = Duration::from_secs(2);
 
 pub(super) enum Done {
@@ -36,17 +37,17 @@ pub(super) enum Done {
     Looked(Looked),
 }
 
-/// Result of looking up a topic that a broker did not know, or that may have been replaced by another one.
+/// The result of looking up a topic that a broker did not know or that may have been recreated.
 pub(super) struct Looked {
     pub(super) topic: String,
     pub(super) found: Result<Option<TopicView>, ClientError>,
 }
 
-/// The next call to one broker.
+/// The fetch and offset lookups being assembled for one broker.
 struct Target {
     address: String,
     call: u64,
-    /// Each with its next offset.
+    /// The partitions to fetch, each with its fetch offset.
     wanted: Vec<(TopicPartition, u64)>,
     queries: Vec<Query>,
 }
@@ -90,9 +91,10 @@ impl Fetcher {
                     Ok(Done::Fetched { call, wanted, answer }) => self.on_fetched(call, &wanted, answer),
                     Ok(Done::Resolved { call, answers }) => self.on_resolved(call, answers),
                     Ok(Done::Looked(looked)) => self.on_looked(looked),
-                    // The call was given up.
+                    // The request was aborted because it was no longer needed.
                     Err(error) if error.is_cancelled() => {}
-                    // A panic in a call: its result is unknown, so its partitions are not fetched again.
+                    // The request task panicked. Its result is unknown, so its partitions are not fetched
+                    // again.
                     Err(error) => tracing::error!(%error, "fetch call panicked"),
                 },
                 () = shared.changed() => {}
@@ -102,13 +104,14 @@ impl Fetcher {
         }
     }
 
-    /// Starts calls for all free partitions; returns the time when the next waiting one becomes free.
+    /// Sends requests for all fetchable partitions. Returns the earliest time at which a deferred partition
+    /// should be checked again.
     fn start_calls(&mut self, now: Instant) -> Option<Instant> {
         let shared = Arc::clone(&self.shared);
         let mut state = shared.state.lock();
         let has_room = shared.has_room(&state);
         let view = self.core.metadata.view();
-        // A topic that is read completely may have new partitions.
+        // A topic assigned as a whole may have gained partitions.
         let whole = state.whole.as_ref().and_then(|whole| view.topic(&whole.topic));
         if let Some(count) = whole.map(TopicView::partition_count) {
             state.grow(count);
@@ -167,8 +170,8 @@ impl Fetcher {
         next
     }
 
-    /// Frees partitions whose leader changed, because the old one may never answer, and ends calls that no
-    /// partition needs any more.
+    /// Detaches partitions from requests to a former leader, which may never respond, and aborts fetches that
+    /// no partition needs any more.
     fn give_up_calls(&mut self, state: &mut State, view: &View) {
         let mut wanted = BTreeSet::new();
         for (at, slot) in &mut state.slots {
@@ -183,8 +186,9 @@ impl Fetcher {
         self.flights.keep(|call| wanted.contains(&call));
     }
 
-    /// Called if a partition waits because a broker has enough calls. Ends the call that has been idle
-    /// longest, so that its partitions share the next call with the waiting one. Returns when to check again.
+    /// Called when a partition is blocked by a broker's in-flight limit. Aborts the fetch that has been idle
+    /// longest, so that its partitions share the next fetch with the blocked partition. Returns when to check
+    /// again.
     fn join(&mut self, state: &mut State, broker: u32, now: Instant) -> Instant {
         let idle = match self.flights.longest_idle(broker, now) {
             Ok(idle) => idle,
@@ -213,12 +217,13 @@ impl Fetcher {
     }
 
     fn fetch(&mut self, broker: u32, address: String, call: u64, mut wanted: Vec<(TopicPartition, u64)>) {
-        // Start with another partition each time, because an answer may not have room for all of them.
+        // Rotate the partition order for fairness, because the response size limit may cut off the last
+        // partitions.
         self.turn = self.turn.wrapping_add(1);
         let first = self.turn % wanted.len().max(1);
         wanted.rotate_left(first);
-        // Never request more than the client accepts; a quarter is reserved for everything besides the
-        // batches.
+        // Never request more than the client's message size limit. A quarter of the limit is reserved for the
+        // rest of the response.
         let most = self.core.config.message_bytes_max / 4 * 3;
         let request = pb::FetchRequest {
             partitions: wanted
@@ -300,7 +305,7 @@ impl Fetcher {
                 self.take(&mut state, &view, &at, fetched);
             }
         }
-        // Partitions missing from the answer had nothing new.
+        // Partitions absent from the response had no new records.
         for at in wanted {
             let _ = current(&mut state, at, call);
         }
@@ -308,7 +313,7 @@ impl Fetcher {
         self.shared.announce();
     }
 
-    /// Processes the answer for one partition.
+    /// Handles one partition of a fetch response.
     fn take(&self, state: &mut State, view: &View, at: &TopicPartition, fetched: pb::PartitionFetched) {
         if !self.is_about_this(state, at, &fetched.topic_id, Some(view)) {
             return;
@@ -320,7 +325,8 @@ impl Fetcher {
         if let Some(detail) = fetched.error {
             let error = ApiError::from(detail);
             if error.code == ErrorCode::OffsetOutOfRange && fetched.topic_id.is_empty() {
-                // This broker does not say which topic its answer is about.
+                // The response has no topic ID, so defer the error until a lookup confirms that the topic was
+                // not recreated.
                 (slot.in_doubt, slot.out_of_range) = (true, Some(error));
                 return;
             }
@@ -350,9 +356,9 @@ impl Fetcher {
         }
     }
 
-    /// False if the answer is about another topic with the same name. Then either reading continues with the
-    /// new topic, or the answering broker was behind and is asked again. If the broker does not name the
-    /// topic's id, `view` decides.
+    /// Returns false if a response refers to a different topic with the same name. In that case the consumer
+    /// either switches to the new topic or, if the broker's metadata was stale, retries. If the response has
+    /// no topic ID, the ID in `view` is used.
     pub(super) fn is_about_this(
         &self,
         state: &mut State,
@@ -366,7 +372,7 @@ impl Fetcher {
         slot.identity.is_told |= is_told && view.is_some();
         match slot.identity.judge(id, Instant::now()) {
             About::This => true,
-            // The client's metadata is behind, not the broker.
+            // The stale ID came from the client's own metadata, not from the broker.
             About::Former if !is_told => true,
             About::Former => {
                 self.wait(slot, 0);
@@ -413,7 +419,8 @@ impl Fetcher {
     }
 }
 
-/// The slot, if this call is still its current one.
+/// Clears the partition's in-flight request and returns its state, or returns `None` if `call` has been
+/// superseded.
 fn current<'s>(state: &'s mut State, at: &TopicPartition, call: u64) -> Option<&'s mut Slot> {
     let slot = state.slots.get_mut(at)?;
     if slot.call.is_none_or(|under_way| under_way.number != call) {

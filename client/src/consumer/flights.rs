@@ -1,5 +1,5 @@
-//! Tracks the fetches of one consumer that are in progress, to limit their number per broker and to find
-//! those that can be given up.
+//! Tracks a consumer's in-flight fetches, to limit their number per broker and to find idle fetches that can
+//! be aborted.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -7,10 +7,10 @@ use std::time::Duration;
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
 
-/// Maximum number of concurrent fetches at one broker.
+/// Maximum number of concurrent fetches per broker.
 const CALLS_MAX: usize = 3;
 
-/// A fetch without an answer after this time counts as idle: the broker is only waiting for new records.
+/// A fetch with no response after this time is considered idle: the broker is just waiting for new records.
 const IDLE_AFTER: Duration = Duration::from_millis(500);
 
 #[derive(Debug)]
@@ -20,13 +20,13 @@ struct Flight {
     handle: AbortHandle,
 }
 
-/// By call number.
+/// The in-flight fetches of a consumer, keyed by call ID.
 #[derive(Debug)]
 pub(super) struct Flights {
     fetches: BTreeMap<u64, Flight>,
     numbers: u64,
-    /// How long a broker may wait for new records. After that a fetch is not idle any more: its answer is on
-    /// the way, and would have to be sent again.
+    /// The long-poll duration. An older fetch is no longer idle: its response is being transferred, and
+    /// aborting it would force the broker to send it again.
     wait: Duration,
 }
 
@@ -35,7 +35,7 @@ impl Flights {
         Self { fetches: BTreeMap::new(), numbers: 0, wait }
     }
 
-    /// A number for a new call.
+    /// Allocates an ID for a new call.
     pub(super) fn number(&mut self) -> u64 {
         self.numbers += 1;
         self.numbers
@@ -54,7 +54,7 @@ impl Flights {
         self.fetches.values().filter(|flight| flight.broker == broker).count() < CALLS_MAX
     }
 
-    /// Gives up fetches that no partition needs any more.
+    /// Aborts and removes the fetches for which `is_needed` returns false.
     pub(super) fn keep(&mut self, is_wanted: impl Fn(u64) -> bool) {
         self.fetches.retain(|call, flight| {
             let keep = is_wanted(*call);
@@ -65,8 +65,8 @@ impl Flights {
         });
     }
 
-    /// The fetch at a broker that has been idle longest, to be replaced by one that includes a waiting
-    /// partition. `Err` = when there may be one.
+    /// Returns the fetch to `broker` that has been idle longest, so that it can be replaced by a fetch that
+    /// includes a blocked partition. If no fetch is idle, `Err` holds the time to check again.
     pub(super) fn longest_idle(&self, broker: u32, now: Instant) -> Result<u64, Instant> {
         let waiting = self
             .fetches

@@ -1,15 +1,16 @@
-//! Reading partitions: positions, prefetch, order.
+//! The standalone consumer: reads manually assigned partitions in order, tracking positions and prefetching
+//! records.
 //!
 //! ```text
 //! broker ⇄ fetcher (one task: long polls, leaders, backoff) ─► shared (positions, chunks) ─► poll() decodes
 //! ```
 //!
 //! **Invariant:** within one assignment and between seeks, every record of a partition is returned exactly
-//! once and in offset order: only the answer to the latest fetch for a position is accepted, and records
-//! before the position are skipped when they are decoded.
+//! once and in offset order: only the response to the latest fetch for a position is accepted, and records
+//! before the position are skipped during decoding.
 //!
-//! **Invariant:** a position belongs to a topic, not to its name. If another topic gets the name, it is read
-//! from the start, or an error reports the change; see [`slot::Identity`].
+//! **Invariant:** a position belongs to a topic ID, not to a topic name. If the name is reused by a new
+//! topic, that topic is read from the start, or an error reports the change; see `TopicIdentity`.
 
 mod chunk;
 mod fetcher;
@@ -49,13 +50,13 @@ pub(crate) use self::record::place;
 pub use self::record::{ConsumedRecord, Position};
 pub(crate) use self::shared::Shared;
 
-/// Reads assigned partitions. Dropping it ends all background work.
+/// A consumer that reads manually assigned partitions. Dropping it stops all background tasks.
 #[derive(Debug)]
 pub struct Consumer {
     core: Arc<ClientCore>,
     config: ConsumerConfig,
     pub(crate) shared: Arc<Shared>,
-    /// The chunk whose batches are being returned.
+    /// The fetched chunk whose records are currently being returned.
     open: Option<OpenChunk>,
     listener: Listener,
     tasks: Tasks,
@@ -70,11 +71,12 @@ impl Consumer {
         Ok(Self { core, config, shared, open: None, listener: Listener::default(), tasks })
     }
 
-    /// Reads exactly these partitions from now on. Partitions that were already assigned keep their position,
-    /// new ones start according to `offset_reset`; [`seek`](Self::seek) changes it.
+    /// Replaces the assignment with the given partitions. Partitions that were already assigned keep their
+    /// position. New partitions start according to `offset_reset`; use [`seek`](Self::seek) to start
+    /// elsewhere.
     ///
     /// # Errors
-    /// `UnknownTopic`, `UnknownPartition`, or that no broker answered; the assignment is then unchanged.
+    /// `UnknownTopic`, `UnknownPartition`, or no broker responded. The assignment is unchanged on error.
     pub async fn assign<S: Into<String>>(
         &mut self,
         partitions: impl IntoIterator<Item = (S, u32)>,
@@ -91,11 +93,11 @@ impl Consumer {
         Ok(())
     }
 
-    /// Reads all partitions of a topic, as [`assign`](Self::assign) does. Partitions added later are read
-    /// too, from their first record on.
+    /// Assigns all partitions of a topic, like [`assign`](Self::assign). Partitions added later are assigned
+    /// automatically and read from their first record.
     ///
     /// # Errors
-    /// As [`assign`](Self::assign).
+    /// Same as [`assign`](Self::assign).
     pub async fn assign_topic(&mut self, topic: &str) -> Result<(), ClientError> {
         let partitions = self.count(topic).await?;
         let whole = WholeTopic { topic: topic.to_owned(), partitions };
@@ -107,14 +109,14 @@ impl Consumer {
         Ok(())
     }
 
-    /// Calls `listener` when the next record of a partition does not follow the last one: see [`Notice`]. It
-    /// is called inside [`poll`](Self::poll), after all records before the gap were returned and before any
-    /// record after it. Without a listener, notices are logged.
+    /// Registers a callback for gaps in a partition and for recreated topics; see [`Notice`]. It is called
+    /// inside [`poll`](Self::poll), after all records before the gap have been returned and before any record
+    /// after it. Without a listener, notices are logged.
     pub fn on_notice(&mut self, listener: impl FnMut(Notice) + Send + 'static) {
         self.listener.set(Box::new(listener));
     }
 
-    /// Continues at another position. Records fetched ahead are dropped.
+    /// Moves the position of a partition and discards its prefetched records.
     ///
     /// # Errors
     /// `InvalidRequest` if the partition is not assigned.
@@ -130,26 +132,27 @@ impl Consumer {
         }
     }
 
-    /// Returns records that have arrived: at least one unless `timeout` passes, at most `max_poll_records`.
+    /// Returns up to `max_poll_records` records, waiting up to `timeout` for at least one.
     ///
     /// # Errors
-    /// The reason why the next record of a partition cannot be read. Earlier calls have returned all records before it, and all other
-    /// partitions are read on.
-    /// - `OffsetOutOfRange` with [`OffsetReset::Error`](crate::OffsetReset::Error), also if the topic was deleted and created again:
-    ///   the partition waits for a [`seek`](Self::seek).
-    /// - `UnknownTopic`, once, for a topic that has not existed for 2 s. If it comes back, it is read on.
-    /// - Anything else, such as `Denied` or `CorruptBatch`: the partition is tried again after growing pauses of 0.5 to 10 s, and the
-    ///   error is returned again as long as it lasts.
+    /// The next record of a partition cannot be read. All preceding records of that partition were returned
+    /// by earlier calls, and other partitions are not affected.
+    /// - `OffsetOutOfRange` with [`OffsetReset::Error`](crate::OffsetReset::Error), also if the topic was
+    ///   deleted and recreated: the partition is halted until a [`seek`](Self::seek).
+    /// - `UnknownTopic`, returned once, if a topic has been missing for 2 s. Reading resumes if the topic
+    ///   reappears.
+    /// - Any other error, such as `Denied` or `CorruptBatch`: the partition is retried with exponential
+    ///   backoff (0.5 to 10 s), and the error is returned again for as long as it persists.
     ///
     /// # Cancel safety
-    /// Safe: records that were not returned are returned by the next call.
+    /// Cancel safe: records that were not returned are returned by the next call.
     pub async fn poll(&mut self, timeout: Duration) -> Result<Vec<ConsumedRecord>, ClientError> {
         self.wait(self.config.max_poll_records as usize, deadline_after(timeout)).await
     }
 
-    /// Returns records one by one; ends only with the consumer. An error does not end it: see
-    /// [`poll`](Self::poll). The stream may be dropped and created again at any time, and mixed with `poll`:
-    /// it takes no record that it does not return.
+    /// Returns an endless stream of records. Errors do not end the stream; see [`poll`](Self::poll). The
+    /// stream can be dropped and recreated at any time, and mixed with calls to `poll`, because it never
+    /// buffers records.
     pub fn stream(&mut self) -> impl Stream<Item = Result<ConsumedRecord, ClientError>> + '_ {
         futures::stream::unfold(self, async |consumer| {
             loop {
@@ -170,23 +173,23 @@ impl Consumer {
         self.shared.positions()
     }
 
-    /// Stops reading a partition until [`resume`](Self::resume); its position stays. False if it is not
-    /// assigned.
+    /// Pauses a partition until [`resume`](Self::resume), keeping its position. Returns false if the
+    /// partition is not assigned.
     pub fn pause(&mut self, topic: &str, partition: u32) -> bool {
         let is_assigned = self.shared.set_paused(topic, partition, true);
-        // Records that cannot be fetched again are kept.
+        // Keep the unreturned records of the open chunk if they cannot be fetched again.
         if let Some(open) = self.open.take_if(|open| self.shared.is_held(&open.chunk)) {
             self.shared.put_back(open.put_back());
         }
         is_assigned
     }
 
-    /// Ends a pause. False if the partition is not assigned.
+    /// Resumes a paused partition. Returns false if the partition is not assigned.
     pub fn resume(&mut self, topic: &str, partition: u32) -> bool {
         self.shared.set_paused(topic, partition, false)
     }
 
-    /// The high watermark of each partition as of its last answer; `None` before the first.
+    /// The high watermark of each partition as of its last fetch response; `None` before the first response.
     pub fn high_watermarks(&self) -> BTreeMap<TopicPartition, Option<u64>> {
         self.shared.high_watermarks()
     }
@@ -219,7 +222,8 @@ impl Consumer {
         all(self.find_offsets(of, Position::Earliest, self.patience() * 3).await)
     }
 
-    /// The offset of the first record at or after a timestamp in each partition, or its end.
+    /// The offset of the first record at or after a timestamp in each partition, or the end offset if there
+    /// is no such record.
     ///
     /// # Errors
     /// The first partition's error, after retries.
@@ -231,9 +235,9 @@ impl Consumer {
         all(self.find_offsets(of, Position::Timestamp(timestamp_ms), self.patience() * 3).await)
     }
 
-    /// Looks up a position in each partition, or returns why it could not be determined. A partition without
-    /// a leader does not delay the results of others by more than `patience`. `Latest` includes every record
-    /// acknowledged before the call.
+    /// Resolves `position` to an offset in each partition, with a separate result per partition. A leaderless
+    /// partition delays the call by at most `timeout`. `Latest` includes every record acknowledged before the
+    /// call.
     pub async fn find_offsets(
         &self,
         of: &[TopicPartition],
@@ -264,7 +268,7 @@ impl Consumer {
         self.config.offset_reset.start().unwrap_or(Position::Earliest)
     }
 
-    /// Up to `most` records, at least one unless the time is up.
+    /// Returns up to `limit` records, waiting until `deadline` for at least one.
     async fn wait(&mut self, most: usize, deadline: Instant) -> Result<Vec<ConsumedRecord>, ClientError> {
         loop {
             let records = self.take(most)?;
@@ -278,7 +282,7 @@ impl Consumer {
         }
     }
 
-    /// Returns what has already arrived.
+    /// Returns up to `limit` already fetched records without waiting.
     pub(crate) fn take(&mut self, most: usize) -> Result<Vec<ConsumedRecord>, ClientError> {
         let mut out = Vec::new();
         while out.len() < most {
@@ -312,10 +316,10 @@ impl Consumer {
     }
 }
 
-/// Maximum time of one wait in [`Consumer::stream`]; only limits how often an idle stream wakes up.
+/// Timeout of each internal poll in [`Consumer::stream`]. It only affects how often an idle stream wakes up.
 const STREAM_PATIENCE: Duration = Duration::from_secs(10);
 
-/// All offsets, or the first error.
+/// Returns all offsets, or the first per-partition error.
 fn all(offsets: Offsets) -> Result<BTreeMap<TopicPartition, u64>, ClientError> {
     offsets.into_iter().map(|(at, offset)| Ok((at, offset?))).collect()
 }

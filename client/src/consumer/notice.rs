@@ -1,4 +1,4 @@
-//! Notices for readers: gaps in a partition, and topics that were created again.
+//! Consumer notices that report offset gaps and recreated topics.
 
 use std::fmt;
 
@@ -6,13 +6,12 @@ use wire::ids::TopicPartition;
 
 use crate::sync::Mutex;
 
-/// Why the next record of a partition does not follow the last one: see
-/// [`Consumer::on_notice`](crate::Consumer::on_notice).
+/// A discontinuity in the records of a partition; see [`Consumer::on_notice`](crate::Consumer::on_notice).
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Notice {
-    /// Records with the offsets `from..to` are not returned, either because they were removed before they
-    /// were read, or because `OffsetReset::Latest` then skipped them.
+    /// The records at offsets `from..to` were skipped, either because they were deleted before being read or
+    /// because `OffsetReset::Latest` then moved past them.
     Missed {
         /// The partition.
         at: TopicPartition,
@@ -21,12 +20,11 @@ pub enum Notice {
         /// The offset of the next record.
         to: u64,
     },
-    /// The topic was deleted and created again. The next records are those of the new topic, from its first
-    /// one on.
+    /// The topic was deleted and recreated. Reading continues from the first record of the new topic.
     Recreated {
         /// The partition.
         at: TopicPartition,
-        /// The position in the old topic; offsets start again in the new one.
+        /// The position reached in the old topic. Offsets restart in the new topic.
         reached: u64,
     },
 }
@@ -48,7 +46,7 @@ impl fmt::Display for Notice {
 type Listen = Box<dyn FnMut(Notice) + Send>;
 
 /// The application's listener, if there is one; otherwise notices are logged.
-// The mutex is never locked. It only makes the consumer `Sync`, whatever the listener is.
+// The mutex is never locked. It only makes the consumer `Sync` even if the callback is not.
 #[derive(Default)]
 pub(super) struct Listener(Mutex<Option<Listen>>);
 

@@ -1,5 +1,5 @@
-//! Looks up offsets: of the beginning, the end, or a time. Each leader is asked once for all its partitions,
-//! and a failure for one partition does not affect the others.
+//! Looks up partition offsets (earliest, latest or by timestamp). Each leader gets one request for all its
+//! partitions, and a failure for one partition does not affect the others.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -21,20 +21,20 @@ use crate::retry::{Backoff, unanswered};
 /// Maximum number of partitions in one call; a broker accepts 10,000.
 pub(super) const PARTITIONS_MAX: usize = 5_000;
 
-/// Time for one leader's first answer. Short, so that a stopped leader does not delay the search for its
+/// Timeout of the first attempt. It is short so that an unresponsive leader does not delay discovering its
 /// successor.
 const ATTEMPT: Duration = Duration::from_secs(2);
 
-/// Time after failures, for a slow broker.
+/// Upper bound of the attempt timeout, which grows after each failure to accommodate a slow broker.
 const ATTEMPT_MAX: Duration = Duration::from_secs(5);
 
-/// A lookup for one partition.
+/// An offset lookup for one partition.
 pub(super) type Query = (TopicPartition, Position);
 
-/// The answer of one leader.
+/// The per-partition results from one leader.
 pub(super) type Answers = Vec<(TopicPartition, Result<pb::PartitionOffset, ApiError>)>;
 
-/// Results, by partition.
+/// The offset or error for each partition.
 pub(super) type Offsets = BTreeMap<TopicPartition, Result<u64, ClientError>>;
 
 /// Looks up offsets of many partitions. Failures are retried until `deadline`.
@@ -69,7 +69,8 @@ pub(super) async fn list(
     found
 }
 
-/// The partitions of existing topics; errors for the others.
+/// Returns an error for each partition whose topic could not be looked up, and the set of remaining
+/// partitions.
 async fn known(
     core: &ClientCore,
     of: &[TopicPartition],
@@ -89,7 +90,7 @@ async fn known(
     (failed, open)
 }
 
-/// One attempt: asks all leaders concurrently.
+/// Makes one attempt, querying all leaders concurrently.
 async fn ask_leaders(
     core: &ClientCore,
     of: BTreeSet<TopicPartition>,
@@ -121,8 +122,7 @@ async fn ask_leaders(
     answers
 }
 
-/// Asks one leader and returns its answer for each partition. Errors about leadership are passed on to the
-/// metadata.
+/// Queries one leader and returns a result for each partition. Leadership errors update the metadata cache.
 pub(super) async fn ask(
     core: &ClientCore,
     address: String,
@@ -134,7 +134,8 @@ pub(super) async fn ask(
         partitions: queries.iter().filter_map(|(at, position)| query(at, *position)).collect(),
         linearizable,
     });
-    // If one partition cannot prove its end in time, the broker then still answers for the others.
+    // With a deadline, the broker still responds for the other partitions if it cannot confirm one
+    // partition's end offset in time.
     request.set_timeout(timeout);
     let call = core
         .connections
@@ -168,7 +169,7 @@ fn found(mut part: pb::PartitionOffset) -> (TopicPartition, Result<pb::Partition
     (at, error.map_or(Ok(part), |detail| Err(detail.into())))
 }
 
-/// The query for a broker; `None` for a fixed offset, which needs none.
+/// Builds the protocol query for a position. Returns `None` for an explicit offset, which needs no lookup.
 fn query(at: &TopicPartition, position: Position) -> Option<pb::PartitionOffsetQuery> {
     let place = match position {
         Position::Offset(_) => return None,

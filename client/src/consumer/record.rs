@@ -1,4 +1,4 @@
-//! Positions and records.
+//! Consumer positions and consumed records.
 
 use std::sync::Arc;
 
@@ -7,41 +7,42 @@ use wire::ids::{PartitionIndex, TopicPartition};
 
 use crate::config::OffsetReset;
 
-/// Where to read from.
+/// A position in a partition to read from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Position {
     /// The oldest record that still exists.
     Earliest,
     /// After the newest committed record.
     Latest,
-    /// This offset.
+    /// An explicit offset.
     Offset(u64),
-    /// The first record with this timestamp or a later one; the end if there is none. Unit: ms since the Unix
-    /// epoch.
+    /// The first record at or after this timestamp (Unix time in milliseconds), or the end of the partition
+    /// if there is none.
     Timestamp(i64),
 }
 
-/// A record that was read. Key, value and headers share the memory of their batch.
+/// A record returned by a consumer. The key, value and headers share the buffer of their batch.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ConsumedRecord {
-    /// Topic it was read from.
+    /// The topic that the record was read from.
     pub topic: Arc<str>,
-    /// Partition it was read from.
+    /// The partition that the record was read from.
     pub partition: u32,
-    /// Its offset.
+    /// The record's offset in its partition.
     pub offset: u64,
-    /// Unit: ms since the Unix epoch.
+    /// The record's timestamp, as Unix time in milliseconds.
     pub timestamp_ms: i64,
-    /// Key, if it has one.
+    /// The record's key, if any.
     pub key: Option<Bytes>,
-    /// Value; `None` if the record has none.
+    /// The record's value; `None` for a null value (tombstone).
     pub value: Option<Bytes>,
-    /// Headers, in order. A value that is null rather than empty is one of which [`is_null`](crate::is_null) is true.
+    /// The record's headers, in order. Use [`is_null`](crate::is_null) to distinguish a null header value
+    /// from an empty one.
     pub headers: Vec<(String, Bytes)>,
 }
 
 impl OffsetReset {
-    /// Where to start without a position; `None` = do not start.
+    /// The start position for a partition that has none yet; `None` if the policy is to fail instead.
     pub(crate) fn start(self) -> Option<Position> {
         match self {
             Self::Earliest => Some(Position::Earliest),

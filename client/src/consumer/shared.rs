@@ -1,5 +1,5 @@
-//! State shared by `poll` and the fetcher: positions and fetched batches. Locked only for a few lines at a
-//! time.
+//! State shared between `poll` and the fetcher: positions and prefetched batches. The lock is held only
+//! briefly.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use crate::error::ClientError;
 use crate::metrics::ConsumerMetrics;
 use crate::sync::Mutex;
 
-/// Batches of one partition from one answer.
+/// The batches of one partition from one fetch response.
 #[derive(Debug)]
 pub(super) struct Chunk {
     pub(super) at: TopicPartition,
@@ -27,17 +27,17 @@ pub(super) struct Chunk {
     pub(super) bytes: usize,
 }
 
-/// An item that waits for `poll`, in order.
+/// An entry in the ordered queue that `poll` consumes.
 #[derive(Debug)]
 pub(super) enum Arrival {
     Chunk(Chunk),
-    /// Why a partition is not read.
+    /// An error that prevents reading the partition.
     Error(TopicPartition, ClientError),
-    /// The position changes, after everything that was fetched before.
+    /// A position reset, which takes effect after all previously fetched records.
     Jump(ResumePoint),
 }
 
-/// The position where a partition continues, and a notice for the application.
+/// The offset at which a partition resumes after a reset, with an optional notice for the application.
 #[derive(Debug)]
 pub(super) struct ResumePoint {
     at: TopicPartition,
@@ -46,7 +46,7 @@ pub(super) struct ResumePoint {
     pub(super) notice: Option<Notice>,
 }
 
-/// A topic that is read completely, and the number of its known partitions.
+/// A topic whose partitions are all assigned, and its known partition count.
 #[derive(Debug)]
 pub(super) struct WholeTopic {
     pub(super) topic: String,
@@ -58,14 +58,14 @@ pub(super) struct State {
     pub(super) slots: BTreeMap<TopicPartition, Slot>,
     pub(super) whole: Option<WholeTopic>,
     ready: VecDeque<Arrival>,
-    /// Bytes in `ready` and in the chunk that is being returned.
+    /// Total size of the chunks in `ready` and of the chunk currently being returned.
     buffered: usize,
     generations: u64,
-    /// Counters; [`Shared::metrics`] adds the current values.
+    /// Cumulative counters. [`SharedConsumerState::metrics`] adds the gauges.
     pub(super) tally: ConsumerMetrics,
 }
 
-/// The shared state with its notifications.
+/// The consumer state behind a lock, with the notifications that signal changes to it.
 #[derive(Debug)]
 pub(crate) struct Shared {
     pub(super) state: Mutex<State>,
@@ -74,7 +74,7 @@ pub(crate) struct Shared {
     arrival: Notify,
     /// Wakes the fetcher.
     change: Notify,
-    /// Wakes everybody who waits for the start of a partition.
+    /// Wakes all tasks waiting for a partition's start offset to be resolved.
     placed: Notify,
 }
 
@@ -84,7 +84,8 @@ impl Shared {
         Self { state: Mutex::default(), prefetch_bytes, arrival, change, placed }
     }
 
-    /// Reads exactly these partitions; with `whole` also those that are added to its topic later.
+    /// Replaces the assignment. With `topic_assignment`, partitions added to that topic later are assigned
+    /// too.
     pub(super) fn assign(
         &self,
         wanted: BTreeSet<TopicPartition>,
@@ -97,7 +98,8 @@ impl Shared {
         for at in wanted {
             let slot = match old.remove(&at) {
                 Some(known) if !known.is_gone => known,
-                // It did not exist any more. Its position counts only if the same topic is back.
+                // The partition had been deleted. Its old position applies only if the same topic ID
+                // reappears.
                 Some(gone) => {
                     let reached = gone.position.unwrap_or_else(|| gone.reached());
                     let identity = gone.identity.left(reached);
@@ -112,7 +114,8 @@ impl Shared {
         self.change.notify_one();
     }
 
-    /// Starts to read one more partition for a group, without checking it, because its topic may not be known yet.
+    /// Adds a partition assigned by a consumer group. The partition is not validated, because its topic may
+    /// not be in the metadata cache yet.
     pub(crate) fn add(&self, at: TopicPartition, from: Position, paused: bool) {
         let mut state = self.state.lock();
         let slot = Slot { paused, ..Slot::new(&at, Origin::Group, state.generation(), from) };
@@ -128,8 +131,7 @@ impl Shared {
         self.change.notify_one();
     }
 
-    /// Adds a partition that must not be read before a seek, and makes `poll` report why. None of its records
-    /// are fetched until then.
+    /// Adds a partition in the halted state and makes `poll` return `error`. Nothing is fetched until a seek.
     pub(crate) fn add_unread(&self, at: &TopicPartition, paused: bool, error: ClientError) {
         let mut state = self.state.lock();
         let slot = Slot { paused, ..Slot::new(at, Origin::Group, state.generation(), Position::Earliest) };
@@ -139,7 +141,7 @@ impl Shared {
         self.arrival.notify_one();
     }
 
-    /// False if the partition is not assigned.
+    /// Moves a partition's position. Returns false if the partition is not assigned.
     pub(super) fn seek(&self, at: &TopicPartition, to: Position) -> bool {
         let mut state = self.state.lock();
         let generation = state.generation();
@@ -162,7 +164,7 @@ impl Shared {
             && !slot.is_jumping
             && let Some(position) = slot.position
         {
-            // Drop the records fetched ahead: they would take space that other partitions need.
+            // Discard prefetched records, which would occupy buffer space that other partitions need.
             slot.generation = generation;
             slot.next = Next::Fetch(position);
             slot.call = None;
@@ -179,15 +181,16 @@ impl Shared {
         self.state.lock().slots.get(at)?.position
     }
 
-    /// Where reading started after the last seek, if that is known.
+    /// The offset at which reading started after the last seek, if it has been resolved.
     pub(crate) fn start(&self, at: &TopicPartition) -> Option<u64> {
         self.state.lock().slots.get(at)?.start
     }
 
-    /// Waits until that is known; `None` = the partition is not read any more.
+    /// Waits until the partition's start offset is resolved. Returns `None` if the partition is no longer
+    /// assigned.
     ///
     /// # Cancel safety
-    /// Safe.
+    /// Cancel safe.
     pub(crate) async fn started(&self, at: &TopicPartition) -> Option<u64> {
         loop {
             // Register before checking, so that no change in between is missed.
@@ -209,7 +212,7 @@ impl Shared {
         self.state.lock().slots.iter().map(|(at, slot)| (at.clone(), slot.high_watermark)).collect()
     }
 
-    /// Counters, and how much is still to be returned.
+    /// Returns the counters together with the current buffer size and lag.
     pub(super) fn metrics(&self) -> ConsumerMetrics {
         let state = self.state.lock();
         let behind = |slot: &Slot| Some(slot.high_watermark?.saturating_sub(slot.position?));
@@ -217,8 +220,9 @@ impl Shared {
         ConsumerMetrics { buffered_bytes: state.buffered as u64, lag, ..state.tally }
     }
 
-    /// The next item that is still needed. Only chunks are returned unless `or_other`: records before an
-    /// error or a jump come first.
+    /// Removes and returns the next event, discarding stale events and skipping paused partitions. Unless
+    /// `allow_non_chunk` is set, only chunks are returned, so that the caller delivers the records it holds
+    /// before an error or a position reset.
     pub(super) fn next_arrival(&self, or_other: bool) -> Option<Arrival> {
         let mut state = self.state.lock();
         loop {
@@ -246,31 +250,31 @@ impl Shared {
                 Arrival::Error(at, error) if state.slots.contains_key(&at) => {
                     return Some(Arrival::Error(at, error));
                 }
-                // Nobody wants to read it any more.
+                // The partition is no longer assigned, so discard the error.
                 Arrival::Error(..) => {}
             }
         }
     }
 
-    /// False after a seek or a new assignment.
+    /// Returns false if a seek or a new assignment has made the chunk stale.
     pub(super) fn is_wanted(&self, chunk: &Chunk) -> bool {
         let state = self.state.lock();
         state.slots.get(&chunk.at).is_some_and(|slot| slot.generation == chunk.generation)
     }
 
-    /// True for a chunk of a paused partition.
+    /// Returns true if the chunk is current and its partition is paused.
     pub(super) fn is_held(&self, chunk: &Chunk) -> bool {
         self.state.lock().is_paused(&chunk.at, chunk.generation)
     }
 
-    /// Takes back the chunk that was being returned; it is the next one again.
+    /// Returns a partially consumed chunk to the front of the queue.
     pub(super) fn put_back(&self, chunk: Chunk) {
         self.state.lock().ready.push_front(Arrival::Chunk(chunk));
-        // Other partitions may have space now.
+        // Paused chunks do not count against the prefetch limit, so other partitions may be fetchable again.
         self.change.notify_one();
     }
 
-    /// Records before `position` were returned, `returned` of them since the last call.
+    /// Advances the chunk's partition to `position` and adds `returned` to the record counter.
     pub(super) fn advance(&self, chunk: &Chunk, position: u64, returned: usize) {
         let mut state = self.state.lock();
         state.tally.records += returned as u64;
@@ -283,7 +287,7 @@ impl Shared {
         }
     }
 
-    /// A chunk was returned or dropped, so there is space for another.
+    /// Releases the buffer space of a chunk that was fully returned or discarded.
     pub(super) fn chunk_done(&self, chunk: &Chunk) {
         let mut state = self.state.lock();
         state.buffered = state.buffered.saturating_sub(chunk.bytes);
@@ -291,8 +295,9 @@ impl Shared {
         self.change.notify_one();
     }
 
-    /// A chunk cannot be decoded. Later ones are dropped, because returning them would skip the damaged
-    /// records. They are fetched again: another replica may have them whole.
+    /// Handles a chunk that cannot be decoded. Later chunks of the partition are discarded, because returning
+    /// them would skip the corrupt records. The records are fetched again, since another replica may have an
+    /// intact copy.
     pub(super) fn halt(&self, chunk: &Chunk, error: ClientError) {
         let mut state = self.state.lock();
         let generation = state.generation();
@@ -306,17 +311,17 @@ impl Shared {
                 slot.next = Next::Fetch(position);
                 state.report(&chunk.at, error);
             }
-            // The position belongs to a topic that is gone.
+            // The position belongs to a deleted topic, so the records cannot be fetched again.
             None => state.fail(&chunk.at, error),
         }
         drop(state);
         self.change.notify_one();
     }
 
-    /// Waits until an item was added.
+    /// Waits until a new event may be available.
     ///
     /// # Cancel safety
-    /// Safe.
+    /// Cancel safe.
     pub(crate) async fn arrived(&self) {
         self.arrival.notified().await;
     }
@@ -330,13 +335,13 @@ impl Shared {
         self.arrival.notify_one();
     }
 
-    /// Notifies that more starts are known.
+    /// Wakes `poll` and all tasks waiting for a start offset.
     pub(super) fn announce_starts(&self) {
         self.placed.notify_waiters();
         self.arrival.notify_one();
     }
 
-    /// True if more may be fetched ahead. Records of paused partitions do not count.
+    /// Returns true if the prefetch buffer has free space. Records of paused partitions do not count.
     pub(super) fn has_room(&self, state: &State) -> bool {
         state.buffered < self.prefetch_bytes
             || state.buffered.saturating_sub(state.held_bytes()) < self.prefetch_bytes
@@ -344,13 +349,13 @@ impl Shared {
 }
 
 impl State {
-    /// A new generation, which distinguishes later fetches from earlier ones.
+    /// Allocates a new generation, which distinguishes later fetches from earlier ones.
     fn generation(&mut self) -> u64 {
         self.generations += 1;
         self.generations
     }
 
-    /// True for items of a paused partition.
+    /// Returns true if the event is a chunk or position reset of a paused partition.
     fn is_held(&self, arrival: &Arrival) -> bool {
         let (at, generation) = match arrival {
             Arrival::Chunk(chunk) => (&chunk.at, chunk.generation),
@@ -369,7 +374,7 @@ impl State {
         held.map(|arrival| if let Arrival::Chunk(chunk) = arrival { chunk.bytes } else { 0 }).sum()
     }
 
-    /// Sets the position that was looked up.
+    /// Applies the result of an offset lookup to a partition.
     pub(super) fn resolved(&mut self, at: &TopicPartition, offset: u64) {
         let Some(slot) = self.slots.get_mut(at) else { return };
         slot.backoff.reset();
@@ -389,8 +394,8 @@ impl State {
         self.ready.push_back(Arrival::Jump(resume));
     }
 
-    /// Adds partitions up to this number to the topic that is read completely; new ones are read from their
-    /// first record.
+    /// Extends the topic assignment to `partitions` partitions. New partitions are read from their first
+    /// record.
     pub(super) fn grow(&mut self, partitions: u32) {
         let Some(whole) = &mut self.whole else { return };
         let (topic, known) = (whole.topic.clone(), whole.partitions);
@@ -399,7 +404,7 @@ impl State {
             let at = place(&*topic, partition);
             let generation = self.generation();
             match self.slots.get_mut(&at) {
-                // It existed before and was gone in between.
+                // The partition was assigned before, was deleted, and has reappeared.
                 Some(slot) => {
                     slot.look_up(Position::Earliest, Jump::Recreated(slot.reached()));
                     slot.is_gone = false;
@@ -412,14 +417,16 @@ impl State {
         }
     }
 
-    /// The topic that is read completely was created again with fewer partitions.
+    /// Reduces the partition count of the topic assignment after the topic was recreated with fewer
+    /// partitions.
     pub(super) fn shrink(&mut self, partitions: u32) {
         if let Some(whole) = &mut self.whole {
             whole.partitions = whole.partitions.min(partitions);
         }
     }
 
-    /// The topic does not exist: `poll` reports it once. It is looked for now and then, because it may come back.
+    /// Marks a topic as deleted, which `poll` reports once. The topic is looked up periodically in case it
+    /// reappears.
     pub(super) fn lose(&mut self, topic: &str, error: ClientError) {
         let mut news = None;
         for (at, slot) in self.slots.iter_mut().filter(|(at, _)| at.topic == topic) {
@@ -439,8 +446,8 @@ impl State {
         self.ready.push_back(Arrival::Chunk(chunk));
     }
 
-    /// Reports why a partition cannot be read now, after the records fetched before, and tries again later. Partitions with the same
-    /// error share a report that nobody has taken yet.
+    /// Queues an error behind the records already fetched and schedules a retry of the partition. The error
+    /// is not queued if an identical one is still pending.
     pub(super) fn report(&mut self, at: &TopicPartition, error: ClientError) {
         let Some(slot) = self.slots.get_mut(at) else { return };
         slot.try_again();
@@ -452,7 +459,7 @@ impl State {
         }
     }
 
-    /// Stops reading a partition until a seek, and reports why, after the records fetched before.
+    /// Halts a partition until a seek, and queues the error behind the records already fetched.
     pub(super) fn fail(&mut self, at: &TopicPartition, error: ClientError) {
         if let Some(slot) = self.slots.get_mut(at) {
             slot.next = Next::Halted;

@@ -1,4 +1,5 @@
-//! One assigned partition: its position, and the topic that the position belongs to.
+//! The fetch state of one assigned partition: its position and the ID of the topic that the position belongs
+//! to.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,32 +12,33 @@ use super::record::Position;
 use crate::metadata::TOPIC_GRACE;
 use crate::retry::Backoff;
 
-/// Pause after an error that the application hears of: the first one, and the longest. It doubles from one to the next.
+/// Initial and maximum backoff after an error that is reported to the application. The backoff doubles with
+/// each error.
 const PAUSES: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(10));
 
-/// What the fetcher does next with a partition.
+/// The fetcher's next action for a partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Next {
-    /// Look up the offset.
+    /// Resolve this position to an offset.
     Resolve(Position),
-    /// Fetch from here.
+    /// Fetch from this offset.
     Fetch(u64),
-    /// Nothing: an error was or will be reported that only a seek can end.
+    /// Do nothing until a seek. An error has been or will be reported.
     Halted,
 }
 
-/// Who requested the partition, which decides what happens when its topic changes.
+/// How a partition was assigned. This determines what happens when its topic is deleted or recreated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Origin {
-    /// The application named it.
+    /// The application assigned this partition explicitly.
     Chosen,
-    /// The application reads the whole topic.
+    /// The application assigned the whole topic.
     Topic,
-    /// A consumer group assigned it, and assigns it again when the topic changes.
+    /// A consumer group assigned the partition, and reassigns it when the topic changes.
     Group,
 }
 
-/// A call in progress.
+/// The in-flight request that includes a partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Call {
     pub(super) number: u64,
@@ -44,45 +46,46 @@ pub(super) struct Call {
     pub(super) epoch: u32,
 }
 
-/// Why the position changes; reported when the new one is known.
+/// The cause of a position reset. It is reported once the new offset is known.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Jump {
-    /// The record at this offset does not exist any more.
+    /// The record at this offset no longer exists.
     Missed(u64),
-    /// The topic was created again; the old one was read up to here.
+    /// The topic was recreated. The old topic was read up to this offset.
     Recreated(u64),
 }
 
-/// One assigned partition.
+/// The fetch state of one assigned partition.
 #[derive(Debug)]
 pub(super) struct Slot {
     pub(super) topic: Arc<str>,
     pub(super) origin: Origin,
-    /// Increases with every seek; records fetched for an older one are dropped.
+    /// Increases with every seek. Records fetched under an older generation are discarded.
     pub(super) generation: u64,
     pub(super) next: Next,
     /// Offset of the next record to return.
     pub(super) position: Option<u64>,
-    /// Where reading began after the last seek; `None` while that is looked up.
+    /// The offset at which reading started after the last seek; `None` while it is being resolved.
     pub(super) start: Option<u64>,
     pub(super) identity: Identity,
     pub(super) jump: Option<Jump>,
-    /// True until `poll` reaches the jump: records fetched before it cannot be fetched again.
+    /// True until `poll` reaches a pending position reset. Records fetched before the reset cannot be fetched
+    /// again.
     pub(super) is_jumping: bool,
     pub(super) paused: bool,
     pub(super) high_watermark: Option<u64>,
-    /// The call in progress for this partition.
+    /// The in-flight request for this partition, if any.
     pub(super) call: Option<Call>,
-    /// A broker does not know the topic or the partition, or may have answered for another topic: the topic
-    /// is looked up before reading continues.
+    /// True if the topic must be looked up before reading continues, because a broker did not know the topic
+    /// or partition, or may have responded for a different topic with the same name.
     pub(super) in_doubt: bool,
-    /// An error from a broker that did not name its topic's id; it is used once the topic is known to be the
-    /// same.
+    /// An `OffsetOutOfRange` error from a response without a topic ID. It is applied once a lookup confirms
+    /// that the topic was not recreated.
     pub(super) out_of_range: Option<ApiError>,
-    /// The topic or the partition does not exist any more, and the application was told.
+    /// True if the topic or partition no longer exists and this has been reported.
     pub(super) is_gone: bool,
     pub(super) backoff: Backoff,
-    /// Errors in a row that the application heard of.
+    /// Number of consecutive errors reported to the application.
     pub(super) troubles: u32,
     pub(super) not_before: Option<Instant>,
 }
@@ -113,7 +116,7 @@ impl Slot {
         slot
     }
 
-    /// Continues at another position.
+    /// Moves to a new position and clears all error and retry state.
     pub(super) fn seek(&mut self, generation: u64, to: Position) {
         self.generation = generation;
         (self.next, self.position) = match to {
@@ -122,7 +125,7 @@ impl Slot {
                 (Next::Fetch(offset), Some(offset))
             }
             lookup => {
-                // The next answer determines the topic.
+                // Forget the topic ID. The next response determines it.
                 self.identity = Identity::default();
                 (Next::Resolve(lookup), None)
             }
@@ -134,14 +137,16 @@ impl Slot {
         self.troubles = 0;
     }
 
-    /// Tries again after a pause, longer each time: what was refused may be allowed later.
+    /// Schedules a retry with exponential backoff. Even a non-retriable error, such as a denial, may be fixed
+    /// later.
     pub(super) fn try_again(&mut self) {
         let pause = PAUSES.0.saturating_mul(1 << self.troubles.min(16)).min(PAUSES.1);
         self.troubles += 1;
         (self.call, self.not_before) = (None, Some(Instant::now() + pause));
     }
 
-    /// Looks up the offset where reading continues; records fetched before are still returned.
+    /// Starts a position reset by requesting an offset lookup. Records that were already fetched are still
+    /// returned.
     pub(super) fn look_up(&mut self, position: Position, jump: Jump) {
         self.next = Next::Resolve(position);
         self.jump.get_or_insert(jump);
@@ -149,7 +154,8 @@ impl Slot {
         self.call = None;
     }
 
-    /// After a failure, the name may belong to another topic.
+    /// Requests a topic lookup after a failure if brokers do not send topic IDs, because the topic may have
+    /// been recreated.
     pub(super) fn doubt(&mut self) {
         self.in_doubt |= !self.identity.is_told;
     }
@@ -162,47 +168,49 @@ impl Slot {
         }
     }
 
-    /// True if it may be fetched now.
+    /// Returns true if the partition has no request in flight and is neither halted nor paused. A paused
+    /// partition can still resolve its offset.
     pub(super) fn is_free(&self) -> bool {
         let waits = self.paused && matches!(self.next, Next::Fetch(_));
         self.call.is_none() && self.next != Next::Halted && !waits
     }
 }
 
-/// The topic that a position belongs to. Names can be reused, ids cannot.
+/// Tracks the ID of the topic that a position belongs to. Topic names can be reused, but IDs cannot.
 #[derive(Debug, Default)]
 pub(super) struct Identity {
     now: Option<Arc<str>>,
     former: Option<Former>,
-    /// True if brokers send the topic's id in their answers. Otherwise another topic may take the name
+    /// True if brokers include the topic ID in their responses. Otherwise the topic could have been recreated
     /// unnoticed after any failure.
     pub(super) is_told: bool,
 }
 
-/// The topic that was read before the present one.
+/// The topic that had this name before the current one.
 #[derive(Debug)]
 struct Former {
     id: Arc<str>,
-    /// The next offset that was to be read of it.
+    /// The next offset to read in that topic.
     reached: u64,
-    /// Since when every answer has been about it.
+    /// The time since which every response has carried this topic's ID.
     named_since: Option<Instant>,
 }
 
-/// The topic that an answer is about.
+/// Which topic a response refers to, based on its topic ID.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum About {
-    /// The topic that is read.
+    /// The topic being read.
     This,
-    /// Another one with the same name. It may be the one that was read before, if that was brought back.
+    /// A different topic with the same name. This includes the previous topic if it was restored.
     Another,
-    /// The one that was read before: probably the answering broker is behind.
+    /// The previous topic. The responding broker probably has stale metadata.
     Former,
 }
 
 impl Identity {
-    /// Compares the topic's id. The first id is accepted, and an empty one means that the broker did not send
-    /// it. A former topic that has been named for [`TOPIC_GRACE`], and no other one, is back.
+    /// Classifies the topic ID of a response. The first ID seen is adopted, and an empty ID (not sent by the
+    /// broker) matches. The previous topic counts as restored once all responses have carried its ID for
+    /// [`TOPIC_GRACE`].
     pub(super) fn judge(&mut self, id: &str, now: Instant) -> About {
         if id.is_empty() {
             return About::This;
@@ -227,21 +235,21 @@ impl Identity {
         }
     }
 
-    /// The topic is gone. If it comes back, and no other one in its place, reading goes on at this position.
+    /// Records that the topic was deleted. If the same topic is restored, reading resumes at `next_offset`.
     pub(super) fn left(self, reached: u64) -> Self {
         let former = self.now.map(|id| Former { id, reached, named_since: None });
         Self { now: None, former, is_told: self.is_told }
     }
 
-    /// A position was chosen: one in a topic that is gone does not count any more.
+    /// Forgets the position in a deleted topic, because the application has chosen an explicit offset.
     fn stay(&mut self) {
         if self.now.is_none() {
             self.former = None;
         }
     }
 
-    /// The position belongs to this topic from now on; `reached` is the one in the topic before. Returns the
-    /// position in this topic if it was read before.
+    /// Switches to the topic `id`, remembering `next_offset` as the position in the outgoing topic. Returns
+    /// the saved position in `id` if that topic was read before.
     pub(super) fn replace(&mut self, id: &str, reached: u64) -> Option<u64> {
         let back = self.former.take().filter(|former| *former.id == *id).map(|former| former.reached);
         let before = self.now.replace(id.into());
@@ -266,7 +274,8 @@ mod tests {
         assert_eq!(identity.judge("a", now), About::Former);
         assert_eq!(identity.judge("c", now), About::Another);
 
-        // An answer about the present topic in between: the others came from a broker that is behind.
+        // A response for the current topic restarts the grace period: the other responses came from a stale
+        // broker.
         assert_eq!(identity.judge("a", now), About::Former);
         assert_eq!(identity.judge("b", now), About::This);
         let later = now + TOPIC_GRACE;
@@ -275,7 +284,7 @@ mod tests {
         assert_eq!(identity.replace("a", 3), Some(7), "reading resumes at the saved position");
         assert_eq!(identity.judge("b", later), About::Former);
 
-        // It is gone, and the same one or another one comes.
+        // The topic is deleted, and then either restored or replaced by a new topic.
         let mut gone = identity.left(9);
         assert_eq!(gone.judge("a", later), About::Another);
         assert_eq!(gone.replace("a", 0), Some(9));

@@ -1,4 +1,4 @@
-//! Handles topics that are deleted, created again, or get more partitions.
+//! Handles topics that are deleted, recreated or given more partitions while they are being consumed.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,15 +16,16 @@ use crate::config::OffsetReset;
 use crate::error::ClientError;
 use crate::metadata::{TOPIC_GRACE, TopicView, unknown_partition};
 
-/// Maximum time for one lookup of a topic. Without an answer it is repeated.
+/// Timeout of one topic lookup. A lookup that times out is retried.
 const LOOK_PATIENCE: Duration = Duration::from_secs(10);
 
-/// A group assigns the partitions of a new topic again, with their start. If that does not happen within this
-/// time, it had already happened before a broker that was behind answered.
+/// How long to wait for the group to reassign the partitions of a recreated topic with their start offsets.
+/// If no assignment arrives in this time, it had already arrived before a stale broker responded.
 const GROUP_PATIENCE: Duration = Duration::from_secs(3);
 
 impl Fetcher {
-    /// Looks up a topic, until it has this partition or is known to have fewer.
+    /// Starts a background lookup of a topic, which waits until the topic has `partition` or is known to have
+    /// fewer partitions.
     pub(super) fn look(&mut self, topic: String, partition: u32) {
         if !self.looking.insert(topic.clone()) {
             return;
@@ -38,7 +39,8 @@ impl Fetcher {
         });
     }
 
-    /// Partitions in doubt continue, start again with the new topic, or end.
+    /// Applies a topic lookup to the partitions that were waiting for it. Each partition resumes, restarts on
+    /// the recreated topic, or stops.
     pub(super) fn on_looked(&mut self, looked: Looked) {
         let Looked { topic, found } = looked;
         self.looking.remove(&topic);
@@ -47,18 +49,18 @@ impl Fetcher {
         let is_groups = doubtful.clone().any(|(_, slot)| slot.origin == Origin::Group);
         let doubtful: Vec<TopicPartition> = doubtful.map(|(at, _)| at.clone()).collect();
         match found {
-            // Nobody reads it any more.
+            // No partition is waiting for this lookup any more.
             _ if doubtful.is_empty() => return,
             Ok(Some(found)) => doubtful.iter().for_each(|at| self.clear_up(&mut state, at, &found)),
             Ok(None) if is_groups => {
-                // The group reports it too, and the application hears of it from there.
+                // The group consumer reports the missing topic to the application, so only retry here.
                 self.try_later(&mut state, &doubtful);
             }
             Ok(None) => match self.core.metadata.not_found(&topic) {
                 error if error.code() == ErrorCode::UnknownTopic => state.lose(&topic, error),
                 error => doubtful.iter().for_each(|at| state.report(at, error.clone())),
             },
-            // No broker answered, which proves nothing about the topic.
+            // No broker responded, so it is unknown whether the topic exists.
             Err(_) => self.try_later(&mut state, &doubtful),
         }
         drop(state);
@@ -73,7 +75,7 @@ impl Fetcher {
         }
     }
 
-    /// The topic exists.
+    /// Updates a partition after a lookup has confirmed that its topic exists.
     fn clear_up(&self, state: &mut State, at: &TopicPartition, found: &TopicView) {
         let Some(slot) = state.slots.get_mut(at) else { return };
         if at.partition.0 >= found.partition_count() {
@@ -84,7 +86,7 @@ impl Fetcher {
                     let error = unknown_partition(at, found.partition_count());
                     state.fail(at, ClientError::Failed(error));
                 }
-                // The remaining partitions are all that the new topic has.
+                // The recreated topic has fewer partitions. Stop reading this one without an error.
                 Origin::Topic => {
                     (slot.is_gone, slot.in_doubt, slot.next) = (true, false, Next::Halted);
                     state.shrink(found.partition_count());
@@ -101,8 +103,8 @@ impl Fetcher {
         }
     }
 
-    /// The topic of a position was replaced by another one with the same name, of which everything is new unless it was read
-    /// before.
+    /// Switches a partition to a different topic with the same name. That topic is read from the start,
+    /// unless it was read before and has been restored.
     pub(super) fn begin_another(&self, state: &mut State, at: &TopicPartition, id: &str) {
         let Some(slot) = state.slots.get_mut(at) else { return };
         let reached = slot.reached();

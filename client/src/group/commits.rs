@@ -1,7 +1,8 @@
-//! Commits of one consumer: one call at a time; requests that wait meanwhile share the next call.
+//! Offset commits of a group consumer. One RPC is in flight at a time, and requests queued behind it are
+//! merged into the next RPC.
 //!
-//! **Invariant:** requests are completed in order. So a partition is given back, and the group is left, only
-//! after every earlier commit, whether or not somebody waits for it.
+//! **Invariant:** requests complete in order. Therefore a partition is released, and the group is left, only
+//! after every earlier commit has finished, whether or not it is awaited.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::pin::Pin;
@@ -29,19 +30,21 @@ use crate::error::ClientError;
 use crate::retry::Repeat;
 use crate::time::{ms, sleep_until};
 
-/// Maximum number of waiting commits; further ones are refused. Each names the partitions of one consumer.
+/// Maximum number of queued commits; further commits are rejected. Each commit is bounded by the partitions
+/// of one consumer.
 const QUEUE: usize = 1_024;
 /// Maximum number of partitions in one call; a broker accepts 10,000.
 const PARTITIONS_MAX: usize = 5_000;
 /// Time limit for one attempt, after which another broker is tried.
 const ATTEMPT: Duration = Duration::from_secs(3);
-/// How long commits wait for the offsets of seeks: longer than an election, and short enough that a consumer
-/// that closes can wait twice.
+/// How long a commit waits for seek targets to be resolved. Longer than a leader election, but short enough
+/// that a closing consumer can wait twice.
 const FOUND_WITHIN: Duration = Duration::from_secs(2);
 
-/// A commit to be made.
+/// A queued offset commit.
 pub(super) struct CommitRequest {
-    /// `None` = nothing to commit, only an action that must follow all earlier commits.
+    /// The offsets to commit. `None` if the request only carries an action that must run after all earlier
+    /// commits.
     fenced: Option<Fenced>,
     /// Partitions whose seek target is committed too, as soon as it is known.
     sought: Vec<TopicPartition>,
@@ -49,27 +52,28 @@ pub(super) struct CommitRequest {
 }
 
 impl CommitRequest {
-    /// True if it can share a call with others.
+    /// Returns true if this request can be merged into one RPC with `others`.
     fn fits(&self, others: Option<&Fenced>) -> bool {
         let (Some(mine), Some(others)) = (&self.fenced, others) else { return true };
         mine.fence == others.fence && mine.offsets.len() + others.offsets.len() <= PARTITIONS_MAX
     }
 }
 
-/// Why offsets were not committed.
+/// A commit error and the offsets that it affected.
 #[derive(Debug)]
 pub(super) struct Failure {
     error: Box<ClientError>,
     offsets: Vec<(TopicPartition, u64)>,
 }
 
-/// What happens after a commit.
+/// The action to run when a commit has finished.
 enum After {
-    /// Its caller is answered.
+    /// Send the result to the caller.
     Tell(Reply),
-    /// The consumer closes: it is told about every failed commit that nobody waited for.
+    /// Send the result to the closing consumer, including any failure of an earlier commit that was not
+    /// awaited.
     Close(Reply),
-    /// The partitions go back to the group.
+    /// Release the partitions to the group.
     Release(Departure),
 }
 
@@ -86,7 +90,7 @@ pub struct Committer {
 #[derive(Debug)]
 pub struct PendingCommit {
     answer: oneshot::Receiver<Result<(), ClientError>>,
-    /// Why some of the offsets were not even sent.
+    /// The error for offsets that failed local validation and were not sent.
     refused: Option<ClientError>,
 }
 
@@ -96,19 +100,19 @@ impl Committer {
         (Self { ledger, queue }, requests)
     }
 
-    /// Commits offsets chosen by the application, each the next record to read. The commit is already queued
-    /// when this returns; await the result if you need it.
+    /// Commits explicit offsets, each being the offset of the next record to read. The commit is already
+    /// queued when this returns, so awaiting the result is optional.
     ///
     /// # Errors
-    /// The result has `NotOwner` or `StaleGeneration` for partitions that are not assigned or records that
-    /// were not read since the assignment, and `CommitGoesBack` for an offset before the committed one; other
-    /// partitions are still committed.
+    /// The result is `NotOwner` for a partition that is not assigned, `StaleGeneration` for an offset that
+    /// has not been read since the assignment, or `CommitGoesBack` for an offset below the committed offset.
+    /// The other partitions are still committed.
     pub fn commit(&self, offsets: impl IntoIterator<Item = OffsetCommit>) -> PendingCommit {
         let (taken, refused) = self.ledger.check(offsets.into_iter().collect());
         PendingCommit { refused: refused.map(ClientError::Failed), ..self.commit_due(taken, Vec::new()) }
     }
 
-    /// Commits `due`, if any, and the seek targets of `sought`.
+    /// Queues a commit of `uncommitted`, if any, and of the seek targets of `pending_seeks`.
     pub(super) fn commit_due(&self, due: Option<Fenced>, sought: Vec<TopicPartition>) -> PendingCommit {
         let Some(fenced) = self.fenced(due, &sought) else { return PendingCommit::known(Ok(())) };
         let (reply, answer) = oneshot::channel();
@@ -126,10 +130,11 @@ impl Committer {
         }
     }
 
-    /// Commits the rest when the consumer closes, and waits for all earlier commits.
+    /// Makes the final commit of a closing consumer, and waits for all earlier commits.
     ///
     /// # Errors
-    /// This commit failed, or the latest one that nobody waited for did.
+    /// This commit failed, or an earlier commit that was not awaited failed (the most recent failure is
+    /// returned).
     pub(super) async fn finish(
         &self,
         due: Option<Fenced>,
@@ -141,9 +146,9 @@ impl Committer {
         answer.await.unwrap_or(Err(ClientError::Closed))
     }
 
-    /// Gives partitions back to the group after all earlier commits, and with `is_auto` after an attempt to
-    /// commit their processed records. Nobody waits for that: the consumer continues with its other
-    /// partitions. If too many requests are waiting, the partitions stay, to be given back later.
+    /// Queues the release of partitions to the group, without waiting for it. The release follows all earlier
+    /// commits and, with `auto_commit`, an attempt to commit the processed records. If the queue is full, the
+    /// partitions are kept and released later.
     pub(super) fn give_back(&self, going: Vec<TopicPartition>, is_auto: bool) {
         let Ok(room) = self.queue.try_reserve() else { return };
         let (departure, due) = self.ledger.depart(going);
@@ -160,7 +165,7 @@ impl Committer {
 impl PendingCommit {
     fn known(result: Result<(), ClientError>) -> Self {
         let (reply, answer) = oneshot::channel();
-        // This cannot fail: the receiver is here.
+        // This cannot fail because the receiver is still in scope.
         let _ = reply.send(result);
         Self { answer, refused: None }
     }
@@ -175,17 +180,17 @@ impl Future for PendingCommit {
     }
 }
 
-/// The task that makes the calls.
+/// The background task that sends commit RPCs.
 pub(super) struct CommitTask {
     pub(super) core: Arc<ClientCore>,
     pub(super) group_id: String,
     pub(super) ledger: Arc<Ledger>,
     pub(super) membership: Arc<Membership>,
     pub(super) reader: Arc<Shared>,
-    /// The latest failure that was not reported, with the offsets of all such failures that no later commit
-    /// replaced.
+    /// The latest failure that no caller received, with the offsets of all such failures that no later commit
+    /// has superseded.
     pub(super) unheard: Option<Failure>,
-    /// Interval of automatic commits; `None` = there are none.
+    /// The auto-commit interval; `None` if auto-commit is disabled.
     pub(super) every: Option<Duration>,
 }
 
@@ -211,8 +216,8 @@ impl CommitTask {
         }
     }
 
-    /// Commits processed records. If this fails, the next commit covers them, or the partition's next owner
-    /// has taken over.
+    /// Auto-commits the processed records. A failure is only logged: either the next commit covers these
+    /// records or another member has taken over the partition.
     async fn commit_done(&mut self) {
         let Some(due) = self.ledger.due() else { return };
         let count = due.offsets.len();
@@ -221,8 +226,8 @@ impl CommitTask {
         }
     }
 
-    /// Makes the calls of a batch, one for each epoch. Known offsets are committed first, without waiting for
-    /// those of seeks.
+    /// Commits a batch of requests, merging consecutive requests with the same fence. Known offsets are
+    /// committed first, without waiting for seek targets to be resolved.
     async fn commit_batch(&mut self, batch: Vec<CommitRequest>) {
         let mut batch = VecDeque::from(batch);
         while let Some(CommitRequest { mut fenced, sought, after }) = batch.pop_front() {
@@ -250,7 +255,7 @@ impl CommitTask {
         }
     }
 
-    /// Looks up the targets of seeks, for a limited time.
+    /// Waits up to `SEEK_RESOLVE_TIMEOUT` for the seek targets to be resolved to offsets.
     async fn find(
         &self,
         sought: impl Iterator<Item = &TopicPartition>,
@@ -263,7 +268,8 @@ impl CommitTask {
         join_all(looked).await.into_iter().collect()
     }
 
-    /// The offsets found, without those before the committed offset: none may go back.
+    /// Builds commits for the resolved seek offsets. Offsets below the committed offset are omitted, because
+    /// a commit must not move it backwards.
     fn ahead(&self, fence: Fence, found: &BTreeMap<TopicPartition, Option<u64>>) -> Fenced {
         let found = found.iter().filter_map(|(at, offset)| Some((at, (*offset)?)));
         let ahead = found.filter(|(at, offset)| self.ledger.committed_of(at) <= Some(*offset));
@@ -275,7 +281,7 @@ impl CommitTask {
         Fenced { fence, offsets: ahead.map(commit).collect() }
     }
 
-    /// Reports the result of a commit, and does what follows it.
+    /// Runs the post-commit action of each merged request with the result of the commit.
     fn follow(
         &mut self,
         followers: Vec<(After, Vec<TopicPartition>)>,
@@ -294,18 +300,19 @@ impl CommitTask {
                     if let Err(Err(error)) = reply.send(outcome) {
                         let mut offsets = self.unheard.take().map_or_else(Vec::new, |before| before.offsets);
                         offsets.append(&mut failed);
-                        // Any later commit of the partition replaces the failed one.
+                        // Use offset 0 so that any later commit of the partition supersedes this failure.
                         offsets.extend(lacking.map(|at| (at, 0)));
                         self.unheard = Some(Failure { error: Box::new(error), offsets });
                     }
                 }
                 After::Close(reply) => {
                     let unheard = self.unheard.take().map_or(Ok(()), |failure| Err(*failure.error));
-                    // If the consumer was dropped while it closed, nobody needs the result.
+                    // The receiver is gone if the consumer was dropped while closing.
                     drop(reply.send(outcome.and(unheard)));
                 }
                 After::Release(departure) => {
-                    // If this cannot be committed now, the next owner reads the records again.
+                    // Release the partitions even if the commit failed. The next owner then reads the records
+                    // again.
                     if let Err(error) = outcome {
                         tracing::warn!(group = %self.group_id, %error, "failed to commit offsets before releasing partitions");
                     }
@@ -317,7 +324,7 @@ impl CommitTask {
 
     async fn commit(&mut self, fenced: Fenced) -> Result<(), Failure> {
         let Fenced { fence, offsets } = fenced;
-        // Of several offsets for a partition, the highest one counts, because workers finish in any order.
+        // Commit the highest offset per partition, because workers can finish in any order.
         let mut highest: BTreeMap<TopicPartition, OffsetCommit> = BTreeMap::new();
         for commit in offsets {
             let known = highest.entry(commit.at.clone()).or_insert_with(|| commit.clone());
@@ -354,7 +361,7 @@ impl CommitTask {
         };
         let whole = ms(self.core.config.request_timeout_ms);
         let patience = Patience { attempt: ATTEMPT.min(whole), whole };
-        // Repeating this call does no harm, because committed offsets only move forwards.
+        // Retrying is safe because committed offsets only move forward.
         let call = |connection: Connection| {
             let request = request.clone();
             async move { connection.groups().commit_offsets(request).await }
@@ -373,13 +380,13 @@ impl CommitTask {
                 Some(error) => worst = worst.or(Some(error.reason(format!("committing {}", commit.at)))),
             }
         }
-        // The answer may lack the name of a topic that does not exist any more.
+        // A rejection may have no topic name if the topic was deleted, so it matches no commit above.
         let worst = worst.or_else(|| refused.into_values().next());
         worst.map_or(Ok(()), |error| Err(ClientError::Failed(error)))
     }
 }
 
-/// Of two failures, the first is reported.
+/// Combines two commit results, keeping the first error and the failed offsets of both.
 fn both(first: Result<(), Failure>, then: Result<(), Failure>) -> Result<(), Failure> {
     match (first, then) {
         (Err(mut first), Err(then)) => {

@@ -1,4 +1,4 @@
-//! Settings of a consumer that is a member of a group.
+//! Configuration of a group consumer.
 
 use std::str::FromStr;
 
@@ -8,34 +8,35 @@ use wire::error_code::ErrorCode;
 use crate::config::{Check, ConsumerConfig, settings};
 use crate::error::ConfigProblems;
 
-/// Maximum length of the id of a group or of a static member.
+/// Maximum length in bytes of a group ID or a static member's instance ID.
 const NAME_BYTES_MAX: usize = 249;
 
-/// When a record counts as processed, which decides what can be lost or repeated when a consumer fails.
+/// The delivery guarantee: when a record counts as processed, and therefore whether records can be lost or
+/// redelivered if a consumer fails.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Guarantee {
-    /// Records count as processed when the application asks for the next ones, and are committed soon after.
-    /// Nothing is lost; after a crash or a lost session, records since the last commit are repeated.
+    /// Records count as processed at the next poll and are committed shortly after. No record is lost. After
+    /// a crash or session expiry, records since the last commit are redelivered.
     #[default]
     AtLeastOnce,
-    /// Records are committed before the application gets them. Nothing is repeated; records that were
-    /// returned but not processed when the consumer failed are lost.
+    /// Records are committed before they are returned. No record is redelivered. Records that were returned
+    /// but not processed when the consumer failed are lost.
     AtMostOnce,
-    /// Only [`commit`](crate::GroupConsumer::commit) commits: the application decides. Records that are
-    /// committed before they are processed can be lost; records that are processed but not committed are
-    /// repeated.
+    /// Offsets are committed only when the application calls [`commit`](crate::GroupConsumer::commit).
+    /// Records committed before processing can be lost, and records processed but not committed are
+    /// redelivered.
     Manual,
 }
 
-/// How the broker distributes the partitions of a group.
+/// The strategy that the broker uses to assign partitions to group members.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Assignor {
-    /// Evenly, with as few moves as possible.
+    /// Balances partitions evenly while moving as few as possible.
     Sticky,
-    /// Ranges of neighbouring partitions of each topic: the same partition of several topics goes to one
-    /// member.
+    /// Assigns a contiguous range of each topic's partitions to each member, so the same partition number of
+    /// several topics goes to the same member.
     Range,
-    /// One by one over all topics.
+    /// Assigns the partitions of all topics to the members in turn.
     RoundRobin,
 }
 
@@ -68,45 +69,47 @@ impl FromStr for Assignor {
 settings! {
     /// Settings of a [`GroupConsumer`](crate::GroupConsumer).
     GroupConfig {
-        /// The group. No default. 1 to 249 bytes. Alias `group.id`.
+        /// The consumer group ID, 1 to 249 bytes. Required. Alias `group.id`.
         group_id: String = String::new();
-        /// Name of a static member, which must stay the same when the process restarts: it keeps its partitions
-        /// meanwhile. A second living process with the same name is refused with `InstanceIdInUse`, until the first
-        /// has been silent for half of its session. Default: none. Alias `group.instance.id`.
+        /// The ID of a static member, which keeps its partitions across process restarts. The ID must stay
+        /// the same across restarts. A second process with the same ID is rejected with `InstanceIdInUse`
+        /// until the first has sent no heartbeat for half of its session timeout. Default: none. Alias
+        /// `group.instance.id`.
         instance_id: Option<String> = None;
-        /// How partitions should be distributed; the group uses what most members ask for. Default: no
-        /// preference, which means sticky.
+        /// The preferred partition assignor. The group uses the assignor that most members prefer. Default:
+        /// no preference, which means sticky.
         assignor: Option<Assignor> = None;
-        /// Time without heartbeats after which the group gives the partitions to others. Unit: ms. Default 0 =
-        /// the brokers' own setting (10 s). Range 1_000..=1_800_000. Alias `session.timeout.ms`.
+        /// Time without heartbeats after which the group reassigns this member's partitions, in milliseconds.
+        /// Default 0, which uses the broker setting (10 s). Range 1_000..=1_800_000. Alias
+        /// `session.timeout.ms`.
         session_timeout_ms: u32 = 0;
-        /// Maximum time between two calls of `poll`; after that the application counts as stuck, and the consumer
-        /// leaves the group. Unit: ms. Default 300_000. Range 1_000..=86_400_000. Alias `max.poll.interval.ms`.
+        /// Maximum time between two calls to `poll`, in milliseconds. If it is exceeded, the application is
+        /// considered stuck and the consumer leaves the group. Default 300_000. Range 1_000..=86_400_000.
+        /// Alias `max.poll.interval.ms`.
         max_poll_interval_ms: u32 = 300_000, in 1_000..=86_400_000;
-        /// When a record counts as processed. Default `AtLeastOnce`. Values: `at_least_once`, `at_most_once`,
-        /// `manual`.
+        /// The delivery guarantee. Default `AtLeastOnce`. Values: `at_least_once`, `at_most_once`, `manual`.
         guarantee: Guarantee = Guarantee::AtLeastOnce;
-        /// Interval of automatic commits with `AtLeastOnce`, which limits what is repeated after a crash. Unit:
-        /// ms. Default 1_000. Range 10..=3_600_000. Alias `auto.commit.interval.ms`.
+        /// The auto-commit interval for `AtLeastOnce`, in milliseconds. It bounds how many records are
+        /// redelivered after a crash. Default 1_000. Range 10..=3_600_000. Alias `auto.commit.interval.ms`.
         auto_commit_interval_ms: u32 = 1_000, in 10..=3_600_000;
-        /// How partitions are read. Its `offset_reset` decides where a partition without a committed offset
-        /// starts. `Latest` is for those that were there when the group began: later ones start at their first
-        /// record. With `AtLeastOnce` that place is committed at once, so that the next owner does not start at a
-        /// later end.
+        /// Fetch settings. Their `offset_reset` determines where a partition without a committed offset
+        /// starts. `Latest` applies only to partitions that existed when the group started; partitions added
+        /// later start at their first record. With `AtLeastOnce`, the resolved start offset is committed
+        /// immediately, so that the next owner does not skip ahead to a later end offset.
         consumer: ConsumerConfig = ConsumerConfig::default();
     }
 }
 
 impl GroupConfig {
-    /// The defaults for a group.
+    /// Creates the default configuration for the given group.
     pub fn new(group_id: impl Into<String>) -> Self {
         Self { group_id: group_id.into(), ..Self::default() }
     }
 
-    /// Finds all invalid settings.
+    /// Validates all settings.
     ///
     /// # Errors
-    /// All problems at once.
+    /// Returns every problem found, not just the first.
     pub fn validate(&self) -> Result<(), ConfigProblems> {
         let mut check = Check::default();
         check.that(!self.group_id.is_empty(), "group_id", "a group consumer requires a group ID");

@@ -1,4 +1,4 @@
-//! Passes records to a handler function, one after the other.
+//! Callback-style consumption: passes the records of a group consumer to a handler, one at a time.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use crate::consumer::{ConsumedRecord, place};
 use crate::error::ClientError;
 use crate::time::deadline_after;
 
-/// A problem in [`GroupConsumer::on_message`].
+/// An error passed to the `on_error` callback of [`GroupConsumer::on_message`].
 #[derive(Debug)]
 pub enum Problem<'a, E> {
     /// The handler failed for a record.
@@ -29,22 +29,24 @@ pub enum Problem<'a, E> {
     Consumer(&'a ClientError),
 }
 
-/// What to do after a problem.
+/// The action that [`GroupConsumer::on_message`] takes after an error.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AfterError {
-    /// Try again after this time. Other records wait; the partition may move to another member meanwhile.
+    /// Retry after this delay. Other records are blocked, and the partition may be reassigned to another
+    /// member in the meantime.
     Retry(Duration),
-    /// Continue with the next record. This one counts as processed and is lost unless the application keeps
-    /// it.
+    /// Continue with the next record. The failed record counts as processed and is lost unless the
+    /// application saves it.
     Skip,
-    /// Stop. The record does not count as processed: the next reader of the partition gets it again.
+    /// Stop consuming. The record does not count as processed and is redelivered to the next consumer of the
+    /// partition.
     Stop,
 }
 
-/// Why [`GroupConsumer::on_message`] ended.
+/// The error that stopped [`GroupConsumer::on_message`].
 #[derive(Debug, thiserror::Error)]
 pub enum HandlerError<E> {
-    /// A record was not processed.
+    /// The handler failed to process a record.
     #[error("failed to process a record")]
     Record(#[source] E),
     /// Records could not be read.
@@ -53,18 +55,18 @@ pub enum HandlerError<E> {
 }
 
 impl GroupConsumer {
-    /// Calls `handler` with each record, one after the other, until `until` is ready; a record in progress is
-    /// finished first. `on_error` decides what happens after a failure.
+    /// Calls `handler` for each record, one at a time, until the `until` future completes. A record being
+    /// processed at that point is finished first. `on_error` chooses the action after a failure.
     ///
-    /// A record counts as processed when its handler has succeeded or it was skipped. If its partition moves
-    /// to another member between two attempts, the record is dropped, because the other member reads it.
+    /// A record counts as processed once its handler succeeds or it is skipped. If its partition is
+    /// reassigned between two attempts, the record is dropped, because the new owner reads it.
     ///
     /// # Errors
-    /// The problem for which `on_error` returned [`AfterError::Stop`].
+    /// The error for which `on_error` returned [`AfterError::Stop`].
     ///
     /// # Cancel safety
-    /// Safe: if a handler is dropped in the middle, its record is not processed and is returned again. With
-    /// [`Guarantee::AtMostOnce`](crate::Guarantee::AtMostOnce) it is not.
+    /// Cancel safe: if a running handler is cancelled, its record does not count as processed and is returned
+    /// again, except with [`Guarantee::AtMostOnce`](crate::Guarantee::AtMostOnce).
     pub async fn on_message<E, F>(
         &mut self,
         mut handler: impl FnMut(ConsumedRecord) -> F,
@@ -125,11 +127,12 @@ impl GroupConsumer {
         }
     }
 
-    /// Handles changes of the group between two attempts. False if the record's partition was lost or paused.
+    /// Applies group changes between two attempts. Returns false if the record's partition was revoked, lost
+    /// or paused.
     async fn is_still_next(&mut self, (at, offset): &(TopicPartition, u64)) -> bool {
-        // Keeps the session alive while the handler works.
+        // Restart the `max_poll_interval_ms` timer, so that retries do not cost the consumer its membership.
         self.membership.set_busy(true);
-        // If it is not a member any more, the next poll reports why.
+        // If the membership was lost, the next poll reports the error.
         let _ = self.tend().await;
         self.ready.front().is_some_and(|record| record.offset == *offset && is_of(record, at))
     }
@@ -144,8 +147,8 @@ impl GroupConsumer {
     }
 }
 
-/// A record that a handler is processing. If this is dropped before the record is done, because the handler
-/// failed or was dropped, the record is returned again.
+/// A record that a handler is processing. If this guard is dropped before the record is marked as processed
+/// (the handler failed or was cancelled) and `redeliver` is set, the record is requeued.
 struct RecordInWork<'c> {
     ready: &'c mut VecDeque<ConsumedRecord>,
     ledger: &'c Ledger,

@@ -1,5 +1,5 @@
-//! Tracks the processed and committed offsets of a member's partitions. Locked only for a few lines at a
-//! time.
+//! Tracks the returned, processed and committed offsets of a group member's partitions. The lock is held only
+//! briefly.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,8 @@ use wire::ids::TopicPartition;
 
 use crate::sync::Mutex;
 
-/// Member and epoch of a commit: those under which the application received the records.
+/// The member ID and epoch that fence a commit. They are the values under which the application received the
+/// records.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Fence {
     pub(super) member: String,
@@ -21,13 +22,13 @@ pub(super) struct Fence {
 pub struct OffsetCommit {
     /// The partition.
     pub at: TopicPartition,
-    /// The next record to read: one more than the last processed one.
+    /// The offset of the next record to read: the last processed offset plus one.
     pub offset: u64,
-    /// Up to 4,096 bytes of the application's own data, stored with the offset.
+    /// Up to 4,096 bytes of application metadata, stored with the offset.
     pub metadata: String,
 }
 
-/// One partition that the member owns.
+/// The tracked offsets of one partition that the member owns.
 #[derive(Debug, Clone, Default)]
 struct Place {
     /// Offset after the last record that `poll` returned. Nothing beyond it may be committed.
@@ -35,7 +36,8 @@ struct Place {
     /// Offset after the last processed record.
     done: Option<u64>,
     committed: Option<u64>,
-    /// Number of its departure, if any: it is not read any more, and its last commit is in progress.
+    /// The ID of the pending release, if any. Such a partition is no longer read, and its final commit is in
+    /// progress.
     departing: Option<u64>,
 }
 
@@ -46,14 +48,14 @@ struct State {
     departures: u64,
 }
 
-/// Partitions that go back to the group once their processed records are committed.
+/// Partitions that are released to the group once their processed records have been committed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Departure {
     number: u64,
     partitions: Vec<TopicPartition>,
 }
 
-/// Offsets with the same fence.
+/// Offsets to commit under one member ID and epoch.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Fenced {
     pub(super) fence: Fence,
@@ -64,19 +66,19 @@ pub(super) struct Fenced {
 pub(super) struct Ledger(Mutex<State>);
 
 impl Ledger {
-    /// Starts a partition with its committed offset.
+    /// Starts tracking a partition at its committed offset.
     pub(super) fn begin(&self, at: &TopicPartition, committed: Option<u64>) {
         let place = Place { returned: committed, committed, ..Place::default() };
         self.0.lock().places.insert(at.clone(), place);
     }
 
-    /// Removes a partition that the member does not own any more.
+    /// Stops tracking a partition that the member no longer owns.
     pub(super) fn end(&self, at: &TopicPartition) {
         self.0.lock().places.remove(at);
     }
 
-    /// Prepares partitions to be given back; returns their processed offsets that are not committed yet.
-    /// [`departed`](Self::departed) completes it.
+    /// Marks partitions for release and returns their processed but uncommitted offsets. Call
+    /// [`finish_release`](Self::finish_release) after the final commit.
     pub(super) fn depart(&self, mut partitions: Vec<TopicPartition>) -> (Departure, Option<Fenced>) {
         partitions.sort_unstable();
         let mut state = self.0.lock();
@@ -91,8 +93,8 @@ impl Ledger {
         (Departure { number, partitions }, due)
     }
 
-    /// Completes a departure after its last commit, whether that succeeded or not; returns the partitions
-    /// that are given back, without those that stayed or were lost meanwhile.
+    /// Completes a release after its final commit, whether or not the commit succeeded. Returns the released
+    /// partitions, excluding any that were reassigned to this member or lost in the meantime.
     pub(super) fn departed(&self, departure: Departure) -> Vec<TopicPartition> {
         let Departure { number, mut partitions } = departure;
         let mut state = self.0.lock();
@@ -103,7 +105,7 @@ impl Ledger {
         partitions
     }
 
-    /// Cancels the departure of a partition; false if it is already gone.
+    /// Cancels the pending release of a partition. Returns false if the partition is no longer tracked.
     pub(super) fn stay(&self, at: &TopicPartition) -> bool {
         self.0.lock().places.get_mut(at).is_some_and(|place| {
             place.departing = None;
@@ -111,17 +113,18 @@ impl Ledger {
         })
     }
 
-    /// True for a partition that was started and not ended.
+    /// Returns true if the partition is tracked.
     pub(super) fn has(&self, at: &TopicPartition) -> bool {
         self.0.lock().places.contains_key(at)
     }
 
-    /// True for one that is not about to be given back either.
+    /// Returns true if the partition is tracked and has no pending release.
     pub(super) fn stays(&self, at: &TopicPartition) -> bool {
         self.0.lock().places.get(at).is_some_and(|place| place.departing.is_none())
     }
 
-    /// Sets the fence for later commits; `None` = it is not a member and owns nothing.
+    /// Sets the fence for later commits. `None` means that the consumer is not a member, and clears all
+    /// partitions.
     pub(super) fn set_fence(&self, fence: Option<Fence>) {
         let mut state = self.0.lock();
         if fence.is_none() {
@@ -130,16 +133,17 @@ impl Ledger {
         state.fence = fence;
     }
 
-    /// The application has all records before `offset`. It may also have gone back, or to a position that is
-    /// not known yet.
+    /// Records that the application has received all records before `offset`. After a seek, the offset can be
+    /// lower than before, or `None` if it is not resolved yet.
     pub(super) fn returned(&self, at: &TopicPartition, offset: Option<u64>) {
         if let Some(place) = self.0.lock().places.get_mut(at) {
             place.returned = offset;
         }
     }
 
-    /// There is nothing for the application between `start`, where reading began, or what it has, and `offset`: what stands there was
-    /// aborted, removed, or left out by the filter.
+    /// Advances a partition to `offset` across a range with no records for the application (aborted, deleted
+    /// or filtered out). The range begins at the returned offset, or at `start` if there is none. It counts
+    /// as processed only if everything before it is processed.
     pub(super) fn pass(&self, at: &TopicPartition, (start, offset): (Option<u64>, u64)) {
         if let Some(place) = self.0.lock().places.get_mut(at)
             && place.returned.or(start).is_some_and(|returned| returned < offset)
@@ -156,13 +160,13 @@ impl Ledger {
         let mut state = self.0.lock();
         for at in partitions {
             if let Some(place) = state.places.get_mut(&at) {
-                // After a seek to an unknown position, the processed offset stays as it was.
+                // After a seek to an unresolved position, keep the previous processed offset.
                 place.done = place.returned.or(place.done);
             }
         }
     }
 
-    /// The next record that the application gets from a partition, if known.
+    /// The offset of the next record that the application will receive from a partition, if known.
     pub(super) fn reached(&self, at: &TopicPartition) -> Option<u64> {
         self.0.lock().places.get(at)?.returned
     }
@@ -177,17 +181,17 @@ impl Ledger {
         self.0.lock().collect(|_, place| place.returned)
     }
 
-    /// The fence for commits that are made now; `None` = it is not a member.
+    /// The fence for new commits; `None` if the consumer is not a member.
     pub(super) fn fence(&self) -> Option<Fence> {
         self.0.lock().fence.clone()
     }
 
-    /// Checks offsets chosen by the application: returns those that can be committed, and the first error of
-    /// the others.
+    /// Validates offsets chosen by the application. Returns the offsets that can be committed, and the first
+    /// error among the rest.
     ///
-    /// `NotOwner` is for a partition that is not assigned. `StaleGeneration` is for an offset that `poll` did
-    /// not reach since the partition was assigned: it is from before a reset, or from before another member
-    /// had the partition.
+    /// The error is `NotOwner` if the partition is not assigned. It is `StaleGeneration` if `poll` has not
+    /// reached the offset since the partition was assigned, which means that the offset predates an offset
+    /// reset or another member's ownership.
     pub(super) fn check(&self, offsets: Vec<OffsetCommit>) -> (Option<Fenced>, Option<ApiError>) {
         let state = self.0.lock();
         let mut refused = None;
@@ -286,7 +290,7 @@ mod tests {
         assert_eq!(offsets(ledger.due()), [(1, 2)]);
         ledger.end(&at(1));
         assert_eq!(ledger.due(), None);
-        // The application reads the same records again: the processed offset does not go back.
+        // Re-reading records after a backward seek must not commit a lower offset.
         ledger.returned(&at(0), Some(3));
         ledger.done([at(0)]);
         assert_eq!(ledger.due(), None);
@@ -325,7 +329,7 @@ mod tests {
         let (taken, refused) = ledger.check(vec![commit, mine]);
         assert_eq!(refused.map(|error| error.code), Some(ErrorCode::NotOwner));
         assert_eq!(offsets(taken), [(2, 3)], "the other partitions are still committed");
-        // The group leaves one of them to the member, and then asks for it again.
+        // The group reassigns partition 1 to this member and then revokes it again.
         assert!(ledger.stay(&at(1)));
         ledger.returned(&at(1), Some(7));
         ledger.done([at(1)]);

@@ -1,4 +1,4 @@
-//! State shared by a consumer and the task that keeps its session. Locked only for a few lines at a time.
+//! Group membership state shared between a consumer and its session task. The lock is held only briefly.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -13,39 +13,39 @@ use wire::pb;
 use crate::sync::Mutex;
 use crate::time::ms;
 
-/// Topics by name and by pattern.
+/// The subscribed topic names and patterns.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(super) struct Subscription {
     pub(super) topics: BTreeSet<String>,
     pub(super) patterns: BTreeSet<String>,
 }
 
-/// The member as the coordinator knows it.
+/// The consumer's membership as confirmed by the coordinator.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Member {
     pub(super) id: String,
-    /// The latest epoch that it received.
+    /// The latest member epoch received from the coordinator.
     pub(super) told: u64,
     pub(super) generation: u64,
-    /// It is certainly a member until then.
+    /// The end of the membership lease. The coordinator does not evict the member before this time.
     pub(super) valid_until: Instant,
     pub(super) session: Duration,
     pub(super) heartbeat: Duration,
 }
 
-/// A change that `poll` must handle.
+/// A membership change that `poll` must apply.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum News {
     /// A new assignment, with its epoch and member id.
     Assignment { member: String, epoch: u64, assignment: pb::Assignment },
-    /// It is not a member any more; other members own everything.
+    /// The membership was lost, and other members own all partitions.
     Lost(ApiError),
 }
 
-/// What the session task has to do next.
+/// The next action of the session task.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum Step {
-    /// Nothing, until the consumer requests something.
+    /// Wait until the consumer requests something.
     Wait,
     Join {
         id: Option<String>,
@@ -55,10 +55,11 @@ pub(super) enum Step {
     Beat {
         member: Member,
         released: Vec<TopicPartition>,
-        /// With what it joined, if there are patterns: they may find topics later.
+        /// The subscription, if it has patterns. It is resent because the patterns may match topics created
+        /// later.
         patterned: Option<Subscription>,
     },
-    /// The application does not call `poll` any more.
+    /// Leave the group because the application exceeded the maximum poll interval.
     GiveUp {
         member: Member,
     },
@@ -71,24 +72,25 @@ pub(super) enum Step {
 #[derive(Debug, Default)]
 struct State {
     wanted: Option<Subscription>,
-    /// Number of the latest subscription, and of the one that the coordinator knows.
+    /// The version of the latest subscription. `joined_version` is the version that the coordinator knows.
     wanted_number: u64,
     joined_number: u64,
     member: Option<Member>,
     news: Option<News>,
-    /// Why it cannot become a member; reported once.
+    /// The error that prevents joining the group. It is reported once.
     trouble: Option<ApiError>,
-    /// Topics that it names and that are not there; each is reported once.
+    /// Subscribed topics that do not exist. Each is reported once.
     missing: BTreeMap<String, ApiError>,
     released: BTreeSet<TopicPartition>,
-    /// Since when the application has been processing records; `None` = it waits in `poll`.
+    /// When the application started processing records; `None` while it waits in `poll`.
     busy_since: Option<Instant>,
-    /// Set when the consumer closes; true if it will not come back.
+    /// Set when the consumer closes. True if it leaves permanently, so that a static member also releases its
+    /// partitions.
     leaving: Option<bool>,
     left: Option<Result<(), ApiError>>,
 }
 
-/// The shared state with its notifications.
+/// The membership state behind a lock, with the notifications that signal changes to it.
 #[derive(Debug)]
 pub(super) struct Membership {
     state: Mutex<State>,
@@ -104,7 +106,7 @@ impl Membership {
         Self { state: Mutex::default(), busy_max, news: Notify::new(), wishes: Notify::new() }
     }
 
-    // --- for the consumer
+    // --- Called by the consumer
 
     pub(super) fn subscribe(&self, subscription: Subscription) {
         let mut state = self.state.lock();
@@ -123,12 +125,12 @@ impl Membership {
         self.state.lock().member.clone()
     }
 
-    /// The current change to handle; it stays until [`done_with`](Self::done_with).
+    /// The membership change to apply. It remains pending until [`clear_event`](Self::clear_event).
     pub(super) fn news(&self) -> Option<News> {
         self.state.lock().news.clone()
     }
 
-    /// The consumer has handled the change. A newer one stays.
+    /// Clears `event` after the consumer has applied it. A newer event remains pending.
     pub(super) fn done_with(&self, news: &News) {
         let mut state = self.state.lock();
         if state.news.as_ref() == Some(news) {
@@ -137,7 +139,7 @@ impl Membership {
         }
     }
 
-    /// Why it cannot become a member. Reading the error allows another attempt.
+    /// Takes the error that prevented joining, which allows the session task to try again.
     pub(super) fn take_trouble(&self) -> Option<ApiError> {
         let trouble = self.state.lock().trouble.take();
         if trouble.is_some() {
@@ -146,13 +148,14 @@ impl Membership {
         trouble
     }
 
-    /// A topic that is not there. It is read once it is, but its name may also be misspelt.
+    /// Records that a subscribed topic does not exist. The topic is read once it is created, but the error is
+    /// reported because the name may be misspelled.
     pub(super) fn lacks(&self, topic: &str, error: ApiError) {
         self.state.lock().missing.insert(topic.to_owned(), error);
         self.news.notify_one();
     }
 
-    /// Why nothing comes of one of the topics.
+    /// Takes the next missing-topic error. Returns `None` if that topic is no longer subscribed.
     pub(super) fn take_missing(&self) -> Option<ApiError> {
         let mut state = self.state.lock();
         let (topic, error) = state.missing.pop_first()?;
@@ -160,24 +163,25 @@ impl Membership {
         is_wanted.then_some(error)
     }
 
-    /// The consumer does not read these partitions any more.
+    /// Queues partitions to be reported as released in the next heartbeat.
     pub(super) fn release(&self, partitions: impl IntoIterator<Item = TopicPartition>) {
         self.state.lock().released.extend(partitions);
         self.wishes.notify_one();
     }
 
-    /// The consumer reads this partition again: cancels an earlier release if it was not sent yet.
+    /// Cancels the release of a partition that the consumer reads again, if the release has not been sent
+    /// yet.
     pub(super) fn keep(&self, at: &TopicPartition) {
         self.state.lock().released.remove(at);
     }
 
-    /// Until when it is certainly a member; `None` = it is not one.
+    /// The end of the membership lease; `None` if the consumer is not a member.
     pub(super) fn valid_until(&self) -> Option<Instant> {
         self.state.lock().member.as_ref().map(|member| member.valid_until)
     }
 
-    /// Notes whether the application is processing records or waits in `poll`. Checked between two
-    /// heartbeats.
+    /// Records whether the application is processing records or waiting in `poll`. The session task checks
+    /// this between heartbeats.
     pub(super) fn set_busy(&self, busy: bool) {
         self.state.lock().busy_since = busy.then(Instant::now);
     }
@@ -187,18 +191,18 @@ impl Membership {
         self.news.notified().await;
     }
 
-    /// Asks the session task to leave the group and to end.
+    /// Asks the session task to leave the group and exit.
     pub(super) fn leave(&self, for_good: bool) {
         self.state.lock().leaving = Some(for_good);
         self.wishes.notify_one();
     }
 
-    /// Result of leaving.
+    /// The result of leaving the group, once it is known.
     pub(super) fn left(&self) -> Option<Result<(), ApiError>> {
         self.state.lock().left.clone()
     }
 
-    // --- for the session task
+    // --- Called by the session task
 
     pub(super) async fn wished(&self) {
         self.wishes.notified().await;
@@ -229,7 +233,8 @@ impl Membership {
         }
     }
 
-    /// True if a waiting heartbeat should be replaced by a new one.
+    /// Returns true if the long-polling heartbeat should be replaced immediately: the consumer is leaving,
+    /// changed its subscription, or released more partitions.
     pub(super) fn is_urgent(&self, under_way: &[TopicPartition]) -> bool {
         let state = self.state.lock();
         state.leaving.is_some()
@@ -245,7 +250,7 @@ impl Membership {
         self.news.notify_one();
     }
 
-    /// Handles the answer to a heartbeat that was sent at `sent`.
+    /// Handles the response to a heartbeat that was sent at `sent_at`.
     pub(super) fn heard(&self, sent: Instant, released: &[TopicPartition], answer: pb::HeartbeatResponse) {
         let mut state = self.state.lock();
         for at in released {
@@ -266,7 +271,8 @@ impl Membership {
         }
     }
 
-    /// It is not a member any more. It joins again only after the consumer has handled that.
+    /// Records that the membership was lost. The session task rejoins only after the consumer has handled the
+    /// event.
     pub(super) fn lost(&self, error: ApiError) {
         let mut state = self.state.lock();
         state.member = None;
@@ -276,20 +282,20 @@ impl Membership {
         self.news.notify_one();
     }
 
-    /// It cannot become a member.
+    /// Records an error that prevents joining, for `poll` to report.
     pub(super) fn troubled(&self, error: ApiError) {
         self.state.lock().trouble = Some(error);
         self.news.notify_one();
     }
 
-    /// It has left the group.
+    /// Records the result of leaving the group.
     pub(super) fn gone(&self, how: Result<(), ApiError>) {
         self.state.lock().left = Some(how);
         self.news.notify_one();
     }
 }
 
-/// The application has not called `poll` for too long.
+/// Builds the error for an application that exceeded the maximum poll interval.
 pub(super) fn stuck(max: Duration) -> ApiError {
     let message = format!("poll was not called for {} ms, so the consumer left its group", max.as_millis());
     ApiError::new(ErrorCode::Timeout, message)

@@ -1,18 +1,18 @@
-//! Reading as a member of a consumer group.
+//! The group consumer: reads partitions as a member of a consumer group.
 //!
 //! ```text
 //! coordinator ⇄ session (joins, heartbeats, leaves) ─► membership ─► poll() ⇄ reader (the plain consumer's fetcher)
 //!             ⇄ commits (one call at a time)        ◄─ offsets   ◄─
 //! ```
 //!
-//! The assignment changes only inside `poll`, between two batches: while the application processes records,
-//! it keeps their partitions as long as its session lives.
+//! The assignment changes only inside `poll`, between batches. While the application processes records, the
+//! consumer keeps their partitions as long as its session is alive.
 //!
-//! The last commit of revoked partitions runs in the background, while the others are still read.
+//! The final commit for revoked partitions runs in the background while the other partitions are still read.
 //!
-//! **Invariant:** a partition is given back only when none of its records are returned any more and the
-//! processed ones are committed, or their commit failed. A commit carries the epoch under which the
-//! application received the records.
+//! **Invariant:** a partition is released to the group only after the consumer has stopped returning its
+//! records and the commit of the processed records has succeeded or failed. A commit carries the epoch under
+//! which the application received the records.
 
 mod commits;
 pub(crate) mod config;
@@ -55,11 +55,12 @@ pub use self::commits::{Committer, PendingCommit};
 pub use self::ledger::OffsetCommit;
 pub use self::part::Rebalance;
 
-/// Maximum time of one wait of a stream or a handler; only limits how often an idle one wakes up.
+/// Timeout of each internal poll of a stream or handler loop. It only affects how often an idle consumer
+/// wakes up.
 const PATIENCE: Duration = Duration::from_secs(10);
-/// How long a consumer that closes tries to commit and to leave the group.
+/// Total time that a closing consumer spends committing and leaving the group.
 const CLOSE_PATIENCE: Duration = Duration::from_secs(8);
-/// Part of that time for leaving.
+/// The part of `CLOSE_TIMEOUT` that is reserved for leaving the group.
 const GOODBYE: Duration = Duration::from_secs(3);
 
 /// A partition that a consumer owns.
@@ -67,17 +68,18 @@ const GOODBYE: Duration = Duration::from_secs(3);
 pub struct OwnedPartition {
     /// The partition.
     pub at: TopicPartition,
-    /// Epoch of the group at which it was assigned. Each assignment of a partition has a higher epoch than
-    /// the one before. External systems can use it to reject writes from a former owner.
+    /// The group epoch at which the partition was assigned. It increases with each assignment of the
+    /// partition, so external systems can use it as a fencing token to reject writes from a previous owner.
     pub since: u64,
-    /// The offset at which it started; `None` = nothing was committed, and `offset_reset` decided.
+    /// The offset at which reading started; `None` if there was no committed offset and `offset_reset`
+    /// applied.
     pub from: Option<u64>,
 }
 
 /// A member of a consumer group: reads the partitions that the group assigns to it, and commits its offsets.
 ///
-/// Dropping it ends all background work without leaving the group, which notices only when the session times
-/// out. [`close`](Self::close) leaves it at once.
+/// Dropping the consumer stops its background tasks without leaving the group, so its partitions are
+/// reassigned only after the session timeout. Use [`close`](Self::close) to leave immediately.
 pub struct GroupConsumer {
     core: Arc<ClientCore>,
     config: GroupConfig,
@@ -88,12 +90,12 @@ pub struct GroupConsumer {
     parts: BTreeMap<TopicPartition, Part>,
     /// Records that are about to be returned.
     ready: VecDeque<ConsumedRecord>,
-    /// With `AtMostOnce`: true if the records in `ready` are committed.
+    /// With `AtMostOnce`: true if the records in `ready` have already been committed.
     is_secured: bool,
     /// Partitions of the records that the last call returned.
     handed: BTreeSet<TopicPartition>,
-    /// Partitions that start at an unknown offset: at the end of the log, or where a seek leads. The offset
-    /// is committed once it is known.
+    /// Partitions whose start offset (the log end or a seek target) is not resolved yet. The offset is
+    /// committed once it is known.
     unanchored: BTreeSet<TopicPartition>,
     /// Partitions that the application paused.
     held: BTreeSet<TopicPartition>,
@@ -153,13 +155,13 @@ impl GroupConsumer {
         })
     }
 
-    /// Reads exactly these topics from now on: names, including topics that do not exist yet, and patterns
-    /// (`orders.*` matches exactly one part, `orders.>` one or more). Returns at once; partitions are
-    /// assigned in [`poll`](Self::poll), which also says once if a named topic does not exist.
+    /// Replaces the subscription. Each entry is a topic name (the topic need not exist yet) or a pattern
+    /// (`orders.*` matches exactly one name segment, `orders.>` one or more). Returns immediately. Partitions
+    /// are assigned during [`poll`](Self::poll), which also reports a missing topic once.
     ///
     /// # Errors
-    /// `InvalidTopicName`, `InvalidTopicPattern`, or `InvalidRequest` for an empty list; the subscription is
-    /// then unchanged.
+    /// `InvalidTopicName`, `InvalidTopicPattern`, or `InvalidRequest` for an empty list. The subscription is
+    /// unchanged on error.
     pub fn subscribe<S: AsRef<str>>(
         &mut self,
         topics: impl IntoIterator<Item = S>,
@@ -198,10 +200,10 @@ impl GroupConsumer {
         topics.into_iter().chain(patterns).collect()
     }
 
-    /// Calls `listener` at every change of the assignment, inside [`poll`](Self::poll) and before records of
-    /// new partitions are returned. While it runs, only this consumer waits; it should not take longer than
-    /// the session timeout. If the call of `poll` is dropped while it runs, it is called again for the same
-    /// change.
+    /// Registers a rebalance listener. It is called inside [`poll`](Self::poll) on every assignment change,
+    /// before records of new partitions are returned. It blocks only this consumer and should finish within
+    /// the session timeout. If `poll` is cancelled while the listener runs, the listener is called again for
+    /// the same change.
     pub fn on_rebalance<F>(&mut self, mut listener: impl FnMut(Rebalance) -> F + Send + 'static)
     where
         F: Future<Output = ()> + Send + 'static,
@@ -209,27 +211,30 @@ impl GroupConsumer {
         self.listener = Some(Box::new(move |change| listener(change).boxed()));
     }
 
-    /// Calls `listener` when records of a partition were removed before they were read: see [`Notice`]. It is
-    /// called inside [`poll`](Self::poll), before records after the gap are returned. Without a listener,
-    /// notices are logged.
+    /// Registers a callback for records that were deleted before they were read; see [`Notice`]. It is called
+    /// inside [`poll`](Self::poll), before records after the gap are returned. Without a listener, notices
+    /// are logged.
     pub fn on_notice(&mut self, listener: impl FnMut(Notice) + Send + 'static) {
         self.reader.on_notice(listener);
     }
 
-    /// Returns records that have arrived: at least one unless `timeout` passes, at most `max_poll_records`.
-    /// Records of one partition are in order.
+    /// Returns up to `max_poll_records` records, waiting up to `timeout` for at least one. Records of the
+    /// same partition are in offset order.
     ///
-    /// With [`Guarantee::AtLeastOnce`] the records of the previous call then count as processed.
+    /// With [`Guarantee::AtLeastOnce`], calling this marks the records of the previous call as processed.
     ///
     /// # Errors
-    /// Why the consumer cannot become a member, such as `InstanceIdInUse` or `GroupLimit` (the next call
-    /// tries again); `UnknownTopic`, once, for a named topic that does not exist (it is read as soon as it
-    /// does); why a partition cannot be read, as for [`Consumer::poll`](crate::Consumer::poll);
-    /// `NoCommittedOffset` with `OffsetReset::Error` (the partition waits for a [`seek`](Self::seek), all
-    /// others are read); with [`Guarantee::AtMostOnce`] that the commit failed (the next call tries again).
+    /// - The consumer cannot join the group, for example `InstanceIdInUse` or `GroupLimit`. The next call
+    ///   retries.
+    /// - `UnknownTopic`, returned once, if a subscribed topic does not exist. The topic is read as soon as it
+    ///   is created.
+    /// - A partition cannot be read, as for [`Consumer::poll`](crate::Consumer::poll).
+    /// - `NoCommittedOffset` with `OffsetReset::Error`. The partition is halted until a [`seek`](Self::seek);
+    ///   other partitions are still read.
+    /// - With [`Guarantee::AtMostOnce`], the commit failed. The next call retries.
     ///
     /// # Cancel safety
-    /// Safe: records that were not returned are returned by the next call.
+    /// Cancel safe: records that were not returned are returned by the next call.
     pub async fn poll(&mut self, timeout: Duration) -> Result<Vec<ConsumedRecord>, ClientError> {
         if !self.wait(deadline_after(timeout)).await? {
             return Ok(Vec::new());
@@ -239,14 +244,14 @@ impl GroupConsumer {
         Ok(records)
     }
 
-    /// One record, or none if `timeout` passes. With [`Guarantee::AtLeastOnce`] the record of the previous
-    /// call then counts as processed.
+    /// Returns the next record, or `None` after `timeout`. With [`Guarantee::AtLeastOnce`], calling this
+    /// marks the record of the previous call as processed.
     ///
     /// # Errors
-    /// As [`poll`](Self::poll).
+    /// Same as [`poll`](Self::poll).
     ///
     /// # Cancel safety
-    /// Safe.
+    /// Cancel safe.
     pub async fn next(&mut self, timeout: Duration) -> Result<Option<ConsumedRecord>, ClientError> {
         let is_ready = self.wait(deadline_after(timeout)).await?;
         let record = if is_ready { self.ready.pop_front() } else { None };
@@ -254,8 +259,8 @@ impl GroupConsumer {
         Ok(record)
     }
 
-    /// Returns records one by one, as [`next`](Self::next) does; ends only with the consumer. An error does
-    /// not end it.
+    /// Returns an endless stream that calls [`next`](Self::next) for each record. Errors do not end the
+    /// stream.
     pub fn stream(&mut self) -> impl Stream<Item = Result<ConsumedRecord, ClientError>> + '_ {
         futures::stream::unfold(self, async |consumer| {
             loop {
@@ -268,20 +273,20 @@ impl GroupConsumer {
         })
     }
 
-    /// Commits everything that was returned so far, and the targets of seeks. The commit is already queued
-    /// when this returns: await the result, or drop it. Partitions are given back, and the group is left,
-    /// only after it.
+    /// Commits the offsets of all records returned so far, and any seek targets. The commit is already queued
+    /// when this returns, so the result can be awaited or dropped. The consumer releases partitions and
+    /// leaves the group only after the commit has finished.
     ///
     /// # Errors
-    /// The result has `NotOwner`, `UnknownMember` or `StaleGeneration` for partitions that moved to other
-    /// members meanwhile; other partitions are still committed.
+    /// The result is `NotOwner`, `UnknownMember` or `StaleGeneration` if a partition has been reassigned to
+    /// another member. The other partitions are still committed.
     pub fn commit(&mut self) -> PendingCommit {
         self.anchor();
         let sought = self.unanchored.iter().cloned().collect();
         self.committer.commit_due(self.ledger.due_returned(), sought)
     }
 
-    /// What the records that were returned and are not committed yet would commit.
+    /// Builds the commit request for records that have been returned but not committed, if there are any.
     pub(crate) fn returned(&self) -> Option<pb::CommitOffsetsRequest> {
         let due = self.ledger.due_returned()?;
         Some(pb::CommitOffsetsRequest {
@@ -292,7 +297,7 @@ impl GroupConsumer {
         })
     }
 
-    /// A handle for committing single offsets, also from other tasks.
+    /// Returns a handle for committing explicit offsets, which can be used from other tasks.
     pub fn committer(&self) -> Committer {
         self.committer.clone()
     }
@@ -302,7 +307,7 @@ impl GroupConsumer {
         self.parts.iter().filter(|(_, part)| !part.is_revoked).map(|(at, _)| at.clone()).collect()
     }
 
-    /// The same partitions with their epochs, for applications that keep state for each partition.
+    /// The assigned partitions with their assignment epochs, for applications that keep per-partition state.
     pub fn owned(&self) -> Vec<OwnedPartition> {
         let owned = |(at, part): (&TopicPartition, &Part)| OwnedPartition {
             at: at.clone(),
@@ -312,7 +317,7 @@ impl GroupConsumer {
         self.parts.iter().filter(|(_, part)| !part.is_revoked).map(owned).collect()
     }
 
-    /// The next record that `poll` returns from a partition, if known.
+    /// The offset of the next record that `poll` will return from a partition, if known.
     pub fn position(&self, topic: &str, partition: u32) -> Option<u64> {
         let at = place(topic, partition);
         let waiting = self.ready.iter().find(|record| is_of(record, &at)).map(|record| record.offset);
@@ -328,23 +333,24 @@ impl GroupConsumer {
         ConsumerMetrics { records: metrics.records - ready, lag, ..metrics }
     }
 
-    /// Its id in the group, and the number of rebalances that it has seen; `None` while it is not a member.
+    /// The member ID and the group generation (rebalance count); `None` if the consumer is not currently a
+    /// member.
     pub fn member(&self) -> Option<(String, u64)> {
         self.membership.member().map(|member| (member.id, member.generation))
     }
 
-    /// Leaves the group after committing processed records and waiting for all earlier commits. A static
-    /// member (`instance_id`) keeps its partitions until its session times out, so that a restarted process
-    /// can continue; [`leave`](Self::leave) gives them up.
+    /// Commits processed records, waits for all earlier commits, and leaves the group. A static member
+    /// (`instance_id`) keeps its partitions until its session times out, so that a restarted process can
+    /// resume; use [`leave`](Self::leave) to release them.
     ///
-    /// With [`Guarantee::AtLeastOnce`] everything that was returned counts as processed; use
-    /// [`abandon`](Self::abandon) if that is not true.
+    /// With [`Guarantee::AtLeastOnce`], all returned records count as processed. Use
+    /// [`abandon`](Self::abandon) if they were not.
     ///
-    /// If no broker answers, this takes 8 s.
+    /// If no broker responds, this takes 8 s.
     ///
     /// # Errors
-    /// The last commit failed, or an earlier one that nobody awaited, or the group could not be notified. The
-    /// consumer is closed in any case.
+    /// The final commit failed, an earlier commit that was not awaited failed, or the leave request failed.
+    /// The consumer is closed in all cases.
     ///
     /// # Cancel safety
     /// Dropping the future early has the same effect as dropping the consumer.
@@ -352,20 +358,20 @@ impl GroupConsumer {
         self.end(false).await
     }
 
-    /// As [`close`](Self::close), but a static member gives up its partitions too.
+    /// Like [`close`](Self::close), but a static member also releases its partitions.
     ///
     /// # Errors
-    /// As [`close`](Self::close).
+    /// Same as [`close`](Self::close).
     pub async fn leave(self) -> Result<(), ClientError> {
         self.end(true).await
     }
 
-    /// Leaves the group without committing anything more, for an application that does not know whether its
-    /// last records were processed. The next owner of the partitions reads them again from the last commit.
+    /// Leaves the group without a final commit. Use this if the last records may not have been processed: the
+    /// next owner of each partition resumes from the last committed offset.
     ///
     /// # Errors
-    /// A commit that nobody awaited failed, or the group could not be notified. The consumer is closed in any
-    /// case.
+    /// An earlier commit that was not awaited failed, or the leave request failed. The consumer is closed in
+    /// all cases.
     pub async fn abandon(self) -> Result<(), ClientError> {
         self.depart(None, Vec::new(), false).await
     }
@@ -385,7 +391,7 @@ impl GroupConsumer {
         self.depart(due, sought, for_good).await
     }
 
-    /// Leaves the group after a last commit and all earlier ones, and ends all tasks.
+    /// Waits for the final commit and all earlier commits, leaves the group, and stops all tasks.
     async fn depart(
         self,
         due: Option<Fenced>,
@@ -412,15 +418,15 @@ impl GroupConsumer {
         last.and(left.map_err(ClientError::Failed))
     }
 
-    /// Waits until there are records to return; false at `deadline`.
+    /// Waits until there are records to return. Returns false if `deadline` passes first.
     async fn wait(&mut self, deadline: Instant) -> Result<bool, ClientError> {
         self.mark_done();
         let _waiting = Waiting::begin(&self.membership);
         loop {
             self.tend().await?;
             let valid_until = self.membership.valid_until().filter(|until| *until > Instant::now());
-            // Other members may own everything by now, so nothing is returned until the coordinator has
-            // confirmed the membership.
+            // If the membership lease has expired, other members may own the partitions. Return nothing until
+            // the coordinator confirms the membership again.
             if valid_until.is_some() && self.fill()? {
                 self.secure().await?;
                 return Ok(true);
@@ -435,7 +441,7 @@ impl GroupConsumer {
         }
     }
 
-    /// Takes what has arrived; false if there is nothing.
+    /// Refills `ready` from the fetched records if it is empty. Returns false if there are no records.
     fn fill(&mut self) -> Result<bool, ClientError> {
         if self.ready.is_empty() {
             self.anchor();
@@ -450,7 +456,8 @@ impl GroupConsumer {
         Ok(!self.ready.is_empty())
     }
 
-    /// Notes how far the partitions are read, unless records wait to be returned: some may have none at their ends.
+    /// Advances the tracked offsets past trailing offsets that yield no records. Does nothing while `ready`
+    /// holds records.
     fn pass_over(&self) {
         let positions = if self.ready.is_empty() { self.reader.positions() } else { BTreeMap::new() };
         for (at, position) in positions {
@@ -472,7 +479,7 @@ impl GroupConsumer {
         Ok(())
     }
 
-    /// Notes the records that the application gets.
+    /// Records the offsets of the records being returned to the application.
     fn hand_out(&mut self, records: &[ConsumedRecord]) {
         for (at, next) in runs(records.iter()) {
             self.ledger.returned(&at, Some(next));
@@ -480,27 +487,28 @@ impl GroupConsumer {
         }
     }
 
-    /// The application has called again, so the previous records are processed.
+    /// Marks the previously returned records as processed. Called when the application polls again or closes
+    /// the consumer.
     fn mark_done(&mut self) {
         self.ledger.done(std::mem::take(&mut self.handed));
     }
 }
 
-/// Reports a topic that does not exist.
+/// Checks that a subscribed topic exists, and has `poll` report it if it does not.
 async fn look_for(core: Arc<ClientCore>, membership: Arc<Membership>, topic: String) {
     loop {
         match core.metadata.topic(&topic, Instant::now() + PATIENCE).await {
             Err(ClientError::Failed(error)) if error.code == ErrorCode::UnknownTopic => {
                 return membership.lacks(&topic, error);
             }
-            // No broker could tell.
+            // No broker could serve the lookup, so retry.
             Err(error) if error.retriable() => {}
             Ok(_) | Err(_) => return,
         }
     }
 }
 
-/// Partitions of consecutive records, each with the offset after the last one.
+/// Groups consecutive records by partition, and yields each partition with the offset after its last record.
 fn runs<'r>(
     records: impl Iterator<Item = &'r ConsumedRecord>,
 ) -> impl Iterator<Item = (TopicPartition, u64)> {
@@ -516,7 +524,7 @@ fn runs<'r>(
     })
 }
 
-/// Marks the application as waiting; when dropped, as processing.
+/// Marks the application as waiting in `poll`. Dropping the guard marks it as processing records.
 struct Waiting(Arc<Membership>);
 
 impl Waiting {

@@ -1,21 +1,21 @@
-//! Partitions that a member owns, and the changes that are reported to the application.
+//! The state of a partition that a group member owns, and the rebalance events reported to the application.
 
 use futures::future::BoxFuture;
 use wire::ids::TopicPartition;
 
 use crate::consumer::ConsumedRecord;
 
-/// A change of a consumer's partitions.
+/// A change to a consumer's partition assignment.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Rebalance {
     /// New partitions, which start at their committed offsets. A partition is also reported here when its
     /// offset was reset.
     Assigned(Vec<TopicPartition>),
-    /// Partitions that are taken away. The consumer still owns them during this call, so processed records
-    /// can be committed.
+    /// Partitions that are being revoked. The consumer still owns them while the listener runs, so processed
+    /// records can be committed.
     Revoked(Vec<TopicPartition>),
-    /// Partitions that other members already own, or whose topics were deleted: nothing can be committed for
-    /// them any more.
+    /// Partitions that other members already own, or whose topics were deleted. Their offsets can no longer
+    /// be committed.
     Lost(Vec<TopicPartition>),
 }
 
@@ -24,11 +24,12 @@ pub(super) type Listener = Box<dyn FnMut(Rebalance) -> BoxFuture<'static, ()> + 
 /// A partition that the consumer owns.
 #[derive(Debug)]
 pub(super) struct Part {
-    /// Epoch at which it was assigned: a new one means that it starts again.
+    /// The epoch at which the partition was assigned. A new epoch restarts reading from the committed offset.
     pub(super) since: u64,
-    /// Where it started; `None` = according to the policy.
+    /// The offset at which reading started; `None` if `offset_reset` applied.
     pub(super) from: Option<u64>,
-    /// True if it is not read any more and goes back to the group once the application was notified.
+    /// True if the partition is no longer read. It is released to the group once the application has been
+    /// notified.
     pub(super) is_revoked: bool,
 }
 

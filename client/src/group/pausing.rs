@@ -1,4 +1,5 @@
-//! Pausing of partitions, by the application or for the whole group, and seeks.
+//! Pause, resume and seek for a group consumer. Partitions are paused either by the application or for the
+//! whole group.
 
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
@@ -11,8 +12,8 @@ use crate::consumer::{Position, place};
 use crate::error::ClientError;
 
 impl GroupConsumer {
-    /// Returns no records of a partition until [`resume`](Self::resume); the consumer keeps it at its
-    /// position. False if it is not assigned.
+    /// Stops returning records of a partition until [`resume`](Self::resume). The consumer keeps the
+    /// partition and its position. Returns false if the partition is not assigned.
     pub fn pause(&mut self, topic: &str, partition: u32) -> bool {
         let at = place(topic, partition);
         if !self.parts.contains_key(&at) {
@@ -23,7 +24,7 @@ impl GroupConsumer {
         true
     }
 
-    /// Ends a pause. False if the partition is not assigned.
+    /// Resumes a paused partition. Returns false if the partition is not assigned.
     pub fn resume(&mut self, topic: &str, partition: u32) -> bool {
         let at = place(topic, partition);
         self.held.remove(&at);
@@ -33,8 +34,8 @@ impl GroupConsumer {
         self.parts.contains_key(&at)
     }
 
-    /// Continues at another position, which is committed too: earlier records count as processed. Committed
-    /// offsets never go back this way; only a reset of the group moves them back.
+    /// Moves the position of a partition. The new position is also committed, so earlier records count as
+    /// processed. A seek never moves the committed offset backwards; only an offset reset of the group does.
     ///
     /// # Errors
     /// `NotOwner` if the partition is not assigned.
@@ -67,7 +68,7 @@ impl GroupConsumer {
         self.reader.seek(topic, partition, to)
     }
 
-    /// The whole group was paused or resumed.
+    /// Applies a pause or resume of the whole group. Partitions paused by the application stay paused.
     pub(super) fn set_group_paused(&mut self, paused: bool) {
         if self.group_paused == paused {
             return;
@@ -83,18 +84,18 @@ impl GroupConsumer {
         }
     }
 
-    /// Stops returning a partition. Records that wait to be returned are fetched again later.
+    /// Pauses a partition in the reader. Its buffered records are discarded and fetched again later.
     fn hold(&mut self, at: &TopicPartition) {
         self.rewind(at);
         self.reader.pause(&at.topic, at.partition.0);
     }
 
-    /// Returns records to the reader that were taken from it but not returned.
+    /// Discards a partition's records from `ready` and seeks the reader back to the first of them.
     pub(super) fn rewind(&mut self, at: &TopicPartition) {
         let first = self.ready.iter().find(|record| is_of(record, at)).map(|record| record.offset);
         if let Some(offset) = first {
             self.ready.retain(|record| !is_of(record, at));
-            // This cannot fail: the partition is assigned, or it would have no waiting records.
+            // This cannot fail: a partition with buffered records is assigned.
             let _ = self.reader.seek(&at.topic, at.partition.0, Position::Offset(offset));
         }
     }

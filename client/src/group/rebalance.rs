@@ -1,6 +1,6 @@
-//! Applies changes of the assignment from the session task, and reports them to the application.
+//! Applies assignment changes received by the session task and reports them to the application.
 //!
-//! Partitions that stay are not affected.
+//! Rebalances are incremental: partitions that remain assigned are not interrupted.
 
 use std::collections::BTreeSet;
 
@@ -19,7 +19,7 @@ use crate::consumer::{Position, place};
 use crate::error::ClientError;
 
 impl GroupConsumer {
-    /// Applies changes, reports them, and gives back partitions that other members wait for.
+    /// Applies pending membership changes, calls the rebalance listener, and releases revoked partitions.
     pub(super) async fn tend(&mut self) -> Result<(), ClientError> {
         while let Some(news) = self.membership.news() {
             match &news {
@@ -32,7 +32,7 @@ impl GroupConsumer {
             }
             self.membership.done_with(&news);
         }
-        // If the future is dropped from here on, the next call does the rest.
+        // If the future is cancelled after this point, the next call completes the remaining steps.
         self.tell().await;
         self.give_back();
         let trouble = self.membership.take_trouble().or_else(|| self.membership.take_missing());
@@ -41,7 +41,7 @@ impl GroupConsumer {
 
     fn lose(&mut self, error: &ApiError) {
         let parts = std::mem::take(&mut self.parts).into_keys();
-        // The application was already told about departing partitions.
+        // Partitions with a pending release were already reported as revoked.
         let lost: Vec<TopicPartition> = parts.filter(|at| self.ledger.stays(at)).collect();
         tracing::warn!(group = %self.config.group_id, count = lost.len(), %error, "lost assigned partitions");
         lost.iter().for_each(|at| self.stop_reading(at));
@@ -91,21 +91,22 @@ impl GroupConsumer {
         self.note(Rebalance::Assigned, begun);
     }
 
-    /// Reads a partition from its committed offset, or according to the policy.
+    /// Starts reading a partition from its committed offset, or according to `offset_reset` if there is none.
     fn begin(&mut self, at: &TopicPartition, assigned: &pb::AssignedPartition) {
         self.stop_reading(at);
-        // It was assigned again before it was given back: continue at the same position.
+        // If the partition was reassigned to this member before its release completed, continue at the same
+        // position.
         let goes_on = self.parts.get(at).is_some_and(|part| part.since == assigned.since);
         if !goes_on || !self.ledger.stay(at) {
             self.ledger.begin(at, assigned.committed_offset);
         }
         self.membership.keep(at);
-        // After an unfinished seek the next record is unknown: continue after the last committed one.
+        // After an unresolved seek the next offset is unknown, so fall back to the committed offset.
         let offset = self.ledger.reached(at).or(assigned.committed_offset);
         let part = Part { since: assigned.since, from: offset, is_revoked: false };
         self.parts.insert(at.clone(), part);
         let reset = match self.config.consumer.offset_reset {
-            // The group has skipped nothing of it.
+            // The partition was added after the group started, so none of its records may be skipped.
             OffsetReset::Latest if assigned.later => OffsetReset::Earliest,
             reset => reset,
         };
@@ -126,8 +127,8 @@ impl GroupConsumer {
         }
     }
 
-    /// For a partition that starts at the end of the log, or where a seek leads, commits that offset: its
-    /// next owner must neither start at a later end nor before the seek.
+    /// Makes newly resolved start offsets (the log end or a seek target) eligible for commit, so that the
+    /// next owner starts neither at a later log end nor before the seek target.
     pub(super) fn anchor(&mut self) {
         let (reader, ledger) = (&self.reader.shared, &self.ledger);
         let is_manual = self.config.guarantee == Guarantee::Manual;
@@ -167,8 +168,8 @@ impl GroupConsumer {
         }
     }
 
-    /// Gives revoked partitions back after their processed records are committed, without waiting for that:
-    /// records of other partitions are returned meanwhile.
+    /// Queues revoked partitions for release after their processed records are committed. Does not wait, so
+    /// records of other partitions are returned in the meantime.
     fn give_back(&mut self) {
         let revoked = self.parts.iter().filter(|(at, part)| part.is_revoked && self.ledger.stays(at));
         let going: Vec<TopicPartition> = revoked.map(|(at, _)| at.clone()).collect();
@@ -177,7 +178,7 @@ impl GroupConsumer {
         }
     }
 
-    /// Forgets partitions whose last commit has ended.
+    /// Removes partitions whose release has completed.
     fn forget_departed(&mut self) {
         let ledger = &self.ledger;
         self.parts.retain(|at, _| ledger.has(at));

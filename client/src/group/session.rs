@@ -1,8 +1,8 @@
-//! The task that keeps a consumer in its group: joins, sends heartbeats that wait for changes, releases
-//! partitions, leaves.
+//! The background task that maintains a consumer's group membership. It joins, sends long-polling heartbeats,
+//! releases partitions and leaves.
 //!
-//! **Invariant:** the time of a lease counts from before the request was sent. So the coordinator never
-//! expels a member that still believes to be one.
+//! **Invariant:** the membership lease is measured from before the request was sent, so the coordinator never
+//! evicts a consumer that still considers itself a member.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,12 +24,12 @@ use crate::race::no_address;
 use crate::retry::Backoff;
 use crate::time::{ms, to_ms};
 
-/// Time limit for one attempt of a call that does not wait. Short, so that a stopped broker does not cost the
-/// session.
+/// Timeout of one attempt of an RPC that does not long-poll. It is short so that an unresponsive broker does
+/// not cause the session to expire.
 const ATTEMPT: Duration = Duration::from_secs(2);
-/// How long joining may fail before the application is told.
+/// How long joining is retried before the error is reported to the application.
 const JOIN_PATIENCE: Duration = Duration::from_secs(15);
-/// How long a consumer that closes tries to leave the group.
+/// How long a closing consumer keeps trying to leave the group.
 const LEAVE_PATIENCE: Duration = Duration::from_secs(5);
 
 pub(super) struct Session {
@@ -37,9 +37,9 @@ pub(super) struct Session {
     config: GroupConfig,
     shared: Arc<Membership>,
     backoff: Backoff,
-    /// Id of a member that is joining: another attempt uses the same one.
+    /// The member ID of a failed join attempt, which the next attempt reuses.
     joining: Option<String>,
-    /// Since when joining has failed.
+    /// The time of the first of the current run of join failures.
     failing_since: Option<Instant>,
 }
 
@@ -48,7 +48,7 @@ impl Session {
         Self { core, config, shared, backoff: Backoff::default(), joining: None, failing_since: None }
     }
 
-    /// Runs until it has left the group, or the consumer is dropped.
+    /// Runs until the consumer has left the group or is dropped.
     pub(super) async fn run(mut self, stop: CancellationToken) {
         let shared = Arc::clone(&self.shared);
         let work = async {
@@ -67,8 +67,8 @@ impl Session {
                         let left = match (id, self.joining.take()) {
                             (Some(id), _) => self.leave(&id, for_good, LEAVE_PATIENCE).await,
                             (None, Some(id)) => {
-                                // It never learned whether it is a member; if it is, its session will time
-                                // out.
+                                // The outcome of the join is unknown, so leave on a best-effort basis. If
+                                // that fails, the session times out.
                                 let _ = self.leave(&id, for_good, ATTEMPT).await;
                                 Ok(())
                             }
@@ -128,7 +128,8 @@ impl Session {
         }
     }
 
-    /// Tries again soon, or reports the error to the application and waits for it.
+    /// Backs off before the next join attempt, or reports the error to the application if it is permanent or
+    /// `JOIN_TIMEOUT` has passed.
     async fn join_failed(&mut self, error: ApiError) {
         let since = *self.failing_since.get_or_insert_with(Instant::now);
         if !error.retriable() || since.elapsed() >= JOIN_PATIENCE {
@@ -140,11 +141,11 @@ impl Session {
         self.pause(error.retry_after_ms).await;
     }
 
-    /// Sends one heartbeat. The broker answers when there is a change; the call is abandoned if the consumer
-    /// has a new request.
+    /// Sends one long-polling heartbeat, to which the broker responds early if the assignment changes. The
+    /// RPC is cancelled if the consumer has something new to send.
     async fn beat(&mut self, member: Member, released: Vec<TopicPartition>, patterned: Subscription) {
-        // Do not wait long if partitions are released, because their next owners need them, or if the lease
-        // is over or about to end, because the consumer would stop reading.
+        // Do not long-poll when releasing partitions, because their next owners are waiting. Also wait at
+        // most half of the remaining lease, because the consumer stops reading when the lease expires.
         let lease = member.valid_until.saturating_duration_since(Instant::now());
         let wait = if released.is_empty() { member.heartbeat.min(lease / 2) } else { Duration::ZERO };
         let partition =
@@ -167,7 +168,7 @@ impl Session {
             tokio::select! {
                 biased;
                 answer = call => answer,
-                // Nothing is lost: the next heartbeat repeats this one's content.
+                // Cancelling is safe: the next heartbeat repeats the content of this one.
                 () = urgent(&shared, &released) => return,
             }
         };
@@ -178,8 +179,8 @@ impl Session {
                 let is_news = answer.assignment.is_some();
                 self.shared.heard(sent, &released, answer);
                 if !is_news && sent.elapsed() < wait / 2 {
-                    // The broker did not wait because too many calls use this connection. Another broker's
-                    // connection may have room.
+                    // The broker responded without long-polling because this connection has too many
+                    // requests. The connection to another broker may have capacity.
                     if let Some((id, _)) = self.core.coordinator() {
                         self.core.coordinator.shun(id, Instant::now());
                     }
@@ -200,7 +201,7 @@ impl Session {
         }
     }
 
-    /// Notifies the group that the member leaves. It is fine if it was already removed.
+    /// Sends a leave request, with retries. Also succeeds if the member has already been removed.
     async fn leave(&mut self, id: &str, for_good: bool, patience: Duration) -> Result<(), ApiError> {
         let request = pb::LeaveGroupRequest {
             group_id: self.config.group_id.clone(),
@@ -220,7 +221,7 @@ impl Session {
         }
     }
 
-    /// Calls the coordinator, or any broker if that is not known or does not answer.
+    /// Sends an RPC to the coordinator, or to any broker if the coordinator is unknown or recently failed.
     async fn call<T, F, Fut>(&self, timeout: Duration, call: F) -> Result<T, ApiError>
     where
         F: FnOnce(Connection) -> Fut,
@@ -261,7 +262,7 @@ async fn urgent(shared: &Membership, under_way: &[TopicPartition]) {
     }
 }
 
-/// Errors which prove that it is not a member.
+/// Returns true for error codes that prove that the consumer is no longer a member.
 fn ends_membership(code: ErrorCode) -> bool {
     matches!(code, ErrorCode::UnknownMember | ErrorCode::UnknownGroup | ErrorCode::FencedMemberEpoch)
 }

@@ -1,4 +1,4 @@
-//! An immutable view of the cluster, and how it is updated from brokers' answers.
+//! An immutable snapshot of the cluster metadata, and the rules for merging broker responses into it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -10,20 +10,20 @@ use wire::api_error::{ApiError, LeaderHint};
 use wire::error_code::ErrorCode;
 use wire::pb;
 
-/// How long brokers must report a topic as missing until that is believed: a new one may still be unknown to
-/// the answering broker, and a deleted one may be about to be created again.
+/// How long brokers must keep reporting a topic as missing before the client treats it as deleted. The
+/// responding broker may not know a new topic yet, and a deleted topic may be about to be recreated.
 pub(crate) const TOPIC_GRACE: Duration = Duration::from_secs(2);
 
 /// A broker and its address.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Broker {
-    /// The broker.
+    /// The broker ID.
     pub id: u32,
-    /// Its gRPC address, `host:port`.
+    /// The broker's gRPC address, as `host:port`.
     pub address: String,
 }
 
-/// Leader of a partition.
+/// The leader and leader epoch of a partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Leadership {
     /// `None` while there is no leader.
@@ -31,13 +31,14 @@ pub(crate) struct Leadership {
     pub(crate) epoch: u32,
 }
 
-/// Set when a topic is looked up, so that unused ones can be forgotten.
+/// A flag that is set whenever a topic is looked up, so that unused topics can be evicted.
 #[derive(Debug, Clone, Default)]
 struct Used(Arc<AtomicBool>);
 
 impl Used {
     fn set(&self) {
-        // Called for every batch, and rarely changed: checking first keeps the cache line shared.
+        // This runs for every batch but rarely changes the value. Reading first avoids invalidating the cache
+        // line on other cores.
         if !self.0.load(Ordering::Relaxed) {
             self.0.store(true, Ordering::Relaxed);
         }
@@ -51,18 +52,18 @@ impl Used {
 /// A topic according to the latest metadata.
 #[derive(Debug, Clone)]
 pub(crate) struct TopicView {
-    /// The topic's id: one that is deleted and created again under the same name has another id. Partition
-    /// numbers and offsets are only meaningful together with it.
+    /// The topic ID. A topic that is deleted and recreated under the same name gets a new ID. Partition
+    /// numbers and offsets are only meaningful for a given ID.
     pub(crate) id: Arc<str>,
-    /// By number. The list only grows as long as the id stays the same.
+    /// Indexed by partition number. For a given topic ID, the list only grows.
     pub(crate) partitions: Vec<Leadership>,
-    /// Largest batch that the topic accepts, if the broker reports it. Unit: bytes.
+    /// The topic's maximum batch size in bytes, if the broker reports it.
     pub(crate) batch_bytes_max: Option<usize>,
     used: Used,
 }
 
 impl TopicView {
-    /// How many partitions the topic has.
+    /// Returns the number of partitions of the topic.
     pub(crate) fn partition_count(&self) -> u32 {
         u32::try_from(self.partitions.len()).unwrap_or(u32::MAX)
     }
@@ -72,12 +73,12 @@ impl TopicView {
 #[derive(Debug, Clone)]
 struct Missing {
     since: Instant,
-    /// Time of the latest such answer.
+    /// When a broker most recently reported the topic as missing.
     until: Instant,
     used: Used,
 }
 
-/// An immutable view of the cluster: all brokers, and the requested topics.
+/// An immutable snapshot of the cluster metadata: all brokers, and the topics that were requested.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct View {
     pub(crate) cluster_id: String,
@@ -85,11 +86,12 @@ pub(crate) struct View {
     pub(crate) brokers: BTreeMap<u32, Broker>,
     pub(crate) topics: BTreeMap<String, TopicView>,
     missing: BTreeMap<String, Missing>,
-    /// Topics of which the last broker could not tell whether they are there, and why.
+    /// Topics whose existence the last responding broker could not determine, with the error that it
+    /// returned.
     doubts: BTreeMap<String, ApiError>,
 }
 
-/// Where to find a partition's leader.
+/// The result of looking up a partition's leader.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Route {
     Leader {
@@ -99,26 +101,26 @@ pub(crate) enum Route {
     },
     /// The partition currently has no leader, or its broker's address is not known yet.
     NoLeader,
-    /// Not known, or not any more; [`View::is_gone`] says whether to keep looking for it.
+    /// The topic is not in the metadata. [`ClusterView::is_gone`] tells whether to keep waiting for it.
     UnknownTopic,
     UnknownPartition,
 }
 
 impl View {
-    /// Partitions of all known topics.
+    /// Returns the total number of partitions of all known topics.
     pub(crate) fn partition_count(&self) -> usize {
         self.topics.values().map(|topic| topic.partitions.len()).sum()
     }
 
-    /// A topic, if it is known.
+    /// Returns a topic if it is known, and marks it as in use.
     pub(crate) fn topic(&self, name: &str) -> Option<&TopicView> {
         let found = self.topics.get(name)?;
         found.used.set();
         Some(found)
     }
 
-    /// True once brokers have reported the topic as missing for [`TOPIC_GRACE`], and their answers were not
-    /// out of date.
+    /// Returns true once up-to-date broker responses have reported the topic as missing for
+    /// [`MISSING_TOPIC_GRACE`].
     pub(crate) fn is_gone(&self, topic: &str) -> bool {
         self.missing.get(topic).is_some_and(|missing| {
             missing.used.set();
@@ -126,12 +128,12 @@ impl View {
         })
     }
 
-    /// Why it is not known whether there is such a topic.
+    /// Returns the error if the last broker could not determine whether the topic exists.
     pub(super) fn doubt(&self, topic: &str) -> Option<ApiError> {
         self.doubts.get(topic).cloned()
     }
 
-    /// Where to send requests for a partition.
+    /// Returns where to send requests for a partition.
     pub(crate) fn route(&self, topic: &str, partition: u32) -> Route {
         let Some(view) = self.topic(topic) else { return Route::UnknownTopic };
         let Some(leadership) = view.partitions.get(partition as usize) else {
@@ -145,13 +147,13 @@ impl View {
         })
     }
 
-    /// True if the topic was looked up since the last call.
+    /// Returns whether the topic was looked up since the last call, and clears that flag.
     pub(super) fn take_used(&self, topic: &str) -> bool {
         let found = self.topics.get(topic).map(|topic| &topic.used);
         found.or_else(|| self.missing.get(topic).map(|missing| &missing.used)).is_some_and(Used::take)
     }
 
-    /// Merges an answer into this view. The answering broker may be behind.
+    /// Returns a new view with a metadata response merged in. The response may be stale.
     pub(super) fn merge(&self, answer: pb::GetMetadataResponse, now: Instant) -> Self {
         let newer = answer.version >= self.version || answer.cluster_id != self.cluster_id;
         let mut view = self.clone();
@@ -165,7 +167,7 @@ impl View {
                 .map(|broker| (broker.id, Broker { id: broker.id, address: broker.grpc_address }))
                 .collect();
         }
-        // Topics that were not requested are dropped: they are looked up again when needed.
+        // Drop topics that were not requested. They are fetched again when needed.
         let told: BTreeSet<String> = answer.topics.iter().map(|topic| topic.name.clone()).collect();
         view.topics.retain(|name, _| told.contains(name));
         view.missing.retain(|name, _| told.contains(name));
@@ -187,12 +189,12 @@ impl View {
         view
     }
 
-    /// Merges one topic from a broker's answer.
+    /// Merges one topic from a broker's response.
     pub(super) fn take_topic(&mut self, topic: pb::TopicInfo, newer: bool) {
         let fresh = topic_view(&topic);
         match self.topics.get_mut(&topic.name) {
             Some(known) if known.id == fresh.id => known.update(fresh, newer),
-            // Another topic under the same name: the newer answer wins.
+            // A different topic with the same name: the newer response wins.
             Some(_) if !newer => {}
             _ => {
                 self.missing.remove(&topic.name);
@@ -201,7 +203,8 @@ impl View {
         }
     }
 
-    /// Uses a leader from a broker's hint; false if it is already known or older than the known one.
+    /// Applies a leader hint from a broker. Returns false if the hint is unusable or not newer than the known
+    /// leader.
     pub(super) fn take_hint(&mut self, topic: &str, partition: u32, hint: &LeaderHint) -> bool {
         let Some(known) =
             self.topics.get_mut(topic).and_then(|view| view.partitions.get_mut(partition as usize))
@@ -221,7 +224,8 @@ impl View {
 }
 
 impl TopicView {
-    /// For each partition the highest leader epoch wins, whichever broker sent it.
+    /// Merges newly fetched metadata. For each partition the highest leader epoch wins, regardless of which
+    /// broker reported it.
     fn update(&mut self, fresh: Self, newer: bool) {
         if newer {
             self.batch_bytes_max = fresh.batch_bytes_max;
@@ -237,8 +241,8 @@ impl TopicView {
 }
 
 fn topic_view(topic: &pb::TopicInfo) -> TopicView {
-    // The list should be sorted and complete, but a missing entry would shift all later ones, so partitions
-    // are placed by their number.
+    // The list should be sorted and complete, but a missing entry would shift all later ones, so index the
+    // partitions by their number.
     let partitions: BTreeMap<u32, &pb::PartitionInfo> =
         topic.partitions.iter().map(|partition| (partition.partition, partition)).collect();
     let dense = (0..).zip(partitions).map_while(|(at, (number, partition))| {
@@ -277,7 +281,7 @@ mod tests {
         }
     }
 
-    /// An answer that reports the requested topic as missing.
+    /// Returns a response that reports the topic as missing.
     fn nothing(version: u64, topic: &str) -> pb::GetMetadataResponse {
         let error = ApiError::new(ErrorCode::UnknownTopic, "none").into();
         let info = pb::TopicInfo { name: topic.into(), error: Some(error), ..Default::default() };
@@ -346,7 +350,7 @@ mod tests {
             !view.is_gone("t"),
             "a single response may fall between the deletion and recreation of a topic"
         );
-        // A broker that is behind proves nothing, however late its answer is.
+        // A response from a broker with stale metadata is ignored, no matter how late it arrives.
         let behind = view.merge(nothing(4, "t"), start + TOPIC_GRACE * 2);
         assert!(!behind.is_gone("t"));
         let gone = view.merge(nothing(6, "t"), start + TOPIC_GRACE);

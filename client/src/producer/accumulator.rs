@@ -1,5 +1,5 @@
-//! Records waiting to be sent: one open batch and any number of complete ones for each partition, bounded in
-//! bytes.
+//! The record accumulator, which buffers unsent records up to a byte limit. Each partition has one open batch
+//! and any number of sealed batches.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,41 +24,41 @@ use crate::metrics::{Meter, ProducerMetrics};
 use crate::sync::{Mutex, RwLock};
 use crate::time::ms;
 
-/// Maximum size of a record besides the content of key, value and headers: lengths, deltas and counts.
+/// Maximum encoded size of a record excluding its key, value and headers: lengths, deltas and counts.
 const RECORD_OVERHEAD: usize = 36;
 const HEADER_OVERHEAD: usize = 10;
 
-/// Why a record was not added to its queue. Its buffer space is released.
+/// The reason a record could not be appended to its queue. Its reserved buffer space has been released.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum NotTaken {
     Closed,
-    /// The topic's name now belongs to another topic: look up the queue again.
+    /// The topic was deleted or recreated, so the caller must look up the queue again.
     Retired,
 }
 
-/// All queues of a producer.
+/// Buffers a producer's records in per-partition queues of batches.
 #[derive(Debug)]
 pub(crate) struct Accumulator {
     pub(super) config: ProducerConfig,
     pub(super) topics: RwLock<BTreeMap<Arc<str>, TopicQueues>>,
     pub(super) lanes: AtomicUsize,
-    /// Notified when a topic gets new queues.
+    /// Notified when the queues of a topic are replaced.
     pub(super) reshaped: Notify,
     pub(super) losses: Losses,
     pub(crate) meter: Meter<ProducerMetrics>,
     bytes: Semaphore,
     records: Option<Semaphore>,
-    /// Senders that wait for buffer space: while there are any, batches do not linger.
+    /// Number of `send` calls waiting for buffer space. While it is nonzero, batches do not linger.
     blocked: AtomicUsize,
     closed: AtomicBool,
-    /// True if a record failed and no later one may be sent.
+    /// True if a record failed with `halt_on_failure` enabled, so no later record may be sent.
     halted: AtomicBool,
-    /// Set when batches in any queue may have to be sent early.
+    /// Set when batches in any queue may have to be sent before their linger time has elapsed.
     urgent: AtomicBool,
     dirty: Mutex<Vec<Arc<PartitionQueue>>>,
     wake: Notify,
     pub(super) tickets: Tickets,
-    /// Batches with a lower ticket do not linger.
+    /// Batches with a flush ticket below this value are sent without lingering.
     flush_below: AtomicU64,
 }
 
@@ -84,7 +84,8 @@ impl Accumulator {
         }
     }
 
-    /// The queue of the partition that `choose` returns, if there is one; it is called only when the topic is known.
+    /// Returns the queue of the partition that `choose` selects, if it exists. `choose` is called only if the
+    /// topic is known.
     pub(super) fn queue(
         &self,
         topic: &str,
@@ -95,14 +96,16 @@ impl Accumulator {
         known.queues.get(choose(&known.shape)? as usize).cloned()
     }
 
-    /// Creates queues for all partitions of a topic. False if the queues with this name belong to another
-    /// topic: the sender replaces them as soon as none of their batches is in flight.
+    /// Creates queues for any partitions of a topic that have none. Returns false if the existing queues
+    /// belong to a different topic with the same name. The sender replaces those once none of their batches
+    /// is in flight.
     pub(crate) fn learn(&self, name: &Arc<str>, topic: &TopicView) -> bool {
         let leaderless: Vec<u32> = (0..)
             .zip(&topic.partitions)
             .filter_map(|(partition, leadership)| leadership.broker.is_none().then_some(partition))
             .collect();
-        // Before the queues exist, so that even the first record goes to a partition with a leader.
+        // Update the partitioner before creating the queues, so that even the first record goes to a
+        // partition with a leader.
         self.config.partitioner.leaderless(name, &leaderless);
         {
             let topics = self.topics.read();
@@ -126,45 +129,46 @@ impl Accumulator {
         true
     }
 
-    /// Number of a topic's queues, and the largest batch that the topic accepts.
+    /// Returns the partition count and maximum batch size of a topic, if it has queues.
     pub(crate) fn known(&self, topic: &str) -> Option<(u32, usize)> {
         let topics = self.topics.read();
         topics.get(topic).map(|topic| (topic.shape.partitions(), topic.shape.batch_bytes_max()))
     }
 
-    /// Size of records without an outcome.
+    /// Returns the size of the records that have no outcome yet, in bytes.
     pub(crate) fn buffered_bytes(&self) -> usize {
         (self.config.buffer_bytes as usize).saturating_sub(self.bytes.available_permits())
     }
 
-    /// Counters of this producer.
+    /// Returns the producer's metrics.
     pub(crate) fn metrics(&self) -> ProducerMetrics {
         let buffered_bytes = self.buffered_bytes() as u64;
         ProducerMetrics { buffered_bytes, buffer_bytes: self.config.buffer_bytes.into(), ..self.meter.read() }
     }
 
-    /// True after [`close`](Self::close).
+    /// Returns true after [`close`](Self::close) has been called.
     pub(crate) fn is_closed(&self) -> bool {
         self.closed.load(Ordering::Acquire)
     }
 
-    /// True once a record failed after which no others must be sent. Set before the failure is reported.
+    /// Returns true once a failed record has halted the producer. The flag is set before that failure is
+    /// reported.
     pub(crate) fn is_halted(&self) -> bool {
         self.halted.load(Ordering::Acquire)
     }
 
-    /// What holds up records, of some partition where something does.
+    /// Returns the retriable error that is delaying any one of the partitions, if there is one.
     pub(crate) fn trouble(&self) -> Option<ApiError> {
         let topics = self.topics.read();
         topics.values().flat_map(|topic| &topic.queues).find_map(|queue| queue.trouble())
     }
 
-    /// Topics that have queues.
+    /// Returns the names of the topics that have queues.
     pub(crate) fn topics(&self) -> Vec<Arc<str>> {
         self.topics.read().keys().cloned().collect()
     }
 
-    /// Reserves buffer space for a record if there is enough.
+    /// Reserves buffer space for a record without waiting. Returns false if there is not enough.
     pub(crate) fn try_reserve(&self, charge: usize) -> bool {
         let Some(permits) = self.permits(charge) else { return false };
         let record = match &self.records {
@@ -182,7 +186,7 @@ impl Accumulator {
         true
     }
 
-    /// The permits for a record; `None` if it can never fit.
+    /// Returns the number of semaphore permits that a record needs, or `None` if the record can never fit.
     fn permits(&self, charge: usize) -> Option<u32> {
         u32::try_from(charge).ok().filter(|_| charge <= self.record_bytes_max())
     }
@@ -191,10 +195,10 @@ impl Accumulator {
         self.config.max_request_bytes.min(self.config.buffer_bytes) as usize
     }
 
-    /// Reserves buffer space of `charge` bytes for a record, waiting at most until `deadline`.
+    /// Reserves `reserved_bytes` of buffer space for a record, waiting until `deadline` at most.
     ///
     /// # Cancel safety
-    /// Safe: nothing stays reserved.
+    /// Cancel safe: nothing remains reserved.
     pub(crate) async fn reserve(&self, charge: usize, deadline: Instant) -> Result<(), SendError> {
         let Some(permits) = self.permits(charge) else {
             return Err(SendError::RecordTooLarge { bytes: charge, limit: self.record_bytes_max() });
@@ -230,12 +234,12 @@ impl Accumulator {
         }
     }
 
-    /// Releases the space that [`reserve`](Self::reserve) took for a record that was not appended.
+    /// Releases the space that [`reserve`](Self::reserve) acquired for a record that was not appended.
     pub(crate) fn unreserve(&self, charge: usize) {
         self.give_back(charge, 1);
     }
 
-    /// Adds a record, for which space was reserved, to its partition.
+    /// Appends a record to a partition queue. Buffer space must already be reserved for it.
     pub(crate) fn append(
         &self,
         queue: &Arc<PartitionQueue>,
@@ -244,7 +248,8 @@ impl Accumulator {
         charge: usize,
     ) -> Result<Delivery, NotTaken> {
         let mut waiting = queue.waiting.lock();
-        // Checked under the lock, so that `close` and the task that empties the queue cannot miss the record.
+        // Check this under the queue lock, so that `close` and the task that drains the queue cannot miss the
+        // record.
         let is_closed = self.closed.load(Ordering::Acquire);
         if is_closed || waiting.retired {
             drop(waiting);
@@ -261,14 +266,15 @@ impl Accumulator {
         Ok(Delivery::new(place, timestamp_ms))
     }
 
-    /// Tells the sender to check a queue.
+    /// Marks a queue as dirty and wakes the sender.
     pub(super) fn announce(&self, queue: &Arc<PartitionQueue>) {
         self.dirty.lock().push(Arc::clone(queue));
         self.wake.notify_one();
     }
 
-    /// Adds a record to the open batch, or to a new one if it is full. The second value is true if the sender
-    /// must be notified: of a new batch, which may linger, or of a complete one, which is to be sent.
+    /// Appends a record to the open batch, starting a new batch if it is full. The returned flag is true if
+    /// the sender must be notified, because a batch was either opened (starting its linger timer) or sealed
+    /// (making it ready to send).
     pub(super) fn add(
         &self,
         queue: &PartitionQueue,
@@ -294,7 +300,7 @@ impl Accumulator {
         (place, index == 0 || completed)
     }
 
-    /// Queues that changed since the last call.
+    /// Returns the queues that have changed since the last call.
     pub(crate) fn take_dirty(&self) -> Vec<Arc<PartitionQueue>> {
         let mut dirty = std::mem::take(&mut *self.dirty.lock());
         dirty.retain(|queue| {
@@ -305,7 +311,7 @@ impl Accumulator {
         dirty
     }
 
-    /// True once after batches were told not to linger.
+    /// Returns whether batches were told to stop lingering since the last call, and clears that flag.
     pub(crate) fn take_urgent(&self) -> bool {
         self.urgent.swap(false, Ordering::AcqRel)
     }
@@ -315,15 +321,16 @@ impl Accumulator {
         self.wake.notify_one();
     }
 
-    /// Waits until a queue changed.
+    /// Waits until a queue changes.
     ///
     /// # Cancel safety
-    /// Safe.
+    /// Cancel safe.
     pub(crate) async fn changed(&self) {
         self.wake.notified().await;
     }
 
-    /// The next batch of a partition that is complete, has lingered, or must not linger.
+    /// Removes and returns the next batch that is ready to send: it is sealed, its linger time has elapsed,
+    /// or it must not linger.
     pub(crate) fn pop(&self, queue: &PartitionQueue, now: Instant) -> Option<SealedBatch> {
         let mut waiting = queue.waiting.lock();
         if waiting.sealed.is_empty() && self.ripe_at(&waiting).is_some_and(|at| at <= now) {
@@ -332,13 +339,13 @@ impl Accumulator {
         waiting.sealed.pop_front()
     }
 
-    /// When [`pop`](Self::pop) will return a batch, if no more records are added.
+    /// Returns when [`pop`](Self::pop) will return a batch if no more records are appended.
     pub(crate) fn ready_at(&self, queue: &PartitionQueue, now: Instant) -> Option<Instant> {
         let waiting = queue.waiting.lock();
         if waiting.sealed.is_empty() { self.ripe_at(&waiting) } else { Some(now) }
     }
 
-    /// The earliest delivery deadline in a queue.
+    /// Returns the earliest delivery deadline in a queue.
     pub(crate) fn deadline(&self, queue: &PartitionQueue) -> Option<Instant> {
         let waiting = queue.waiting.lock();
         waiting
@@ -348,7 +355,7 @@ impl Accumulator {
             .or_else(|| waiting.open.as_ref().map(|open| open.deadline))
     }
 
-    /// Fails batches that passed their deadline before they were ever sent.
+    /// Fails the batches that passed their delivery deadline before being sent at all.
     pub(crate) fn expire(&self, queue: &PartitionQueue, now: Instant) {
         loop {
             let mut waiting = queue.waiting.lock();
@@ -382,13 +389,14 @@ impl Accumulator {
                 Outcome::Failed(error, loss)
             }
         };
-        // Nobody may be waiting for it, because deliveries can be dropped.
+        // The receiver may be gone, because callers can drop their `Delivery`.
         let _ignored = claim.done.send(outcome);
         self.give_back(claim.charge, claim.count as usize);
         self.tickets.give_back(claim.ticket);
     }
 
-    /// Makes all existing batches leave without lingering, and returns a ticket above theirs, by which to wait for them.
+    /// Makes all existing batches ready without lingering. Returns a ticket above all of theirs, which the
+    /// flush waits on.
     pub(crate) fn start_flush(&self) -> u64 {
         let below = self.tickets.next();
         self.flush_below.fetch_max(below, Ordering::AcqRel);
@@ -396,7 +404,7 @@ impl Accumulator {
         below
     }
 
-    /// Refuses records from now on.
+    /// Rejects all further records.
     pub(crate) fn close(&self) {
         self.closed.store(true, Ordering::Release);
         self.bytes.close();
@@ -405,7 +413,7 @@ impl Accumulator {
         }
     }
 
-    /// Fails everything that was never sent. Only allowed after [`close`](Self::close).
+    /// Fails all batches that were never sent. Must only be called after [`close`](Self::close).
     pub(crate) fn drain_all(&self, why: &ApiError) {
         let topics = self.topics.read();
         for queue in topics.values().flat_map(|topic| &topic.queues) {
@@ -419,7 +427,7 @@ impl Accumulator {
         }
     }
 
-    /// Starts a new batch with its own ticket.
+    /// Opens a new batch with its own flush ticket.
     fn open(&self, room: usize) -> OpenBatch {
         let timeout = ms(self.config.delivery_timeout_ms);
         self.open_as(self.tickets.take(), Instant::now() + timeout, room)
@@ -436,19 +444,21 @@ impl Accumulator {
         }
     }
 
-    /// What a record holds that is in no batch. Room for it was reserved.
+    /// Creates the handle for a single record that is sent outside of any batch. Buffer space must already be
+    /// reserved for it.
     pub(super) fn claim_one(&self, charge: usize) -> (Claim, Place) {
         let (mut claim, outcome) = Claim::new(self.tickets.take(), Instant::now());
         let index = claim.add(charge, false);
         (claim, Place { outcome, index })
     }
 
-    /// Encodes the open batch and adds it to the complete ones. Records without a key then go to another
-    /// partition.
+    /// Encodes the open batch and moves it to the sealed batches. The partitioner is notified, so that
+    /// records without a key move on to another partition.
     pub(super) fn seal(&self, queue: &PartitionQueue, waiting: &mut Waiting) {
         let Some(open) = waiting.open.take() else { return };
         let OpenBatch { builder, deadline, claim, .. } = open;
-        // With room for longer numbers: a few bytes too little would move the whole batch.
+        // Add about 3% for longer varints, because a buffer that is a few bytes too small has to be
+        // reallocated and copied.
         waiting.usual_bytes = builder.estimated_bytes() / 32 * 33;
         self.config.partitioner.batch_done(&queue.topic, queue.partition, queue.shape.partitions());
         match self.encode(builder) {
@@ -458,7 +468,8 @@ impl Accumulator {
     }
 
     pub(super) fn encode(&self, builder: RecordBatchBuilder) -> Result<Bytes, RecordError> {
-        // For an idempotent producer, identity, sequence and checksum are written when the batch is sent.
+        // For an idempotent producer, the producer ID, sequence number and checksum are written when the
+        // batch is sent.
         if self.config.is_idempotent() { builder.build_unsealed() } else { builder.build() }
     }
 
@@ -478,7 +489,7 @@ impl Accumulator {
     }
 }
 
-/// Counts a sender as waiting for space until it is dropped.
+/// Counts a `send` call as waiting for buffer space until this guard is dropped.
 struct Blocked<'a>(&'a Accumulator);
 
 impl<'a> Blocked<'a> {
@@ -495,7 +506,7 @@ impl Drop for Blocked<'_> {
     }
 }
 
-/// Buffer space for a record: an upper bound of its encoded size.
+/// Returns the buffer space to reserve for a record: an upper bound on its encoded size.
 pub(crate) fn charge_of(record: &ProducerRecord) -> usize {
     let headers: usize =
         record.headers.iter().map(|(name, value)| name.len() + value.len() + HEADER_OVERHEAD).sum();
@@ -516,7 +527,7 @@ pub(super) fn push(builder: &mut RecordBatchBuilder, record: &ProducerRecord, ti
     }
 }
 
-/// The error of a record that expired before any attempt could have written it.
+/// Returns the error for a record whose delivery timeout expired.
 pub(crate) fn expired(timeout_ms: u32, queue: &PartitionQueue, last: Option<&ApiError>) -> ApiError {
     let (topic, partition) = (&queue.topic, queue.partition);
     let error = ApiError::new(
@@ -524,7 +535,7 @@ pub(crate) fn expired(timeout_ms: u32, queue: &PartitionQueue, last: Option<&Api
         format!("the record could not be delivered to {topic}/{partition} within {timeout_ms} ms"),
     );
     match last.cloned().or_else(|| queue.trouble()) {
-        // What helps against the cause helps the record.
+        // Reuse the hint of the underlying error, because fixing that cause also fixes the timeout.
         Some(last) => error.reason(format!("{last:#}")).hint(last.next_step()),
         None => error,
     }

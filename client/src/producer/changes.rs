@@ -1,8 +1,8 @@
-//! Handles topics that were deleted, or created again under the same name.
+//! Handles topics that were deleted, or recreated under the same name.
 //!
-//! Partition numbers belong to one topic. If another topic gets the name, unwritten records are distributed
-//! again over its partitions. This happens in one step, when nothing is in flight to the old topic, so that
-//! records keep their order.
+//! Partition numbers are only valid for one topic ID. If a new topic takes over the name, unwritten records
+//! are repartitioned across its partitions. This happens in a single step, once nothing is in flight to the
+//! old topic, so that records keep their order.
 
 use std::sync::Arc;
 
@@ -13,14 +13,14 @@ use super::sender::Sender;
 use crate::metadata::{Route, View};
 
 impl Sender {
-    /// Compares the topics in use with the current metadata.
+    /// Reconciles the topics in use with the latest metadata.
     pub(super) fn on_metadata(&mut self) {
         let view = self.core.metadata.view();
         for topic in self.cx.accumulator.topics() {
-            // Looking at a topic is no use of it.
+            // Read the map directly, so that this check does not mark the topic as in use.
             match view.topics.get(&*topic) {
                 Some(now) if self.cx.accumulator.learn(&topic, now) => {}
-                // Lanes with records look for the topic themselves.
+                // Pipelines with pending records trigger their own lookup of the topic.
                 None if !view.is_gone(&topic) => {}
                 Some(_) | None => {
                     self.changing.insert(topic);
@@ -36,7 +36,7 @@ impl Sender {
         }
     }
 
-    /// Called for a lane with records whose topic is missing or was replaced.
+    /// Handles a pipeline that has pending records for a missing or recreated topic.
     pub(super) fn look_for_topic(&mut self, lane: &mut Lane, view: &View, now: Instant) {
         let topic = &lane.queue.topic;
         if view.topic(topic).is_some() || view.is_gone(topic) {
@@ -48,7 +48,7 @@ impl Sender {
         }
     }
 
-    /// Moves the records of changed topics to the topics that now have their names, or fails them.
+    /// Moves the records of recreated topics to the new topics, and fails the records of deleted topics.
     pub(super) fn change_topics(&mut self) {
         if self.changing.is_empty() {
             return;
@@ -59,7 +59,7 @@ impl Sender {
             match now {
                 // The topic turned out to be unchanged.
                 Some(now) if self.cx.accumulator.learn(&topic, now) => continue,
-                // Between two topics with the same name: wait for newer metadata.
+                // The topic may be about to be recreated, so wait for newer metadata.
                 None if !view.is_gone(&topic) => continue,
                 Some(_) | None => {}
             }
@@ -69,7 +69,7 @@ impl Sender {
             let old: Vec<usize> =
                 self.lanes.iter().filter(|(_, lane)| of_topic(lane)).map(|(number, _)| *number).collect();
             if old.iter().any(|number| self.lanes[number].oldest_sent().is_some()) {
-                // Wait until batches in flight are answered or expire.
+                // Wait until the in-flight batches get a response or expire.
                 self.changing.insert(topic);
                 continue;
             }

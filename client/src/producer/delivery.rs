@@ -1,4 +1,4 @@
-//! The outcome of a record, shared by all records of its batch.
+//! The `Delivery` future and the outcome that it resolves to, which all records of a batch share.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -14,70 +14,73 @@ use super::losses::Loss;
 use crate::config::Acks;
 use crate::error::DeliveryError;
 
-/// Receipt of a written record.
+/// The acknowledgement of a written record.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RecordMetadata {
-    /// Topic of the record.
+    /// The topic that the record was written to.
     pub topic: Arc<str>,
-    /// Partition of the record.
+    /// The partition that the record was written to.
     pub partition: u32,
-    /// Its offset; only with [`Acks::All`], since offsets are assigned when an entry is applied.
+    /// The record's offset. Available only with [`Acks::All`], because offsets are assigned when the Raft
+    /// entry is applied.
     pub offset: Option<u64>,
-    /// Epoch of the leader that took it.
+    /// The epoch of the leader that accepted the record.
     pub leader_epoch: u32,
-    /// Raft entry that carries it; 0 for [`Acks::None`].
+    /// The index of the Raft entry that contains the record, or 0 with [`Acks::None`].
     pub raft_index: u64,
-    /// The level of acknowledgement that it has reached.
+    /// The acknowledgement level that the record has reached.
     pub level: Acks,
-    /// True if a quorum does not have it yet ([`Acks::Leader`]): it is lost if the leader dies now.
+    /// True if the record is not yet replicated to a quorum ([`Acks::Leader`]), so it is lost if the leader
+    /// fails now.
     pub provisional: bool,
-    /// True if an earlier attempt had already written it.
+    /// True if an earlier attempt had already written the record.
     pub duplicate: bool,
-    /// Brokers that had it on disk when it was committed.
+    /// The brokers that had the record on disk when it was committed.
     pub on_disk_brokers: Arc<[u32]>,
-    /// Timestamp of the record. Unit: ms since the Unix epoch.
+    /// The record's timestamp, as Unix time in milliseconds.
     pub timestamp_ms: i64,
 }
 
-/// The receipt of a batch.
+/// The acknowledgement of a batch.
 #[derive(Debug, Clone)]
 pub(crate) struct BatchReceipt {
-    /// That of its first record, without the record's timestamp.
+    /// The metadata of the batch's first record, without its timestamp.
     pub(crate) first: RecordMetadata,
-    /// Set = its only record waits for its time under this id.
+    /// The schedule ID, if the batch consists of a single delayed record.
     pub(crate) schedule_id: Option<String>,
 }
 
 impl RecordMetadata {
-    /// The receipt of the record so many places behind this one in its batch.
+    /// Returns the metadata of the record `index` positions after this one in the same batch.
     pub(super) fn behind(self, index: u32) -> Self {
         Self { offset: self.offset.map(|first| first + u64::from(index)), ..self }
     }
 }
 
-/// Outcome of a batch.
+/// The outcome of a batch.
 #[derive(Debug, Clone)]
 pub(crate) enum Outcome {
     Written(BatchReceipt),
     Failed(DeliveryError, Loss),
-    /// Its records were moved to other batches: the new place of each, in order.
+    /// The batch's records were moved to other batches. Holds the new location of each record, in order.
     Moved(Arc<[Place]>),
 }
 
 pub(crate) type SharedOutcome = Shared<oneshot::Receiver<Outcome>>;
 
-/// One record of a batch.
+/// Identifies a record by its batch's outcome and its index in that batch.
 #[derive(Debug, Clone)]
 pub(crate) struct Place {
     pub(crate) outcome: SharedOutcome,
     pub(crate) index: u32,
 }
 
-/// The outcome of one record. Await it, or drop it if you do not need it: the record is sent all the same,
-/// and [`flush`](crate::Producer::flush) and [`close`](crate::Producer::close) report how many failed.
+/// A future that resolves to the outcome of one record. You can drop it if you do not need the outcome: the
+/// record is still sent, and [`flush`](crate::Producer::flush) and [`close`](crate::Producer::close) report
+/// how many records failed.
 ///
 /// # Cancel safety
-/// Safe: the record is sent whether or not anyone waits.
+/// Cancel safe: the record is sent whether or not this future is awaited.
 #[derive(Debug)]
 #[must_use = "the record is sent in the background; await the delivery or call flush() before you rely on it"]
 pub struct Delivery {
@@ -90,27 +93,28 @@ impl Delivery {
         Self { place, timestamp_ms }
     }
 
-    /// Waits for the outcome, and returns the id under which the record waits for its time, if it does: until then it can be
-    /// found and cancelled by it, with [`Client::queues`](crate::Client::queues) or `altair-cli schedule cancel`. The
-    /// receipt of such a record has no offset yet.
+    /// Waits for the outcome and returns the schedule ID of a delayed record, or `None` if the record is not
+    /// delayed. Until the record is due, the ID can be used to find or cancel it with
+    /// [`Client::queues`](crate::Client::queues) or `altair-cli schedule cancel`. The acknowledgement of a
+    /// delayed record has no offset.
     ///
     /// # Errors
-    /// As those of the delivery, which can still be awaited.
+    /// Returns the same errors as awaiting the delivery, which is still possible after this call.
     ///
     /// # Cancel safety
-    /// Safe.
+    /// Cancel safe.
     pub async fn schedule_id(&self) -> Result<Option<String>, DeliveryError> {
         match self.place.outcome.clone().await {
             Ok(Outcome::Written(receipt)) => Ok(receipt.schedule_id),
             Ok(Outcome::Failed(error, _)) => Err(error),
-            // Only those without a time of their own change places.
+            // Delayed records are never moved between batches.
             Ok(Outcome::Moved(_)) => Ok(None),
             Err(_dropped) => Err(stopped()),
         }
     }
 }
 
-/// The producer's task ended without reporting an outcome, so it is unknown.
+/// Returns the unknown outcome for a record whose sender task ended without reporting a result.
 fn stopped() -> DeliveryError {
     DeliveryError::Unknown(ApiError::new(
         ErrorCode::OutcomeUnknown,

@@ -1,8 +1,8 @@
-//! The id of an idempotent producer, which any broker can assign, and its place in encoded batches.
+//! Obtains the ID of an idempotent producer, which any broker can assign, and writes it into encoded batches.
 //!
-//! Batches are encoded and compressed by the tasks that send records, before the sequence is known; it is
-//! written when the batch gets its place in the order. A batch that certainly was not written may be stamped
-//! again.
+//! The tasks that call `send` encode and compress a batch before its sequence number is known. The sequence
+//! number is written when the batch takes its position in the send order. A batch that was definitely not
+//! written may be stamped again with a new one.
 
 use bytes::{Bytes, BytesMut};
 use wire::api_error::ApiError;
@@ -16,14 +16,15 @@ use crate::core::ClientCore;
 use crate::error::CallFailure;
 use crate::metadata::answer_time;
 
-/// Id and epoch of an idempotent producer.
+/// The ID and epoch of an idempotent producer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Identity {
     pub(crate) id: ProducerId,
     pub(crate) epoch: u16,
 }
 
-/// Writes identity, first sequence and checksum into a batch. Copies the batch only if its bytes are shared.
+/// Writes the producer ID, epoch, base sequence and checksum into a batch. Copies the batch only if its
+/// buffer is shared.
 pub(crate) fn stamp(batch: Bytes, identity: Identity, sequence: u32) -> Bytes {
     assert!(batch.len() >= BATCH_HEADER_LEN, "the builder always produces a complete batch header");
     let mut bytes = batch.try_into_mut().unwrap_or_else(|shared| BytesMut::from(shared.as_ref()));
@@ -31,13 +32,13 @@ pub(crate) fn stamp(batch: Bytes, identity: Identity, sequence: u32) -> Bytes {
     bytes.freeze()
 }
 
-/// Asks for a fresh identity.
+/// Requests a new producer ID from any broker.
 pub(super) async fn init_producer(core: &ClientCore) -> Result<Identity, CallFailure> {
     let call = |connection: Connection| async move {
         let request = pb::InitProducerRequest { client_id: core.config.client_id.clone() };
         connection.broker().init_producer(request).await
     };
-    // If an assigned id is lost on the way back, it is simply never used.
+    // If the response is lost, the assigned ID is simply never used.
     let answer = core.ask(answer_time(core.config.request_timeout_ms), None, &call).await?;
     let epoch = u16::try_from(answer.epoch).map_err(|_| {
         let why = "the broker returned a producer epoch above 65,535";

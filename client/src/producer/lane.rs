@@ -1,19 +1,21 @@
-//! Keeps the order of one partition: which batches are in flight, which must be sent again, and with which
-//! sequence.
+//! The per-partition send pipeline. It preserves ordering by tracking which batches are in flight, which must
+//! be retried, and which sequence numbers they use.
 //!
-//! It does no I/O and has no clock: the sender reports events and asks what to send.
+//! It performs no I/O and reads no clock: the sender reports events and asks what to send next.
 //!
-//! **Invariant:** batches of a partition reach the log in the order in which they were filled, each at most
-//! once.
-//! - A batch keeps its sequence for all its attempts, so brokers recognise a repetition. From the oldest
-//!   unresolved batch of an identity to the newest there are at most `max_in_flight` batches, including
-//!   resolved ones between them. That is at most sixteen, as many as brokers remember.
-//! - A batch gets another sequence only if none of its attempts can have written it and none is in progress.
-//! - After a batch failed, the missing sequence makes brokers refuse later ones. The lane then accepts no new
-//!   batches, waits until all of the old identity are resolved, and continues with a fresh identity from
-//!   sequence 0: first with batches that were certainly not written, in their old order, then with new ones.
-//! - With a fresh identity the first batch is sent alone: only its receipt proves that the leader knows the
-//!   identity.
+//! **Invariant:** the batches of a partition reach the log in the order in which they were filled, and each
+//! at most once.
+//!
+//! - A batch keeps its sequence number across retries, so brokers can detect duplicates. For one producer ID,
+//!   the span from the oldest unresolved batch to the newest is at most `max_in_flight` batches, including
+//!   resolved ones in between. That is at most 16, the number that brokers remember.
+//! - A batch gets a new sequence number only if no attempt can have written it and no attempt is in flight.
+//! - After a batch fails, the sequence gap makes brokers reject later batches. The pipeline then takes no new
+//!   batches, waits until all batches of the old producer ID are resolved, and continues with a new producer
+//!   ID from sequence 0. It first sends the batches that were definitely not written, in their original
+//!   order, and then new ones.
+//! - With a new producer ID, the first batch is sent alone, because only its acknowledgement proves that the
+//!   leader knows the ID.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -34,15 +36,15 @@ use crate::error::{CallFailure, DeliveryError};
 use crate::random::Random;
 use crate::retry::Backoff;
 
-/// Sequences have 31 bits in the protocol. Brokers would accept a wrap to 0, but using a fresh identity
-/// avoids a special case.
+/// Sequence numbers have 31 bits in the protocol. Brokers would accept a wraparound to 0, but switching to a
+/// new producer ID avoids that special case.
 const SEQUENCE_END: u32 = i32::MAX.unsigned_abs();
 
-/// Distance between the numbers of two batches, so that a batch can be halved repeatedly, down to single
-/// records, with numbers for all its parts.
+/// The gap between the IDs of consecutive batches. It leaves enough IDs to split a batch in half repeatedly,
+/// down to single records.
 const NUMBERS_APART: u64 = 1 << 24;
 
-/// State that all lanes of a producer use.
+/// State shared by all partition pipelines of a producer.
 #[derive(Debug)]
 pub(crate) struct LaneContext {
     pub(crate) config: ProducerConfig,
@@ -54,13 +56,14 @@ pub(crate) struct LaneContext {
 /// One attempt to send a batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Attempt {
-    /// Number of the batch in its lane.
+    /// The ID of the batch within its pipeline.
     pub(crate) batch: u64,
-    /// Number of earlier attempts of the batch; distinguishes a late answer from the current one.
+    /// The attempt number, starting at 1. Distinguishes a late response to an earlier attempt from the
+    /// response to the current one.
     pub(crate) number: u32,
 }
 
-/// A batch that is to be added to a request.
+/// A batch that is ready to be added to a produce request.
 #[derive(Debug, Clone)]
 pub(crate) struct Outgoing {
     pub(crate) attempt: Attempt,
@@ -68,7 +71,7 @@ pub(crate) struct Outgoing {
     pub(crate) deadline: Instant,
 }
 
-/// Destination and time of an attempt.
+/// Where and when an attempt was sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Sent {
     pub(crate) broker: u32,
@@ -79,18 +82,18 @@ pub(crate) struct Sent {
 
 #[derive(Debug)]
 struct Batch {
-    /// Position in the order of the lane.
+    /// The batch ID, which determines its order within the pipeline.
     number: u64,
-    /// Number of free positions, from its own on, for its parts.
+    /// The number of consecutive IDs, starting at its own, that are reserved for splitting this batch.
     numbers: u64,
-    /// Number of batches of the lane that were first sent before it.
+    /// The number of batches that this pipeline added to its window before this one.
     turn: u64,
     sealed: SealedBatch,
     sequence: Option<u32>,
-    /// `None` while it waits to be sent (again).
+    /// The attempt in flight, or `None` while the batch is waiting to be sent or retried.
     sent: Option<Sent>,
     attempts: u32,
-    /// True once an attempt ended without proof that nothing was written.
+    /// True once an attempt has ended with an unknown outcome.
     maybe_written: bool,
     last_error: Option<ApiError>,
 }
@@ -99,26 +102,26 @@ struct Batch {
 #[derive(Debug)]
 pub(crate) struct Lane {
     pub(crate) queue: Arc<PartitionQueue>,
-    /// Batches that were sent at least once and are unresolved, in order.
+    /// Unresolved batches that have been sent at least once, in order.
     window: VecDeque<Batch>,
-    /// Batches that were certainly not written and wait for a fresh identity, in order.
+    /// Batches that were definitely not written and are waiting for a new producer ID, in order.
     requeued: VecDeque<Batch>,
     identity: Option<Identity>,
     next_sequence: u32,
-    /// True if a batch was acknowledged with this identity.
+    /// True if a batch has been acknowledged under the current producer ID.
     confirmed: bool,
-    /// True if the identity is being replaced; nothing new is sent with it.
+    /// True while the producer ID is being replaced. No new batches are sent with the old one.
     resetting: bool,
     retired: Option<Identity>,
     next_batch: u64,
     next_turn: u64,
     backoff: Backoff,
     not_before: Option<Instant>,
-    /// Time of the latest receipt; answers to earlier attempts may be out of date.
+    /// The time of the latest acknowledgement. Errors for attempts sent before it may be stale.
     last_success: Option<Instant>,
-    /// Leader epoch of the latest attempt.
+    /// The leader epoch of the latest attempt.
     last_epoch: u32,
-    /// When the sender checks it again, if nothing happens before.
+    /// When the sender will check this pipeline again, unless an event occurs first.
     pub(crate) timer: Option<Instant>,
 }
 
@@ -143,48 +146,49 @@ impl Lane {
         }
     }
 
-    /// True if it has no unresolved record.
+    /// Returns true if the partition has no unresolved records.
     pub(crate) fn is_idle(&self, cx: &LaneContext) -> bool {
         self.window.is_empty() && self.requeued.is_empty() && cx.accumulator.deadline(&self.queue).is_none()
     }
 
-    /// True if a batch waits to be sent, or will be ready without further events.
+    /// Returns true if a batch is waiting to be retried, or a new batch is ready by `now`.
     pub(crate) fn has_work(&self, cx: &LaneContext, now: Instant) -> bool {
         self.window.iter().any(|batch| batch.sent.is_none())
             || !self.requeued.is_empty()
             || cx.accumulator.ready_at(&self.queue, now).is_some_and(|at| at <= now)
     }
 
-    /// True while sending is delayed after a failure.
+    /// Returns true while sending is delayed by a retry backoff.
     pub(crate) fn is_held(&self, now: Instant) -> bool {
         self.not_before.is_some_and(|at| at > now)
     }
 
-    /// True if an attempt failed since the last one that succeeded.
+    /// Returns true if an attempt has failed since the last success.
     pub(crate) fn is_failing(&self) -> bool {
         self.backoff.attempts() > 0
     }
 
-    /// Delays sending as after a failed attempt, because there is no destination.
+    /// Starts a retry backoff. Used after a failed attempt, and when the partition has no leader to send to.
     pub(crate) fn hold(&mut self, cx: &LaneContext, now: Instant, retry_after_ms: u32) {
         self.not_before = Some(now + self.backoff.next(&cx.retry, &cx.random, retry_after_ms));
     }
 
-    /// The same while the topic is not known: any later leader of the partition ends the delay.
+    /// Starts a backoff because the topic is unknown. Any leader that later appears for the partition ends
+    /// the backoff.
     pub(crate) fn hold_for_topic(&mut self, cx: &LaneContext, now: Instant) {
         self.hold(cx, now, 0);
         self.last_epoch = 0;
     }
 
-    /// Ends the delay after a failure early if the leader has changed since.
+    /// Ends the backoff early if `epoch` shows that the leader has changed since the last attempt.
     pub(crate) fn release(&mut self, epoch: u32) {
         if epoch > self.last_epoch {
             self.not_before = None;
         }
     }
 
-    /// The identity that must be replaced before anything new can be sent; the inner value is `None` if there
-    /// is none yet.
+    /// Returns `Some` if the pipeline needs a new producer ID before it can send. The inner value is the
+    /// retired ID that must not be reused, or `None` if the pipeline never had one.
     pub(crate) fn needs_identity(&mut self, cx: &LaneContext) -> Option<Option<Identity>> {
         if !cx.config.is_idempotent() {
             return None;
@@ -196,7 +200,7 @@ impl Lane {
         (self.identity.is_none() && !self.resetting).then_some(self.retired)
     }
 
-    /// Continues with a fresh identity.
+    /// Switches to a new producer ID, starting at sequence 0.
     pub(crate) fn adopt(&mut self, identity: Identity) {
         debug_assert!(self.window.is_empty());
         self.identity = Some(identity);
@@ -204,12 +208,13 @@ impl Lane {
         self.confirmed = false;
     }
 
-    /// True if a batch waits for more records.
+    /// Returns true if a batch is still lingering for more records.
     pub(crate) fn lingers(&self, cx: &LaneContext, now: Instant) -> bool {
         cx.accumulator.ready_at(&self.queue, now).is_some_and(|at| at > now)
     }
 
-    /// All batches that may be sent by `ripe_by`, in order, marked as in flight to `to`.
+    /// Returns, in order, all batches that may be sent and are ready by `ready_by`, and marks them as in
+    /// flight to `target`.
     pub(crate) fn sends(&mut self, cx: &LaneContext, to: Sent, ripe_by: Instant) -> Vec<Outgoing> {
         let mut out = Vec::new();
         self.last_epoch = self.last_epoch.max(to.epoch);
@@ -237,12 +242,13 @@ impl Lane {
         out
     }
 
-    /// Number of batches from the oldest unresolved one to the newest.
+    /// Returns the number of batches from the oldest unresolved one to the newest, including resolved ones in
+    /// between.
     fn span(&self) -> u64 {
         self.window.front().map_or(0, |oldest| self.next_turn - oldest.turn)
     }
 
-    /// A batch was written.
+    /// Handles the acknowledgement of a batch.
     pub(crate) fn succeeded(
         &mut self,
         cx: &LaneContext,
@@ -250,7 +256,7 @@ impl Lane {
         receipt: BatchReceipt,
         now: Instant,
     ) {
-        // The late answer to an earlier attempt also proves that the batch was written.
+        // A late response to an earlier attempt also proves that the batch was written.
         let Some(batch) = self.remove(attempt.batch) else { return };
         self.backoff.reset();
         self.not_before = None;
@@ -260,13 +266,14 @@ impl Lane {
         cx.accumulator.resolve(batch.sealed.claim, Ok(receipt));
     }
 
-    /// An attempt failed.
+    /// Handles a failed attempt by retrying, splitting or failing the batch.
     pub(crate) fn failed(&mut self, cx: &LaneContext, attempt: Attempt, failure: CallFailure, now: Instant) {
         let CallFailure { error, definite } = failure;
         let Some(at) = self.position(attempt.batch) else { return };
         let batch = &mut self.window[at];
         let Some(sent) = batch.sent.filter(|_| batch.attempts == attempt.number) else { return };
-        // An earlier batch was missing, or arrived only after this attempt was sent: a retry can help.
+        // A sequence error is retriable if an earlier batch is still unresolved, or was acknowledged only
+        // after this attempt was sent.
         let may_follow = at > 0 || self.last_success.is_some_and(|success| success >= sent.at);
         cx.accumulator.meter.count(|now| now.errors += 1);
         batch.sent = None;
@@ -293,8 +300,8 @@ impl Lane {
         }
     }
 
-    /// The leader changed: batches that were sent to the old one are sent again without waiting for its
-    /// answer. Only an idempotent producer may do that.
+    /// Handles a leader change by marking the batches sent to the old leader for retry, without waiting for
+    /// its response. This is only safe for an idempotent producer.
     pub(crate) fn leader_moved(&mut self, cx: &LaneContext, broker: u32, epoch: u32) {
         if !cx.config.is_idempotent() {
             return;
@@ -307,7 +314,7 @@ impl Lane {
         }
     }
 
-    /// Resolves batches that passed their delivery deadline.
+    /// Fails the batches that have passed their delivery deadline.
     pub(crate) fn expire(&mut self, cx: &LaneContext, now: Instant) {
         while let Some(late) = self.window.iter().find(|batch| batch.sealed.deadline <= now) {
             let number = late.number;
@@ -322,12 +329,12 @@ impl Lane {
         cx.accumulator.expire(&self.queue, now);
     }
 
-    /// When this lane must be checked again, if nothing happens before.
+    /// Returns when this pipeline must be checked again, unless an event occurs first.
     pub(crate) fn next_look(&self, cx: &LaneContext, now: Instant, stall: Duration) -> Option<Instant> {
         let waits = self.window.iter().any(|batch| batch.sent.is_none()) || !self.requeued.is_empty();
         let room = self.span() < u64::from(cx.config.max_in_flight);
-        // Ready batches that were not taken wait for a receipt, a connection or an identity, whose arrival
-        // wakes the lane.
+        // Batches that are ready but were not sent are waiting for an acknowledgement, a connection or a
+        // producer ID. Each of those events wakes the pipeline, so they need no timer.
         let ready = cx.accumulator.ready_at(&self.queue, now).filter(|at| *at > now && room);
         let held = self.not_before.filter(|at| *at > now && (waits || self.has_work(cx, now)));
         let answer = self.window.iter().filter_map(|batch| batch.sent).map(|sent| sent.at).min().map(|at| {
@@ -340,13 +347,14 @@ impl Lane {
         [ready, held, answer, deadline].into_iter().flatten().min()
     }
 
-    /// The oldest attempt in progress.
+    /// Returns the oldest attempt in flight.
     pub(crate) fn oldest_sent(&self) -> Option<Sent> {
         self.window.iter().filter_map(|batch| batch.sent).min_by_key(|sent| sent.at)
     }
 
-    /// Removes all batches, none of which may be in flight, because the topic was deleted or replaced.
-    /// Batches that may have been written cannot go to a new topic and are resolved.
+    /// Removes all batches because the topic was deleted or recreated, and returns those that were definitely
+    /// not written. No batch may be in flight. Batches that may have been written cannot move to a new topic,
+    /// so they fail with an unknown outcome.
     pub(crate) fn take_all(&mut self, cx: &LaneContext) -> Vec<Leftover> {
         let mut batches: Vec<Batch> = self.window.drain(..).chain(self.requeued.drain(..)).collect();
         batches.sort_by_key(|batch| batch.number);
@@ -364,7 +372,8 @@ impl Lane {
         left
     }
 
-    /// Resolves everything that may not be sent any more; with `in_flight` also what was sent and has no answer yet.
+    /// Fails all batches that are waiting to be sent. With `include_in_flight`, also fails those that are
+    /// awaiting a response.
     pub(crate) fn give_up(&mut self, cx: &LaneContext, why: &ApiError, in_flight: bool) {
         let (given_up, kept): (VecDeque<Batch>, VecDeque<Batch>) =
             self.window.drain(..).partition(|batch| in_flight || batch.sent.is_none());
@@ -385,7 +394,8 @@ impl Lane {
         Some(Batch::new(number, NUMBERS_APART, sealed))
     }
 
-    /// Assigns a sequence; false if the identity has none left for the batch.
+    /// Assigns the next sequence number to a batch. Returns false if the producer ID has run out of sequence
+    /// numbers.
     fn give_sequence(&mut self, batch: &mut Batch) -> bool {
         let Some(identity) = self.identity else { return true };
         let Some(next) =
@@ -401,8 +411,8 @@ impl Lane {
         true
     }
 
-    /// Replaces the identity. Batches that were certainly not written and are not in flight wait for the next
-    /// one.
+    /// Starts replacing the producer ID. Batches that are not in flight and were definitely not written are
+    /// requeued for the new ID.
     fn reset(&mut self) {
         self.resetting = true;
         self.requeue_unwritten();
@@ -417,7 +427,7 @@ impl Lane {
         self.requeued.make_contiguous().sort_by_key(|batch| batch.number);
     }
 
-    /// Resolves a batch without a receipt.
+    /// Fails a batch with `reason`, or with its last error.
     fn fail(&mut self, cx: &LaneContext, number: u64, why: Option<ApiError>) {
         let Some(batch) = self.remove(number) else { return };
         let unknown = batch.maybe_written || batch.sent.is_some();
@@ -427,18 +437,19 @@ impl Lane {
         cx.accumulator.resolve(batch.sealed.claim, Err(outcome(error, unknown)));
     }
 
-    /// A batch with this sequence is missing from the order.
+    /// Handles the sequence gap left by a batch that was removed without an acknowledgement.
     fn leave_gap(&mut self, sequence: Option<u32>, maybe_written: bool) {
         let Some(sequence) = sequence else { return };
         if !maybe_written && self.window.is_empty() && self.requeued.is_empty() && !self.resetting {
-            // It was the last one and certainly was not written: the next batch reuses its sequence.
+            // It was the last batch and was definitely not written, so the next batch can reuse its sequence
+            // number.
             self.next_sequence = sequence;
         } else {
             self.reset();
         }
     }
 
-    /// Splits a batch that is larger than the topic accepts into two, which are sent next.
+    /// Splits a batch that exceeds the topic's maximum batch size into two halves, which are sent next.
     fn halve(&mut self, cx: &LaneContext, number: u64) {
         let Some(batch) = self.remove(number) else { return };
         self.leave_gap(batch.sequence, false);
@@ -486,11 +497,11 @@ impl Batch {
 }
 
 enum Verdict {
-    /// Send the same bytes with the same sequence.
+    /// Resend the same bytes with the same sequence number.
     Again,
-    /// Not written, and cannot be with this identity.
+    /// The batch was not written, and cannot be written with the current producer ID.
     Renumber,
-    /// Not written because it is larger than the topic accepts; its parts may fit.
+    /// The batch was not written because it exceeds the topic's maximum batch size. Its halves may fit.
     Halve,
     Fail,
 }
@@ -507,10 +518,10 @@ fn verdict(error: &ApiError, batch: &Batch, cx: &LaneContext, may_follow: bool) 
         ErrorCode::OutOfOrderSequence | ErrorCode::UnknownProducer | ErrorCode::ProducerFenced => {
             Verdict::Renumber
         }
-        // Without idempotence, a repetition could write it twice.
+        // Without idempotence, a retry could write the batch twice.
         _ if batch.maybe_written && !cx.config.is_idempotent() => Verdict::Fail,
-        // This is the answer of one broker; the sender asks all of them, and fails the whole topic only when
-        // they agree.
+        // This is only one broker's view. The sender checks the cluster metadata, and fails the topic's
+        // records only once that confirms the topic is gone.
         ErrorCode::UnknownTopic | ErrorCode::UnknownPartition => Verdict::Again,
         code if code.retriable() => Verdict::Again,
         _ => Verdict::Fail,
@@ -524,7 +535,7 @@ fn outcome(error: ApiError, unknown: bool) -> DeliveryError {
     if !error.code.definite() {
         return DeliveryError::Unknown(error);
     }
-    // The last answer was definite, but an earlier attempt may have written the batch, so the outcome is
+    // The last failure was definite, but an earlier attempt may have written the batch, so the outcome is
     // unknown.
     let wrapped = ApiError::new(ErrorCode::OutcomeUnknown, "the record may or may not have been written")
         .reason(format!("{error:#}"));

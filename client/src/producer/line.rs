@@ -1,4 +1,5 @@
-//! Records with times of their own that wait for a call, in groups that a broker answers with one receipt.
+//! The queue of unsent records that have a delay, a delivery time or a TTL. Records are grouped so that the
+//! broker acknowledges each request with a single result.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,14 +11,15 @@ use super::queues::Claim;
 
 use crate::sync::Mutex;
 
-/// Calls that are on their way at once: a third of what brokers accept on one connection.
+/// Maximum number of concurrent requests: about a third of what brokers accept on one connection.
 const CALLS_MAX: usize = 32;
 
-/// Records that a broker writes to one partition, and so answers with one receipt: their topic and partition, and the partition in
-/// which they wait for their time, if they do.
+/// Identifies records that a broker writes to the same partition, and therefore acknowledges with one result:
+/// their topic, their partition and, for delayed records, the schedule partition that holds them until they
+/// are due.
 pub(super) type Group = (Arc<str>, Option<u32>, Option<u32>);
 
-/// A record that waits for its call.
+/// A record with a delay, a delivery time or a TTL that has not been sent yet.
 #[derive(Debug)]
 pub(super) struct Timed {
     pub(super) record: pb::Record,
@@ -25,7 +27,7 @@ pub(super) struct Timed {
     pub(super) deadline: Instant,
 }
 
-/// Records that wait for their calls.
+/// Unsent records with a delay, a delivery time or a TTL, grouped by destination.
 #[derive(Debug, Default)]
 pub(super) struct Line(Mutex<Waiting>);
 
@@ -36,7 +38,7 @@ struct Waiting {
 }
 
 impl Line {
-    /// Adds a record. True if another call may begin for it.
+    /// Adds a record. Returns true if the caller should start another sender task.
     pub(super) fn add(&self, group: Group, timed: Timed) -> bool {
         let mut waiting = self.0.lock();
         waiting.groups.entry(group).or_default().push(timed);
@@ -45,7 +47,8 @@ impl Line {
         begins
     }
 
-    /// The records of the next call, those behind `last` first so that every group has its turn. `None` ends the caller.
+    /// Removes the records for the next request. Groups are served round-robin, starting after `last`.
+    /// Returns `None` if the queue is empty, in which case the calling task must exit.
     pub(super) fn take(
         &self,
         last: Option<&Group>,

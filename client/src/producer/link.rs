@@ -1,4 +1,4 @@
-//! One produce stream to one broker. It only transports messages; the sender interprets them.
+//! A produce stream to one broker. It only transports requests and responses, and the sender interprets them.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -16,16 +16,16 @@ use super::lane::Attempt;
 use crate::config::BATCHES_REMEMBERED;
 use crate::connection::{Connection, Connections, failure_of};
 
-/// Maximum number of unanswered requests on a stream: as many as a partition may have batches in flight,
-/// because a request has at most one batch of each. Batches that arrive while it is full are combined into
-/// fewer, larger requests.
+/// Maximum number of in-flight requests on a stream. It equals the limit on in-flight batches per partition,
+/// because a request carries at most one batch per partition. Batches that become ready while the window is
+/// full are combined into fewer, larger requests.
 pub(crate) const LINK_WINDOW: usize = BATCHES_REMEMBERED as usize;
 
-/// An open stream counts as a call in progress, so its connection is probed. An idle stream is closed before
-/// the first probe.
+/// How long a stream stays open while idle. An open stream counts as an in-flight call and causes keepalive
+/// pings, so it is closed before the first ping.
 const REST_AFTER: Duration = Duration::from_secs(2);
 
-/// An event of the link with this number to a broker.
+/// An event from a produce stream, tagged with the broker and the stream ID.
 #[derive(Debug)]
 pub(crate) struct Event {
     pub(crate) broker: u32,
@@ -35,31 +35,32 @@ pub(crate) struct Event {
 
 #[derive(Debug)]
 pub(crate) enum LinkEvent {
-    /// An answer; boxed because events are moved often.
+    /// A produce response. Boxed because events are moved often.
     Answer(Box<pb::ProduceResponse>),
-    /// The stream ended. `opened` is false if nothing can have been sent on it.
+    /// The stream ended. `opened` is false if it was never established, so nothing was sent on it.
     Down { error: ApiError, opened: bool },
 }
 
-/// A batch inside a request.
+/// Identifies one batch in a produce request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Item {
     pub(crate) lane: usize,
     pub(crate) attempt: Attempt,
 }
 
-/// The sender's side of a link.
+/// The sender's handle to a produce stream.
 #[derive(Debug)]
 pub(crate) struct Link {
     pub(crate) number: u64,
     pub(crate) address: String,
     requests: mpsc::Sender<pb::ProduceRequest>,
-    /// Requests not passed to the stream yet. Bounded, because lanes add nothing while it is not empty.
+    /// Requests that have not been written to the stream yet. Bounded, because pipelines add nothing while it
+    /// is not empty.
     outbox: VecDeque<(pb::ProduceRequest, Vec<Item>)>,
     in_flight: BTreeMap<u64, Vec<Item>>,
-    /// When the stream was last busy.
+    /// When the stream last sent a request or received a response.
     last_used: Instant,
-    /// Lanes that wait for space.
+    /// The IDs of the pipelines that are waiting for capacity on this stream.
     pub(crate) waiting: BTreeSet<usize>,
     task: AbortHandle,
 }
@@ -83,7 +84,7 @@ impl Link {
         }
     }
 
-    /// True if lanes may add batches.
+    /// Returns true if pipelines may add more batches.
     pub(crate) fn has_room(&self) -> bool {
         self.outbox.is_empty() && self.in_flight.len() < LINK_WINDOW
     }
@@ -94,13 +95,13 @@ impl Link {
         self.pump();
     }
 
-    /// When the idle stream may be closed; `None` while answers are expected.
+    /// Returns when the idle stream may be closed, or `None` while requests are outstanding.
     pub(crate) fn rests_at(&self) -> Option<Instant> {
         let is_idle = self.outbox.is_empty() && self.in_flight.is_empty();
         is_idle.then(|| self.last_used + REST_AFTER)
     }
 
-    /// Returns the batches that an answer is about, and sends the next request.
+    /// Returns the batches of the request that a response belongs to, and sends the next queued request.
     pub(crate) fn answered(&mut self, correlation_id: u64) -> Option<Vec<Item>> {
         let items = self.in_flight.remove(&correlation_id);
         self.last_used = Instant::now();
@@ -108,7 +109,7 @@ impl Link {
         items
     }
 
-    /// Closes the stream; returns the batches that may have been sent, and those that certainly were not.
+    /// Closes the stream. Returns the batches that may have been sent, and those that definitely were not.
     pub(crate) fn close(self) -> (Vec<Item>, Vec<Item>) {
         self.task.abort();
         let sent = self.in_flight.into_values().flatten().collect();
@@ -125,8 +126,8 @@ impl Link {
                 Ok(()) => {
                     self.in_flight.insert(correlation_id, items);
                 }
-                // The channel cannot be full, because it holds a whole window. If it is closed, the end of
-                // the stream is about to be reported.
+                // The channel cannot be full, because its capacity equals the in-flight limit. If it is
+                // closed, the end of the stream is about to be reported.
                 Err(
                     mpsc::error::TrySendError::Full(request) | mpsc::error::TrySendError::Closed(request),
                 ) => {
@@ -138,7 +139,7 @@ impl Link {
     }
 }
 
-/// Runs a stream until it ends; its events go to `events`.
+/// Runs a produce stream until it ends, sending its events to `events`.
 pub(crate) async fn run(
     connections: Arc<Connections>,
     address: String,
@@ -152,12 +153,12 @@ pub(crate) async fn run(
         Ok(connection) => {
             let tell = |answer| tell(LinkEvent::Answer(Box::new(answer)));
             let error = exchange(&connection, &address, requests, tell).await;
-            // Whatever ended the stream, the next one should open a new connection.
+            // Whatever ended the stream, the next stream should use a new connection.
             connections.forget(&connection);
             LinkEvent::Down { error, opened: true }
         }
     };
-    // If the producer is gone, nobody receives this.
+    // Sending fails if the producer has been dropped, which is harmless.
     let _ignored = tell(down).await;
 }
 

@@ -1,8 +1,8 @@
-//! Counts failed records that were not reported yet, so that `flush` and `close` can report them.
+//! Counts failed records that have not been reported yet, so that `flush` and `close` can report them.
 //!
-//! A failure counts as reported when its [`Delivery`](super::delivery::Delivery) returned it, or when a flush
-//! that covers it ends. Concurrent flushes all report every failure since the last completed flush, so that
-//! none of them hides a failure from another.
+//! A failure counts as reported once its [`Delivery`](super::delivery::Delivery) has returned it, or once a
+//! flush that covers it completes. Concurrent flushes each report every failure since the last completed
+//! flush, so that one flush cannot hide a failure from another.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,31 +12,31 @@ use wire::api_error::ApiError;
 use crate::error::{ClientError, DeliveryError};
 use crate::sync::Mutex;
 
-/// Unreported failures between the ends of two flushes.
+/// The unreported failures of one interval between two flush completions.
 #[derive(Debug, Default)]
 struct Tally {
     records: u64,
-    /// One of the errors; an unknown outcome has priority.
+    /// A representative error. An unknown outcome takes priority over a definite failure.
     error: Option<DeliveryError>,
 }
 
 #[derive(Debug, Default)]
 struct LossLog {
-    /// Number of the tally for new failures.
+    /// The ID of the bucket that receives new failures.
     open: u64,
-    /// Earlier tallies were reported by a completed flush.
+    /// Buckets with a lower ID have been reported by a completed flush.
     told: u64,
     tallies: BTreeMap<u64, Tally>,
-    /// Flushes in progress, each with the first tally that it covers.
+    /// Maps the ID of each flush in progress to the first bucket that it covers.
     flushes: BTreeMap<u64, u64>,
     next_flush: u64,
 }
 
-/// The failures of one producer.
+/// Tracks the unreported failures of one producer.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Losses(Arc<Mutex<LossLog>>);
 
-/// The failure of one batch.
+/// A reference to the recorded failure of one batch.
 #[derive(Debug, Clone)]
 pub(crate) struct Loss {
     log: Losses,
@@ -44,7 +44,7 @@ pub(crate) struct Loss {
 }
 
 impl Losses {
-    /// Counts the records of a failed batch.
+    /// Records the failure of a batch with `records` records.
     pub(crate) fn add(&self, records: u32, error: &DeliveryError) -> Loss {
         let mut log = self.0.lock();
         let open = log.open;
@@ -56,7 +56,7 @@ impl Losses {
         Loss { log: self.clone(), tally: open }
     }
 
-    /// Begins a flush, which covers all unreported failures.
+    /// Begins a flush that covers all unreported failures.
     pub(crate) fn listen(&self) -> Listener {
         let mut log = self.0.lock();
         let (flush, from) = (log.next_flush, log.told);
@@ -67,7 +67,7 @@ impl Losses {
 }
 
 impl Loss {
-    /// The failure of one record was reported to its sender.
+    /// Marks the failure of one record as reported through its `Delivery`.
     pub(crate) fn heard(&self) {
         let mut log = self.log.0.lock();
         if let Some(tally) = log.tallies.get_mut(&self.tally) {
@@ -76,7 +76,7 @@ impl Loss {
     }
 }
 
-/// A flush in progress. If it is dropped before its end, it has reported nothing.
+/// A flush in progress. If it is dropped without `finish` being called, its failures remain unreported.
 #[derive(Debug)]
 pub(crate) struct Listener {
     log: Losses,
@@ -84,14 +84,14 @@ pub(crate) struct Listener {
 }
 
 impl Listener {
-    /// True if there are failures to report.
+    /// Returns true if there are failures to report.
     pub(crate) fn has_news(&self) -> bool {
         let log = self.log.0.lock();
         let from = log.flushes.get(&self.flush).copied().unwrap_or(log.told);
         log.tallies.range(from..).any(|(_, tally)| tally.records > 0)
     }
 
-    /// Ends the flush: its result reports all failures that it covers.
+    /// Completes the flush, and returns an error that summarizes all failures that it covers.
     pub(crate) fn end(self) -> Result<(), ClientError> {
         let mut log = self.log.0.lock();
         let from = log.flushes.remove(&self.flush).unwrap_or(log.told);
@@ -117,7 +117,8 @@ impl Drop for Listener {
     }
 }
 
-/// The error of a flush has the code of the records' error, because the advice for that code is what helps.
+/// Builds the error of a flush. It keeps the code of the records' error, so that the hint for that code still
+/// applies.
 fn report(records: u64, error: DeliveryError) -> ClientError {
     let noun = if records == 1 { "record" } else { "records" };
     let told = |error: ApiError, what: &str| ApiError {

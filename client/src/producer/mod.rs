@@ -1,9 +1,13 @@
-//! Sending records: bounded buffer, batches, partitions, order, retries, receipts.
+//! The producer: bounded buffering, batching, partitioning, ordering, retries and acknowledgements.
 //!
 //! ```text
-//! send() ─ turn ─ room ─ partitioner ─► accumulator ─► sender ─┬─ lane (order of one partition)
-//!   many tasks                          a batch per    one     ├─ lane
-//!                                       partition      task    └─ link (stream to one broker) ⇄ broker
+//! send()        application tasks: wait for earlier sends and for buffer space, choose a partition
+//!   ▼
+//! accumulator   one open batch per partition
+//!   ▼
+//! sender        one background task
+//!   ├─ pipeline   one per partition: ordering and retries
+//!   └─ stream     one per broker: produce requests and responses
 //! ```
 
 mod accumulator;
@@ -52,8 +56,8 @@ use crate::time::ms;
 
 pub use self::record::ProducerRecord;
 
-/// Sends records. Cheap to clone. When the last handle is dropped without [`close`](Self::close), unresolved
-/// records are given up.
+/// Sends records to topics. Cheap to clone. If the last handle is dropped without calling
+/// [`close`](Self::close), records that have not been acknowledged yet fail.
 #[derive(Debug, Clone)]
 pub struct Producer {
     shared: Arc<Shared>,
@@ -66,14 +70,14 @@ struct Shared {
     accumulator: Arc<Accumulator>,
     turns: Turns,
     pace: Option<Pace>,
-    /// Records with times of their own.
+    /// Pending records that have a delay, a delivery time or a TTL.
     timed: Arc<Line>,
     tasks: Tasks,
 }
 
 impl Drop for Shared {
     fn drop(&mut self) {
-        // Let the sender finish, because it must report the outcome of each record.
+        // Detach the sender instead of aborting it, because it must report the outcome of every record.
         self.tasks.let_go();
     }
 }
@@ -97,20 +101,22 @@ impl Producer {
         Ok(Self { shared: Arc::new(Shared { core, config, accumulator, turns, pace, timed, tasks }) })
     }
 
-    /// Adds a record to the buffer, from where it is sent in the background. Returns as soon as it is in the
-    /// buffer; the [`Delivery`] has the outcome. Records that one task sends to one partition keep their
-    /// order. If the task awaits several calls at once, the order in which they are first polled counts. A
-    /// call that was started and is no longer polled blocks later ones, which give up after `max_block_ms`.
+    /// Adds a record to the buffer, to be sent in the background. Returns as soon as the record is buffered.
+    /// Await the returned [`Delivery`] to get the outcome.
+    ///
+    /// Records that one task sends to one partition keep their order. If a task awaits several calls
+    /// concurrently, they are ordered by when they were first polled. A call that was started but is no
+    /// longer polled blocks later calls, which fail after `max_block_ms`.
     ///
     /// # Errors
-    /// [`SendError`]: the record was not accepted and will not be written.
+    /// Returns a [`SendError`] if the record was not accepted. It will not be written.
     ///
     /// # Cancel safety
-    /// Safe: the record of a cancelled call was not accepted.
+    /// Cancel safe: if the call is cancelled, the record is not accepted.
     pub async fn send(&self, record: ProducerRecord) -> Result<Delivery, SendError> {
         let shared = &self.shared;
         if let Some(times) = Times::among(&record.headers) {
-            // Boxed: most records have no times, and the others' future is large.
+            // Boxed because this future is large and most records have no delay or TTL.
             return Box::pin(shared.send_timed(record, times)).await;
         }
         if let Some(taken) = shared.try_send(&record) {
@@ -126,40 +132,43 @@ impl Producer {
         shared.send_in_turn(&record, began).await
     }
 
-    /// Sends everything that was accepted before this call without lingering, and waits until all of it is
-    /// resolved, at most until its delivery deadlines.
+    /// Sends all previously accepted records without lingering, and waits until each one is acknowledged or
+    /// has failed. The wait is bounded by the records' delivery deadlines.
     ///
     /// # Errors
-    /// Some records were not written ([`ClientError::Failed`]), or may not have been
-    /// ([`ClientError::Unknown`]); the message has their number since the last flush, without those whose
-    /// [`Delivery`] has already returned the failure. [`ClientError::Closed`] if the producer stopped
-    /// meanwhile.
+    /// Returns [`ClientError::Failed`] if some records were not written, or [`ClientError::Unknown`] if their
+    /// outcome is unknown. The message counts the records that failed since the last flush, excluding those
+    /// whose [`Delivery`] has already returned the error. Returns [`ClientError::Closed`] if the producer
+    /// stops during the flush.
     ///
     /// # Cancel safety
-    /// Safe: the records are sent all the same, and the next flush reports what this one did not.
+    /// Cancel safe: the records are still sent, and the next flush reports the failures that this one did
+    /// not.
     pub async fn flush(&self) -> Result<(), ClientError> {
         let accumulator = &self.shared.accumulator;
         let losses = accumulator.losses.listen();
         let below = accumulator.start_flush();
-        // The sender resolves everything by its delivery deadline; if it takes longer, it has ended.
+        // The sender resolves every record by its delivery deadline. If that takes longer, the sender has
+        // stopped.
         let patience = ms(self.shared.config.delivery_timeout_ms) + FLUSH_GRACE;
         let resolved = tokio::time::timeout(patience, accumulator.tickets.resolved_below(below)).await;
         resolved.map_err(|_elapsed| ClientError::Closed)?;
         if losses.has_news() {
-            // Let deliveries that are awaited in the same task report their failures first.
+            // Yield so that deliveries awaited in the same task can report their own failures first.
             tokio::task::yield_now().await;
         }
         losses.end()
     }
 
-    /// Flushes and stops the producer with all its clones. Another call waits for the same end.
+    /// Flushes and stops the producer, including all of its clones. Concurrent or repeated calls wait for the
+    /// same shutdown.
     ///
     /// # Errors
-    /// As [`flush`](Self::flush): the number of failed records.
+    /// Same as [`flush`](Self::flush).
     ///
     /// # Cancel safety
-    /// No more records are accepted, and accepted ones are still sent as long as there is a handle; call it
-    /// again to wait for them.
+    /// If the call is cancelled, the producer accepts no more records, but keeps sending the accepted ones as
+    /// long as a handle exists. Call `close` again to wait for them.
     pub async fn close(&self) -> Result<(), ClientError> {
         self.shared.accumulator.close();
         let flushed = self.flush().await;
@@ -167,45 +176,47 @@ impl Producer {
         flushed
     }
 
-    /// Size of records that are accepted but not resolved yet.
+    /// Returns the size, in bytes, of the records that are accepted but not yet acknowledged or failed.
     pub fn buffered_bytes(&self) -> usize {
         self.shared.accumulator.buffered_bytes()
     }
 
-    /// What the records that wait met last, such as a broker without room; `None` while nothing holds them up. They are sent
-    /// again until their delivery deadline.
+    /// Returns the most recent retriable error that is delaying buffered records, such as a broker that is
+    /// out of disk space, or `None` if nothing is delaying them. Such records are retried until their
+    /// delivery deadline.
     pub fn waits_for(&self) -> Option<ApiError> {
         self.shared.accumulator.trouble()
     }
 
-    /// Counters of this producer and all its clones. Cheap enough to call every second.
+    /// Returns the metrics of this producer and all of its clones. Cheap enough to call every second.
     pub fn metrics(&self) -> ProducerMetrics {
         self.shared.accumulator.metrics()
     }
 
-    /// The settings it runs with.
+    /// Returns the producer's effective configuration.
     pub fn config(&self) -> &ProducerConfig {
         &self.shared.config
     }
 }
 
-/// Time for reporting the last outcomes after the last deadline.
+/// Extra time after the last delivery deadline for the sender to report the remaining outcomes.
 const FLUSH_GRACE: Duration = Duration::from_secs(5);
 
-/// Time for the first lookup of a topic, even for senders that do not want to wait.
+/// Minimum time allowed for the first metadata lookup of a topic, even if `max_block_ms` is shorter.
 const FIRST_LOOK: Duration = Duration::from_secs(1);
 
 impl Shared {
-    /// The fast path: the topic is known, there is buffer space, and no other call of this task waits.
-    /// `None`: the record has to wait for something. Runs for each record, so it must be cheap.
+    /// The fast path of `send`, taken when the topic is known, buffer space is available and no earlier call
+    /// from this task is waiting. Returns `None` if the record has to wait. Runs for every record, so it must
+    /// be cheap.
     pub(super) fn try_send(&self, record: &ProducerRecord) -> Option<Result<Delivery, SendError>> {
         let accumulator = &self.accumulator;
         let charge = charge_of(record);
         if self.turns.is_taken(&record.topic) || !accumulator.try_reserve(charge) {
             return None;
         }
-        // Choose the partition last: partitioners may count, and a record that has to wait must be assigned
-        // when it is its turn.
+        // Choose the partition last. Partitioners may be stateful, so a record that has to wait must not be
+        // assigned a partition until its turn comes.
         let chosen = accumulator.queue(&record.topic, |shape| {
             let is_going = (charge <= shape.batch_bytes_max() || self.is_compressed())
                 && self.pace.as_ref().is_none_or(Pace::try_pass);
@@ -222,7 +233,8 @@ impl Shared {
         }
     }
 
-    /// Waits for what is missing. `began` is when the call started.
+    /// The slow path of `send`, which waits for the rate limit, topic metadata and buffer space. `started_at`
+    /// is when the `send` call started.
     pub(super) async fn send_in_turn(
         &self,
         record: &ProducerRecord,
@@ -253,7 +265,8 @@ impl Shared {
                 }
             } else {
                 accumulator.unreserve(charge);
-                // Look up a partition that the caller named once more, because it may be new.
+                // A partitioner that chooses a nonexistent partition is an error. A partition specified by
+                // the caller is looked up again, because it may have just been added.
                 if let Some((chosen, partitions)) = outside
                     && record.partition.is_none()
                 {
@@ -265,7 +278,7 @@ impl Shared {
                     return Err(SendError::Refused(ApiError::new(ErrorCode::UnknownPartition, message)));
                 }
             }
-            // The topic changed meanwhile.
+            // The topic changed concurrently. Retry until the deadline.
             if Instant::now() >= self.deadline(began) {
                 return Err(SendError::Refused(changing(&record.topic)));
             }
@@ -273,7 +286,8 @@ impl Shared {
         }
     }
 
-    /// Returns when the record's partition is known and accepts a record of its size.
+    /// Waits until the record's topic and partition are known, and checks that the topic accepts a record of
+    /// its size.
     pub(super) async fn know(&self, record: &ProducerRecord, began: Instant) -> Result<(), SendError> {
         let topic = &record.topic;
         let bytes = if self.is_compressed() { 0 } else { bytes_at_least(record) };
@@ -306,7 +320,8 @@ impl Shared {
             if self.accumulator.learn(topic, &found) {
                 return Ok(());
             }
-            // The name belonged to another topic: wait until the sender has replaced its queues.
+            // The existing queues belong to an earlier topic with the same name. Wait until the sender has
+            // replaced them.
             if tokio::time::timeout_at(deadline, reshaped).await.is_err() {
                 return Err(SendError::Refused(changing(topic)));
             }
@@ -327,7 +342,8 @@ impl Shared {
         ms(self.config.max_block_ms)
     }
 
-    /// Maximum wait of a call that also needs the first lookup of its topic.
+    /// Returns the maximum blocking time of a `send` call that may need the first metadata lookup of its
+    /// topic.
     pub(super) fn look_patience(&self) -> Duration {
         self.patience().max(FIRST_LOOK)
     }
@@ -347,7 +363,7 @@ fn changing(topic: &str) -> ApiError {
     ApiError::new(ErrorCode::Unavailable, message)
 }
 
-/// Minimum size of a batch with only this record.
+/// Returns a lower bound on the size of a batch that contains only this record.
 fn bytes_at_least(record: &ProducerRecord) -> usize {
     let headers: usize = record.headers.iter().map(|(name, value)| name.len() + value.len()).sum();
     let length = |part: &Option<bytes::Bytes>| part.as_ref().map_or(0, bytes::Bytes::len);

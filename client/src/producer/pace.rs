@@ -1,4 +1,4 @@
-//! The rate limit: evenly spaced permits, of which up to 100 ms can be saved up.
+//! The producer's rate limiter. Permits are evenly spaced, with a burst allowance of 100 ms.
 
 use std::time::Duration;
 
@@ -30,7 +30,7 @@ impl Pace {
         at <= now
     }
 
-    /// Takes the next permit and waits for its time.
+    /// Takes the next permit and sleeps until it is due.
     pub(super) async fn wait(&self) {
         let at = {
             let mut next = self.next.lock();

@@ -1,4 +1,4 @@
-//! Chooses the partition of records that do not name one.
+//! Partitioners, which choose the partition for records that do not specify one.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -9,27 +9,29 @@ use wire::murmur2::partition_for_key;
 use crate::random::Random;
 use crate::sync::Mutex;
 
-/// Chooses partitions. Called for every record, so it must be fast.
-// SEAM: four strategies here; applications can add their own.
+/// A strategy for assigning records to partitions. It is called for every record, so it must be fast.
+// SEAM: this module provides the built-in strategies, and applications can implement their own.
 pub trait Partitioner: fmt::Debug + Send + Sync + 'static {
-    /// The partition of a record, below `partitions` (at least 1). `send` refuses a result out of range.
+    /// Returns the partition for a record. The result must be less than `partitions`, which is at least 1.
+    /// Otherwise `send` rejects the record.
     fn partition(&self, topic: &str, key: Option<&[u8]>, partitions: u32) -> u32;
 
-    /// A batch of the topic is complete, because it is full or its time is over; strategies that fill one
-    /// batch after the other choose the next partition.
+    /// Called when a batch is sealed because it is full or its linger time has elapsed. Sticky strategies use
+    /// this to switch to another partition.
     fn batch_done(&self, _topic: &str, _partition: u32, _partitions: u32) {}
 
-    /// The partitions that currently have no leader, updated whenever the producer checks; strategies with a
-    /// free choice avoid them.
+    /// Called with the partitions that currently have no leader, whenever the producer checks the metadata.
+    /// Strategies that can choose any partition should avoid them.
     fn leaderless(&self, _topic: &str, _partitions: &[u32]) {}
 
-    /// Seed for strategies with a free choice; called once when the producer starts.
+    /// Called once when the producer starts, with a seed for strategies that choose partitions at random.
     fn seed(&self, _seed: u64) {}
 }
 
-/// By hash of the key; records without a key fill one partition's batch after the other. The default.
+/// The default partitioner. Records with a key are assigned by the hash of the key, and records without a key
+/// use [`Sticky`] partitioning.
 ///
-/// The hash is Kafka's murmur2, so a key goes to the same partition whichever client wrote it.
+/// The hash is Kafka's murmur2, so a key maps to the same partition regardless of which client writes it.
 #[derive(Debug, Default)]
 pub struct KeyHashOrSticky(Sticky);
 
@@ -54,20 +56,21 @@ impl Partitioner for KeyHashOrSticky {
     }
 }
 
-/// Stays with one partition until its batch is sent: fewer and fuller batches than with round robin, and
-/// equally even over time. Skips partitions without a leader.
+/// Sends all records to one partition until its batch is sealed, then switches to another. This produces
+/// fewer, fuller batches than round robin and is just as even over time. Partitions without a leader are
+/// skipped.
 #[derive(Debug)]
 pub struct Sticky {
     random: Mutex<Random>,
     current: Mutex<BTreeMap<String, StickyPartition>>,
 }
 
-/// Current partition for a topic's records.
+/// The sticky partitioning state of one topic.
 #[derive(Debug, Default)]
 struct StickyPartition {
-    /// `None` = to be chosen.
+    /// The current partition, or `None` if one has to be chosen.
     partition: Option<u32>,
-    /// In ascending order.
+    /// The partitions without a leader, in ascending order.
     leaderless: Vec<u32>,
 }
 
@@ -83,7 +86,7 @@ impl Sticky {
         u32::try_from(random.below(u64::from(bound))).unwrap_or(0)
     }
 
-    /// Any partition but `last` that has a leader, if there is one.
+    /// Picks a random partition, preferring one that has a leader and differs from `last`.
     fn draw(&self, last: Option<u32>, leaderless: &[u32], partitions: u32) -> u32 {
         if !leaderless.is_empty() {
             let led = |partition: &u32| leaderless.binary_search(partition).is_err();
@@ -122,7 +125,8 @@ impl Partitioner for Sticky {
 
     fn batch_done(&self, topic: &str, partition: u32, partitions: u32) {
         let mut current = self.current.lock();
-        // Batches of records with keys end too; only the batch that is currently filled counts.
+        // This is also called for batches of keyed records. Switch only when the batch of the current sticky
+        // partition is sealed.
         if let Some(sticky) = current.get_mut(topic)
             && sticky.partition == Some(partition)
         {
@@ -148,7 +152,7 @@ impl Partitioner for Sticky {
     }
 }
 
-/// Goes to each partition in turn, whatever the record's key.
+/// Assigns records to each partition in turn, ignoring their keys.
 #[derive(Debug, Default)]
 pub struct RoundRobin(AtomicU64);
 
@@ -165,8 +169,8 @@ mod tests {
 
     #[test]
     fn keys_land_where_kafka_puts_them() {
-        // Hashes from Kafka's own test (`UtilsTest.testMurmur2`) modulo 1,000,000, made positive as its
-        // producer does.
+        // Hashes from Kafka's own test (`UtilsTest.testMurmur2`), made positive as in Kafka's producer and
+        // reduced modulo 1,000,000.
         let vectors: [(&[u8], i32); 4] = [
             (b"21", -973_932_308),
             (b"foobar", -790_332_482),

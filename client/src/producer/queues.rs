@@ -1,4 +1,4 @@
-//! Queues with the batches of each partition, and what a batch holds until it is resolved.
+//! Per-partition batch queues, and the resources that a batch holds until it is resolved.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use super::delivery::{Outcome, SharedOutcome};
 use crate::metadata::TopicView;
 use crate::sync::Mutex;
 
-/// An encoded batch without a sequence.
+/// An encoded batch that has no sequence number yet.
 #[derive(Debug)]
 pub(crate) struct SealedBatch {
     pub(crate) bytes: Bytes,
@@ -23,28 +23,29 @@ pub(crate) struct SealedBatch {
     pub(crate) claim: Claim,
 }
 
-/// What a batch holds until it is resolved: buffer space, its ticket, and the channel for its outcome.
+/// The resources that a batch holds until it is resolved: its buffer space, its flush ticket and the channel
+/// for its outcome.
 #[derive(Debug)]
 pub(crate) struct Claim {
     pub(crate) count: u32,
     pub(super) charge: usize,
-    /// Identifies the batch for flushes. Batches that are made from others keep their ticket, so several may
-    /// have the same.
+    /// The ticket that flushes wait on. Batches that are split or repartitioned from another batch inherit
+    /// its ticket, so several batches may share one.
     pub(super) ticket: u64,
-    /// When its first record was accepted.
+    /// When the batch's first record was accepted.
     pub(super) since: Instant,
     pub(super) named: Named,
     pub(super) done: oneshot::Sender<Outcome>,
 }
 
 impl Claim {
-    /// Holds the ticket for a batch without records.
+    /// Creates the handle for an empty batch with the given flush ticket.
     pub(super) fn new(ticket: u64, since: Instant) -> (Self, SharedOutcome) {
         let (done, outcome) = oneshot::channel();
         (Self { charge: 0, count: 0, ticket, since, named: Named::default(), done }, outcome.shared())
     }
 
-    /// Adds a record, and returns its index.
+    /// Accounts for one more record, and returns its index in the batch.
     pub(super) fn add(&mut self, charge: usize, is_named: bool) -> u32 {
         let index = self.count;
         self.count += 1;
@@ -54,15 +55,15 @@ impl Claim {
     }
 }
 
-/// For which records of a batch the caller named the partition.
+/// Tracks which records of a batch have a partition that the caller specified explicitly.
 ///
-/// Stored as the indexes at which this changes, starting with "not named": a uniform batch, which is the
-/// usual case, needs at most one.
+/// Stored as the indexes at which the flag flips, starting from "not explicit". A uniform batch, which is the
+/// usual case, needs at most one entry.
 #[derive(Debug, Default)]
 pub(super) struct Named(Vec<u32>);
 
 impl Named {
-    /// Adds the next record, which has this index in the batch.
+    /// Appends the flag of the next record, which is at `index` in the batch.
     pub(super) fn push(&mut self, index: u32, is_named: bool) {
         if is_named == self.0.len().is_multiple_of(2) {
             self.0.push(index);
@@ -87,46 +88,46 @@ pub(super) struct OpenBatch {
 pub(super) struct Waiting {
     pub(super) open: Option<OpenBatch>,
     pub(super) sealed: VecDeque<SealedBatch>,
-    /// Size of the previous batch, as an estimate for the open one.
+    /// The size of the previous batch, used as the initial capacity of the next one.
     pub(super) usual_bytes: usize,
-    /// True while the sender has been notified.
+    /// True while the queue is on the sender's dirty list.
     pub(super) announced: bool,
-    /// True if the topic was deleted or replaced: its records go to the queues of the new one.
+    /// True if the topic was deleted or recreated. Records must then go to the queues of the new topic.
     pub(super) retired: bool,
 }
 
-/// The batches of one partition.
+/// The unsent batches of one partition.
 #[derive(Debug)]
 pub(crate) struct PartitionQueue {
     pub(crate) topic: Arc<str>,
-    /// The topic that the partition number belongs to.
+    /// The ID of the topic that the partition number refers to.
     pub(crate) topic_id: Arc<str>,
     pub(crate) partition: u32,
-    /// Number of the queue, used by the sender.
+    /// The ID of the sender's pipeline for this queue.
     pub(crate) lane: usize,
     pub(super) shape: Arc<Shape>,
     pub(super) waiting: Mutex<Waiting>,
-    /// What the last attempt to send from here met, while records wait for a better one.
+    /// The retriable error from the last send attempt, while records are waiting to be retried.
     trouble: Mutex<Option<ApiError>>,
 }
 
 impl PartitionQueue {
-    /// Notes what the last attempt met; `None` = nothing stands in the way.
+    /// Sets the error that is delaying this partition, or clears it with `None`.
     pub(crate) fn met(&self, trouble: Option<ApiError>) {
         *self.trouble.lock() = trouble;
     }
 
-    /// What the last attempt met.
+    /// Returns the error that is delaying this partition, if any.
     pub(crate) fn trouble(&self) -> Option<ApiError> {
         self.trouble.lock().clone()
     }
 }
 
-/// Properties that all queues of a topic share.
+/// The partition count and maximum batch size of a topic, shared by all of its queues.
 #[derive(Debug)]
 pub(super) struct Shape {
     partitions: AtomicU32,
-    /// Largest batch that the topic accepts.
+    /// The topic's maximum batch size, in bytes.
     batch_bytes_max: AtomicUsize,
 }
 
@@ -140,12 +141,12 @@ impl Shape {
     }
 }
 
-/// The queues of one topic. Its id never changes: another topic with the same name gets its own queues.
+/// The queues of one topic. The topic ID never changes: a recreated topic with the same name gets new queues.
 #[derive(Debug)]
 pub(super) struct TopicQueues {
     pub(super) id: Arc<str>,
     pub(super) shape: Arc<Shape>,
-    /// By number of the partition.
+    /// Indexed by partition number.
     pub(super) queues: Vec<Arc<PartitionQueue>>,
 }
 
@@ -155,7 +156,7 @@ impl TopicQueues {
         Self { id: Arc::clone(&topic.id), shape: Arc::new(shape), queues: Vec::new() }
     }
 
-    /// Updates the properties that can change while the partitions stay the same.
+    /// Updates the maximum batch size, which can change independently of the partitions.
     pub(super) fn adjust(&self, topic: &TopicView) {
         let most = topic.batch_bytes_max.unwrap_or(usize::MAX);
         self.shape.batch_bytes_max.store(most, Ordering::Relaxed);

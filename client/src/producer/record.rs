@@ -1,4 +1,4 @@
-//! Records as applications write them.
+//! `ProducerRecord`, the record type that applications send, and its delay and TTL options.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -8,27 +8,28 @@ use bytes::Bytes;
 /// A record to be sent.
 #[derive(Debug, Clone, Default)]
 pub struct ProducerRecord {
-    /// Topic; a clone of one `Arc` for many records costs no allocation.
+    /// The destination topic. Cloning one `Arc` for many records avoids an allocation per record.
     pub topic: Arc<str>,
-    /// Partition; `None` lets the partitioner choose.
+    /// The destination partition, or `None` to let the partitioner choose.
     pub partition: Option<u32>,
-    /// Key: records of one key stay in one partition, in order.
+    /// The key. With the default partitioner, records with the same key go to the same partition, in order.
     pub key: Option<Bytes>,
-    /// Value; `None` for a record without one.
+    /// The value, or `None` for a null value (a tombstone in a compacted topic).
     pub value: Option<Bytes>,
-    /// Headers, in order; names may repeat. [`null`](crate::null) is a value that is null rather than empty.
+    /// The headers, in order. Names may repeat. Use [`null`](crate::null) for a value that is null rather
+    /// than empty.
     pub headers: Vec<(String, Bytes)>,
-    /// Unit: ms since the Unix epoch. `None`: the client's clock in `send`.
+    /// The timestamp, as Unix time in milliseconds. If `None`, `send` uses the client's clock.
     pub timestamp_ms: Option<i64>,
 }
 
 impl ProducerRecord {
-    /// A record with only a value.
+    /// Creates a record with a value and no key.
     pub fn new(topic: impl Into<Arc<str>>, value: impl Into<Bytes>) -> Self {
         Self { topic: topic.into(), value: Some(value.into()), ..Self::default() }
     }
 
-    /// A record that deletes its key from a compacted topic.
+    /// Creates a tombstone: a record without a value, which deletes its key from a compacted topic.
     pub fn tombstone(topic: impl Into<Arc<str>>, key: impl Into<Bytes>) -> Self {
         Self { topic: topic.into(), key: Some(key.into()), ..Self::default() }
     }
@@ -54,31 +55,33 @@ impl ProducerRecord {
         self
     }
 
-    /// Sets the timestamp. Unit: ms since the Unix epoch.
+    /// Sets the timestamp, as Unix time in milliseconds.
     #[must_use]
     pub fn timestamp_ms(mut self, timestamp_ms: i64) -> Self {
         self.timestamp_ms = Some(timestamp_ms);
         self
     }
 
-    /// Lets the record appear in its topic only after this time, for every reader. Until then it waits under an id:
-    /// see [`Delivery::schedule_id`](crate::Delivery::schedule_id).
+    /// Delays the record, so that it appears in its topic, for all readers, only after `delay`. Until then it
+    /// is identified by a schedule ID. See [`Delivery::schedule_id`](crate::Delivery::schedule_id).
     ///
-    /// Such records keep no order with others. What is said of their time is noted among the headers, and not sent as
-    /// one.
+    /// Delayed records are not ordered relative to other records. The delay is kept in `headers` until the
+    /// record is sent, but is not sent as a header.
     #[must_use]
     pub fn delay(self, delay: Duration) -> Self {
         self.timed(DELAY, delay)
     }
 
-    /// Lets the record appear in its topic only then; at once, if that has passed. As [`delay`](Self::delay).
+    /// Delays the record until `time`, or not at all if that time has passed. See [`delay`](Self::delay) for
+    /// details.
     #[must_use]
     pub fn deliver_at(self, time: SystemTime) -> Self {
         self.timed(DELIVER_AT, time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default())
     }
 
-    /// Queues and endpoints give the record up if it is not done after this time, counted from when it appears in
-    /// its topic. Other readers are not concerned. As [`delay`](Self::delay), such records keep no order with others.
+    /// Sets the time to live (TTL), counted from when the record appears in its topic. Queues and webhook
+    /// subscriptions expire the record if it is not acknowledged within that time. Other readers are not
+    /// affected. As with [`delay`](Self::delay), such records are not ordered relative to other records.
     #[must_use]
     pub fn ttl(self, time: Duration) -> Self {
         self.timed(TTL, time)
@@ -93,18 +96,19 @@ impl ProducerRecord {
     }
 }
 
-/// What an application says of a record's time stands among the headers until the record is sent: a record has public fields only,
-/// and a new one would break programs that name them all. Unit: ms.
+/// Pseudo-headers that hold a record's delay, delivery time and TTL, in milliseconds, until it is sent. They
+/// are not struct fields because all fields of `ProducerRecord` are public, so adding one would break code
+/// that lists them all.
 const DELAY: &str = "altair-send-delay";
 const DELIVER_AT: &str = "altair-send-at";
 const TTL: &str = "altair-send-ttl";
 
-/// True for a header that is not sent as one.
+/// Returns true for a timing pseudo-header, which is not sent as a record header.
 pub(super) fn is_time(name: &str) -> bool {
     matches!(name, DELAY | DELIVER_AT | TTL)
 }
 
-/// What the application says of a record's time; 0 = nothing. Unit: ms.
+/// A record's delay, delivery time and TTL, in milliseconds. Zero means not set.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Times {
     pub(super) delay: u64,
@@ -113,7 +117,7 @@ pub(super) struct Times {
 }
 
 impl Times {
-    /// `None` for a record like any other.
+    /// Reads the timing pseudo-headers. Returns `None` if the record has none.
     pub(super) fn among(headers: &[(String, Bytes)]) -> Option<Self> {
         let mut times = Self::default();
         for (name, value) in headers {
@@ -123,7 +127,7 @@ impl Times {
                 TTL => &mut times.ttl,
                 _ => continue,
             };
-            // Longer than any clock counts.
+            // A value that does not parse as `u64` is too large, so saturate it.
             *time = std::str::from_utf8(value).ok().and_then(|text| text.parse().ok()).unwrap_or(u64::MAX);
         }
         (times != Self::default()).then_some(times)

@@ -1,6 +1,5 @@
-//! Makes new batches from existing ones: halves of a batch that is larger than its topic accepts, and batches
-//! for other partitions when another topic has got the name. Deliveries of the records then wait for their
-//! new batches.
+//! Rebuilds batches: splits a batch that exceeds its topic's maximum batch size, and repartitions batches
+//! when a topic is recreated. The deliveries of the affected records are redirected to the new batches.
 
 use std::sync::Arc;
 
@@ -25,7 +24,8 @@ pub(crate) struct Leftover {
 }
 
 impl Accumulator {
-    /// Splits a batch into two, in order; returns none if it cannot be read, and then resolves it.
+    /// Splits a batch into two halves, in order. If the batch cannot be decoded, fails it and returns no
+    /// batches.
     pub(crate) fn halve(&self, whole: Leftover) -> Vec<SealedBatch> {
         let Some((records, SealedBatch { deadline, claim, .. })) = self.open_up(whole) else {
             return Vec::new();
@@ -50,14 +50,14 @@ impl Accumulator {
         parts
     }
 
-    /// Replaces the queues of a topic by those of the topic that now has its name, and moves all waiting
-    /// batches into them: first those that the sender had already taken (`left`, in order), then the others.
-    /// Without such a topic all of them fail.
+    /// Replaces a topic's queues with queues for the recreated topic, and moves all unwritten batches into
+    /// them: first those that the sender had already taken (`unwritten`, in order), then the rest. If the
+    /// topic no longer exists, all of them fail.
     ///
-    /// Records of one key were in one partition and stay in order. Records keep their partition if the caller
-    /// named it.
+    /// Records with the same key were in the same partition, so they stay in order. A record keeps its
+    /// partition if the caller specified it explicitly.
     pub(crate) fn replace(&self, name: &Arc<str>, now: Option<&TopicView>, mut left: Vec<Leftover>) {
-        // Held until the end, so that records sent meanwhile come after the earlier ones.
+        // Hold the lock until the end, so that records sent concurrently are ordered after the moved ones.
         let mut topics = self.topics.write();
         for queue in topics.remove(name).into_iter().flat_map(|old| old.queues) {
             let mut waiting = queue.waiting.lock();
@@ -78,8 +78,8 @@ impl Accumulator {
                 let mut queues = TopicQueues::new(topic);
                 queues.adjust(topic);
                 queues.grow(name, topic, &self.lanes);
-                // All of them share one ticket: a flush that waits for any of them then waits for their new
-                // batches.
+                // All moved batches share the lowest ticket, so a flush that waits for any of them also waits
+                // for the new batches.
                 let ticket = left.iter().map(|left| left.batch.claim.ticket).min();
                 for left in left {
                     self.replant(name, &queues, left, ticket.unwrap_or_default());
@@ -91,7 +91,7 @@ impl Accumulator {
         self.reshaped.notify_waiters();
     }
 
-    /// Adds the records of a batch to the queues of another topic.
+    /// Distributes the records of a batch across the queues of the recreated topic.
     fn replant(&self, name: &Arc<str>, queues: &TopicQueues, left: Leftover, ticket: u64) {
         let partitions = queues.shape.partitions();
         let nowhere = || {
@@ -116,7 +116,7 @@ impl Accumulator {
             let partition = record.partition.unwrap_or_else(|| {
                 self.config.partitioner.partition(name, record.key.as_deref(), partitions)
             });
-            // The application's partitioner may return any number.
+            // Clamp the result, because a custom partitioner may return any number.
             let queue = &queues.queues[partition.min(partitions - 1) as usize];
             let mut waiting = queue.waiting.lock();
             let open = |room| {
@@ -138,7 +138,8 @@ impl Accumulator {
         self.hand_over(claim, places);
     }
 
-    /// The records of a batch, as they were sent; resolves it if it cannot be read.
+    /// Decodes a batch back into the records that were passed to `send`. If it cannot be decoded, fails the
+    /// batch and returns `None`.
     fn open_up(&self, left: Leftover) -> Option<(Vec<ProducerRecord>, SealedBatch)> {
         let Leftover { partition, mut batch } = left;
         let bytes = std::mem::take(&mut batch.bytes);
@@ -166,7 +167,7 @@ impl Accumulator {
     /// Redirects the deliveries of a batch to the new batches of its records, which have taken over its
     /// buffer space.
     fn hand_over(&self, claim: Claim, places: Vec<Place>) {
-        // Nobody may be waiting for it, because deliveries can be dropped.
+        // The receiver may be gone, because callers can drop their `Delivery`.
         let _ignored = claim.done.send(Outcome::Moved(places.into()));
         self.tickets.give_back(claim.ticket);
     }

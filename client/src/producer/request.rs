@@ -1,4 +1,4 @@
-//! Builds requests to a broker, sets their time limits, and interprets the answers.
+//! Builds produce requests, sets their timeouts and interprets the responses.
 
 use std::sync::Arc;
 
@@ -13,11 +13,11 @@ use super::link::{Item, Link};
 use crate::config::{Acks, ProducerConfig};
 use crate::time::to_ms;
 
-/// Minimum time that a broker gets for a write. With less, it would repeatedly report an unknown outcome
-/// although a quorum is about to have the records on disk.
+/// Minimum timeout that a broker is given for a write. With a shorter one, it would repeatedly report an
+/// unknown outcome just before a quorum has the records on disk.
 const WRITE_TIME_MS_MIN: u32 = 1_000;
 
-/// A batch that waits to be added to a request in the current iteration.
+/// A batch that will be added to a request at the end of the sender's current iteration.
 pub(super) struct Staged {
     pub(super) lane: usize,
     pub(super) topic: Arc<str>,
@@ -44,7 +44,7 @@ pub(super) fn push_request(
     let request = pb::ProduceRequest {
         correlation_id: *correlation,
         acks: acks_of(&cx.config).into(),
-        // 0 would select the broker's default.
+        // Use at least 1 ms, because 0 would select the broker's default timeout.
         timeout_ms: write_time_ms(&cx.config).min(left).max(1),
         partitions: batches
             .into_iter()
@@ -59,7 +59,7 @@ pub(super) fn push_request(
     link.push(request, items);
 }
 
-/// The level of acknowledgement, as the protocol names it.
+/// Converts the configured acknowledgement level to its protocol value.
 pub(super) fn acks_of(config: &ProducerConfig) -> pb::Acks {
     match config.acks {
         Acks::None => pb::Acks::None,
@@ -68,17 +68,17 @@ pub(super) fn acks_of(config: &ProducerConfig) -> pb::Acks {
     }
 }
 
-/// Time limit of a broker for a request.
+/// Returns the broker-side timeout for a produce request.
 pub(super) fn write_time_ms(config: &ProducerConfig) -> u32 {
     config.request_timeout_ms.max(WRITE_TIME_MS_MIN)
 }
 
-/// The receipt of a batch that was written.
+/// Builds the receipt of a batch that was written to a pipeline's partition.
 pub(super) fn receipt(lane: &Lane, result: pb::ProduceResult) -> BatchReceipt {
     receipt_at(Arc::clone(&lane.queue.topic), lane.queue.partition, result)
 }
 
-/// The receipt of records that were written, or wait for their time.
+/// Builds the receipt of records that were written or scheduled for later delivery.
 pub(super) fn receipt_at(topic: Arc<str>, partition: u32, result: pb::ProduceResult) -> BatchReceipt {
     let first = RecordMetadata {
         topic,
@@ -99,12 +99,12 @@ pub(super) fn receipt_at(topic: Arc<str>, partition: u32, result: pb::ProduceRes
     BatchReceipt { first, schedule_id: result.scheduled_ids.into_iter().next() }
 }
 
-/// True if a result is about the partition of this lane.
+/// Returns true if a result belongs to this pipeline's partition.
 pub(super) fn is_of(result: &pb::ProduceResult, lane: &Lane) -> bool {
     result.partition == lane.queue.partition && result.topic == *lane.queue.topic
 }
 
-/// Codes which mean that the records belong to another broker.
+/// Returns true for error codes that indicate that the records must be sent to a different broker.
 pub(super) fn means_elsewhere(code: ErrorCode) -> bool {
     matches!(
         code,
@@ -119,7 +119,8 @@ pub(super) fn means_elsewhere(code: ErrorCode) -> bool {
     )
 }
 
-/// The error of batches that were never passed to a stream that broke: they certainly were not sent.
+/// Returns the error for a batch on a broken stream. If the batch was definitely not sent (`definite`), the
+/// error is made definite and retriable.
 pub(super) fn unsent(error: &ApiError, definite: bool) -> ApiError {
     if definite && !(error.code.definite() && error.code.retriable()) {
         ApiError::new(ErrorCode::ConnectionFailed, "the connection was closed before the request was sent")

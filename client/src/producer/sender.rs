@@ -1,4 +1,5 @@
-//! The task of a producer that sends: it keeps the order of all partitions and the streams to all brokers.
+//! The producer's background sender task, which drives the per-partition pipelines and owns the produce
+//! streams to all brokers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -22,20 +23,20 @@ use crate::metadata::{MetadataChanges, Route};
 use crate::retry::unanswered;
 use crate::time::{ms, sleep_until};
 
-/// Time without an answer after which the client checks for a new leader. Longer than a healthy write takes,
-/// shorter than an election.
+/// How long the client waits for a response before it checks for a new leader. Longer than a healthy write
+/// takes, and shorter than an election.
 const STALL: Duration = Duration::from_millis(500);
 
-/// Time for an answer to arrive after the broker's own timeout.
+/// Extra time for a response to arrive after the broker-side timeout.
 const ANSWER_GRACE: Duration = Duration::from_secs(1);
 
-/// Maximum number of waiting events. A full channel only slows the streams down.
+/// Capacity of the stream event channel. A full channel only applies backpressure to the streams.
 const EVENTS_MAX: usize = 256;
 
-/// One iteration of the loop.
+/// The state of one iteration of the sender loop.
 struct Turn {
     now: Instant,
-    /// Batches that would be due by this time are sent now.
+    /// Batches whose linger time ends by this instant are sent in this iteration.
     ripe_by: Instant,
     /// Batches to be sent at the end of the iteration, by broker.
     staged: BTreeMap<u32, Vec<Staged>>,
@@ -47,22 +48,22 @@ pub(crate) struct Sender {
     stop: CancellationToken,
     metadata: MetadataChanges,
     pub(super) lanes: BTreeMap<usize, Lane>,
-    /// When to check each lane again.
+    /// When to check each pipeline again, as pairs of time and pipeline ID.
     timers: BTreeSet<(Instant, usize)>,
     pub(super) touched: BTreeSet<usize>,
-    /// Lanes with a batch that waits for more records.
+    /// The IDs of the pipelines with a batch that is lingering for more records.
     pub(super) lingering: BTreeSet<usize>,
     links: BTreeMap<u32, Link>,
     next_link: u64,
     next_correlation: u64,
     identity: Option<Identity>,
-    /// The request for another one, if there is one now.
+    /// The in-flight request for a new producer ID, if any.
     identities: JoinSet<Result<Identity, CallFailure>>,
-    /// Pause before the next one.
+    /// The delay before the next request for a producer ID.
     identity_pause: Duration,
-    /// Lanes that wait for an identity.
+    /// The IDs of the pipelines that are waiting for a producer ID.
     nameless: BTreeSet<usize>,
-    /// Topics that were deleted or replaced: nothing more is sent to the old one.
+    /// Topics that were deleted or recreated. Nothing more is sent to the old topic.
     pub(super) changing: BTreeSet<Arc<str>>,
     events: mpsc::Receiver<Event>,
     events_in: mpsc::Sender<Event>,
@@ -95,8 +96,8 @@ impl Sender {
         }
     }
 
-    /// Sends until stopped; records that are unresolved then fail, with an unknown outcome if they may have
-    /// been written.
+    /// Runs the sender loop until it is stopped. Records that are still unresolved then fail, with an unknown
+    /// outcome if they may have been written.
     pub(crate) async fn run(mut self) {
         let accumulator = Arc::clone(&self.cx.accumulator);
         loop {
@@ -120,7 +121,7 @@ impl Sender {
         self.abort();
     }
 
-    /// Checks every lane for which something may have changed.
+    /// Processes every pipeline whose state may have changed, and sends the resulting requests.
     fn turn(&mut self, now: Instant) {
         for queue in self.cx.accumulator.take_dirty() {
             self.touched.insert(queue.lane);
@@ -147,13 +148,13 @@ impl Sender {
         for (broker, batches) in turn.staged {
             self.dispatch(broker, batches, now);
         }
-        // A link with space has no waiting lanes.
+        // Close idle streams. An idle stream has spare capacity, so no pipeline is waiting on it.
         let rested = self.links.extract_if(.., |_, link| link.rests_at().is_some_and(|at| at <= now));
         rested.for_each(|(_, link)| drop(link.close()));
     }
 
-    /// Fills up requests with batches for the same broker that still wait for more records: another message
-    /// would cost both sides more than a few records missing from a batch.
+    /// Adds still-lingering batches to small requests that are going to the same broker anyway. A separate
+    /// request would cost both sides more than sending a batch with a few records less.
     fn take_along(&mut self, turn: &mut Turn) {
         let full = self.cx.config.batch_size as usize;
         let is_small = |batches: &Vec<Staged>| {
@@ -175,7 +176,7 @@ impl Sender {
         }
     }
 
-    /// Sends the ready batches of a lane, and notes when to check it again.
+    /// Stages the ready batches of a pipeline and schedules its next check.
     fn visit(&mut self, number: usize, turn: &mut Turn) {
         let Some(mut lane) = self.lanes.remove(&number) else { return };
         self.serve(number, &mut lane, turn);
@@ -245,13 +246,13 @@ impl Sender {
             partition: lane.queue.partition,
             outgoing,
         }));
-        // Sending may have used up the identity's sequences.
+        // Sending may have exhausted the sequence numbers of the producer ID.
         if lane.has_work(&self.cx, now) {
             self.named(number, lane);
         }
     }
 
-    /// Makes sure that a lane has an identity if it needs one; false while there is none.
+    /// Gives a pipeline a producer ID if it needs one. Returns false if none is available yet.
     fn named(&mut self, number: usize, lane: &mut Lane) -> bool {
         let Some(retired) = lane.needs_identity(&self.cx) else { return true };
         match self.identity.filter(|identity| Some(*identity) != retired) {
@@ -267,7 +268,8 @@ impl Sender {
         }
     }
 
-    /// If a leader does not answer, checks for a new one, and finally closes its stream.
+    /// If a leader does not respond, refreshes the metadata to detect a new leader, and eventually closes the
+    /// stream.
     fn watch_for_silence(&mut self, lane: &Lane, now: Instant) {
         let Some(sent) = lane.oldest_sent() else { return };
         let silence = now.saturating_duration_since(sent.at);
@@ -283,8 +285,8 @@ impl Sender {
                 ErrorCode::OutcomeUnknown,
                 format!("broker {} did not respond within {} ms", sent.broker, silence.as_millis()),
             );
-            // Through the channel, because this lane is borrowed here. If the channel is full, answers are
-            // waiting after all.
+            // Report this through the event channel, because the pipeline is borrowed here. If the channel is
+            // full, responses are arriving after all.
             let what = LinkEvent::Down { error, opened: true };
             let _ignored = self.events_in.try_send(Event { broker: sent.broker, link: sent.link, what });
         }
@@ -308,8 +310,8 @@ impl Sender {
         })
     }
 
-    /// Combines batches of many partitions into as few requests as possible. Each has at most one batch per
-    /// partition, because an answer has one result for each partition.
+    /// Combines the batches of many partitions into as few requests as possible. A request carries at most
+    /// one batch per partition, because a response has one result per partition.
     fn dispatch(&mut self, broker: u32, batches: Vec<Staged>, now: Instant) {
         let Some(link) = self.links.get_mut(&broker) else { return };
         let limit = self.cx.config.max_request_bytes as usize;
@@ -346,9 +348,11 @@ impl Sender {
             }
             Err(failure) => {
                 tracing::debug!(error = format!("{:#}", failure.error), "failed to obtain a producer ID");
-                // The lanes that need an identity ask for it again at once; the task itself waits.
+                // The waiting pipelines request an ID again immediately, so the backoff is applied inside the
+                // request task.
                 self.identity_pause = ms(self.cx.retry.backoff_max_ms);
-                // Nothing of a record is sent without an identity.
+                // No record is sent without a producer ID, so this failure is definite for the waiting
+                // records.
                 let why = unanswered(failure.error);
                 for lane in self.nameless.iter().filter_map(|number| self.lanes.get(number)) {
                     lane.queue.met(Some(why.clone()));
@@ -376,7 +380,7 @@ impl Sender {
         for (at, item) in items.into_iter().enumerate() {
             let Some(lane) = self.lanes.get_mut(&item.lane) else { continue };
             self.touched.insert(item.lane);
-            // Results should be in the order of the request, but the names decide.
+            // Results should be in request order, but match them by topic and partition to be safe.
             let found = Some(at)
                 .filter(|at| results.get(*at).is_some_and(|result| is_of(result, lane)))
                 .or_else(|| results.iter().position(|result| is_of(result, lane)));
@@ -387,7 +391,7 @@ impl Sender {
                 continue;
             };
             if result.error.as_ref().is_some_and(|error| error.code == ErrorCode::DuplicateSequence.code()) {
-                // It was written, but too long ago for the broker to know the offset.
+                // The batch was already written, but too long ago for the broker to remember its offset.
                 result = pb::ProduceResult { duplicate: true, ..pb::ProduceResult::default() };
             }
             let Some(detail) = result.error.take() else {
@@ -399,7 +403,7 @@ impl Sender {
             let (code, hint, is_first) = (error.code, error.leader.clone(), !lane.is_failing());
             lane.failed(&self.cx, item.attempt, CallFailure { error, definite }, now);
             if code == ErrorCode::RecordTooLarge {
-                // The topic now accepts only smaller batches.
+                // The topic's maximum batch size has been lowered.
                 self.core.metadata.request_refresh();
             }
             if means_elsewhere(code) {
@@ -408,7 +412,8 @@ impl Sender {
                 if let Route::Leader { epoch, .. } = self.core.metadata.view().route(topic, partition) {
                     lane.release(epoch);
                 }
-                // A leader that hands over refuses before anybody knows its successor.
+                // During a leadership transfer, the old leader rejects writes before any broker knows the new
+                // leader.
                 if is_first && lane.is_held(now) {
                     self.core.metadata.leader_lost();
                 }
@@ -460,7 +465,8 @@ impl Sender {
     }
 }
 
-/// The error of records after one that failed.
+/// Returns the error for records that are not sent because an earlier record failed with `halt_on_failure`
+/// enabled.
 pub(super) fn halted() -> ApiError {
     ApiError::new(ErrorCode::ClientClosed, "the producer was halted because an earlier record failed")
 }

@@ -1,5 +1,5 @@
-//! Tickets by which a flush waits for everything accepted before it: each batch holds one until it is
-//! resolved.
+//! Tracks unresolved batches so that a flush can wait for all records accepted before it. Each batch holds a
+//! sequentially numbered ticket until it is resolved.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -11,12 +11,12 @@ use crate::sync::Mutex;
 #[derive(Debug, Default)]
 struct Held {
     next: u64,
-    /// Number of unresolved batches with each ticket.
+    /// The number of unresolved batches that hold each ticket.
     holders: BTreeMap<u64, u32>,
 }
 
 impl Held {
-    /// Every ticket below is resolved.
+    /// Returns the lowest unresolved ticket. All lower tickets are resolved.
     fn floor(&self) -> u64 {
         self.holders.first_key_value().map_or(self.next, |(ticket, _)| *ticket)
     }
@@ -29,7 +29,7 @@ pub(super) struct Tickets {
 }
 
 impl Tickets {
-    /// A ticket for a new batch.
+    /// Issues a ticket for a new batch.
     pub(super) fn take(&self) -> u64 {
         let mut held = self.held.lock();
         let ticket = held.next;
@@ -38,17 +38,17 @@ impl Tickets {
         ticket
     }
 
-    /// The ticket of the next new batch: everything accepted before has a lower one.
+    /// Returns the ticket that the next batch will get. All previously accepted records have a lower ticket.
     pub(super) fn next(&self) -> u64 {
         self.held.lock().next
     }
 
-    /// Another batch, made from one with this ticket, holds it as well.
+    /// Adds a holder to a ticket, for a batch derived from one that already holds it.
     pub(super) fn share(&self, ticket: u64) {
         *self.held.lock().holders.entry(ticket).or_default() += 1;
     }
 
-    /// Returns the ticket of a batch that is resolved or was replaced by others with the same ticket.
+    /// Releases a batch's ticket after the batch was resolved or replaced by batches that share the ticket.
     pub(super) fn give_back(&self, ticket: u64) {
         let mut held = self.held.lock();
         if let Entry::Occupied(mut holders) = held.holders.entry(ticket) {
@@ -58,7 +58,7 @@ impl Tickets {
             }
         }
         let floor = held.floor();
-        // Sent under the lock, so that the floor never goes back.
+        // Publish under the lock, so that the low watermark never decreases.
         self.floor.send_if_modified(|known| {
             let moved = *known < floor;
             *known = floor.max(*known);
@@ -72,7 +72,7 @@ impl Tickets {
             return;
         }
         let mut floor = self.floor.subscribe();
-        // This cannot fail, because the sender of `floor` lives as long as `self`.
+        // This cannot fail, because the watch sender lives as long as `self`.
         let _ignored = floor.wait_for(|floor| *floor >= ticket).await;
     }
 }

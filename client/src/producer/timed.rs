@@ -1,8 +1,8 @@
-//! Records with times of their own: they appear later in their topics, or are given up when they are old.
+//! Sends records that have a delay, a delivery time or a TTL.
 //!
-//! A broker decides by its own clock what becomes of them. So they travel beside the lanes, as plain records in calls of their
-//! own, and a broker recognises a repeated call by its key. What comes while all calls are on their way travels together in the
-//! next ones.
+//! The broker evaluates these times on its own clock, so such records bypass the partition pipelines. They
+//! are sent unbatched in separate produce requests, which the broker deduplicates by idempotency key. Records
+//! that arrive while the maximum number of requests is in flight are combined into the following requests.
 
 use std::sync::Arc;
 
@@ -31,13 +31,14 @@ use crate::error::{ClientError, DeliveryError, SendError};
 use crate::retry::Repeat;
 use crate::time::ms;
 
-/// Records of one call. Each takes some hundred bytes of a broker's memory, however short it is.
+/// Maximum number of records per request. Each record uses a few hundred bytes of broker memory, however
+/// small it is.
 const CALL_RECORDS_MAX: usize = 2_000;
-/// Bytes of one call, if not a single record has more.
+/// Maximum size of a request, unless a single record is larger.
 const CALL_BYTES_MAX: usize = 512 << 10;
 
 impl Shared {
-    /// Sends a record with a time of its own.
+    /// Sends a record that has a delay, a delivery time or a TTL.
     pub(super) async fn send_timed(
         &self,
         record: ProducerRecord,
@@ -69,11 +70,12 @@ impl Shared {
     }
 
     fn group_of(&self, record: &ProducerRecord, times: Times) -> Group {
-        // Without a key, the broker finds a partition that has a leader when the time comes.
+        // For a record without a key, the broker picks a partition that has a leader when the record is due.
         let partitions = self.accumulator.known(&record.topic).map_or(1, |(partitions, _)| partitions);
         let partition =
             record.partition.or_else(|| record.key.is_some().then(|| self.choose(record, partitions)));
-        // Those without a key wait where the call's own key says.
+        // Records without a key form one group, because their schedule partition is derived from the
+        // request's idempotency key.
         let waits_in = record
             .key
             .as_ref()
@@ -97,7 +99,7 @@ fn plain(record: ProducerRecord, times: Times, timestamp_ms: i64) -> pb::Record 
     plain.with_headers(headers)
 }
 
-/// Makes one call after the other, as long as records wait.
+/// A task that sends one request after another until the delayed queue is empty.
 struct Caller {
     core: Arc<ClientCore>,
     accumulator: Arc<Accumulator>,
@@ -124,8 +126,9 @@ impl Caller {
         }
     }
 
-    /// How many records and bytes one call may have. Without a key for the call, records whose time has passed would be answered
-    /// apart from the others.
+    /// Returns the maximum number of records and bytes for one request. Without an idempotency key the limit
+    /// is one record, because the broker would acknowledge records that are already due separately from the
+    /// others.
     fn room(&self, (topic, ..): &Group) -> (usize, usize) {
         let records = if self.accumulator.config.is_idempotent() { CALL_RECORDS_MAX } else { 1 };
         let largest = self.accumulator.known(topic).map_or(CALL_BYTES_MAX, |(_, bytes)| bytes / 2);
@@ -136,8 +139,9 @@ impl Caller {
         records.into_iter().for_each(|timed| self.accumulator.resolve(timed.claim, Err(error.clone())));
     }
 
-    /// Sends records until their outcome is known, at most until the first delivery deadline, and reports that. If brokers refuse
-    /// them because of one, the others go without it.
+    /// Sends records until their outcome is known or the earliest delivery deadline passes, and reports the
+    /// outcome. If one record causes the broker to reject the request, the records are split and resent so
+    /// that the others can succeed.
     async fn deliver(&self, group: &Group, records: Vec<Timed>) {
         let mut parts = vec![records];
         while let Some(mut records) = parts.pop() {
@@ -166,7 +170,8 @@ impl Caller {
                     let now = Instant::now();
                     let (left, over): (Vec<_>, Vec<_>) =
                         records.into_iter().partition(|timed| timed.deadline > now);
-                    // The call ended with the first deadline, and the others have theirs.
+                    // The request stopped at the earliest deadline. Records with later deadlines can still be
+                    // retried.
                     let goes_on = !over.is_empty() && !left.is_empty();
                     self.fail(over, &DeliveryError::Failed(error.clone()));
                     if goes_on { parts.push(left) } else { self.fail(left, &DeliveryError::Failed(error)) }
@@ -176,7 +181,7 @@ impl Caller {
         }
     }
 
-    /// The receipt of all records, and the ids under which they wait.
+    /// Sends the records in one request. Returns their shared receipt and their schedule IDs.
     async fn send(
         &self,
         (topic, partition, _): &Group,
@@ -195,7 +200,8 @@ impl Caller {
             partitions: vec![item],
             ..Default::default()
         };
-        // By it brokers recognise a repetition; without it, the call is repeated only if it certainly had no effect.
+        // Brokers deduplicate retries by this key. Without it, the request is retried only if it definitely
+        // had no effect.
         let key = config.is_idempotent().then(|| key(&self.core));
         let repeat = if key.is_some() { Repeat::Idempotent } else { Repeat::IfDefinite };
         let now = Instant::now();
@@ -214,12 +220,12 @@ impl Caller {
     }
 }
 
-/// A text that no other call has.
+/// Generates a unique idempotency key.
 fn key(core: &ClientCore) -> String {
     Uuid::from_u64_pair(core.random.next(), core.random.next()).simple().to_string()
 }
 
-/// True for a refusal that other records of the call may not deserve.
+/// Returns true for an error that may have been caused by only some of the records in the request.
 fn is_about_records(code: ErrorCode) -> bool {
     use ErrorCode::{InvalidRecord, InvalidRequest, RecordTooLarge, RequestTooLarge};
     matches!(code, InvalidRecord | InvalidRequest | RecordTooLarge | RequestTooLarge)

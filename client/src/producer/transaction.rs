@@ -1,7 +1,7 @@
-//! Records that are written all or none, and offsets that are committed with them.
+//! Transactions: records that are written atomically, together with consumer offsets.
 //!
-//! They wait here until the application commits, and travel in one call. A broker runs the transaction, and recognises a repeated call by
-//! its key.
+//! The records are buffered in the client until the application commits, and are then sent in one request. A
+//! broker runs the transaction, and deduplicates retries by idempotency key.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,12 +18,13 @@ use crate::error::{ClientError, SendError};
 use crate::group::GroupConsumer;
 use crate::time::ms;
 
-/// Bytes of one transaction: less than a message may have, with room for what stands around the records.
+/// Maximum size of a transaction. It is below the gRPC message limit, to leave room for the request overhead.
 const BYTES_MAX: usize = 12 << 20;
-/// Bytes that a record takes beside its key, value and headers.
+/// Estimated encoding overhead of each record and each header, in bytes.
 const AROUND: usize = 32;
 
-/// Records for any topics, all of which readers see at once, or none. Dropping it writes nothing.
+/// A set of records, for any topics, that become visible to consumers atomically: either all of them or none.
+/// Dropping the transaction without committing writes nothing.
 ///
 /// ```no_run
 /// # async fn run(client: altair_client::Client) -> Result<(), Box<dyn std::error::Error>> {
@@ -43,14 +44,15 @@ pub struct Transaction {
     partitions: BTreeMap<(Arc<str>, Option<u32>), Vec<pb::Record>>,
     commit: Option<pb::CommitOffsetsRequest>,
     bytes: usize,
-    /// By it brokers recognise a repetition.
+    /// The key by which brokers deduplicate retries of the commit.
     key: String,
-    /// True after a call of which nobody knows how it ended.
+    /// True after a commit attempt ended with an unknown outcome.
     is_in_doubt: bool,
 }
 
 impl Producer {
-    /// Begins a transaction. It takes at most 12 MiB of records, and no records that appear later.
+    /// Begins a transaction. A transaction can hold at most 12 MiB of records, and does not support delayed
+    /// records.
     #[must_use]
     pub fn begin(&self) -> Transaction {
         let random = &self.shared.core.random;
@@ -67,10 +69,11 @@ impl Producer {
 }
 
 impl Transaction {
-    /// Adds a record.
+    /// Adds a record to the transaction.
     ///
     /// # Errors
-    /// [`SendError::Refused`] if there is no room for it; what was added before stays.
+    /// Returns [`SendError::Refused`] if the record would exceed the transaction's size limit. Previously
+    /// added records remain in the transaction.
     pub fn send(&mut self, record: ProducerRecord) -> Result<(), SendError> {
         let length = |part: &Option<Bytes>| part.as_ref().map_or(0, Bytes::len);
         let headers: usize =
@@ -88,21 +91,23 @@ impl Transaction {
         Ok(())
     }
 
-    /// Commits what this consumer has returned so far, together with the records. It must commit nothing by itself: choose
+    /// Includes the offsets of the records that `consumer` has returned so far, so that they are committed
+    /// atomically with the transaction's records. The consumer must not commit offsets itself: use
     /// [`Guarantee::Manual`](crate::Guarantee::Manual).
     pub fn send_offsets(&mut self, consumer: &GroupConsumer) {
         self.commit = consumer.returned();
     }
 
-    /// Writes everything. Once this returns, readers see all of it.
+    /// Commits the transaction. Once this returns successfully, all of its records are visible to consumers.
     ///
     /// # Errors
-    /// [`ClientError::Failed`]: nothing was written or committed. With `NotOwner`, `StaleGeneration` or `UnknownMember` the partitions
-    /// belong to another member by now, which processes their records. [`ClientError::Unknown`]: it may have been; call this again to
-    /// learn that.
+    /// Returns [`ClientError::Failed`] if nothing was written or committed. The codes `NotOwner`,
+    /// `StaleGeneration` and `UnknownMember` mean that the partitions have been reassigned to another member,
+    /// which will process their records. Returns [`ClientError::Unknown`] if the transaction may have been
+    /// committed. In that case, call `commit` again to find out.
     ///
     /// # Cancel safety
-    /// As after [`ClientError::Unknown`].
+    /// If the call is cancelled, the outcome is unknown, as after [`ClientError::Unknown`].
     pub async fn commit(&mut self) -> Result<(), ClientError> {
         if self.partitions.is_empty() && self.commit.is_none() {
             return Ok(());
@@ -123,7 +128,7 @@ impl Transaction {
         let core = &self.producer.shared.core;
         let answer = match ask!(core, Recognised, transactions.produce_atomically(request), ms(timeout_ms)) {
             Ok(answer) => answer,
-            // That nobody could be asked says nothing about an earlier call.
+            // Failing to reach a broker does not resolve an earlier attempt whose outcome is unknown.
             Err(ClientError::Failed(error)) if self.is_in_doubt && error.retriable() => {
                 return Err(ClientError::Unknown(error));
             }
@@ -138,6 +143,6 @@ impl Transaction {
         }
     }
 
-    /// Writes nothing.
+    /// Aborts the transaction without writing anything.
     pub fn abort(self) {}
 }

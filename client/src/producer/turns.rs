@@ -1,9 +1,9 @@
-//! Keeps calls of `send` that have to wait in order.
+//! Preserves the order of `send` calls that have to wait.
 //!
-//! When something that calls wait for becomes available (the topic's metadata, buffer space, the rate limit),
-//! they are woken in any order. So concurrent calls of one task for one topic form a queue: only the first
-//! one waits for anything, and the next starts when its record is in the buffer. Different tasks or topics do
-//! not wait for each other.
+//! When an awaited resource (topic metadata, buffer space or a rate limit permit) becomes available, waiters
+//! are woken in arbitrary order. Concurrent calls from one task for one topic therefore form a FIFO queue:
+//! only the first call waits for resources, and the next one starts once that record is buffered. Calls from
+//! different tasks, or for different topics, do not wait for each other.
 
 use std::collections::HashMap;
 use std::pin::pin;
@@ -15,36 +15,38 @@ use tokio::time::timeout;
 
 use crate::sync::Mutex;
 
-/// A task, `None` outside of any, and a topic.
+/// The calling task's ID (`None` outside of a task) and the topic.
 type Key = (Option<tokio::task::Id>, Arc<str>);
 
 #[derive(Debug, Default)]
 struct Gate {
-    /// Fair: waiting calls get it in their order.
+    /// Tokio's mutex is fair, so waiting calls acquire it in FIFO order.
     lock: tokio::sync::Mutex<()>,
-    /// Number of calls that have had their turn.
+    /// The number of calls that have acquired the lock so far.
     passed: AtomicU64,
 }
 
 #[derive(Debug, Default)]
 struct Line {
     gate: Arc<Gate>,
-    /// Calls in the queue, including the one whose turn it is.
+    /// The number of calls in the queue, including the one that holds the lock.
     calls: usize,
 }
 
-/// The queues of one producer.
+/// The wait queues of one producer.
 #[derive(Debug, Default)]
 pub(super) struct Turns {
     lines: Mutex<HashMap<Key, Line>>,
-    /// Number of queues; checked for each record, so that the fast path needs no lock.
+    /// The number of queues. It is checked for every record, so that the fast path needs no lock.
     open: AtomicUsize,
 }
 
 impl Turns {
-    /// True if this task has a waiting call for this topic, which another one must not overtake.
+    /// Returns true if the current task has a waiting call for this topic, which a new call must not
+    /// overtake.
     pub(super) fn is_taken(&self, topic: &Arc<str>) -> bool {
-        // The task sees its own writes; the queues of other tasks do not matter.
+        // Relaxed ordering is enough: a task sees its own writes, and the queues of other tasks are
+        // irrelevant.
         self.open.load(Ordering::Relaxed) > 0 && self.lines.lock().contains_key(&key(topic))
     }
 
@@ -64,7 +66,7 @@ fn key(topic: &Arc<str>) -> Key {
     (tokio::task::try_id(), Arc::clone(topic))
 }
 
-/// A place in a queue; dropping it leaves the queue.
+/// A call's position in a wait queue. Dropping it leaves the queue.
 #[derive(Debug)]
 pub(super) struct Place<'a> {
     turns: &'a Turns,
@@ -73,14 +75,15 @@ pub(super) struct Place<'a> {
 }
 
 impl Place<'_> {
-    /// Waits until all earlier calls have ended; later ones wait until the result is dropped. `None`: the
-    /// queue has not moved for `patience`, for example because the application does not poll the first call.
+    /// Waits until all earlier calls have finished. Later calls wait until the returned guard is dropped.
+    /// Returns `None` if the queue has not advanced for `stall_timeout`, for example because the application
+    /// has stopped polling the first call.
     ///
     /// # Cancel safety
-    /// Safe: the place is given up.
+    /// Cancel safe: the call loses its position in the queue.
     pub(super) async fn turn(&self, patience: Duration) -> Option<tokio::sync::MutexGuard<'_, ()>> {
-        // Unconstrained, because a task without budget left would yield before it is in the lock's queue, and
-        // could then get another position.
+        // Use `unconstrained`, because a task that has exhausted its cooperative budget would yield before
+        // joining the mutex's queue and could lose its position.
         let mut turn = pin!(tokio::task::unconstrained(self.gate.lock.lock()));
         loop {
             let passed = self.gate.passed.load(Ordering::Relaxed);

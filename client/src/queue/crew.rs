@@ -1,4 +1,5 @@
-//! Handlers at work: fetches records a little ahead of them, renews leases, and ends without losing anything.
+//! The pool that runs queue handlers. It prefetches records, renews leases, and shuts down without losing
+//! records.
 
 use std::collections::VecDeque;
 use std::panic::AssertUnwindSafe;
@@ -21,38 +22,41 @@ use super::settler::Settler;
 use crate::error::ClientError;
 use crate::time::to_ms;
 
-/// Finished records of which the queue may still have to be told. Beyond them no more are fetched.
+/// Maximum number of tasks that are running a handler or awaiting settlement. At the limit, no more records
+/// are fetched.
 const UNTOLD_MAX: usize = 20_000;
-/// Records that wait here longer than this might better be with other workers.
+/// If a prefetched record waits longer than this for a handler, the prefetch size is halved so that other
+/// workers get the records.
 const WAITS_LONG: Duration = Duration::from_millis(100);
-/// Records that are on their way when the worker stops arrive within this time.
+/// How long a stopping worker waits for an in-flight receive, so that it can release the received records.
 const ON_THEIR_WAY: Duration = Duration::from_millis(250);
 
 pub(super) type Handler = Arc<dyn Fn(QueueRecord) -> BoxFuture<'static, Outcome> + Send + Sync>;
 
 type Receiving = BoxFuture<'static, Result<Vec<QueueRecord>, ClientError>>;
 
-/// The handlers of one call of `run`, and the records that they have before them.
+/// The handler tasks and prefetched records of one call to `run`.
 pub(super) struct Crew {
     settler: Arc<Settler>,
     handler: Handler,
     lease: Duration,
-    /// Records of a key come together, and a handler gets one after the other.
+    /// If true, records with the same key arrive consecutively and are processed sequentially by one task.
     in_order: bool,
-    /// Set once no more is to be begun.
+    /// Set on shutdown so that tasks start no further records.
     ends: Arc<AtomicBool>,
-    /// One permit for each handler that may work.
+    /// Holds one permit for each idle handler.
     idle: Arc<Semaphore>,
-    /// Records that wait for a handler, each with its arrival.
+    /// Prefetched records waiting for a handler, each with its arrival time.
     ready: VecDeque<(QueueRecord, Instant)>,
-    /// How many may wait: as many as handlers finish while others are fetched.
+    /// The current prefetch size. It adapts to the number of records that the handlers process during one
+    /// receive.
     ahead: usize,
     ahead_max: usize,
-    /// True once records of the last answer waited long.
+    /// True if the prefetch size has been reduced since the last response.
     was_too_much: bool,
-    /// Handlers, and finished records until the queue knows of them.
+    /// Tasks that are running a handler or waiting for a settlement to be confirmed.
     tasks: JoinSet<()>,
-    /// Leases to be renewed; some are settled by now.
+    /// Leases to renew. The list may include leases that have been settled since.
     held: Vec<Arc<Lease>>,
     renews_at: Instant,
 }
@@ -81,7 +85,7 @@ impl Crew {
         }
     }
 
-    /// Works until `until` is ready.
+    /// Processes records until the `until` future completes or receiving fails.
     pub(super) async fn work(mut self, mut until: BoxFuture<'_, ()>) -> Result<(), ClientError> {
         let mut receiving: Option<(usize, Receiving)> = None;
         let ended = loop {
@@ -94,7 +98,8 @@ impl Crew {
                 () = &mut until => break Ok(()),
                 () = tokio::time::sleep_until(self.renews_at) => self.renew(),
                 Some(_) = self.tasks.join_next() => {}
-                // Also without a record for it: then it is time to ask for some.
+                // Wake up on a free permit even if no record is ready, because that is the time to request
+                // more.
                 idle = Arc::clone(&self.idle).acquire_owned(), if may_ask || !self.ready.is_empty() => {
                     if let Ok(idle) = idle {
                         self.start(idle);
@@ -118,7 +123,8 @@ impl Crew {
         ended
     }
 
-    /// Asks for as many records as there is work for.
+    /// Starts a receive for the idle handlers and the prefetch buffer. Returns the number of records
+    /// requested and the pending response, or `None` if no records are needed.
     fn ask(&self) -> Option<(usize, Receiving)> {
         let wanted = (self.idle.available_permits() + self.ahead).saturating_sub(self.ready.len());
         if wanted == 0 || self.ready.len() > self.ahead / 2 || self.tasks.len() >= UNTOLD_MAX {
@@ -127,7 +133,7 @@ impl Crew {
         let (settler, lease, in_order) = (Arc::clone(&self.settler), self.lease, self.in_order);
         let most = u32::try_from(wanted).unwrap_or(u32::MAX).min(BATCH_MAX);
         let (mut told, answer) = oneshot::channel();
-        // A task of its own, so that records that are on their way to a worker who is dropped go back at once.
+        // Use a separate task, so that records in transit are released immediately if the worker is dropped.
         self.settler.link.core.tasks.spawn(async move {
             let mut call = Box::pin(receive(&settler, most, Some(lease), in_order));
             let received = tokio::select! {
@@ -141,12 +147,12 @@ impl Crew {
                 records.into_iter().for_each(|record| drop(record.release()));
             }
         });
-        // It answers as long as somebody waits.
+        // The task always sends a result while this receiver exists.
         Some((most as usize, async move { answer.await.unwrap_or_else(|_| Ok(Vec::new())) }.boxed()))
     }
 
     fn take(&mut self, records: Vec<QueueRecord>, asked: usize) {
-        // There were more, and a handler had to wait for them.
+        // The response was full and a handler was idle, so increase the prefetch size.
         if records.len() == asked && self.ready.is_empty() && self.idle.available_permits() > 0 {
             self.ahead = (self.ahead * 2).max(1).min(self.ahead_max);
         }
@@ -159,7 +165,8 @@ impl Crew {
         self.ready.extend(records.into_iter().map(|record| (record, now)));
     }
 
-    /// Gives the next record to a handler, and those that have to wait for it.
+    /// Spawns a task for the next record. In ordered mode, the task also takes the consecutive records with
+    /// the same key.
     fn start(&mut self, idle: OwnedSemaphorePermit) {
         let Some((record, arrived)) = self.ready.pop_front() else { return };
         if arrived.elapsed() > WAITS_LONG && !self.was_too_much {
@@ -179,7 +186,8 @@ impl Crew {
             let mut told = Vec::with_capacity(row.len());
             let mut row = row.into_iter();
             for record in row.by_ref() {
-                // Another worker has it, or will have it, and those behind it with it.
+                // The lease was lost, so this record and the following records with its key go to another
+                // worker.
                 if record.lease.is_lost() {
                     break;
                 }
@@ -196,17 +204,17 @@ impl Crew {
         self.tasks.spawn_on(task, &self.settler.link.core.runtime);
     }
 
-    /// Keeps all records that are not finished.
+    /// Extends the leases of all unsettled records.
     fn renew(&mut self) {
         self.held.retain(|lease| !lease.is_settled() && !lease.is_lost());
         for lease in &self.held {
-            // What comes of it is noted in the lease.
+            // The result can be dropped because the settler records it in the lease.
             drop(self.settler.say(Arc::clone(lease), SettleAction::ExtendMs(to_ms(self.lease))));
         }
         self.renews_at = Instant::now() + self.lease / 3;
     }
 
-    /// Gives back what no handler has, and waits for the others.
+    /// Releases the prefetched records and waits for the running handlers and their settlements.
     async fn finish(&mut self) {
         self.ends.store(true, Ordering::Relaxed);
         for (record, _) in self.ready.drain(..) {
@@ -223,7 +231,7 @@ impl Crew {
 }
 
 impl Drop for Crew {
-    /// Whoever drops a worker in the middle ends its handlers: their records go to others at once.
+    /// Dropping a running pool aborts its handlers, so release their records for immediate redelivery.
     fn drop(&mut self) {
         for lease in &self.held {
             if !lease.is_settled() && !lease.is_lost() {
@@ -233,7 +241,8 @@ impl Drop for Crew {
     }
 }
 
-/// Has a record handled. Returns the wait until the queue knows of its end, and false if it comes again.
+/// Runs the handler on a record and settles it. Returns a future that completes with the settlement, and
+/// whether the outcome is final (acknowledged or rejected).
 async fn work_on(
     settler: &Arc<Settler>,
     handler: &Handler,
@@ -253,7 +262,7 @@ async fn work_on(
     (told.boxed(), is_over)
 }
 
-/// The answer that is awaited; never, if there is none.
+/// Awaits the in-flight receive. Never completes if there is none.
 async fn arrival<T>(receiving: &mut Option<(usize, impl Future<Output = T> + Unpin)>) -> (usize, T) {
     match receiving {
         Some((asked, answer)) => (*asked, answer.await),

@@ -1,4 +1,4 @@
-//! A lease: for how long a record belongs to this client, and what is known of its end.
+//! Client-side state of a record's lease: its token, its expiry, and whether it has been settled or lost.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -9,7 +9,7 @@ use crate::sync::Mutex;
 /// The lease of one record.
 #[derive(Debug)]
 pub(super) struct Lease {
-    /// As the broker sent it, for example `orders/3@4711:1f000000025e6c1a2b`.
+    /// The lease token as sent by the broker, for example `orders/3@4711:1f000000025e6c1a2b`.
     text: String,
     parts: Option<Parts>,
     is_settled: AtomicBool,
@@ -17,7 +17,7 @@ pub(super) struct Lease {
     ends: Mutex<Instant>,
 }
 
-/// Where the parts of the text are, to name several leases by a range.
+/// The separator positions and the offset in a lease token. Used to refer to consecutive leases as one range.
 #[derive(Debug, Clone, Copy)]
 struct Parts {
     at: usize,
@@ -46,13 +46,15 @@ impl Lease {
         &self.text
     }
 
-    /// What it has in common with others of its answer, and its offset; `None` if the text has another form.
+    /// Returns the token's prefix and suffix, which are shared by leases from the same response, and its
+    /// offset. Returns `None` if the token has an unknown format.
     pub(super) fn place(&self) -> Option<((&str, &str), u64)> {
         let Parts { at, colon, offset } = self.parts?;
         Some(((&self.text[..at], &self.text[colon..]), offset))
     }
 
-    /// Names the leases from this one to `last`, an offset of the same answer.
+    /// Returns a token for the range of leases from this one to offset `last`, which must be from the same
+    /// response.
     pub(super) fn upto(&self, last: u64) -> String {
         match self.place() {
             Some(((partition, number), first)) if last > first => {
@@ -62,7 +64,7 @@ impl Lease {
         }
     }
 
-    /// Notes that it was said what became of the record. False if that was said before.
+    /// Marks the lease as settled. Returns false if it was already settled.
     pub(super) fn settle(&self) -> bool {
         !self.is_settled.swap(true, Ordering::AcqRel)
     }
@@ -71,7 +73,7 @@ impl Lease {
         self.is_settled.load(Ordering::Acquire)
     }
 
-    /// Notes that another worker may have the record.
+    /// Marks the lease as lost: the record may have been delivered to another worker.
     pub(super) fn lose(&self) {
         self.is_lost.store(true, Ordering::Release);
     }

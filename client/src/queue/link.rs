@@ -1,4 +1,4 @@
-//! The broker that the workers of one queue ask: the same one for all calls, until it fails.
+//! RPCs for one queue. All workers of the queue use the same broker until it fails.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,19 +15,20 @@ use crate::retry::Backoff;
 use crate::sync::Mutex;
 use crate::time::{ms, to_ms};
 
-/// Most records that a broker hands out at once.
+/// Maximum number of records that a broker delivers in one response.
 pub(super) const BATCH_MAX: u32 = 10_000;
-/// Time for one call to wait for records; then the next one does.
+/// The long-poll duration of one receive RPC.
 const WAIT: Duration = Duration::from_secs(20);
-/// A broker that ends a long wait at once is about to stop. Another one is asked after this pause.
+/// Backoff before switching brokers after a long poll returned early with no records, which indicates that
+/// the broker is shutting down.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// Calls about one queue.
+/// The RPC client for one queue.
 #[derive(Debug)]
 pub(super) struct Link {
     pub(super) core: Arc<ClientCore>,
     queue: String,
-    /// The broker that answered last.
+    /// The address of the broker in use. Cleared after a retriable failure.
     broker: Mutex<Option<String>>,
 }
 
@@ -36,7 +37,7 @@ impl Link {
         Self { core, queue, broker: Mutex::default() }
     }
 
-    /// How long a worker has for a record if it does not say, and whether the queue keeps the order of each key.
+    /// Returns the queue's default lease duration and whether it preserves per-key order.
     pub(super) async fn terms(&self) -> Result<(Duration, bool), ClientError> {
         let request = pb::DescribeQueueRequest { name: self.queue.clone() };
         let ask = || async { ask!(self.core, Always, queues.describe_queue(request.clone())) };
@@ -44,10 +45,11 @@ impl Link {
         Ok((ms(settings.lease_ms.unwrap_or(30_000)), settings.mode.as_deref() == Some("keyed-queue")))
     }
 
-    /// Leases records; none if there were none in time. Goes on trying while no broker answers.
+    /// Leases records, returning none if the long poll expires. Retries indefinitely while no broker
+    /// responds.
     ///
     /// # Errors
-    /// Only what will not pass.
+    /// Only non-retriable errors.
     pub(super) async fn receive(
         &self,
         most: u32,
@@ -65,7 +67,8 @@ impl Link {
         let ask = || async {
             let (began, request) = (Instant::now(), request.clone());
             let call = |connection: Connection| async move { connection.queues().receive(request).await };
-            // What was leased comes again, so nothing is in doubt.
+            // Report a definite failure even if the outcome is unknown, because any leased records are
+            // redelivered.
             let answer = self.call(WAIT, call).await.map_err(|failure| ClientError::Failed(failure.error))?;
             if answer.records.is_empty() && began.elapsed() < WAIT / 2 {
                 *self.broker.lock() = None;
@@ -76,7 +79,7 @@ impl Link {
         self.insist(ask).await
     }
 
-    /// Sends settlements; a broker that fails is not asked again at once.
+    /// Sends settlements in a single attempt. After a retriable failure, the next RPC selects a broker again.
     pub(super) async fn send(
         &self,
         settlements: Vec<pb::Settlement>,
@@ -86,7 +89,7 @@ impl Link {
         self.call(Duration::ZERO, call).await
     }
 
-    /// Makes one call; `wait` is time that the broker itself may take.
+    /// Makes one RPC. `wait` is the broker's long-poll duration, which is added to the request timeout.
     async fn call<T, F, Fut>(&self, wait: Duration, call: F) -> Result<T, CallFailure>
     where
         F: FnOnce(Connection) -> Fut,
@@ -108,7 +111,7 @@ impl Link {
         answer
     }
 
-    /// Asks again for as long as no broker answers.
+    /// Repeats `attempt` with backoff until it succeeds or fails with a non-retriable error.
     async fn insist<T, Fut>(&self, ask: impl Fn() -> Fut) -> Result<T, ClientError>
     where
         Fut: Future<Output = Result<T, ClientError>>,

@@ -1,10 +1,11 @@
-//! Works on the records of a queue: a group that shares out records, not partitions.
+//! Queue workers. A queue is a group that distributes individual records, rather than partitions, among its
+//! workers.
 //!
 //! ```text
-//!            ┌────────────── crew ──────────────┐
-//! broker ──► │ records ahead ─► handler         │ ─► settler ──► broker
-//!  Receive   │                  handler …       │     one call at a time, with everything
-//!            └── renews leases ─────────────────┘     that gathered since the last one
+//!            ┌─────────── worker pool ──────────┐
+//! broker ──► │ prefetched ────► handler         │ ─► settler ──► broker
+//!  Receive   │                  handler …       │     one RPC at a time, carrying all
+//!            └── renews leases ─────────────────┘     settlements queued since the last one
 //! ```
 
 mod crew;
@@ -29,13 +30,14 @@ pub use self::outcome::{IntoOutcome, Outcome};
 pub use self::record::{QueueRecord, Settled};
 pub(crate) use self::settler::Settlers;
 
-/// Records that one call of [`QueueWorker::receive`] returns, unless it is told otherwise.
+/// Default maximum number of records that one call to [`QueueWorker::receive`] returns.
 const RECEIVED: u32 = 10;
-/// Most records that are fetched ahead of the handlers, unless it is told otherwise.
+/// Default maximum number of records prefetched for the handlers.
 const AHEAD: u32 = 1_000;
 
-/// A worker of a queue: see [`Client::queue`](crate::Client::queue). Cheap to clone. All workers of a client
-/// share the calls that tell the queue what became of its records.
+/// A worker that processes the records of a queue; see [`Client::queue`](crate::Client::queue). Cheap to
+/// clone. A client's workers for the same queue share the RPCs that settle (acknowledge, release or fail)
+/// records.
 ///
 /// ```no_run
 /// # async fn charge(_: &altair_client::QueueRecord) -> Result<(), std::io::Error> { Ok(()) }
@@ -58,39 +60,40 @@ impl QueueWorker {
         Self { settler, parallel: 1, lease: None, batch: None }
     }
 
-    /// Sets how many records [`run`](Self::run) works on at a time. Default 1.
+    /// Sets how many records [`run`](Self::run) processes concurrently. Default 1.
     pub fn parallel(mut self, handlers: u32) -> Self {
         self.parallel = handlers.max(1);
         self
     }
 
-    /// Sets how long a record stays with this worker if nothing is heard of it, for example because the process
-    /// was killed; then another worker gets it. Default: as the queue says. 1 s to 12 h.
+    /// Sets the lease duration (visibility timeout), from 1 s to 12 h. A record that is neither settled nor
+    /// renewed within this time, for example because the process was killed, is redelivered to another
+    /// worker. Default: the queue's setting.
     ///
-    /// Work may take longer: [`run`](Self::run) renews leases by itself, and [`QueueRecord::extend`] does it for
-    /// records of [`receive`](Self::receive).
+    /// Processing may take longer than the lease: [`run`](Self::run) renews leases automatically, and
+    /// [`QueueRecord::extend`] renews the lease of a record returned by [`receive`](Self::receive).
     pub fn lease(mut self, time: Duration) -> Self {
         self.lease = Some(time);
         self
     }
 
-    /// Sets how many records [`receive`](Self::receive) returns at most, default 10, and how many
-    /// [`run`](Self::run) fetches ahead at most, default 1,000. It fetches only what its handlers finish soon, so
-    /// that other workers get their share.
+    /// Sets the maximum number of records that [`receive`](Self::receive) returns (default 10) and that
+    /// [`run`](Self::run) prefetches (default 1,000). `run` prefetches only as many records as its handlers
+    /// can process soon, so that other workers get their share.
     pub fn batch(mut self, records: u32) -> Self {
         self.batch = Some(records.clamp(1, BATCH_MAX));
         self
     }
 
-    /// Waits for records and returns those that are there. Each belongs to the caller until its lease ends: say
-    /// before what became of it, with [`QueueRecord::done`] or one of the other methods. A record of which nothing
-    /// is said comes again.
+    /// Waits until records are available and returns them. Each record is leased to the caller, who must
+    /// settle it with [`QueueRecord::done`] or a similar method before the lease expires. An unsettled record
+    /// is redelivered.
     ///
     /// # Errors
-    /// `UnknownGroup` and other errors that will not pass. While no broker answers, it goes on trying.
+    /// `UnknownGroup` and other non-retriable errors. Retries indefinitely while no broker responds.
     ///
     /// # Cancel safety
-    /// Records that are on their way meanwhile come again when their leases end.
+    /// Records that are in transit when the future is dropped are redelivered when their leases expire.
     pub async fn receive(&self) -> Result<Vec<QueueRecord>, ClientError> {
         let most = self.batch.unwrap_or(RECEIVED);
         loop {
@@ -101,13 +104,13 @@ impl QueueWorker {
         }
     }
 
-    /// Calls `handler` with each record, for ever. As [`run_until`](Self::run_until).
+    /// Calls `handler` for each record, indefinitely. See [`run_until`](Self::run_until).
     ///
     /// # Errors
-    /// As [`run_until`](Self::run_until).
+    /// Same as [`run_until`](Self::run_until).
     ///
     /// # Cancel safety
-    /// Records that are not finished go back to the queue.
+    /// Unfinished records are released back to the queue.
     pub async fn run<H, F>(&self, handler: H) -> Result<(), ClientError>
     where
         H: Fn(QueueRecord) -> F + Send + Sync + 'static,
@@ -116,21 +119,21 @@ impl QueueWorker {
         self.run_until(handler, std::future::pending()).await
     }
 
-    /// Calls `handler` with each record until `until` is ready, then finishes what is under way, gives the rest
-    /// back, and returns once the queue knows of all of it.
+    /// Calls `handler` for each record until the `until` future completes. It then waits for running
+    /// handlers, releases the prefetched records, and returns once all settlements have completed.
     ///
-    /// What the handler returns becomes of the record: `Ok(())` = it is done; an error = it failed for this reason,
-    /// and comes again after the queue's growing pause, unless it failed too often; `Ok` with an [`Outcome`] = what
-    /// that says. A handler that panics has failed. Leases are renewed while it works.
+    /// The handler's return value settles the record. `Ok(())` acknowledges it. An error or a panic fails it:
+    /// the record is redelivered after the queue's retry backoff unless it has reached the maximum number of
+    /// attempts. `Ok` with an [`Outcome`] applies that outcome. Leases are renewed while a handler runs.
     ///
-    /// Handlers run as tasks of their own. A record is given to a handler at least once: after the loss of a broker
-    /// or of this process it may come again although it was finished.
+    /// Each handler runs in its own task. Delivery is at-least-once: after a broker or this process fails, a
+    /// record that was already processed may be redelivered.
     ///
     /// # Errors
-    /// `UnknownGroup` and other errors that will not pass. While no broker answers, it goes on trying.
+    /// `UnknownGroup` and other non-retriable errors. Retries indefinitely while no broker responds.
     ///
     /// # Cancel safety
-    /// As for [`run`](Self::run).
+    /// Same as [`run`](Self::run).
     pub async fn run_until<H, F>(
         &self,
         handler: H,
@@ -146,7 +149,7 @@ impl QueueWorker {
         });
         let terms = match (self.lease, self.settler.link.terms().await) {
             (Some(lease), Ok((_, in_order))) => (lease, in_order),
-            // It may work on the queue and not look at it.
+            // The client may have permission to consume from the queue but not to describe it.
             (Some(lease), Err(_)) => (lease, false),
             (None, terms) => terms?,
         };

@@ -1,26 +1,27 @@
-//! What becomes of a record, as handlers say it.
+//! The outcome of processing a queue record, as returned by a handler.
 
 use std::fmt::Display;
 use std::time::Duration;
 
-/// What became of a record of a queue.
+/// The outcome of processing a queue record.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Outcome {
-    /// It is done, for good.
+    /// Acknowledge the record: it was processed successfully.
     Done,
-    /// It did not fail, but shall come again after this time, to any worker.
+    /// Release the record without counting a failure. It is redelivered to any worker after this delay.
     Release(Duration),
-    /// It failed for this reason and comes again after the queue's growing pause, unless it failed too often.
+    /// Processing failed for this reason (nack). The record is redelivered after the queue's retry backoff,
+    /// unless it has reached the maximum number of attempts.
     Failed(String),
-    /// It will never succeed, for this reason: it becomes a dead letter at once.
+    /// The record can never be processed, for this reason. It is dead-lettered immediately.
     Rejected(String),
 }
 
-/// What a handler of [`QueueWorker::run`](super::QueueWorker::run) may return: nothing, an [`Outcome`], or a `Result`
-/// with one of them and any error that can be printed.
+/// A valid return type for a handler of [`QueueWorker::run`](super::QueueWorker::run): `()`, an [`Outcome`],
+/// or a `Result` of either with any error that implements `Display`.
 pub trait IntoOutcome {
-    /// What it means for the record.
+    /// Converts the handler's return value into the record's outcome.
     fn into_outcome(self) -> Outcome;
 }
 
@@ -40,7 +41,7 @@ impl<T: IntoOutcome, E: Display> IntoOutcome for Result<T, E> {
     fn into_outcome(self) -> Outcome {
         match self {
             Ok(outcome) => outcome.into_outcome(),
-            // Many errors have their causes only in this form.
+            // Many error types print their cause chain only in the alternate format.
             Err(error) => Outcome::Failed(format!("{error:#}")),
         }
     }

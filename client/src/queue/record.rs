@@ -1,4 +1,4 @@
-//! Records of a queue, each with its lease.
+//! Leased queue records and the methods that settle them.
 
 use std::fmt;
 use std::ops::Deref;
@@ -20,12 +20,13 @@ use crate::consumer::ConsumedRecord;
 use crate::error::ClientError;
 use crate::time::to_ms;
 
-/// Longest reason that is sent; brokers keep no more. Unit: characters.
+/// Maximum length in characters of a failure reason. Longer reasons are truncated, because brokers do not
+/// store more.
 const REASON_MAX: usize = 1_000;
 
-/// A record that this client has until its lease ends. Its content is that of a [`ConsumedRecord`].
+/// A queue record leased to this client. It dereferences to a [`ConsumedRecord`].
 ///
-/// One that is dropped without a word comes again when its lease ends.
+/// A record that is dropped without being settled is redelivered when its lease expires.
 pub struct QueueRecord {
     record: ConsumedRecord,
     attempt: u32,
@@ -54,54 +55,55 @@ impl QueueRecord {
         }
     }
 
-    /// True if both have the same key, in the same partition.
+    /// Returns true if both records have the same non-null key and are in the same partition.
     pub(super) fn is_kin(&self, other: &Self) -> bool {
         let is_near = self.topic == other.topic && self.partition == other.partition;
         is_near && self.key.is_some() && self.key == other.key
     }
 
-    /// How often the record was given to a worker, this time included.
+    /// The number of times the record has been delivered, including this delivery.
     pub fn attempt(&self) -> u32 {
         self.attempt
     }
 
-    /// The text by which [`QueueAdmin::settle`](crate::QueueAdmin::settle) and `altair-cli queue ack` know the
-    /// lease, also in another process.
+    /// The lease token. [`QueueAdmin::settle`](crate::QueueAdmin::settle) and `altair-cli queue ack` accept
+    /// it, even in another process.
     pub fn lease(&self) -> &str {
         self.lease.text()
     }
 
-    /// The record is done, for good.
+    /// Acknowledges the record as successfully processed.
     pub fn done(self) -> Settled {
         self.settle(Outcome::Done)
     }
 
-    /// Another worker shall have it, at once.
+    /// Releases the record for immediate redelivery.
     pub fn release(self) -> Settled {
         self.release_after(Duration::ZERO)
     }
 
-    /// It shall come again after this time, to any worker.
+    /// Releases the record for redelivery to any worker after `delay`.
     pub fn release_after(self, pause: Duration) -> Settled {
         self.settle(Outcome::Release(pause))
     }
 
-    /// It failed for this reason and comes again after the queue's growing pause, unless it failed too often.
+    /// Fails (nacks) the record. It is redelivered after the queue's retry backoff, unless it has reached the
+    /// maximum number of attempts.
     pub fn fail(self, reason: impl Into<String>) -> Settled {
         self.settle(Outcome::Failed(reason.into()))
     }
 
-    /// It will never succeed, for this reason: it becomes a dead letter at once.
+    /// Rejects the record as unprocessable. It is dead-lettered immediately.
     pub fn reject(self, reason: impl Into<String>) -> Settled {
         self.settle(Outcome::Rejected(reason.into()))
     }
 
-    /// Keeps the record for this long from now. 1 s to 12 h.
+    /// Extends the lease so that it expires `duration` from now (1 s to 12 h).
     pub fn extend(&self, time: Duration) -> Settled {
         Settled(Some(self.settler.say(Arc::clone(&self.lease), SettleAction::ExtendMs(to_ms(time)))))
     }
 
-    /// The content alone.
+    /// Returns the record without its lease. This does not settle it.
     pub fn into_record(self) -> ConsumedRecord {
         self.record
     }
@@ -111,11 +113,12 @@ impl QueueRecord {
     }
 }
 
-/// Leases records; none if there were none in time. Goes on trying while no broker answers. `in_order`: those of a key follow each other
-/// in the answer and are worked on one after the other.
+/// Leases records, returning none if the long poll expires. Retries indefinitely while no broker responds.
+/// With `in_order`, records with the same key are consecutive in the response and must be processed
+/// sequentially.
 ///
 /// # Errors
-/// Only what will not pass.
+/// Only non-retriable errors.
 pub(super) async fn receive(
     settler: &Arc<Settler>,
     most: u32,
@@ -123,7 +126,8 @@ pub(super) async fn receive(
     in_order: bool,
 ) -> Result<Vec<QueueRecord>, ClientError> {
     let answer = settler.link.receive(most, lease, in_order).await?;
-    // The broker's clock may differ from this one. The end only matters for how long a word about the record is repeated.
+    // This expiry is a local estimate and may differ from the broker's. It only bounds how long a settlement
+    // is retried.
     let ends = Instant::now() + lease.unwrap_or_default();
     let mut topic: Arc<str> = Arc::default();
     let records = answer.records.into_iter().map(|mut leased| {
@@ -136,7 +140,7 @@ pub(super) async fn receive(
     Ok(records.collect())
 }
 
-/// Says what became of a record. Only the first word about a lease counts.
+/// Settles a record with `outcome`. Only the first settlement of a lease takes effect.
 pub(super) fn settle(settler: &Arc<Settler>, lease: &Arc<Lease>, outcome: Outcome) -> Settled {
     if !lease.settle() {
         return Settled(None);
@@ -172,12 +176,12 @@ impl fmt::Debug for QueueRecord {
     }
 }
 
-/// A word about a record on its way to the queue. Await it to know that it is noted; dropping it does not take the
-/// word back.
+/// A pending settlement or lease extension. Await it for the broker's confirmation. Dropping it does not
+/// cancel the request.
 ///
 /// # Errors
-/// `LeaseLost`: it took too long, and another worker has the record, or will have it. [`ClientError::Unknown`]: no
-/// broker answered in time, so the record may come again.
+/// `LeaseLost`: the lease expired, and the record has been or will be redelivered. [`ClientError::Unknown`]:
+/// no broker responded in time, so the record may be redelivered.
 #[derive(Debug)]
 pub struct Settled(Option<oneshot::Receiver<Result<(), ClientError>>>);
 

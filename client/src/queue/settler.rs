@@ -1,6 +1,8 @@
-//! Tells a queue what became of its records: one call at a time, with everything that gathered since the last one.
+//! Sends settlements (acknowledge, release, fail, reject) and lease extensions to a queue. One RPC is in
+//! flight at a time, and it carries the settlements queued since the previous one.
 //!
-//! A word is repeated until it is heard, which does no harm: brokers know a lease that they were told of.
+//! A settlement is retried until it is confirmed. Retrying is safe because brokers recognize a lease that was
+//! already settled.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -21,50 +23,52 @@ use crate::retry::Backoff;
 use crate::sync::Mutex;
 use crate::time::ms;
 
-/// Most words in one call.
+/// Maximum number of settlements in one RPC.
 const WORDS_MAX: usize = 10_000;
-/// Most bytes of reasons and leases in one call, far below the limit of a message.
+/// Approximate maximum size of the failure reasons and lease tokens in one RPC, far below the message size
+/// limit.
 const BYTES_MAX: usize = 1 << 20;
-/// A word is repeated for as long as the lease lasts, and at least for this long: after a failover, brokers take the
-/// word of an old lease if nobody else got the record meanwhile.
+/// A settlement is retried until its lease expires, but for at least this long. After a failover, brokers
+/// accept a settlement for an old lease if the record has not been redelivered.
 const REPEATED_FOR: Duration = Duration::from_secs(60);
-/// Pause before a word that one partition could not take is repeated. The others go on.
+/// Backoff before retrying a settlement that failed on one partition. Other partitions are not blocked.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// The queues that a client has workers of. All workers of one queue share its settler.
+/// A client's settlers, keyed by queue name. All workers of a queue share one settler.
 #[derive(Debug, Default)]
 pub(crate) struct Settlers(Mutex<BTreeMap<String, Weak<Settler>>>);
 
-/// Says to one queue what became of its records.
+/// Batches, sends and retries the settlements of one queue.
 #[derive(Debug)]
 pub(crate) struct Settler {
     pub(super) link: Link,
-    /// Bounded by the records that workers have.
+    /// Settlements not yet sent. Bounded by the number of records leased to the workers.
     waiting: Mutex<Waiting>,
     news: Notify,
 }
 
-/// Words that wait.
+/// The settlements waiting to be sent.
 #[derive(Debug, Default)]
 struct Waiting {
     words: Vec<Word>,
-    /// True while a task sends them.
+    /// True while the sender task is running.
     is_sending: bool,
 }
 
-/// Something to be said about a record.
+/// A settlement or lease extension that the broker has not confirmed yet.
 #[derive(Debug)]
 struct Word {
     lease: Arc<Lease>,
     said: SettleAction,
     told: oneshot::Sender<Result<(), ClientError>>,
-    /// It is not sent before.
+    /// The earliest time to send it (retry backoff).
     from: Instant,
-    /// It is given up then.
+    /// The time after which it is no longer retried.
     until: Instant,
-    /// True if it was refused as part of a range, of which any record may have been the cause.
+    /// True if it was rejected as part of a range. It is then retried alone, because any record in the range
+    /// may have caused the rejection.
     is_single: bool,
-    /// True once an answer got lost.
+    /// True if an earlier attempt had an unknown outcome.
     in_doubt: bool,
 }
 
@@ -75,7 +79,7 @@ enum Next {
 }
 
 impl Settlers {
-    /// The settler of a queue.
+    /// Returns the settler of a queue, creating it if necessary.
     pub(crate) fn of(&self, core: &Arc<ClientCore>, queue: String) -> Arc<Settler> {
         let mut known = self.0.lock();
         if let Some(settler) = known.get(&queue).and_then(Weak::upgrade) {
@@ -104,24 +108,24 @@ impl Word {
         self.lease.text().len() + reason
     }
 
-    /// True if records that follow each other can be named together.
+    /// Returns true if this settlement can be merged with those of adjacent records into a range.
     fn may_join(&self) -> bool {
         !self.is_single && matches!(self.said, SettleAction::Done(_) | SettleAction::ExtendMs(_))
     }
 
-    /// It need not be said any more: the record is settled.
+    /// Returns true for a lease extension of a record that has since been settled.
     fn is_moot(&self) -> bool {
         matches!(self.said, SettleAction::ExtendMs(_)) && self.lease.is_settled()
     }
 
     fn end(self, result: Result<(), ClientError>) {
-        // Nobody may wait for it.
+        // The caller may have dropped the receiver.
         drop(self.told.send(result));
     }
 }
 
 impl Settler {
-    /// Tells the queue something about a record. It is on its way when this returns.
+    /// Queues a settlement or lease extension, and returns a receiver for its result.
     pub(super) fn say(
         self: &Arc<Self>,
         lease: Arc<Lease>,
@@ -134,7 +138,7 @@ impl Settler {
         answer
     }
 
-    /// Adds a word. True if a task has to be started that sends it.
+    /// Adds a settlement to the queue. Returns true if the caller must start the sender task.
     fn add(&self, word: Word) -> bool {
         let mut waiting = self.waiting.lock();
         waiting.words.push(word);
@@ -170,12 +174,12 @@ impl Settler {
         }
     }
 
-    /// Keeps words to be said again. The task that sends them is running.
+    /// Requeues settlements for a retry at `not_before`. Called only by the running sender task.
     fn keep(&self, words: Vec<Word>, from: Instant) {
         self.waiting.lock().words.extend(words.into_iter().map(|word| Word { from, ..word }));
     }
 
-    /// Sends words until there are none.
+    /// The sender task: sends settlements until the queue is empty.
     async fn settle(self: Arc<Self>) {
         let mut backoff = Backoff::default();
         loop {
@@ -217,9 +221,10 @@ impl Settler {
     }
 }
 
-/// Names records that follow each other by one range. Returns the settlements, and for each the words that it stands for.
+/// Merges settlements of consecutive records into ranges. Returns the protocol settlements and, for each, the
+/// pending settlements that it covers.
 fn pack(mut words: Vec<Word>) -> (Vec<pb::Settlement>, Vec<Vec<Word>>) {
-    // Stable: what was said of one record stays in its order.
+    // The sort is stable, so settlements of the same record keep their order.
     words.sort_by(|a, b| a.lease.place().cmp(&b.lease.place()));
     let mut groups: Vec<Vec<Word>> = Vec::new();
     for word in words {
@@ -248,7 +253,7 @@ fn follows(last: &Word, next: &Word) -> bool {
     is_next && last.may_join() && next.may_join() && last.said == next.said
 }
 
-/// Tells everybody what the broker answered; returns the words that are to be said again.
+/// Completes the settlements according to the broker's response. Returns those that must be retried.
 fn heard(groups: Vec<Vec<Word>>, answer: pb::SettleResponse, sent: Instant) -> Vec<Word> {
     let mut refused: Vec<Option<ApiError>> = Vec::new();
     refused.resize_with(groups.len(), || None);
@@ -276,18 +281,21 @@ fn heard(groups: Vec<Vec<Word>>, answer: pb::SettleResponse, sent: Instant) -> V
     again
 }
 
-/// The call failed for all of them.
+/// Handles the failure of a whole RPC. Returns the settlements that must be retried.
 fn unheard(groups: Vec<Vec<Word>>, failure: &CallFailure) -> Vec<Word> {
     let words = groups.into_iter().flatten();
     words.filter_map(|word| disappointed(word, &failure.error, failure.definite)).collect()
 }
 
-/// A word that was refused or got lost: tells its caller, or returns it to be said again.
+/// Handles a settlement that was rejected or whose outcome is unknown. Either reports the result to the
+/// caller or returns the settlement for a retry.
 fn disappointed(word: Word, error: &ApiError, definite: bool) -> Option<Word> {
     let in_doubt = word.in_doubt || !definite;
     if error.code == ErrorCode::LeaseLost {
         word.lease.lose();
-        // A word that lets the record go was heard the first time, perhaps. One that ends it would be known to be heard.
+        // After an attempt with an unknown outcome, `LeaseLost` may mean that this attempt already gave up
+        // the lease. That does not apply to an acknowledgement: the broker would have confirmed a repeated
+        // one.
         let is_heard = word.in_doubt && !matches!(word.said, SettleAction::Done(_));
         let result = if is_heard { Ok(()) } else { Err(ClientError::Failed(error.clone())) };
         word.end(result);
@@ -360,12 +368,12 @@ mod tests {
         let silent = CallFailure::unknown(ApiError::new(ErrorCode::OutcomeUnknown, "no answer"));
         let mut again = unheard(vec![vec![said]], &silent);
         assert_eq!(again.len(), 1);
-        // The first attempt took the record away, and its answer got lost.
+        // The first attempt ended the lease, but its response was lost.
         let lost = ApiError::new(ErrorCode::LeaseLost, "it ran out");
         assert!(disappointed(again.remove(0), &lost, true).is_none());
         assert!(matches!(told.try_recv(), Ok(Ok(()))));
 
-        // A record that is done cannot be lost: another worker has it, and does it again.
+        // For an acknowledgement, `LeaseLost` is a real failure: another worker processes the record again.
         let (said, mut told) = word("orders/3@10:a", SettleAction::Done(true));
         let mut again = unheard(vec![vec![said]], &silent);
         assert!(disappointed(again.remove(0), &lost, true).is_none());

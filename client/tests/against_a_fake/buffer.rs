@@ -1,4 +1,5 @@
-//! What a program may rely on that does not wait for each record: order, and that nothing fails in silence.
+//! Tests of producer buffering for applications that do not await each record: ordering is preserved and no
+//! failure goes unreported.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,7 +30,7 @@ fn record(number: usize) -> ProducerRecord {
     ProducerRecord::new("t", format!("{number:04}")).partition(0)
 }
 
-/// What a flush or close told: how many records failed.
+/// Returns the number of failed records and the error code reported by `flush` or `close`.
 fn told(outcome: Result<(), ClientError>) -> (usize, ErrorCode) {
     let error = outcome.unwrap_err().into_api();
     (error.message.split(' ').next().unwrap().parse().unwrap(), error.code)
@@ -48,7 +49,7 @@ async fn flush_and_close_tell_how_many_records_failed() {
     }
     assert_eq!(told(producer.flush().await), (3, ErrorCode::InvalidRecord));
     producer.flush().await.unwrap();
-    // Who was told by the delivery itself is not told again.
+    // A failure that was already reported through its delivery future is not reported again.
     refuse();
     producer.send(record(6)).await.unwrap().await.unwrap_err();
     producer.flush().await.unwrap();
@@ -97,7 +98,7 @@ async fn batches_are_cut_to_what_the_topic_takes() {
     }
 }
 
-/// Sends 300 records at once from one task and returns them as they were written.
+/// Sends 300 records concurrently from one task and returns their values in log order.
 async fn written_at_once(config: ProducerConfig) -> Vec<String> {
     let cluster = Cluster::start(1, "t", 1);
     let producer = producer(&cluster, config).await;
@@ -117,7 +118,7 @@ async fn records_that_one_task_sends_at_once_keep_their_order() {
     let slow = ProducerConfig { rate_limit_per_s: 1_000, ..ProducerConfig::default() };
     for config in [unknown_topic, full, counted, slow] {
         assert_eq!(written_at_once(config.clone()).await, expected, "{config:?}");
-        // Outside of a task, where `main` is.
+        // The call above runs outside a spawned task, as `main` does. Repeat it inside a task.
         let mut task = JoinSet::new();
         task.spawn(written_at_once(config.clone()));
         assert_eq!(task.join_next().await.unwrap().unwrap(), expected, "in a task, {config:?}");
@@ -147,7 +148,7 @@ async fn a_second_close_waits_for_the_same_end() {
     producer.send(record(0)).await.unwrap().await.unwrap();
     cluster.fault("t", 0, Fault::Delay(Duration::from_millis(300)));
     drop(producer.send(record(1)).await.unwrap());
-    // Given up before its end, as in a `select!`.
+    // The first `close` is cancelled before it completes, as in a `select!`.
     assert!(timeout(Duration::from_millis(50), producer.close()).await.is_err());
     producer.clone().close().await.unwrap();
     assert_eq!(cluster.with("t", 0, |partition| partition.next), 2);
@@ -168,7 +169,7 @@ async fn a_sender_that_does_not_want_to_wait_does_not() {
 #[tokio::test]
 async fn a_record_that_expires_says_where_it_was_to_go() {
     let cluster = Cluster::start(1, "t", 1);
-    // Without a leader it is never sent, so that its outcome is certain.
+    // Without a leader the record is never sent, so its outcome is definite.
     cluster.with("t", 0, |partition| partition.leader = 0);
     let producer = producer(&cluster, ProducerConfig { delivery_timeout_ms: 200, ..single() }).await;
     let expired = producer.send(record(0)).await.unwrap().await.unwrap_err();
@@ -196,7 +197,7 @@ fn a_producer_can_be_made_outside_of_a_runtime() {
     runtime.block_on(sent).unwrap();
 }
 
-/// Answers with a partition that there is not.
+/// A partitioner that returns a partition that does not exist.
 #[derive(Debug)]
 struct Outside;
 
@@ -217,8 +218,9 @@ async fn a_choice_of_the_partitioner_that_is_out_of_range_is_refused() {
     producer.send(record.partition(1)).await.unwrap().await.unwrap();
 }
 
-/// Goal: a call that nobody polls on does not hold up others for ever. Method: the first look at a topic has begun and is left
-/// alone, as in a `select!` whose other arm goes on with the producer.
+/// A `send` future that is no longer polled does not block other sends forever. The first send starts the
+/// topic's metadata lookup and is then left unpolled, as in a `select!` whose other branch keeps using the
+/// producer.
 #[tokio::test]
 async fn a_send_that_is_held_and_not_polled_holds_up_the_next_one_for_a_while_only() {
     let cluster = Cluster::start(1, "t", 1);
@@ -232,7 +234,7 @@ async fn a_send_that_is_held_and_not_polled_holds_up_the_next_one_for_a_while_on
     producer.send(record(2)).await.unwrap().await.unwrap();
 }
 
-/// The rate limit may hold up a long line for longer than one call may wait for room.
+/// The rate limit may delay a long queue of sends for longer than `max_block_ms` without failing them.
 #[tokio::test]
 async fn a_line_that_moves_is_waited_in_for_as_long_as_it_takes() {
     let cluster = Cluster::start(1, "t", 1);

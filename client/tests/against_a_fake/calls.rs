@@ -1,4 +1,4 @@
-//! Calls that any broker answers, while one of them does not.
+//! Tests of requests that any broker can serve, while some brokers are down, slow or unresponsive.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ async fn a_frozen_broker_slows_the_first_calls_and_breaks_none() {
     for _ in 0..30 {
         client.admin().metadata(vec!["t".into()]).await.unwrap();
         client.groups().list_groups(pb::ListGroupsRequest::default()).await.unwrap();
-        // Changes something, so it must not go to a broker that may be gone.
+        // This request modifies state, so it must not be sent to a broker that may be down.
         client.groups().delete_group(pb::DeleteGroupRequest::default()).await.unwrap();
     }
     assert!(began.elapsed() < Duration::from_secs(4), "{:?}", began.elapsed());
@@ -56,7 +56,8 @@ async fn partitions_that_a_client_adds_are_known_to_it_at_once() {
     assert_eq!(sent.await.unwrap().partition, 3);
 }
 
-/// The second broker would answer first, and that there is nothing to finalize any more.
+/// If the request were hedged, the second broker would respond first and report that there is nothing left to
+/// finalize.
 #[tokio::test]
 async fn an_upgrade_is_finalized_by_one_broker_however_long_it_takes() {
     let cluster = Cluster::start(3, "t", 1);

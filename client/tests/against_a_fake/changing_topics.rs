@@ -1,4 +1,5 @@
-//! Readers of topics that are deleted, made again, shortened and extended: they get everything that is new, or hear why not.
+//! Tests of consumers whose topics are deleted, recreated, truncated or given more partitions. A consumer
+//! either receives every new record or is told why it cannot.
 
 use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
@@ -27,8 +28,9 @@ fn with(offset_reset: OffsetReset) -> ConsumerConfig {
     ConsumerConfig { offset_reset, ..ConsumerConfig::default() }
 }
 
-/// Goal: of a topic that is made again everything is read, whether it has fewer records than the former one or more, and whatever
-/// the policy for lost positions is. Method: brokers that say of which topic they speak, and older ones that do not.
+/// A recreated topic is read from the beginning, whether it has fewer or more records than before, and
+/// regardless of the offset reset policy. Covers both brokers that include the topic id in responses and
+/// older ones that do not.
 #[tokio::test]
 async fn a_topic_that_is_made_again_is_read_from_its_beginning() {
     for (is_old, batches, reset) in
@@ -45,7 +47,7 @@ async fn a_topic_that_is_made_again_is_read_from_its_beginning() {
 
         cluster.delete("t");
         if is_old {
-            // A reader that hears of the end of the topic asks for it.
+            // A consumer that receives an unknown-topic error refreshes its metadata.
             let before = cluster.world.lock().unwrap().metadata_requests;
             while cluster.world.lock().unwrap().metadata_requests == before {
                 assert!(consumer.poll(Duration::from_millis(5)).await.unwrap().is_empty());
@@ -106,7 +108,8 @@ async fn partitions_that_a_topic_gets_later_are_read_from_their_first_record() {
     one.assign([("t", 0)]).await.unwrap();
     cluster.add_partition("t");
     (0..2).for_each(|partition| fill(&cluster, partition, 1));
-    // Metadata is fetched once a minute: the answers say that there is more.
+    // Metadata is refreshed only once a minute, so the consumer must discover the new partition from fetch
+    // responses.
     let since = Instant::now();
     let mut records = Vec::new();
     while offsets(&records, 1).len() < 10 {
@@ -116,7 +119,7 @@ async fn partitions_that_a_topic_gets_later_are_read_from_their_first_record() {
     assert_eq!(offsets(&records, 1), (0..10).collect::<Vec<u64>>());
     assert_eq!(offsets(&read(&mut one, 10).await, 1), []);
 
-    // The next topic of this name has fewer, and then more again.
+    // The topic is recreated with fewer partitions and then grows again.
     cluster.create("t", 1);
     fill(&cluster, 0, 1);
     assert_eq!(offsets(&read(&mut all, 10).await, 0), (0..10).collect::<Vec<u64>>());
@@ -138,12 +141,12 @@ async fn a_topic_that_is_gone_is_reported_once_and_the_others_are_read_on() {
     assert!(since.elapsed() < Duration::from_secs(8), "{:?}", since.elapsed());
     fill(&cluster, 0, 1);
     assert_eq!(read(&mut consumer, 10).await.len(), 10);
-    // When it is back it is read by itself, and whoever asks for it again changes nothing.
+    // The recreated topic is read automatically, and assigning it again changes nothing.
     cluster.create("u", 1);
     consumer.assign([("u", 0)]).await.unwrap();
     cluster.with("u", 0, |partition| partition.append(&crate::consume::batch(0, 10)).unwrap());
     assert_eq!(read(&mut consumer, 10).await[0].offset, 0);
-    // Whoever reads it no more hears nothing of its end.
+    // A consumer that is no longer assigned the topic gets no error about its deletion.
     cluster.delete("u");
     assert!(consumer.poll(Duration::from_millis(100)).await.unwrap().is_empty());
     consumer.assign([("t", 0)]).await.unwrap();
@@ -179,8 +182,8 @@ async fn a_partition_that_is_named_twice_keeps_its_position() {
     assert_eq!(offsets(&read(&mut consumer, 10).await, 0)[0], 10);
 }
 
-/// Goal: a seek does not wait until earlier fetches have waited long enough. Method: brokers wait for 20 s, and several partitions are
-/// moved one after the other, so that each has a fetch of its own.
+/// A seek does not wait for earlier long-poll fetches to time out. Brokers hold fetches for 20 s, and the
+/// partitions are repositioned one at a time so that each has its own fetch.
 #[tokio::test]
 async fn a_seek_does_not_wait_for_fetches_that_idle() {
     let cluster = Cluster::start(1, "t", 6);
@@ -197,8 +200,9 @@ async fn a_seek_does_not_wait_for_fetches_that_idle() {
     assert!(since.elapsed() < Duration::from_secs(10), "{:?}", since.elapsed());
 }
 
-/// Goal: a paused partition gives nothing and takes nothing from the others, also when retention has overtaken it. Method: a few
-/// records are read of a batch; the rest of it is gone from the broker, and what comes behind the gap fills the whole buffer.
+/// A paused partition returns no records and does not starve other partitions, even after retention has
+/// passed its position. The consumer reads part of a batch, the broker then deletes that batch and the next,
+/// and the records after the gap fill the prefetch buffer.
 #[tokio::test]
 async fn a_pause_holds_for_a_partition_that_goes_on_elsewhere() {
     let cluster = Cluster::start(1, "t", 2);

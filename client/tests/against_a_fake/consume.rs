@@ -1,4 +1,5 @@
-//! Reading: every record once and in order, whatever happens to leaders and connections.
+//! Consumer tests: every record is returned once and in order, despite leader changes and connection
+//! failures.
 
 use std::time::Duration;
 
@@ -38,7 +39,7 @@ pub(crate) async fn consumer(cluster: &Cluster, config: ConsumerConfig) -> Consu
     Client::connect(cluster.config()).await.unwrap().consumer(config).unwrap()
 }
 
-/// Polls until `count` records have come.
+/// Polls until exactly `count` records have arrived.
 pub(crate) async fn read(consumer: &mut Consumer, count: usize) -> Vec<ConsumedRecord> {
     let mut out = Vec::new();
     let until = Instant::now() + PATIENCE;
@@ -58,7 +59,7 @@ pub(crate) fn offsets(records: &[ConsumedRecord], partition: u32) -> Vec<u64> {
 async fn all_partitions_are_read_once_in_order_through_leader_changes() {
     let cluster = Cluster::start(3, "t", 3);
     (0..3).for_each(|partition| fill(&cluster, partition, 20));
-    // Little room, so that reading needs many fetches.
+    // Small buffers force many fetches.
     let config = ConsumerConfig {
         prefetch_bytes: 2_048,
         partition_fetch_bytes: 1_024,
@@ -163,7 +164,8 @@ async fn nothing_behind_a_damaged_batch_is_returned_before_a_seek() {
         ConsumerConfig { partition_fetch_bytes: 1_024, max_poll_records: 10, ..ConsumerConfig::default() };
     let mut consumer = consumer(&cluster, config).await;
     consumer.assign([("t", 0)]).await.unwrap();
-    // A reader that asks for the end has everything before it, damage and all.
+    // Once the consumer fetches at the log end offset, it has prefetched all batches, including the corrupt
+    // one.
     let until = Instant::now() + PATIENCE;
     while cluster.with("t", 0, |partition| partition.asked) < 1_000 {
         assert!(Instant::now() < until);
@@ -185,7 +187,8 @@ async fn nothing_behind_a_damaged_batch_is_returned_before_a_seek() {
     assert!(consumer.poll(Duration::from_millis(100)).await.unwrap().is_empty());
 }
 
-/// Goal: who may not read for a while hears of it as long as it lasts, and reads on afterwards.
+/// A consumer that temporarily lacks permission gets errors while access is denied, and resumes reading
+/// afterwards.
 #[tokio::test]
 async fn a_refusal_that_ends_costs_nothing() {
     let cluster = Cluster::start(1, "t", 2);
@@ -257,7 +260,7 @@ async fn a_stream_that_is_dropped_takes_nothing_with_it() {
     }
     let at = TopicPartition { topic: "t".into(), partition: PartitionIndex(0) };
     assert_eq!(consumer.positions()[&at], Some(17));
-    // The longest wait that can be written is one, too.
+    // `Duration::MAX` is a valid poll timeout.
     seen.extend(offsets(&consumer.poll(Duration::MAX).await.unwrap(), 0));
     assert_eq!(seen, (0..50).collect::<Vec<u64>>());
 }
@@ -279,7 +282,7 @@ async fn offsets_of_beginning_and_end_are_known_without_reading() {
 #[tokio::test]
 async fn no_answer_is_asked_for_that_the_client_would_not_accept() {
     let cluster = Cluster::start(1, "t", 1);
-    // Several times what the client accepts.
+    // Several times the client's maximum message size.
     fill(&cluster, 0, 4_000);
     assert!(
         cluster.with("t", 0, |partition| partition.batches.iter().map(Bytes::len).sum::<usize>()) > 300_000

@@ -1,4 +1,5 @@
-//! A cluster without Raft: one world of partitions behind several gRPC servers, with faults to order.
+//! A fake cluster without Raft: several gRPC servers share one set of partitions, and tests can inject
+//! faults.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
@@ -24,28 +25,28 @@ use wire::record::{BatchHeader, decode_records, stamp, validate_batch};
 use crate::fake_admin::FakeAdmin;
 use crate::fake_groups::{FakeGroups, SharedGroup};
 
-/// What a broker does with one batch instead of the right thing.
+/// A fault that a broker injects when it handles one produce batch.
 #[derive(Debug, Clone)]
 pub(crate) enum Fault {
-    /// The leadership moves to another broker; this one answers `NotLeader`, with or without a hint.
+    /// Moves leadership to another broker and responds with `NotLeader`, with or without a leader hint.
     Move { hint: bool },
     /// Writes the batch, then breaks the stream.
     DropAfterAppend,
     /// Breaks the stream without writing.
     DropBeforeAppend,
-    /// Writes, and the leadership moves before the answer, which is lost.
+    /// Writes the batch, moves leadership to another broker, and breaks the stream before responding.
     AppendMoveDrop,
-    /// Writes, but says that the outcome is unknown.
+    /// Writes the batch but reports an unknown outcome.
     AppendThenUnknown,
-    /// Writes nothing and says that the outcome is unknown.
+    /// Discards the batch and reports an unknown outcome.
     LoseThenUnknown,
-    /// Refuses.
+    /// Rejects the batch with this error.
     Refuse(ErrorCode),
-    /// Answers late.
+    /// Writes the batch and delays the response.
     Delay(Duration),
-    /// Never answers and writes nothing.
+    /// Discards the batch and never responds.
     Swallow,
-    /// Forgets all producers first.
+    /// Discards all producer state before handling the batch.
     Forget,
 }
 
@@ -58,9 +59,10 @@ pub(crate) struct Partition {
     pub(crate) next: u64,
     producers: BTreeMap<u64, VecDeque<(u32, u32, u64)>>,
     pub(crate) faults: VecDeque<Fault>,
-    /// How often the outcome of the batch that begins with this value is said to be unknown, though it is written.
+    /// Number of times to report an unknown outcome for a batch although it was written, keyed by the batch's
+    /// first value.
     pub(crate) unsure: BTreeMap<String, u32>,
-    /// Highest offset that a reader asked for.
+    /// Highest offset that a consumer has requested.
     pub(crate) asked: u64,
     pub(crate) unknown_read: VecDeque<ErrorCode>,
 }
@@ -72,7 +74,8 @@ impl Partition {
         records.map(|record| String::from_utf8(record.value.unwrap().to_vec()).unwrap()).collect()
     }
 
-    /// Appends as `apply` would: duplicates are recognised, gaps refused.
+    /// Appends a batch as the real state machine's `apply` does: detects duplicates and rejects sequence
+    /// gaps.
     pub(crate) fn append(&mut self, batch: &Bytes) -> Result<(u64, bool), ErrorCode> {
         let header = validate_batch(batch).map_err(|_| ErrorCode::CorruptBatch)?;
         if let Some(producer) = header.producer() {
@@ -102,7 +105,8 @@ impl Partition {
         Ok((base, false))
     }
 
-    /// Brokers forget a producer after long silence only: never while its first batch, or a repetition, is under way.
+    /// Returns whether the batch is a producer's first batch or a retry. Real brokers expire a producer only
+    /// after a long idle period, so never while such a batch is in flight.
     fn is_first_or_known(&self, batch: &Bytes) -> bool {
         let stamp = validate_batch(batch).unwrap().producer();
         stamp.is_none_or(|stamp| {
@@ -113,7 +117,8 @@ impl Partition {
         })
     }
 
-    /// Writes a batch if it is one whose outcome is to be unknown.
+    /// If the batch is listed in `unknown_outcomes` with a count above zero, decrements the count and appends
+    /// the batch. Returns whether to report an unknown outcome.
     fn writes_unsure(&mut self, batch: &Bytes) -> bool {
         let first = decode_records(batch, 16 << 20).unwrap().remove(0).value.unwrap();
         let left = self.unsure.get_mut(std::str::from_utf8(&first).unwrap());
@@ -131,20 +136,20 @@ impl Partition {
 pub(crate) struct World {
     pub(crate) brokers: u32,
     pub(crate) topics: BTreeMap<String, Vec<Partition>>,
-    /// Largest batch that topics take, if there is a limit, and whether clients are told.
+    /// The maximum batch size of all topics, if any, and whether metadata responses advertise it.
     pub(crate) batch_bytes_max: Option<(usize, bool)>,
     next_producer: u64,
     version: u64,
     pub(crate) produce_requests: u64,
     pub(crate) metadata_requests: u64,
-    /// Topics of the last of them.
+    /// Topics named in the most recent metadata request.
     pub(crate) asked_for: BTreeSet<String>,
     pub(crate) offset_requests: u64,
-    /// What the cluster may use of its newest version.
+    /// The cluster's finalized feature level.
     pub(crate) level: u32,
-    /// How often each topic was made again: part of its id.
+    /// Number of times each topic has been recreated. It is part of the topic id.
     made_again: BTreeMap<String, u64>,
-    /// As brokers of an older version: answers to readers do not say of which topic they speak.
+    /// Simulates older brokers, whose fetch and offset responses omit the topic id.
     pub(crate) is_old: bool,
 }
 
@@ -154,14 +159,14 @@ impl World {
         if self.topics.contains_key(topic) { format!("{topic}-{life}") } else { String::new() }
     }
 
-    /// Gives a topic as many partitions as that.
+    /// Increases a topic's partition count to `count`.
     pub(crate) fn grow(&mut self, topic: &str, count: u32) {
         let all = empty(count, self.brokers);
         let known = self.topics.get_mut(topic).unwrap();
         known.extend(all.into_iter().skip(known.len()));
     }
 
-    /// What answers to readers say of a topic.
+    /// The topic id to include in fetch and offset responses.
     fn told_id(&self, topic: &str) -> String {
         if self.is_old { String::new() } else { self.id(topic) }
     }
@@ -174,7 +179,7 @@ fn empty(count: u32, brokers: u32) -> Vec<Partition> {
 
 pub(crate) type SharedWorld = Arc<Mutex<World>>;
 
-/// The brokers and the network to them.
+/// The fake brokers and the in-memory network that connects clients to them.
 #[derive(Debug)]
 pub(crate) struct Cluster {
     pub(crate) world: SharedWorld,
@@ -187,12 +192,13 @@ pub(crate) struct Cluster {
 struct Network {
     doors: Mutex<BTreeMap<String, mpsc::Sender<io::Result<DuplexStream>>>>,
     down: Mutex<BTreeSet<String>>,
-    /// Brokers that take connections and answer nothing, with the ends that nobody reads.
+    /// Brokers that accept connections but never respond, with the server ends of those connections, which
+    /// are never read.
     frozen: Mutex<BTreeMap<String, Vec<DuplexStream>>>,
     relays: Mutex<Relays>,
 }
 
-/// What carries the bytes, and which of it belongs to which address.
+/// The tasks that relay bytes between clients and brokers, and their abort handles by broker address.
 type Relays = (JoinSet<()>, BTreeMap<String, Vec<AbortHandle>>);
 
 #[derive(Debug, Clone)]
@@ -268,7 +274,7 @@ impl Cluster {
         self.world.lock().unwrap().topics.remove(topic);
     }
 
-    /// Makes a topic, in the place of one that has the name.
+    /// Creates a topic, replacing any existing topic with that name.
     pub(crate) fn create(&self, topic: &str, count: u32) {
         let mut world = self.world.lock().unwrap();
         *world.made_again.entry(topic.to_owned()).or_default() += 1;
@@ -290,14 +296,15 @@ impl Cluster {
         f(&mut self.world.lock().unwrap().topics.get_mut(topic).unwrap()[partition])
     }
 
-    /// From now on a broker takes connections and answers nothing.
+    /// Cuts a broker's connections. From then on it accepts new connections but never responds.
     pub(crate) fn freeze(&self, id: u32) {
         self.network.frozen.lock().unwrap().insert(address(id), Vec::new());
         let cut = self.network.relays.lock().unwrap().1.remove(&address(id));
         cut.into_iter().flatten().for_each(|relay| relay.abort());
     }
 
-    /// Cuts all connections to a broker and refuses new ones; its partitions move to the others.
+    /// Cuts all connections to a broker and refuses new ones. Leadership does not change until
+    /// `move_leaders_off` is called.
     pub(crate) fn kill(&self, id: u32) {
         self.network.down.lock().unwrap().insert(address(id));
         let cut = self.network.relays.lock().unwrap().1.remove(&address(id));
@@ -336,7 +343,7 @@ enum Answer {
 }
 
 impl FakeBroker {
-    /// One partition of a produce request, and how long to wait before the answer.
+    /// Handles one partition of a produce request. Returns the action to take and the delay before taking it.
     fn produce_one(&self, part: &pb::PartitionProduce, acks: i32) -> (Answer, Duration) {
         let mut world = self.world.lock().unwrap();
         let brokers = world.brokers;
@@ -347,7 +354,7 @@ impl FakeBroker {
         };
         let code = |code| ApiError::new(code, "injected fault");
         let too_large = world.batch_bytes_max.is_some_and(|(most, _)| part.batches.len() > most);
-        // Without a partition the client asks whether a topic is made for its first record.
+        // A request without a partition asks whether the topic is auto-created on first write.
         let index = part.partition.unwrap_or(u32::MAX) as usize;
         let Some(partition) = world.topics.get_mut(&part.topic).and_then(|topic| topic.get_mut(index)) else {
             return (refuse(code(ErrorCode::UnknownTopic)), Duration::ZERO);
@@ -419,7 +426,7 @@ impl FakeBroker {
         }
     }
 
-    /// Answers a request; `None` breaks the stream.
+    /// Handles a produce request. `None` means that the stream should be broken.
     async fn produce_all(&self, request: pb::ProduceRequest) -> Option<pb::ProduceResponse> {
         self.world.lock().unwrap().produce_requests += 1;
         let mut response =
@@ -619,7 +626,7 @@ impl FakeBroker {
             answer.high_watermark = partition.next;
             let mut bytes = BytesMut::new();
             for batch in &partition.batches {
-                // Served unchecked, as a broker serves what lies on its disk.
+                // Batches are served without checksum validation, as a real broker serves them from disk.
                 let header = BatchHeader::parse(batch).unwrap();
                 let fits = bytes.is_empty() || bytes.len() + batch.len() <= wanted.max_bytes as usize;
                 if header.next_offset().0 > wanted.offset && fits {

@@ -1,4 +1,4 @@
-//! Administration of the fake cluster: topics get more partitions, upgrades are finalized, and nothing else.
+//! The fake cluster's `Admin` service. It supports only adding partitions and finalizing upgrades.
 
 use std::time::Duration;
 
@@ -7,10 +7,10 @@ use wire::pb;
 
 use crate::fake::SharedWorld;
 
-/// Feature level of the newest version.
+/// The highest feature level that the fake brokers support.
 const LEVEL: u32 = 2;
 
-/// One broker's door to it.
+/// The `Admin` service of one fake broker.
 #[derive(Debug, Clone)]
 pub(crate) struct FakeAdmin {
     pub(crate) world: SharedWorld,
@@ -162,7 +162,7 @@ impl pb::admin_server::Admin for FakeAdmin {
     ) -> Result<Response<pb::FinalizeUpgradeResponse>, Status> {
         let before = std::mem::replace(&mut self.world.lock().unwrap().level, LEVEL);
         if before != LEVEL {
-            // The answer to the call that changes something comes late.
+            // Delay the response to the request that actually raises the feature level.
             tokio::time::sleep(Duration::from_secs(1)).await;
         }
         Ok(Response::new(pb::FinalizeUpgradeResponse { before, after: LEVEL }))

@@ -1,4 +1,5 @@
-//! A group of one member behind several brokers, which do what a test tells them.
+//! The fake cluster's `Groups` service: one single-member consumer group, shared by all brokers and
+//! controlled by the test.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -8,7 +9,7 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::pb;
 
-/// What a broker was asked.
+/// The kind of group request that a broker received.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Call {
     Join,
@@ -17,21 +18,21 @@ pub(crate) enum Call {
     Leave,
 }
 
-/// The group.
+/// The state of the fake consumer group.
 #[derive(Debug)]
 pub(crate) struct GroupWorld {
-    /// The broker that all of them name.
+    /// The broker that all brokers report as the coordinator.
     pub(crate) coordinator: Option<u32>,
     pub(crate) epoch: u64,
     pub(crate) assignment: pb::Assignment,
     pub(crate) heartbeat_ms: u32,
-    /// How long an answer makes a member sure.
+    /// How long a join or heartbeat response extends the member's lease, in milliseconds.
     pub(crate) valid_ms: u32,
-    /// Commits wait until this ends.
+    /// While true, commit requests block.
     pub(crate) holds_commits: bool,
-    /// So many commits are refused.
+    /// Number of upcoming commits to reject.
     pub(crate) refused_commits: u32,
-    /// Every call with the broker that it came to.
+    /// Every request received, with the id of the broker that received it.
     pub(crate) calls: Vec<(u32, Call)>,
     pub(crate) committed: Vec<pb::PartitionCommit>,
     pub(crate) released: Vec<pb::PartitionRef>,
@@ -56,14 +57,14 @@ impl Default for GroupWorld {
 
 pub(crate) type SharedGroup = Arc<Mutex<GroupWorld>>;
 
-/// One broker's door to it.
+/// The `Groups` service of one fake broker.
 #[derive(Debug, Clone)]
 pub(crate) struct FakeGroups {
     pub(crate) id: u32,
     pub(crate) group: SharedGroup,
 }
 
-/// Pause between two looks at the world.
+/// Interval at which a blocked request rechecks the group state.
 const LOOK: Duration = Duration::from_millis(5);
 
 impl FakeGroups {

@@ -1,4 +1,4 @@
-//! A member of a group: whom it asks, and what a change of its partitions holds up.
+//! Group consumer tests: coordinator routing, rebalances and offset commits.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use crate::fake::Cluster;
 use crate::fake_groups::{Call, GroupWorld};
 
 const PATIENCE: Duration = Duration::from_secs(20);
-/// One turn of a loop that waits.
+/// Poll timeout for one iteration of a wait loop.
 const TURN: Duration = Duration::from_millis(20);
 
 fn assigned(partition: u32) -> pb::AssignedPartition {
@@ -27,7 +27,7 @@ fn at(partition: u32) -> pb::PartitionRef {
     pb::PartitionRef { topic: "t".into(), partition }
 }
 
-/// It commits nothing by itself before it must.
+/// Creates a member whose auto-commit interval is too long to elapse during a test.
 async fn idle_member(cluster: &Cluster, guarantee: Guarantee) -> GroupConsumer {
     member_with(cluster, GroupConfig { guarantee, auto_commit_interval_ms: 600_000, ..GroupConfig::new("g") })
         .await
@@ -43,7 +43,7 @@ async fn member_with(cluster: &Cluster, config: GroupConfig) -> GroupConsumer {
     consumer
 }
 
-/// Polls until the world is as wanted.
+/// Polls the consumer until the group state satisfies `condition`.
 async fn until(
     cluster: &Cluster,
     consumer: &mut GroupConsumer,
@@ -61,7 +61,7 @@ async fn until(
     }
 }
 
-/// Polls until so many records have come.
+/// Polls until at least `count` records have arrived.
 async fn read(consumer: &mut GroupConsumer, count: usize) -> Vec<ConsumedRecord> {
     let deadline = Instant::now() + PATIENCE;
     let mut out = Vec::new();
@@ -72,7 +72,7 @@ async fn read(consumer: &mut GroupConsumer, count: usize) -> Vec<ConsumedRecord>
     out
 }
 
-/// One broker with this many partitions of "t", all of them the member's.
+/// Starts a single broker with `partitions` partitions of topic `t`, all assigned to the member.
 fn cluster(partitions: u32) -> Cluster {
     let cluster = Cluster::start(1, "t", partitions);
     {
@@ -88,12 +88,12 @@ fn commit(partition: u32, offset: u64) -> OffsetCommit {
     OffsetCommit { at, offset, metadata: String::new() }
 }
 
-/// What is committed, in the order in which it was.
+/// Returns the committed `(partition, offset)` pairs, in commit order.
 fn committed(cluster: &Cluster) -> Vec<(u32, u64)> {
     cluster.group.lock().unwrap().committed.iter().map(|at| (at.partition, at.offset)).collect()
 }
 
-/// Waits until a broker was asked for this.
+/// Waits until any broker has received a request of this kind.
 async fn asked(cluster: &Cluster, wanted: Call) {
     let deadline = Instant::now() + PATIENCE;
     while !cluster.group.lock().unwrap().calls.iter().any(|(_, call)| *call == wanted) {
@@ -102,14 +102,14 @@ async fn asked(cluster: &Cluster, wanted: Call) {
     }
 }
 
-/// True if the last calls, ten at least, came to this broker.
+/// Returns whether there have been at least ten requests and the last ten all went to `broker`.
 fn all_at(group: &GroupWorld, broker: u32) -> bool {
     let last = group.calls.iter().rev().take(10);
     group.calls.len() >= 10 && last.clone().all(|(id, _)| *id == broker)
 }
 
-/// Goal: calls of a member go straight to the coordinator, and on without it. Method: brokers that note who asks them; the one
-/// that all of them name dies, and only later they name another.
+/// A member sends its requests directly to the coordinator and falls back to other brokers when the
+/// coordinator dies. The brokers report a new coordinator only some time after the failure.
 #[tokio::test]
 async fn group_calls_go_to_the_coordinator_and_on_when_it_dies() {
     let cluster = Cluster::start(3, "t", 3);
@@ -138,8 +138,8 @@ async fn group_calls_go_to_the_coordinator_and_on_when_it_dies() {
     assert_eq!(consumer.assignment().len(), 3);
 }
 
-/// Goal: who must give a partition back reads on what it keeps. Method: the last commit hangs, and meanwhile records of the other
-/// partition come; the partition is released when the commit is done, and not before.
+/// While one partition is being revoked, the member keeps consuming the other. The final commit of the
+/// revoked partition is blocked, and the partition is released only after that commit completes.
 #[tokio::test]
 async fn what_stays_is_read_on_while_the_last_commit_of_what_goes_hangs() {
     let cluster = Cluster::start(1, "t", 2);
@@ -148,7 +148,7 @@ async fn what_stays_is_read_on_while_the_last_commit_of_what_goes_hangs() {
         group.epoch = 1;
         group.assignment.partitions = vec![assigned(0), assigned(1)];
     }
-    // It commits nothing by itself.
+    // The interval is long enough that no auto-commit happens.
     let mut consumer = member(&cluster, 600_000).await;
     let (told, mut changes) = tokio::sync::mpsc::channel(16);
     consumer.on_rebalance(move |change| {
@@ -191,7 +191,8 @@ async fn what_stays_is_read_on_while_the_last_commit_of_what_goes_hangs() {
     assert!(changes.try_recv().is_err(), "the revocation should be reported only once");
 }
 
-/// Goal: whoever cannot say what became of its records gives its place back and does not count them as done.
+/// A consumer that cannot determine the outcome of its records calls `abandon`, which leaves the group
+/// without committing.
 #[tokio::test]
 async fn a_member_that_gives_up_leaves_and_commits_nothing() {
     let cluster = Cluster::start(1, "t", 1);
@@ -199,7 +200,7 @@ async fn a_member_that_gives_up_leaves_and_commits_nothing() {
         let mut group = cluster.group.lock().unwrap();
         (group.epoch, group.assignment.partitions) = (1, vec![assigned(0)]);
     }
-    // It commits nothing by itself.
+    // The interval is long enough that no auto-commit happens.
     let mut consumer = member(&cluster, 600_000).await;
     fill(&cluster, 0, 1);
     assert_eq!(read(&mut consumer, 10).await.len(), 10);
@@ -210,8 +211,8 @@ async fn a_member_that_gives_up_leaves_and_commits_nothing() {
     assert_eq!(group.calls.last().map(|(_, call)| *call), Some(Call::Leave));
 }
 
-/// Goal: a record is done when its handler has returned `Ok`, however the handler ends. Method: the second handler never returns
-/// and is dropped; its record comes again, and is not committed.
+/// A record counts as processed only when its handler returns `Ok`. The handler of the second record never
+/// returns and is dropped, so with at-least-once delivery that record is redelivered instead of committed.
 #[tokio::test]
 async fn a_record_whose_handler_was_dropped_is_not_done() {
     let cluster = cluster(1);
@@ -248,7 +249,8 @@ async fn a_record_whose_handler_was_dropped_is_not_done() {
     assert_eq!(committed(&cluster), [], "no handler completed, so nothing should be committed");
 }
 
-/// Goal: a commit that nobody awaits is made before the group is left. Method: it hangs while the consumer closes.
+/// A commit that is not awaited completes before the consumer leaves the group. The commit is blocked while
+/// the consumer closes.
 #[tokio::test]
 async fn a_commit_that_nobody_awaits_is_made_before_the_consumer_leaves() {
     let cluster = cluster(1);
@@ -267,7 +269,8 @@ async fn a_commit_that_nobody_awaits_is_made_before_the_consumer_leaves() {
     assert!(cluster.group.lock().unwrap().calls.contains(&(1, Call::Leave)));
 }
 
-/// Goal: the same when a partition is given back: its next owner begins behind the commit. Method: as above.
+/// A commit that is not awaited completes before its partition is released, so the next owner starts at the
+/// committed offset. The commit is blocked during the revocation.
 #[tokio::test]
 async fn a_commit_that_nobody_awaits_is_made_before_its_partition_is_given_back() {
     let cluster = cluster(2);
@@ -292,7 +295,7 @@ async fn a_commit_that_nobody_awaits_is_made_before_its_partition_is_given_back(
         assert!(Instant::now() < deadline);
         consumer.poll(TURN).await.unwrap();
     }
-    // Time for a release that does not wait.
+    // Allow time for a premature release to show up.
     consumer.poll(TURN * 5).await.unwrap();
     assert_eq!(cluster.group.lock().unwrap().released, []);
     cluster.group.lock().unwrap().holds_commits = false;
@@ -317,7 +320,7 @@ async fn where_a_seek_leads_is_what_gets_committed() {
         cluster.group.lock().unwrap().committed.clear();
         consumer.seek("t", 0, to).unwrap();
         if guarantee == Guarantee::Manual {
-            // At once: nobody knows yet where the end is.
+            // Commit immediately, before the log end offset has been resolved.
             consumer.commit().await.unwrap();
         }
         consumer.close().await.unwrap();
@@ -336,8 +339,8 @@ async fn a_commit_of_what_is_somebody_elses_does_not_hold_up_the_consumers_own()
     assert_eq!(committed(&cluster), [(0, 5)]);
 }
 
-/// Goal: after an outage a member reads on as soon as a broker answers. Method: brokers that hold heartbeats for long, and an
-/// outage that outlasts the lease.
+/// After an outage, a member resumes as soon as a broker responds. The brokers hold heartbeats for a long
+/// time, and the outage lasts longer than the member's lease.
 #[tokio::test]
 async fn a_member_that_is_not_sure_of_its_lease_does_not_wait_for_news() {
     let cluster = cluster(1);
@@ -357,8 +360,8 @@ async fn a_member_that_is_not_sure_of_its_lease_does_not_wait_for_news() {
     assert!(since.elapsed() < Duration::from_secs(5), "{:?}", since.elapsed());
 }
 
-/// Goal: what is known is committed, whatever is not known yet. Method: three partitions are to go on at their ends, which nobody can
-/// tell, since they have no leader.
+/// Resolved positions are committed even if others are unresolved. Three partitions seek to the log end,
+/// which cannot be resolved because they have no leader.
 #[tokio::test]
 async fn a_seek_that_leads_nowhere_yet_costs_no_other_commit() {
     for guarantee in [Guarantee::Manual, Guarantee::AtLeastOnce] {
@@ -378,8 +381,8 @@ async fn a_seek_that_leads_nowhere_yet_costs_no_other_commit() {
     }
 }
 
-/// Goal: `close` reports what is not committed, and nothing else. Method: a commit that nobody awaits is refused; then what it was to
-/// commit is committed by one that somebody awaits, by the last one, only in part, or not at all.
+/// `close` fails only if offsets remain uncommitted. An unawaited commit is rejected. Its offsets are then
+/// committed by an awaited commit, by the final commit on close, only in part, or not at all.
 #[tokio::test]
 async fn a_commit_that_was_made_up_for_is_not_reported() {
     enum Later {
@@ -409,7 +412,8 @@ async fn a_commit_that_was_made_up_for_is_not_reported() {
     }
 }
 
-/// Goal: who begins at the latest records skips nothing that came after the group did.
+/// With the `Latest` reset policy, a partition that was added after the group was created is still read from
+/// its first record.
 #[tokio::test]
 async fn a_partition_that_came_after_the_group_is_read_from_its_first_record() {
     let cluster = Cluster::start(1, "t", 2);
@@ -433,7 +437,8 @@ async fn a_partition_that_came_after_the_group_is_read_from_its_first_record() {
     assert_eq!((next[0].partition, next[0].offset), (0, 10));
 }
 
-/// Goal: a misspelt topic is not silence, and one that comes later is read all the same.
+/// A missing (for example, misspelled) topic is reported once instead of being silently ignored, and the
+/// subscription stays in place.
 #[tokio::test]
 async fn a_topic_that_is_not_there_is_told_once_and_waited_for() {
     let cluster = cluster(1);
@@ -456,8 +461,8 @@ async fn a_topic_that_is_not_there_is_told_once_and_waited_for() {
     );
 }
 
-/// Goal: consumers of one client do not crowd each other out. Method: more of them than a broker takes calls on a connection, each
-/// with a heartbeat and a fetch that wait.
+/// Consumers that share a client do not starve each other. The test uses more consumers than one connection
+/// has concurrent streams for, each with a pending heartbeat and fetch.
 #[tokio::test]
 async fn many_members_of_one_client_share_more_than_one_connection() {
     let cluster = cluster(1);

@@ -1,5 +1,5 @@
-//! The SDK against brokers that misbehave on purpose: a real gRPC server with the generated service, over in-memory
-//! connections that can be cut.
+//! Tests of the SDK against fake brokers with fault injection. Each broker is a real gRPC server that
+//! implements the generated service, reached over in-memory connections that tests can cut.
 
 #![expect(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
 

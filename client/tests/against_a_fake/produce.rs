@@ -1,4 +1,5 @@
-//! Each fault by itself: what the producer must do, and what it must tell.
+//! Producer tests that inject one kind of fault at a time and check how the producer reacts and what it
+//! reports.
 
 use std::time::Duration;
 
@@ -16,7 +17,7 @@ async fn producer(cluster: &Cluster, config: ProducerConfig) -> Producer {
     Client::connect(cluster.config()).await.unwrap().producer(config).unwrap()
 }
 
-/// One batch per record, so that every record meets faults of its own.
+/// One batch per record, so that each injected fault affects a single record.
 fn single() -> ProducerConfig {
     ProducerConfig { batch_size: 1, linger_ms: 0, ..ProducerConfig::default() }
 }
@@ -67,7 +68,7 @@ async fn a_request_takes_along_what_lingers_for_the_same_broker() {
     let config = ProducerConfig { batch_size: 1000, linger_ms: 30_000, ..ProducerConfig::default() };
     let producer = producer(&cluster, config).await;
     let lingers = producer.send(ProducerRecord::new("t", "a").partition(0)).await.unwrap();
-    // The second does not fit beside the first, whose batch leaves.
+    // The second record does not fit into the batch of the first, so that batch is sent.
     for _ in 0..2 {
         drop(producer.send(ProducerRecord::new("t", "b".repeat(600)).partition(1)).await.unwrap());
     }
@@ -113,7 +114,8 @@ async fn what_was_tried_again_is_counted() {
     assert_eq!((metrics.records_failed, metrics.errors, metrics.retries), (1, 3, 2), "{metrics:?}");
 }
 
-/// Goal: whoever waits for a record can see why, and its end tells it too, as something that certainly was not written.
+/// The producer exposes the error that is delaying its records. When a record expires, its error includes
+/// that cause and is definite (the record was not written).
 #[tokio::test]
 async fn a_producer_says_what_its_records_wait_for() {
     let cluster = Cluster::start(1, "t", 1);
@@ -159,7 +161,8 @@ async fn a_leader_that_goes_silent_is_left_for_its_successor() {
     assert_eq!(cluster.with("t", 0, |partition| partition.values()), ["0", "0", "1", "2", "3", "4"]);
 }
 
-/// Method: the pause before a repetition is longer than the test waits, and the successor comes after the first look for it.
+/// The retry backoff is longer than the test's timeout, and the new leader is elected only after the first
+/// metadata refresh.
 #[tokio::test(start_paused = true)]
 async fn the_successor_of_a_leader_that_dies_or_steps_down_is_looked_for() {
     for fault in [Fault::DropBeforeAppend, Fault::Refuse(ErrorCode::NoLeader)] {
@@ -220,7 +223,8 @@ async fn a_producer_that_brokers_forgot_goes_on_under_a_new_id() {
     assert_eq!(cluster.with("t", 0, |partition| partition.values()), [numbers(3), numbers(10)].concat());
 }
 
-/// On a clock that stands still while anybody works, so that no attempt is under way at the deadline.
+/// Uses a paused clock, which advances only when all tasks are idle, so that no attempt is in flight at the
+/// deadline.
 #[tokio::test(start_paused = true)]
 async fn the_deadline_ends_in_failed_or_unknown_as_it_was() {
     for (fault, unknown) in
@@ -320,7 +324,7 @@ async fn flush_does_not_linger_and_waits_for_receipts() {
     timeout(PATIENCE, producer.flush()).await.unwrap().unwrap();
     let written: u64 = (0..4).map(|partition| cluster.with("t", partition, |partition| partition.next)).sum();
     assert_eq!(written, 40);
-    // Batches of all partitions of a leader travel together.
+    // Batches for all partitions with the same leader share a request.
     assert!(cluster.world.lock().unwrap().produce_requests <= 8);
 }
 
@@ -347,7 +351,8 @@ async fn the_rate_limit_spaces_records() {
     assert!(began.elapsed() >= Duration::from_millis(180), "{:?}", began.elapsed());
 }
 
-/// Goal: input without gaps. Method: the fifth of forty batches is refused for good while those behind it are under way.
+/// With `halt_on_failure`, the log has no gaps. The fifth of forty batches is permanently rejected while
+/// later batches are in flight.
 #[tokio::test]
 async fn nothing_is_written_behind_a_record_that_failed_if_the_producer_halts() {
     let cluster = Cluster::start(3, "t", 1);

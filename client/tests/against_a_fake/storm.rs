@@ -1,4 +1,5 @@
-//! All faults at random, many seeds: whatever happens, receipts tell the truth.
+//! Randomized producer test: injects all kinds of faults under many seeds and checks that every delivery
+//! result matches the log.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -40,13 +41,13 @@ impl Dice {
     }
 }
 
-/// Returns how many records had which fate.
+/// Runs the test for one seed and returns the number of records per outcome.
 async fn storm(seed: u64) -> BTreeMap<&'static str, usize> {
     let cluster = Cluster::start(3, "t", u32::try_from(PARTITIONS).unwrap());
     let mut dice = Dice(seed * 2 + 1);
     for partition in 0..PARTITIONS {
         for _ in 0..40 {
-            // Gaps between the faults let the window fill up.
+            // Zero delays between the faults let the window of in-flight batches fill up.
             for _ in 0..dice.roll(4) {
                 cluster.fault("t", partition, Fault::Delay(Duration::ZERO));
             }
@@ -105,7 +106,7 @@ async fn storm(seed: u64) -> BTreeMap<&'static str, usize> {
         );
         assert!(log.is_sorted(), "seed {seed}: records were reordered: {log:?}");
     }
-    // How many get through before their deadline depends on the machine; that some do does not.
+    // The number of records written before their deadline depends on the machine, but is never zero.
     assert!(fates.contains_key("written"), "seed {seed}: {fates:?}");
     fates
 }
@@ -114,6 +115,6 @@ async fn storm(seed: u64) -> BTreeMap<&'static str, usize> {
 async fn receipts_tell_the_truth_in_any_weather() {
     let fates = futures::future::join_all((1..=24).map(storm)).await;
     let total = |fate: &str| fates.iter().filter_map(|seed| seed.get(fate)).sum::<usize>();
-    // A storm in which nothing ever fails would prove nothing.
+    // The test would prove nothing if no record ever failed.
     assert!(total("failed") + total("unknown") > 0, "{fates:?}");
 }

@@ -1,4 +1,5 @@
-//! Topics that change while a producer writes to them, and where records without a key go.
+//! Tests of topics that change while a producer writes to them, and of the partitioning of records without a
+//! key.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -20,7 +21,7 @@ fn single() -> ProducerConfig {
     ProducerConfig { batch_size: 1, linger_ms: 0, ..ProducerConfig::default() }
 }
 
-/// Sends `numbers` with five keys.
+/// Sends one record per number in `numbers`, cycling through five keys.
 async fn send(producer: &Producer, numbers: std::ops::Range<usize>) -> Vec<altair_client::Delivery> {
     let mut deliveries = Vec::new();
     for number in numbers {
@@ -38,7 +39,7 @@ async fn a_topic_made_again_with_fewer_partitions_gets_every_record_in_order() {
         delivery.await.unwrap();
     }
     cluster.create("t", 2);
-    // All of them are placed by what the producer knew before it heard of the new topic.
+    // These records are partitioned with stale metadata, before the producer learns of the new topic.
     let deliveries = send(&producer, 100..200).await;
     let mut offsets: BTreeMap<u32, BTreeSet<u64>> = BTreeMap::new();
     for delivery in deliveries {
@@ -48,7 +49,7 @@ async fn a_topic_made_again_with_fewer_partitions_gets_every_record_in_order() {
     producer.flush().await.unwrap();
     let logs = [0, 1].map(|at| cluster.with("t", at, |partition| partition.values()));
     assert_eq!(logs.concat().len(), 100);
-    // From then on the new number of partitions counts.
+    // Later records are partitioned with the new partition count.
     for delivery in send(&producer, 200..250).await {
         delivery.await.unwrap();
     }
@@ -113,7 +114,7 @@ async fn a_partition_that_was_added_is_known_to_the_first_record() {
     let producer = producer(&cluster, single()).await;
     producer.send(ProducerRecord::new("t", "x").partition(0)).await.unwrap().await.unwrap();
     let add = async {
-        // The broker that is asked first does not know of it yet.
+        // The first metadata response does not include the new partition yet.
         tokio::time::sleep(Duration::from_millis(200)).await;
         cluster.add_partition("t");
     };
@@ -149,8 +150,8 @@ async fn a_topic_that_is_made_again_at_once_loses_nothing_that_was_under_way() {
     }
 }
 
-/// Goal: when a topic is made again, each record goes where its own kind goes. Method: a batch with records of both kinds waits for a
-/// leader, which only the next topic of the name has.
+/// When a topic is recreated, keyed records are repartitioned by key, and records with an explicit partition
+/// keep it. One batch with both kinds waits for a leader, which only the recreated topic has.
 #[tokio::test]
 async fn records_of_one_batch_are_placed_anew_each_by_its_key_or_its_name() {
     const KEYS: usize = 12;
@@ -174,7 +175,8 @@ async fn records_of_one_batch_are_placed_anew_each_by_its_key_or_its_name() {
     assert_eq!(homes.len(), 3);
 }
 
-/// Goal: brokers are not asked for ever for what a producer once wrote to. Method: a clock that runs ahead whenever all wait.
+/// The producer stops requesting metadata for topics that it no longer writes to. The test uses a paused
+/// clock, which advances whenever all tasks are idle.
 #[tokio::test(start_paused = true)]
 async fn a_topic_that_nobody_writes_to_any_more_is_not_asked_for() {
     let cluster = Cluster::start(1, "t", 1);
@@ -185,7 +187,7 @@ async fn a_topic_that_nobody_writes_to_any_more_is_not_asked_for() {
     assert!(is_asked_for());
     for _ in 0..20 {
         tokio::time::sleep(Duration::from_secs(60)).await;
-        // Looks at all partitions, used or not.
+        // `flush` visits all partitions, including idle ones, and must not count as using the topic.
         producer.flush().await.unwrap();
     }
     assert!(!is_asked_for());

@@ -1,8 +1,8 @@
-//! Judges recorded histories again: `check -- FILE…`.
+//! The `check` binary: runs the history checker on recorded histories (`check -- FILE…`).
 //!
-//! Files, and the `*.jsonl` files of directories, are merged into the history of one run. A report for people
-//! comes first, the last line is the same as JSON. Exit code 0: nothing wrong; 1: findings; 2: wrong usage,
-//! or an invalid history.
+//! The given files, and the `*.jsonl` files in the given directories, are merged into the history of a single
+//! run. A human-readable report is printed first, and the last line contains the same report as JSON. Exit
+//! codes: 0 if no anomaly was found, 1 if there are findings, 2 for a usage error or an invalid history.
 
 use std::io::Write;
 use std::path::PathBuf;
@@ -13,8 +13,8 @@ use clap::Parser;
 use verify::history::{Expectations, History, files_of};
 use verify::report::Report;
 
-/// Judge recorded histories: was anything acknowledged lost, written twice, out of order, or different on two
-/// replicas?
+/// Check recorded histories for acknowledged records that were lost, duplicated or reordered, and for
+/// replicas that diverge
 #[derive(Debug, Parser)]
 #[command(
     name = "check",
@@ -23,19 +23,19 @@ use verify::report::Report;
          --release -p cluster-test --bin check -- target/chaos/round-3"
 )]
 struct Args {
-    /// Histories of one run, as JSON lines; of a directory, its files that end with .jsonl
+    /// History files of a single run (JSON Lines), or directories that contain such .jsonl files
     #[arg(required = true, value_name = "FILE")]
     paths: Vec<PathBuf>,
-    /// Each partition must have been read from this many replicas at the end
+    /// Require that the final read of each partition covered this many replicas
     #[arg(long, value_name = "N")]
     replicas: Option<u32>,
-    /// Records may have been deleted by retention
+    /// Allow records to have been deleted by retention
     #[arg(long)]
     retention: bool,
-    /// Not every offset needs to hold a record
+    /// Allow gaps between offsets
     #[arg(long)]
     sparse: bool,
-    /// Topics may have been given more partitions
+    /// Allow the partition count of a topic to have increased
     #[arg(long)]
     grows: bool,
 }
@@ -61,7 +61,7 @@ fn judge(args: &Args) -> Result<Report> {
 }
 
 impl Args {
-    /// The expectations in the history, overridden by the flags.
+    /// Returns the expectations recorded in the history, overridden by the command-line flags.
     fn expectations(&self, history: &History) -> Expectations {
         let own = history.expectations.unwrap_or_default();
         Expectations {

@@ -1,25 +1,24 @@
-//! Wall clocks that jump: brokers run under `libfaketime`, each with a file that contains the offset of its
-//! clock.
+//! Wall clock jumps. Brokers run under `libfaketime`, and each reads its clock offset from a file of its own.
 //!
-//! Only wall time is changed. The monotonic clock, which all timers and leases use, stays right; correctness
-//! must not depend on wall time.
+//! Only the wall clock is changed. The monotonic clock, which all timers and leases use, is unaffected.
+//! Correctness must not depend on the wall clock.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 
-/// Where Debian and related distributions install the library.
+/// Paths at which Debian and related distributions install `libfaketime`.
 const LIBRARIES: &[&str] = &[
     "/usr/lib/x86_64-linux-gnu/faketime/libfaketimeMT.so.1",
     "/usr/lib/aarch64-linux-gnu/faketime/libfaketimeMT.so.1",
     "/usr/lib64/faketime/libfaketimeMT.so.1",
     "/usr/lib/faketime/libfaketimeMT.so.1",
 ];
-/// How long a broker may use a cached offset. Unit: s.
+/// How long a broker may cache its clock offset, in seconds.
 const CACHE_SECONDS: &str = "1";
 
-/// Whether this machine can change a single broker's clock; the error says what is missing.
+/// Checks that this machine can change the clock of a single broker. The error says what is missing.
 pub(super) fn check() -> Result<(), String> {
     library().map(|_| ()).ok_or_else(|| "libfaketime is not installed (package libfaketime)".to_owned())
 }
@@ -28,21 +27,22 @@ fn library() -> Option<&'static str> {
     LIBRARIES.iter().copied().find(|path| Path::new(path).is_file())
 }
 
-/// The clock of one broker.
+/// The adjustable wall clock of one broker.
 #[derive(Debug, Clone)]
 pub(super) struct BrokerClock {
     file: PathBuf,
 }
 
 impl BrokerClock {
-    /// A clock whose offset is stored in a file in `folder`, which must exist. The offset is 0 at first.
+    /// Creates a clock with offset 0. The offset is stored in a file in `dir`, which must exist.
     pub(super) fn make(folder: &Path, broker: u32) -> Result<Self> {
         let clock = Self { file: folder.join(format!("clock-{broker}")) };
         clock.set(0)?;
         Ok(clock)
     }
 
-    /// Environment of the broker's process; empty if the library is missing.
+    /// Returns the environment variables that make a process use this clock. Empty if `libfaketime` is not
+    /// installed.
     pub(super) fn environment(&self) -> BTreeMap<String, String> {
         let Some(library) = library() else { return BTreeMap::new() };
         let file = self.file.to_string_lossy().into_owned();
@@ -55,9 +55,9 @@ impl BrokerClock {
         pairs.map(|(name, value)| (name.to_owned(), value)).into()
     }
 
-    /// Sets the clock's offset in seconds; the broker sees it within a second or two.
+    /// Sets the clock offset in seconds. The broker picks it up within a second or two.
     pub(super) fn set(&self, seconds: i64) -> Result<()> {
-        // Renamed into place, so that a broker never reads a partial file.
+        // Write a temporary file and rename it, so that a broker never reads a partial file.
         let fresh = self.file.with_extension("new");
         std::fs::write(&fresh, format!("{seconds:+}\n"))
             .with_context(|| format!("failed to write {}", fresh.display()))?;
@@ -72,7 +72,7 @@ mod tests {
 
     use super::*;
 
-    /// Seconds since the epoch as seen by a program with this environment.
+    /// Returns the Unix time in seconds as seen by a process with this environment.
     fn seconds(environment: &BTreeMap<String, String>) -> i64 {
         let output = Command::new("date").arg("+%s").envs(environment).output().unwrap();
         String::from_utf8_lossy(&output.stdout).trim().parse().unwrap()

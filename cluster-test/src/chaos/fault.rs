@@ -1,8 +1,8 @@
-//! The faults, and whom they hit.
+//! Definitions of the faults and of the brokers that they target.
 
 use super::fabric::{Ability, LinkState, Shape};
 
-/// Whom a fault hits; looked up when it strikes.
+/// The role of the broker that a fault targets. It is resolved to a broker ID when the fault is injected.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Victim {
     /// The leader of this partition of the workload's topic.
@@ -13,70 +13,72 @@ pub enum Victim {
     MetadataLeader,
 }
 
-/// A fault that lasts as long as its step.
+/// A fault, which stays active for the duration of its step.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Fault {
-    /// Name in histories and reports.
+    /// Name of the fault in histories and reports.
     pub kind: &'static str,
-    /// Whom it hits; `None`: every broker.
+    /// The targeted broker, or `None` for all brokers.
     pub victim: Option<Victim>,
-    /// What it does to them.
+    /// The action that is applied to the targeted brokers.
     pub act: Act,
 }
 
-/// What a fault does.
+/// The action that a fault performs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Act {
-    /// SIGKILL; started again at the end.
+    /// Kills the broker with SIGKILL, and restarts it when the fault ends.
     Kill,
-    /// SIGSTOP, then SIGCONT.
+    /// Suspends the broker with SIGSTOP, and resumes it with SIGCONT when the fault ends.
     Pause,
-    /// Every broker in turn is stopped, started again, and waited for.
+    /// Restarts the brokers one at a time, waiting for each to become ready.
     RollingRestart,
-    /// Links of the victim get this state.
+    /// Puts the links that the network partition selects into the given state.
     Links(Cut, LinkState),
-    /// The network cable is unplugged: the victim is cut off from everybody.
+    /// Takes the broker's network interface down, which isolates it from all brokers and clients.
     Unplug,
-    /// The next sync of the disk fails with EIO; the broker must stop, and is started again at the end.
+    /// Makes the next disk sync fail with EIO. The broker must exit, and is restarted when the fault ends.
     SyncError,
-    /// Each sync of the disk takes this much longer. Unit: ms.
+    /// Delays every disk sync by this many milliseconds.
     SlowSync(u32),
-    /// Somebody else fills the disk, up to this many free bytes.
+    /// Fills the disk with a ballast file until only this many bytes are free.
     DiskFull(u64),
-    /// The wall clock jumps by this. Unit: s.
+    /// Shifts the wall clock by this many seconds.
     ClockJump(i64),
-    /// The power of the disk is cut while it works; the broker is started again on what was synced.
+    /// Cuts the power to the disk while it is in use. The broker restarts with only the synced data.
     PowerCut,
-    /// Bits flip in the stored files while the broker is stopped.
+    /// Flips bits in the broker's files while it is stopped.
     BitFlip,
-    /// Bits flip in the stored files while the broker works with them.
+    /// Flips bits in the broker's files while it is running.
     BitFlipLive,
-    /// At its end, every disk is set back to its content at the beginning: everything acknowledged meanwhile
-    /// is gone. No cluster can survive this; it tests whether the harness notices.
+    /// When the fault ends, restores every disk to its state at the start of the fault, which loses all
+    /// writes acknowledged in between. No cluster can survive this. It verifies that the harness detects data
+    /// loss.
     RollBack,
 }
 
-/// Which links a fault changes.
+/// The shape of a network partition: which links a fault affects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Cut {
-    /// All of the victim.
+    /// All links of the target broker, including those from clients.
     Off,
-    /// Those between the victim and other brokers; clients still reach it.
+    /// The links between the target and the other brokers. Clients can still reach the target.
     OffBrokers,
-    /// Those between the largest minority with the victim and the others; clients reach both sides.
+    /// The links between the largest minority that includes the target and the remaining brokers. Clients can
+    /// reach both sides.
     Minority,
-    /// The others cannot call the victim, but it can call them.
+    /// Other brokers cannot connect to the target, but the target can connect to them.
     Inward,
-    /// The victim cannot call the others, but they can call it.
+    /// The target cannot connect to other brokers, but they can connect to it.
     Outward,
-    /// Two halves cannot reach each other; only the victim reaches both.
+    /// Two halves of the cluster cannot reach each other. Only the target can reach both.
     Bridge,
-    /// Clients cannot reach the victim.
+    /// Clients cannot reach the target.
     Clients,
 }
 
 impl Fault {
-    /// The ability that a cluster needs for it.
+    /// Returns the capability that the fabric must have to inject this fault, if any.
     pub fn needs(&self) -> Option<Ability> {
         match self.act {
             Act::Links(_, LinkState::Shaped(Shape { loss_permille: 1.., .. })) => Some(Ability::Loss),
@@ -89,7 +91,8 @@ impl Fault {
         }
     }
 
-    /// True if a majority of brokers stays alive, connected, and reachable for clients.
+    /// Returns whether a majority of brokers stays running, connected and reachable by clients during this
+    /// fault.
     pub fn leaves_a_quorum(&self) -> bool {
         self.victim.is_some() || self.act == Act::RollingRestart
     }

@@ -1,8 +1,10 @@
-//! Chaos on real processes: a cluster of `altair serve` processes on a fabric that can cut, slow and reset
-//! its network; faults drawn from a seed; a workload whose history is checked.
+//! Chaos testing with real processes. A cluster of `altair serve` processes runs on a fabric (a network whose
+//! links can be cut, delayed and reset), faults are generated from a seed, and the history of a workload is
+//! checked.
 //!
-//! Each round has its own cluster: start, workload, faults, heal, writes again everywhere, final read,
-//! verdict. Faults that a fabric does not support are reported as skipped, with the reason:
+//! Each round starts a new cluster and a workload, injects faults, heals the cluster, waits until every
+//! partition accepts writes again, reads every replica and checks the history. Faults that a fabric does not
+//! support are reported as skipped, with the reason:
 //!
 //! | | `netns` | `proxy` |
 //! |---|---|---|
@@ -16,14 +18,15 @@
 //! | full disk, power cut | yes | if mounting is permitted |
 //! | clock jumps | libfaketime | libfaketime |
 //!
-//! **Findings** are those of the history, and: a broker that ends by itself or does not come back; a partition or
-//! client that does not get on within 10 s of the heal; a write that a side without a majority acknowledged with
-//! `all`. Bits flip in the files of one broker in a round, and only while all replicas are in sync: it may repair
-//! itself, or refuse to start and get an empty disk, but never serve what was damaged.
+//! **Findings** are the anomalies in the history, plus: a broker that exits unexpectedly or fails to restart;
+//! a partition or client that makes no progress within 10 s of healing; and an `acks=all` write that was
+//! acknowledged by the minority side of a network partition. Bit flips affect the files of only one broker
+//! per round, and only while all replicas are in sync. That broker may repair itself, or refuse to start and
+//! be given an empty disk, but it must never serve corrupted data.
 //!
-//! **A new fault** is a variant of `Act` with what it needs of a cluster, a row in `FAMILIES` of `plan.rs`,
-//! and an arm in `nemesis/acts.rs` that does it and says how it is taken back. One that only breaks links is a variant of
-//! `Cut` instead.
+//! **To add a fault**, add a variant to `FaultAction` and declare the capability that it requires, add a row
+//! to `FAMILIES` in `plan.rs`, and add a match arm in `nemesis/actions.rs` that injects the fault and records
+//! how to undo it. A fault that only breaks links is a variant of `NetworkPartition` instead.
 
 mod clock;
 pub mod fabric;

@@ -1,8 +1,8 @@
-//! Plans a run from one seed: the faults of each round, its disks, its settings.
+//! Derives the plan of a chaos run from a seed: the faults, disks and broker settings of each round.
 //!
-//! Faults are dealt from a shuffled deck with one card for each family; a used-up deck is followed by another
-//! one. So a long enough run has faults of every family. A round can be replayed alone, because its position
-//! in the deck is known.
+//! Faults are taken in order from a shuffled list that contains each fault family once. When the list is
+//! exhausted, it is shuffled again, so a long enough run covers every family. A round can be replayed on its
+//! own, because its position in this sequence is known.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,20 +12,23 @@ use engine::runtime::Random;
 use super::fabric::{Ability, LinkState, Shape};
 use super::fault::{Act, Cut, Fault, Victim};
 
-/// Time of one fault with the calm before it. With less, a cluster would not recover from one fault before
-/// the next.
+/// Time allotted to one fault, including the quiet period before it. With less time, the cluster would not
+/// recover from one fault before the next.
 const SLOT: Duration = Duration::from_secs(5);
-/// Size of a disk that can be filled or cut. Unit: bytes. Sparse: only written parts take memory.
+/// Size of a disk image that supports disk-full and power-cut faults. The image is sparse, so only written
+/// blocks use memory.
 const DISK_BYTES: u64 = 768 << 20;
 const MIB: u64 = 1 << 20;
-/// The family whose faults may make beats late, and what that choice is derived from.
+/// The fault family that can delay heartbeats by seconds, and the salt of the seed that decides when it does.
 const SLOW_LINK: &str = "slow-link";
 const LATE_BEATS: u64 = 0x1A7E;
 
-/// A family of faults: its name, true if they hit one broker and not all, and a function that draws what one does.
+/// A fault family: its name, whether it targets a single broker (otherwise all), and a function that
+/// generates a random action.
 type Family = (&'static str, bool, fn(&Draw<'_>) -> Act);
 
-/// All families. A new fault needs a row here, an arm in `nemesis`, and nothing else.
+/// The fault families that are injected by default. A new fault only needs a row here and a match arm in
+/// `nemesis`.
 const FAMILIES: &[Family] = &[
     ("kill", true, |_| Act::Kill),
     ("kill-all", false, |_| Act::Kill),
@@ -52,67 +55,68 @@ const FAMILIES: &[Family] = &[
     ("bit-flip-live", true, |_| Act::BitFlipLive),
 ];
 
-/// Faults that a cluster cannot survive, to test that the harness notices. Drawn only if requested by name.
+/// Faults that no cluster can survive, which verify that the harness detects violations. They are injected
+/// only when requested by name.
 const PLANTED: &[Family] = &[("roll-back", false, |_| Act::RollBack)];
 
-/// Names of all families of faults, in no special order.
+/// Returns the names of all fault families, in no particular order.
 pub fn families() -> impl Iterator<Item = &'static str> {
     FAMILIES.iter().chain(PLANTED).map(|(name, ..)| *name)
 }
 
-/// A fault, and when.
+/// One step of a round: a quiet period followed by a fault.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Step {
-    /// Time in which nothing new goes wrong.
+    /// Time before the fault during which no fault is injected.
     pub calm: Duration,
-    /// The fault that follows.
+    /// The fault to inject after the quiet period.
     pub fault: Fault,
-    /// Duration of the fault.
+    /// How long the fault stays active.
     pub lasts: Duration,
 }
 
-/// One round with its own cluster.
+/// The plan of one round, which runs on its own cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RoundPlan {
-    /// Its number, from 1.
+    /// The round number, starting at 1.
     pub number: u32,
     /// Seed of every random choice during the round.
     pub seed: u64,
-    /// Brokers.
+    /// Number of brokers.
     pub brokers: u32,
-    /// Size of each broker's own disk; `None`: its data is in a folder. Unit: bytes.
+    /// Size of each broker's disk image in bytes, or `None` to store the data in a plain directory.
     pub disk_bytes: Option<u64>,
-    /// Config keys of all brokers.
+    /// Configuration settings that apply to all brokers.
     pub settings: BTreeMap<String, String>,
-    /// True if the brokers' clocks can be changed.
+    /// Whether the brokers run with adjustable wall clocks.
     pub clocks: bool,
-    /// Partitions of the workload's topic.
+    /// Number of partitions of the workload's topic.
     pub partitions: u32,
-    /// Replicas of each.
+    /// Replication factor of the workload's topic.
     pub replicas: u32,
-    /// Replicas that must be in sync for a write with `acks=all` to be accepted.
+    /// Minimum number of in-sync replicas that a write with `acks=all` requires.
     pub min_in_sync: u32,
-    /// Size of a record's value. Unit: bytes.
+    /// Size of each record value in bytes.
     pub value_bytes: u32,
-    /// The faults, one after the other.
+    /// The faults, in the order in which they are injected.
     pub steps: Vec<Step>,
 }
 
-/// A whole run.
+/// The parameters of a chaos run, from which the plan of each round is derived.
 #[derive(Debug, Clone)]
 pub struct Plan {
-    /// Decides every random choice.
+    /// Seed that determines every random choice.
     pub seed: u64,
-    /// Brokers of each cluster.
+    /// Number of brokers in each cluster.
     pub brokers: u32,
-    /// Duration of the faults in a round.
+    /// Duration of the fault injection phase of each round.
     pub length: Duration,
-    /// Families to draw from; empty for all.
+    /// Names of the fault families to inject. If empty, all default families are used.
     pub only: Vec<String>,
 }
 
 impl Plan {
-    /// Round `number`, counted from 1.
+    /// Returns the plan of the round with this number, starting at 1.
     pub fn round(&self, number: u32) -> RoundPlan {
         let seed = mix(self.seed, u64::from(number));
         let random = Random::from_seed(seed);
@@ -123,7 +127,7 @@ impl Plan {
             number,
             seed,
             brokers: self.brokers,
-            // If any kind will do, half of the rounds use the machine's own disk.
+            // If no fault needs a disk image, half of the rounds use the machine's own disk.
             disk_bytes: (!draw.one_of(&[true, false]) || needs.contains(&Ability::Disk))
                 .then_some(DISK_BYTES),
             settings: settings(self.brokers, &draw).into_iter().chain(security(seed)).collect(),
@@ -151,7 +155,7 @@ impl Plan {
         (first..first + count).map(step).collect()
     }
 
-    /// The card at this position in the endless sequence of decks.
+    /// Returns the fault family at this position in the endless sequence of shuffled family lists.
     fn card(&self, place: u64) -> Family {
         let asked = |(name, ..): &&Family| self.only.iter().any(|only| only == name);
         let mut deck: Vec<Family> = match self.only.is_empty() {
@@ -167,8 +171,8 @@ impl Plan {
     }
 }
 
-/// Makes one slow broker in three so slow that it hears the beats of the others seconds late. Uses its own random numbers, so that all
-/// other choices of a seed stay the same.
+/// Makes one in three `slow-link` faults so slow that the broker receives heartbeats seconds late. The
+/// decision uses a separate seed, so that it does not affect any other random choice.
 fn with_late_beats(kind: &str, act: Act, seed: u64) -> Act {
     if kind != SLOW_LINK || !seed.is_multiple_of(3) {
         return act;
@@ -176,10 +180,10 @@ fn with_late_beats(kind: &str, act: Act, seed: u64) -> Act {
     Act::Links(Cut::Off, LinkState::Shaped(Shape { delay_ms: 1_500, jitter_ms: 1_400, loss_permille: 0 }))
 }
 
-/// The first user's password where brokers ask for logins.
+/// Password of the initial admin user in rounds that enable authentication.
 pub const PASSWORD: &str = "chaos";
 
-/// Half of the rounds have brokers that ask for logins.
+/// Returns the settings that enable authentication in half of the rounds.
 fn security(seed: u64) -> Vec<(String, String)> {
     if !seed.is_multiple_of(2) {
         return Vec::new();
@@ -188,7 +192,8 @@ fn security(seed: u64) -> Vec<(String, String)> {
     settings.map(|(key, value)| (key.to_owned(), value.to_owned())).into()
 }
 
-/// Small sizes and short intervals, so that files are rolled and snapshots are taken within seconds.
+/// Returns broker settings with small sizes and short intervals, so that files roll over and snapshots are
+/// taken within seconds.
 fn settings(brokers: u32, draw: &Draw<'_>) -> BTreeMap<String, String> {
     let voters = if brokers > 3 { draw.one_of(&["3", "5"]) } else { "3" };
     [
@@ -204,7 +209,7 @@ fn settings(brokers: u32, draw: &Draw<'_>) -> BTreeMap<String, String> {
     .into()
 }
 
-/// Draws the details of faults.
+/// Samples the random parameters of faults.
 struct Draw<'a> {
     random: &'a Random,
     partitions: u32,
@@ -221,7 +226,8 @@ impl Draw<'_> {
         u32::try_from(drawn).unwrap_or(least)
     }
 
-    /// Leaders are chosen more often than others, because more can go wrong.
+    /// Picks the target of a fault. Leaders are picked more often, because their failure exercises more code
+    /// paths.
     fn victim(&self) -> Victim {
         let part = self.number(0, self.partitions - 1);
         match self.number(0, 3) {
@@ -249,7 +255,7 @@ impl Draw<'_> {
     }
 }
 
-/// A seed for one part of a run.
+/// Derives the seed for one part of a run from the run's seed.
 fn mix(seed: u64, part: u64) -> u64 {
     Random::from_seed(seed ^ part.rotate_left(32)).u64()
 }

@@ -1,13 +1,13 @@
-//! Disks whose power can be cut: an ext4 image on a loop device for each broker.
+//! Simulates power cuts. Each broker stores its data in an ext4 image on a loop device.
 //!
-//! A power cut has three steps, each for all disks concerned. First the brokers are frozen, so that they
-//! cannot acknowledge anything: an acknowledgement after the cut would be a false alarm. Then each filesystem
-//! is shut down without a flush of its journal (`EXT4_IOC_SHUTDOWN` with `NOLOGFLUSH`): anything not synced
-//! is gone, and a sync in progress fails. Then the brokers are killed and the images are mounted again, which
-//! replays the journal.
+//! A power cut has three steps, each of which is applied to all affected disks. First, the brokers are frozen
+//! so that they cannot acknowledge anything, because an acknowledgement after the cut would be a false
+//! positive. Next, each filesystem is shut down without flushing its journal (`EXT4_IOC_SHUTDOWN` with
+//! `NOLOGFLUSH`): unsynced data is lost and any sync in progress fails. Finally, the brokers are killed and
+//! the images are remounted, which replays the journal.
 //!
-//! The images are in memory: on a real disk a power cut would take a minute instead of half a second, and
-//! test nothing more.
+//! The images are kept in memory. On a real disk, a power cut would take a minute instead of half a second
+//! without testing anything more.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -17,22 +17,24 @@ use tokio::time::Instant;
 
 use super::tool;
 
-/// Time for the kernel to release a filesystem whose last process was killed.
+/// Maximum time for the kernel to release a filesystem after its last user was killed.
 const RELEASE: Duration = Duration::from_secs(20);
-/// Time for the threads of a stopped process to stop, except those in the middle of a sync.
+/// Maximum time for the threads of a process to stop after SIGSTOP, apart from those that are blocked in a
+/// sync.
 const FREEZE: Duration = Duration::from_secs(5);
-/// Pause between two checks of a condition.
+/// Interval at which a condition is polled.
 const LOOK_EVERY: Duration = Duration::from_millis(2);
-/// Shuts down the filesystems at the given paths: `EXT4_IOC_SHUTDOWN` with `EXT4_GOING_FLAGS_NOLOGFLUSH`. In
-/// Python, because calling `ioctl` is unsafe in Rust, which this workspace forbids.
+/// Script that shuts down the filesystems at the given paths, using `EXT4_IOC_SHUTDOWN` with
+/// `EXT4_GOING_FLAGS_NOLOGFLUSH`. It is written in Python because calling `ioctl` from Rust requires
+/// `unsafe`, which this workspace forbids.
 const SHUTDOWN: &str = "import fcntl, os, struct, sys\n\
     fds = [os.open(path, os.O_RDONLY) for path in sys.argv[1:]]\n\
     for fd in fds: fcntl.ioctl(fd, 0x8004587D, struct.pack('I', 2))\n";
-/// Required programs, and their packages.
+/// The required executables and the packages that provide them.
 const NEEDED: &[(&str, &str)] =
     &[("python3", "python3"), ("mkfs.ext4", "e2fsprogs"), ("mount", "mount"), ("losetup", "mount")];
 
-/// One broker's disk. Dropping it unmounts and removes it.
+/// The mounted disk image of one broker. Dropping it unmounts and deletes the image.
 #[derive(Debug)]
 pub(super) struct ImageDisk {
     at: PathBuf,
@@ -40,7 +42,8 @@ pub(super) struct ImageDisk {
 }
 
 impl ImageDisk {
-    /// Creates a disk of `bytes` in the file `image`, which should be in memory, and mounts it at `at`, an empty folder.
+    /// Creates a filesystem of size `bytes` in the file `image`, which should be in memory, and mounts it at
+    /// the empty directory `mount_point`.
     pub(super) fn make(at: &Path, image: PathBuf, bytes: u64) -> Result<Self> {
         tool::needs(NEEDED).map_err(anyhow::Error::msg)?;
         std::fs::create_dir_all(at).with_context(|| format!("failed to create {}", at.display()))?;
@@ -49,25 +52,26 @@ impl ImageDisk {
         tool::run("mkfs.ext4", &["-q", "-F", "-m", "0", &text(&disk.image), &size], "")
             .context("failed to create the filesystem of a disk image")?;
         disk.mount()?;
-        // Brokers inspect everything in their directory, and this folder belongs to the filesystem.
+        // Brokers inspect every entry of their data directory, so remove the one that the filesystem created.
         std::fs::remove_dir(at.join("lost+found"))
             .context("failed to remove lost+found from the new disk image")?;
         Ok(disk)
     }
 
-    /// Mounts the image on a device of its own. A namespace that was made meanwhile still has the old one, with the filesystem that
-    /// was shut down, and `-o loop` would take that again.
+    /// Mounts the image on a new loop device. A namespace that was created in the meantime still holds the
+    /// old device with the shut-down filesystem, and `-o loop` would reuse that device.
     fn mount(&self) -> Result<()> {
         let device = tool::run("losetup", &["--find", "--show", &text(&self.image)], "")?;
         let device = device.trim();
         let mounted = tool::run("mount", &["-o", "noatime", device, &text(&self.at)], "");
-        // Once it is mounted, the device goes when the mount does.
+        // Detaching is deferred while the device is mounted, so the device is removed together with the
+        // mount.
         tool::run("losetup", &["-d", device], "")?;
         mounted.context("failed to mount the disk image")?;
         Ok(())
     }
 
-    /// Unmounts the disk as soon as nobody uses it any more, and mounts it again.
+    /// Unmounts the disk as soon as no process uses it, and mounts it again.
     pub(super) async fn come_back(&self) -> Result<()> {
         let until = Instant::now() + RELEASE;
         loop {
@@ -82,15 +86,15 @@ impl ImageDisk {
 
 impl Drop for ImageDisk {
     fn drop(&mut self) {
-        // Lazily, because a process that is being killed may still have a file open. The loop device is
-        // removed with the last one.
+        // Unmount lazily, because a process that is being killed may still have a file open. The loop device
+        // is removed when the last file is closed.
         let _ = tool::run("umount", &["-l", &text(&self.at)], "");
         let _ = std::fs::remove_file(&self.image);
     }
 }
 
-/// Cuts the power of all these disks at the same moment. The processes that write to them must be frozen
-/// first, so that they cannot acknowledge anything: see [`frozen`].
+/// Shuts down the filesystems of these disks simultaneously, discarding unsynced data. The processes that
+/// write to them must be frozen first, so that they cannot acknowledge anything: see [`wait_until_frozen`].
 pub(super) fn shut_down(disks: &[&ImageDisk]) -> Result<()> {
     let paths: Vec<String> = disks.iter().map(|disk| text(&disk.at)).collect();
     let mut args = vec!["-c", SHUTDOWN];
@@ -100,8 +104,8 @@ pub(super) fn shut_down(disks: &[&ImageDisk]) -> Result<()> {
     Ok(())
 }
 
-/// Waits until a process that got SIGSTOP does not run any more: each of its threads is stopped, or waits for
-/// the disk and will stop before it returns to its program.
+/// Waits until a process that received SIGSTOP no longer runs: each of its threads is either stopped, or
+/// blocked on disk I/O and will stop before it returns to user space.
 pub(super) async fn frozen(pid: u32) -> Result<()> {
     let until = Instant::now() + FREEZE;
     loop {
@@ -111,12 +115,12 @@ pub(super) async fn frozen(pid: u32) -> Result<()> {
     }
 }
 
-/// A thread of a process that neither is stopped nor waits for the disk.
+/// Returns the ID of a thread of the process that is neither stopped nor blocked on disk I/O.
 fn running_thread(pid: u32) -> Option<String> {
     let tasks = std::fs::read_dir(format!("/proc/{pid}/task")).ok()?;
     tasks.flatten().find_map(|task| {
         let stat = std::fs::read_to_string(task.path().join("stat")).ok()?;
-        // The name before the state is in parentheses and may contain anything.
+        // The state follows the thread name, which is in parentheses and may contain any character.
         let state = stat.rsplit_once(") ")?.1.chars().next()?;
         (!matches!(state, 'T' | 't' | 'D' | 'Z' | 'X'))
             .then(|| task.file_name().to_string_lossy().into_owned())
@@ -139,7 +143,7 @@ mod tests {
         let (dir, memory) = (tempfile::tempdir().unwrap(), tempfile::tempdir_in("/dev/shm").unwrap());
         let disk = match ImageDisk::make(dir.path(), memory.path().join("image"), 64 << 20) {
             Ok(disk) => disk,
-            // This machine does not allow mounts.
+            // Mounting is not permitted on this machine.
             Err(error) => return eprintln!("skipped: {error:#}"),
         };
         let write = |name: &str, sync: bool| {
@@ -160,14 +164,14 @@ mod tests {
         disk.come_back().await.unwrap();
         assert_eq!(std::fs::read(dir.path().join("kept")).unwrap(), b"kept");
         assert!(!dir.path().join("lost").exists());
-        // The disk works again.
+        // The disk accepts writes again.
         write("after", true);
     }
 
     #[tokio::test]
     async fn a_process_counts_as_frozen_once_it_got_its_stop() {
         let mut child = std::process::Command::new("sh").args(["-c", "while :; do :; done"]).spawn().unwrap();
-        // At first it may wait for the disk, to load its program.
+        // The process may initially be blocked on disk I/O while its executable is loaded.
         let begun = Instant::now();
         while running_thread(child.id()).is_none() {
             assert!(begun.elapsed() < Duration::from_secs(30), "the child process never started running");

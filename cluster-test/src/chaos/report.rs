@@ -1,4 +1,4 @@
-//! Output of a run: text for people, and one line of JSON for scripts.
+//! Reports of a chaos run: human-readable text, and one line of JSON for scripts.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -8,105 +8,106 @@ use serde_json::json;
 use verify::history::{FaultOutcome, History};
 use verify::report::{Gap, WINDOW_MIN_MS, percentile};
 
-/// Maximum number of findings of a round that are printed, and of each kind among them; the kept files
-/// contain all.
+/// Maximum number of findings that are printed per round, in total and per kind. The saved artifacts contain
+/// all of them.
 const TOLD_MAX: usize = 12;
 const TOLD_OF_A_KIND: usize = 3;
-/// In the order of the table.
+/// The fault outcomes, in the column order of the summary table.
 const OUTCOMES: [FaultOutcome; 3] =
     [FaultOutcome::Installed, FaultOutcome::Skipped, FaultOutcome::Indeterminate];
 
-/// A fault that was tried.
+/// The result of one attempt to inject a fault.
 #[derive(Debug, Clone, Serialize)]
 pub struct FaultReport {
-    /// Kind.
+    /// Name of the fault family.
     pub kind: &'static str,
-    /// Whom it hit, or should have hit.
+    /// The broker or brokers that the fault targeted.
     pub target: String,
-    /// What became of it.
+    /// Whether the fault was injected.
     pub outcome: FaultOutcome,
-    /// Why it did not certainly strike, or details of its effect; may be empty.
+    /// Why the fault was skipped or its outcome is unknown, or details of its effect. May be empty.
     pub detail: String,
-    /// Brokers that it separated from a majority while clients could still reach them.
+    /// Brokers that the fault separated from the majority while clients could still reach them.
     #[serde(skip)]
     pub lonely: BTreeSet<u32>,
-    /// True if a majority of brokers stayed available.
+    /// Whether a majority of brokers stayed available during the fault.
     #[serde(skip)]
     pub quorum: bool,
-    /// When it struck. Unit: ms since the round began.
+    /// Time at which the fault was injected, in milliseconds since the start of the round.
     pub from_ms: u64,
-    /// Time until it was reverted. Unit: ms.
+    /// Time until the fault was reverted, in milliseconds.
     pub ms: u64,
 }
 
-/// A time in which a partition acknowledged nothing although a write was waiting.
+/// A period in which a partition acknowledged no write although one was pending.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Window {
-    /// The partition, as `topic/3`.
+    /// The partition, formatted as `topic/3`.
     pub place: String,
-    /// Its beginning. Unit: ms since the round began.
+    /// Start of the window, in milliseconds since the start of the round.
     pub from_ms: u64,
-    /// Its length. Unit: ms.
+    /// Length of the window in milliseconds.
     pub ms: u64,
-    /// Kind of the first fault that was active during this time; `None` if there was none.
+    /// Kind of the first fault that overlaps the window, if any.
     pub during: Option<&'static str>,
-    /// True if a majority of brokers was available the whole time.
+    /// Whether a majority of brokers was available throughout the window.
     pub quorum: bool,
 }
 
-/// Outcome of one round.
+/// The result of one round.
 #[derive(Debug, Clone, Default, Serialize)]
 pub struct RoundReport {
-    /// Its number, from 1.
+    /// The round number, starting at 1.
     pub number: u32,
-    /// Kind of its disks.
+    /// The kind of disks that the brokers used: `image` or `plain`.
     pub disks: &'static str,
-    /// Records acknowledged with `acks=all`.
+    /// Number of records acknowledged with `acks=all`.
     pub acked: u64,
-    /// Records with an unknown outcome.
+    /// Number of records whose outcome is unknown.
     pub unknown: u64,
-    /// Records certainly not written.
+    /// Number of records that were definitely not written.
     pub failed: u64,
-    /// Records that were moved exactly once, in transactions.
+    /// Number of records that were copied exactly once in transactions.
     pub transfers: usize,
-    /// Writes attempted by clients that reached only a side without a majority.
+    /// Number of writes attempted by clients that could reach only the minority side of a network partition.
     pub lone_writes: u64,
-    /// Replicas read at the end.
+    /// Number of replicas covered by the final read.
     pub replicas: u32,
-    /// Records read from them.
+    /// Number of records returned by the final read.
     pub records: u64,
-    /// Acknowledged records that are gone.
+    /// Number of acknowledged records that were lost.
     pub lost: u64,
-    /// Records of idempotent producers that were stored twice.
+    /// Number of records from idempotent producers that were stored twice.
     pub duplicated: u64,
-    /// Time from the heal until every partition accepted a write. Unit: ms. `None` if one did not.
+    /// Time from healing until every partition accepted a write, in milliseconds. `None` if a partition never
+    /// did.
     pub writes_again_ms: Option<u64>,
-    /// The faults.
+    /// The faults that the round tried to inject.
     pub faults: Vec<FaultReport>,
-    /// Times in which partitions accepted no writes.
+    /// The periods in which a partition acknowledged no writes.
     pub windows: Vec<Window>,
-    /// Everything that is wrong, as text.
+    /// Descriptions of the violations that were found.
     pub findings: Vec<String>,
-    /// Number of findings that were counted but not kept.
+    /// Number of findings that were counted but are not listed in `findings`.
     pub untold: u64,
-    /// What could not be judged.
+    /// Notes on what the checker could not verify.
     pub notes: Vec<String>,
-    /// Why the harness could not finish the round.
+    /// The error that prevented the harness from completing the round, if any.
     pub broken: Option<String>,
 }
 
 impl RoundReport {
-    /// True if nothing is wrong and the round was finished.
+    /// Returns whether the round completed without violations.
     pub fn is_clean(&self) -> bool {
         self.violations() == 0 && self.broken.is_none()
     }
 
-    /// Everything that is wrong, counted.
+    /// Returns the total number of violations.
     pub fn violations(&self) -> u64 {
         self.findings.len() as u64 + self.untold
     }
 
-    /// The findings to print: some of each kind, which is their first word.
+    /// Selects the findings to print: a few of each kind. The kind of a finding is its first word.
     fn told(&self) -> Vec<&str> {
         let mut kinds: BTreeMap<&str, usize> = BTreeMap::new();
         let some = self.findings.iter().filter(|finding| {
@@ -118,7 +119,7 @@ impl RoundReport {
         some.take(TOLD_MAX).map(String::as_str).collect()
     }
 
-    /// The round as a paragraph.
+    /// Formats the report of the round as text.
     pub fn text(&self) -> String {
         let mut text = String::new();
         let again = self.writes_again_ms.map_or_else(|| "never".to_owned(), |ms| format!("after {ms} ms"));
@@ -162,15 +163,15 @@ impl RoundReport {
     }
 }
 
-/// Outcome of a run.
+/// The results of all rounds of a run.
 #[derive(Debug, Clone, Default)]
 pub struct RunReport {
-    /// The rounds.
+    /// The report of each round.
     pub rounds: Vec<RoundReport>,
 }
 
 impl RunReport {
-    /// True if every round is clean, and there was one.
+    /// Returns whether at least one round ran and every round was clean.
     pub fn is_clean(&self) -> bool {
         !self.rounds.is_empty() && self.rounds.iter().all(RoundReport::is_clean)
     }
@@ -179,7 +180,7 @@ impl RunReport {
         self.rounds.iter().map(count).sum()
     }
 
-    /// Sorted lengths of the windows that `meant` selects. Unit: ms.
+    /// Returns the sorted lengths, in milliseconds, of the windows that match `predicate`.
     fn lengths(&self, meant: impl Fn(&Window) -> bool) -> Vec<u64> {
         let windows = self.rounds.iter().flat_map(|round| &round.windows);
         let mut lengths: Vec<u64> = windows.filter(|window| meant(window)).map(|window| window.ms).collect();
@@ -191,12 +192,12 @@ impl RunReport {
         self.rounds.iter().flat_map(|round| &round.faults).filter(move |fault| fault.outcome == outcome)
     }
 
-    /// Number of violations in all rounds.
+    /// Returns the number of violations in all rounds.
     pub fn violations(&self) -> u64 {
         self.sum(RoundReport::violations)
     }
 
-    /// The summary for people.
+    /// Formats a human-readable summary of the run.
     pub fn text(&self) -> String {
         let mut text = format!(
             "\n{} rounds, {} acked, {} lost, {} duplicated, {} violations, {} writes attempted on the \
@@ -228,7 +229,7 @@ impl RunReport {
         text
     }
 
-    /// Table of the faults by kind, with the windows during them.
+    /// Formats a table of the faults by kind, with the unavailability windows attributed to each kind.
     fn table(&self) -> String {
         let head = ["fault", "installed", "skipped", "unknown", "windows", "p50 ms", "p99 ms", "max ms"];
         let [kind, installed, skipped, unclear, windows, p50, p99, max] = head;
@@ -264,8 +265,9 @@ impl RunReport {
         text
     }
 
-    /// The last line: one JSON object. `quorum_unavailable_ms_p99` is about windows in which a majority was available
-    /// the whole time, `faults` counts those that struck.
+    /// Formats the JSON summary that is printed as the last line. `quorum_unavailable_ms_p99` covers only the
+    /// windows during which a majority was available throughout, and `faults` counts only the faults that
+    /// were injected.
     pub fn line(&self, seed: u64, commit: &str) -> String {
         let (lengths, quorum) = (self.lengths(|_| true), self.lengths(|window| window.quorum));
         let [installed, skipped, indeterminate] = OUTCOMES.map(|outcome| self.faults(outcome).count());
@@ -298,7 +300,8 @@ impl RunReport {
     }
 }
 
-/// The windows of a history, by time, each with the fault that was active.
+/// Returns the unavailability windows of a history in chronological order, each attributed to the fault that
+/// was active.
 pub(super) fn windows(history: &History, faults: &[FaultReport]) -> Vec<Window> {
     let mut windows: Vec<Window> = Gap::windows(history).into_iter().map(|gap| blamed(gap, faults)).collect();
     windows.sort_by(|a, b| (a.from_ms, &a.place).cmp(&(b.from_ms, &b.place)));

@@ -1,9 +1,9 @@
-//! Runs the harness again inside new mount, network and process namespaces.
+//! Re-executes the harness inside new mount, network and PID namespaces.
 //!
 //! Everything that the harness creates there (processes, interfaces, firewall rules, mounts) belongs to these
-//! namespaces, and the kernel removes it when their first process ends, for whatever reason. So nothing can
-//! be left behind. Nothing outside can be touched either: there is no route out, and no name of anything that
-//! was not created inside.
+//! namespaces, and the kernel removes it when their first process exits for any reason, so nothing is left
+//! behind. The harness cannot affect the host either: there is no route out of the sandbox, and only
+//! resources created inside it can be named.
 
 use std::ffi::OsString;
 use std::io::Read as _;
@@ -15,11 +15,11 @@ use anyhow::{Context, Result, ensure};
 
 use super::{tool, workdir};
 
-/// Tells the inner process whether it runs in its own namespaces.
+/// Environment variable that tells the child process whether it runs in its own namespaces.
 const WALLS: &str = "ALTAIR_CHAOS_WALLS";
-/// A folder in memory that goes with the namespaces.
+/// Mount point of a tmpfs that is removed together with the namespaces.
 const MEMORY: &str = "/run";
-/// Programs required for namespaces with networks.
+/// The executables that network namespaces require, and the packages that provide them.
 const NEEDED: &[(&str, &str)] = &[
     ("unshare", "util-linux"),
     ("nsenter", "util-linux"),
@@ -28,10 +28,10 @@ const NEEDED: &[(&str, &str)] = &[
     ("iptables-restore", "iptables"),
 ];
 
-/// Whether this machine allows namespaces with networks and firewalls.
+/// Checks that this machine allows network namespaces with firewall rules.
 ///
 /// # Errors
-/// What is missing and what to do.
+/// Fails if it does not. The error says what is missing and how to proceed.
 pub fn check() -> Result<()> {
     // Some machines allow namespaces but no firewall rules.
     let made = || tool::run("unshare", &[&unshare_args()[..], &["iptables", "--list"]].concat(), "");
@@ -41,16 +41,18 @@ pub fn check() -> Result<()> {
     )
 }
 
-/// Whether this machine allows namespaces at all; enough for fabrics that do not need the network in them.
+/// Returns whether this machine allows namespaces at all, which is sufficient for fabrics that need no
+/// firewall rules.
 pub fn possible() -> bool {
     tool::run("unshare", &[&unshare_args()[..], &["ip", "link"]].concat(), "").is_ok()
 }
 
-/// Runs this program again with these arguments and waits for its end, `walled` in by its own namespaces or not. The
-/// inner process uses `work` for temporary files, and ends when this process does, see [`enter`].
+/// Re-executes this binary with `args` and waits for it to exit. If `sandboxed` is set, the child runs in its
+/// own namespaces. The child uses `work_dir` for temporary files and exits when this process does; see
+/// [`enter`].
 ///
 /// # Errors
-/// If it cannot be started.
+/// Fails if the child process cannot be started.
 pub fn rerun(args: impl Iterator<Item = OsString>, work: &Path, walled: bool) -> Result<ExitStatus> {
     let own = std::env::current_exe().context("failed to find the current executable")?;
     let mut command = Command::new(if walled { Path::new("unshare") } else { &own });
@@ -61,9 +63,9 @@ pub fn rerun(args: impl Iterator<Item = OsString>, work: &Path, walled: bool) ->
         .args(args)
         .env(WALLS, u8::from(walled).to_string())
         .env("TMPDIR", work)
-        // Ctrl-C only reaches this process, so that the inner one can clean up.
+        // Ctrl-C then reaches only this process, which gives the child a chance to clean up.
         .process_group(0)
-        // Kept open as long as this process lives, and only by it.
+        // Only this process holds the write end of the pipe, so the pipe closes when this process exits.
         .stdin(Stdio::piped())
         .spawn()
         .context("failed to start the child process that runs the rounds")?;
@@ -73,25 +75,27 @@ pub fn rerun(args: impl Iterator<Item = OsString>, work: &Path, walled: bool) ->
     Ok(status)
 }
 
-/// The inner process must call this first. It ends the process when the outer one ends, which was using `work`, and
-/// sets up what new namespaces lack.
+/// Initializes the child process, which must call this first. Starts a thread that removes `work_dir` and
+/// exits when the parent process exits, and sets up a tmpfs, the loopback interface and IP forwarding in the
+/// new namespaces.
 ///
 /// # Errors
-/// If the kernel refuses.
+/// Fails if the thread cannot be started or the kernel rejects the setup.
 pub fn enter(work: &Path) -> Result<()> {
     let work = work.to_owned();
     std::thread::Builder::new()
         .name("lifeline".to_owned())
         .spawn(move || {
-            // Nothing is ever written: the read ends when the outer process does.
+            // The parent never writes to the pipe, so the read returns only when the parent exits.
             let _ = std::io::stdin().read(&mut [0]);
-            // Brokers may still write there, and have disks mounted in it; the next run removes the rest.
+            // This can fail, because brokers may still be writing there or have disks mounted there. The next
+            // run removes what remains.
             let _ = workdir::remove(&work);
             std::process::exit(1);
         })
         .context("failed to start the thread that monitors the parent process")?;
     if is_walled() {
-        // `ip netns` and `iptables` keep names and locks there, too.
+        // `ip netns` and `iptables` also keep their names and locks in this directory.
         tool::run("mount", &["-t", "tmpfs", "altair-chaos", MEMORY], "")?;
         tool::run("ip", &["link", "set", "lo", "up"], "")?;
         std::fs::write("/proc/sys/net/ipv4/ip_forward", "1")
@@ -104,13 +108,15 @@ fn is_walled() -> bool {
     std::env::var_os(WALLS).is_some_and(|walls| walls == "1")
 }
 
-/// A folder in memory that the kernel removes with the namespaces of this process, and so with everything that is mounted from it.
+/// Returns an in-memory directory that the kernel removes with this process's namespaces, together with
+/// everything mounted from it.
 pub(super) fn memory() -> Result<&'static Path> {
     ensure!(is_walled(), "disk images require namespaces, which this machine does not allow");
     Ok(Path::new(MEMORY))
 }
 
-/// New namespaces for mounts, networks and processes, and for users if this process is not root.
+/// Returns the `unshare` arguments that create new mount, network and PID namespaces, plus a user namespace
+/// if this process is not root.
 pub fn unshare_args() -> Vec<&'static str> {
     let mut args = vec!["--mount", "--net", "--pid", "--fork", "--kill-child", "--mount-proc"];
     if !rustix::process::geteuid().is_root() {

@@ -1,11 +1,12 @@
-//! Runs short programs of the operating system.
+//! Runs short-lived system commands.
 
 use std::io::Write as _;
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
 
-/// Runs a program with `input` on its standard input, and returns its output. An error contains what it said.
+/// Runs a command with `input` on its standard input and returns its standard output. If the command fails,
+/// the error contains its standard error.
 pub(super) fn run(program: &str, args: &[&str], input: &str) -> Result<String> {
     let mut child = Command::new(program)
         .args(args)
@@ -15,7 +16,7 @@ pub(super) fn run(program: &str, args: &[&str], input: &str) -> Result<String> {
         .spawn()
         .with_context(|| format!("failed to start {program}"))?;
     if let Some(mut pipe) = child.stdin.take() {
-        // If the program ends without reading its input, its own output explains why.
+        // If the command exits without reading its input, its own error output explains why.
         let _ = pipe.write_all(input.as_bytes());
     }
     let output = child.wait_with_output().with_context(|| format!("failed to wait for {program}"))?;
@@ -24,7 +25,8 @@ pub(super) fn run(program: &str, args: &[&str], input: &str) -> Result<String> {
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
-/// Whether these programs are installed, each given with its package; the error names the first that is not.
+/// Checks that the given executables, each paired with its package name, are installed. The error names the
+/// first one that is missing.
 pub(super) fn needs(programs: &[(&str, &str)]) -> Result<(), String> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     // Network tools are in sbin, which is not on every user's PATH.

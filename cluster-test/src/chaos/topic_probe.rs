@@ -1,4 +1,5 @@
-//! Finds out who leads what, right before a fault strikes, so that it hits the intended broker.
+//! Queries the current leaders and replicas right before a fault is injected, so that the fault hits the
+//! intended broker.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -10,9 +11,9 @@ use wire::pb;
 
 use super::fault::Victim;
 
-/// Time for one question. A healthy cluster answers in milliseconds.
+/// Timeout of one metadata request. A healthy cluster responds within milliseconds.
 const ANSWER_WITHIN_MS: u32 = 2_000;
-/// Pause between two checks of a cluster that is not stable yet.
+/// Interval at which the cluster is polled while waiting for it to become stable.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 
 /// Leaders and replicas, as reported by the cluster.
@@ -25,7 +26,7 @@ pub(super) struct Layout {
 }
 
 impl Layout {
-    /// The broker that a fault should hit.
+    /// Resolves the target of a fault to a broker ID.
     pub(super) fn find(&self, victim: &Victim) -> Result<u32, String> {
         let group = |part: &u32| self.partitions.get(part).ok_or(format!("partition {part} does not exist"));
         match victim {
@@ -41,8 +42,8 @@ impl Layout {
         }
     }
 
-    /// Partitions of which these brokers have no majority: while they are cut off, they must not acknowledge
-    /// `acks=all`.
+    /// Returns the partitions for which the brokers in `side` do not hold a majority of the replicas. While
+    /// those brokers are isolated, they must not acknowledge `acks=all` writes to these partitions.
     pub(super) fn without_majority(&self, side: &BTreeSet<u32>) -> BTreeSet<u32> {
         let lacks = |group: &pb::PartitionInfo| {
             group.replicas.iter().filter(|id| side.contains(id)).count() * 2 <= group.replicas.len()
@@ -50,7 +51,8 @@ impl Layout {
         self.partitions.iter().filter(|(_, group)| lacks(group)).map(|(part, _)| *part).collect()
     }
 
-    /// Why the cluster is not stable with every replica in sync; `None` if it is.
+    /// Returns why the cluster is not stable, or `None` if every Raft group has a leader and every replica is
+    /// in sync.
     pub(super) fn unsettled(&self) -> Option<String> {
         let lacking = self.partitions.iter().find(|(_, group)| {
             group.leader.is_none() || group.replicas.is_empty() || group.isr.len() != group.replicas.len()
@@ -67,7 +69,7 @@ impl Layout {
     }
 }
 
-/// Asks the cluster about one topic.
+/// Queries the cluster for the layout of one topic.
 #[derive(Debug)]
 pub(super) struct TopicProbe {
     client: Client,
@@ -75,18 +77,18 @@ pub(super) struct TopicProbe {
 }
 
 impl TopicProbe {
-    /// Creates a client; asks nothing yet.
+    /// Creates the probe and its client without sending a request.
     pub(super) fn new(client: ClientConfig, topic: &str) -> Result<Self> {
         let config = ClientConfig { request_timeout_ms: ANSWER_WITHIN_MS, ..client };
         Ok(Self { client: Client::start(config)?, topic: topic.to_owned() })
     }
 
-    /// The client, for setting up the cluster.
+    /// Returns the client, which is also used to set up the cluster.
     pub(super) fn client(&self) -> &Client {
         &self.client
     }
 
-    /// The current state as reported by the cluster.
+    /// Fetches the current layout from the cluster.
     pub(super) async fn look(&self) -> Result<Layout> {
         let answer = self
             .client
@@ -100,7 +102,7 @@ impl TopicProbe {
         Ok(Layout { partitions, metadata_leader: answer.controller_id })
     }
 
-    /// Waits until every replica is in sync and every group has a leader.
+    /// Waits until every replica is in sync and every Raft group has a leader.
     pub(super) async fn settled(&self, within: Duration) -> Result<Layout> {
         let until = Instant::now() + within;
         loop {

@@ -1,15 +1,15 @@
-//! The working directory of a run, removed at the end; the next run removes those of killed runs.
+//! The working directory of a run. It is removed when the run ends, or by the next run if this one is killed.
 
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 
-/// Prefix of the directories' names.
+/// Name prefix of all working directories.
 const PREFIX: &str = "altair-chaos-run-";
-/// File that is locked while the run lives.
+/// Name of the file that stays locked while the run is in progress.
 const LOCK: &str = "lock";
 
-/// The directory of one run. Dropping it removes it with everything in it.
+/// The working directory of one run. Dropping it removes the directory and its contents.
 #[derive(Debug)]
 pub struct WorkDir {
     dir: tempfile::TempDir,
@@ -18,10 +18,10 @@ pub struct WorkDir {
 }
 
 impl WorkDir {
-    /// Creates a directory in `parent`.
+    /// Creates and locks a new working directory in `parent`.
     ///
     /// # Errors
-    /// If that fails.
+    /// Fails if the directory or its lock file cannot be created or locked.
     #[expect(clippy::disallowed_types, reason = "the lock must be a real operating system file lock")]
     pub fn make(parent: &Path) -> Result<Self> {
         let dir = tempfile::Builder::new().prefix(PREFIX).tempdir_in(parent);
@@ -31,23 +31,23 @@ impl WorkDir {
         Ok(Self { dir, _lock: lock })
     }
 
-    /// Its path.
+    /// Returns the path of the directory.
     pub fn path(&self) -> &Path {
         self.dir.path()
     }
 }
 
-/// Removes directories in `parent` of runs that were killed; returns them.
+/// Removes the working directories of killed runs from `parent` and returns their paths.
 ///
 /// # Errors
-/// If it cannot be listed.
+/// Fails if `parent` cannot be listed.
 pub fn clear_stale(parent: &Path) -> Result<Vec<PathBuf>> {
     let mut removed = Vec::new();
     let entries =
         std::fs::read_dir(parent).with_context(|| format!("failed to list {}", parent.display()))?;
     for entry in entries.flatten() {
         let is_ours = entry.file_name().to_string_lossy().starts_with(PREFIX);
-        // Another user's run cannot be removed, and must not be.
+        // Removal fails for directories of other users, which must be left alone anyway.
         if is_ours && is_free(&entry.path()) && remove(&entry.path()).is_ok() {
             removed.push(entry.path());
         }
@@ -55,11 +55,11 @@ pub fn clear_stale(parent: &Path) -> Result<Vec<PathBuf>> {
     Ok(removed)
 }
 
-/// Removes the directory of a run. The lock is removed last, so that a later run still recognises the
-/// directory if something cannot be removed now.
+/// Removes a working directory. The lock file is removed last, so that a later run still recognises the
+/// directory if this removal fails partway.
 ///
 /// # Errors
-/// The operating system's.
+/// Fails if an entry cannot be listed or removed.
 pub fn remove(dir: &Path) -> std::io::Result<()> {
     for entry in std::fs::read_dir(dir)?.flatten().filter(|entry| entry.file_name() != LOCK) {
         if entry.file_type()?.is_dir() {
@@ -71,7 +71,8 @@ pub fn remove(dir: &Path) -> std::io::Result<()> {
     std::fs::remove_dir_all(dir)
 }
 
-/// True if nobody holds the lock; a directory without a lock file is just being created.
+/// Returns whether the directory has a lock file that no process holds. A directory without a lock file is
+/// still being created.
 #[expect(clippy::disallowed_types, reason = "the lock must be a real operating system file lock")]
 fn is_free(dir: &Path) -> bool {
     std::fs::File::open(dir.join(LOCK)).is_ok_and(|lock| lock.try_lock().is_ok())

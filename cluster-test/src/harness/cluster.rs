@@ -1,4 +1,5 @@
-//! Starts clusters of real processes in their own directories, one at a time on this machine.
+//! Starts test clusters of real broker processes in temporary directories, one cluster at a time per test
+//! process.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -14,41 +15,41 @@ use wire::pb;
 use super::tools::{altair, eventually};
 use super::usage::Usage;
 
-/// Time for brokers to get ready: far more than they need, so that only a hang exceeds it.
+/// Maximum time for brokers to become ready. It is far longer than they need, so that only a hang exceeds it.
 const READY: Duration = Duration::from_secs(60);
 
-/// Allows one cluster at a time: two cores are enough for one, and a second one would disturb its
-/// measurements.
+/// Allows only one cluster at a time. Two cores are enough for one cluster, and a second one would distort
+/// its measurements.
 static TURN: std::sync::LazyLock<Arc<Semaphore>> = std::sync::LazyLock::new(|| Arc::new(Semaphore::new(1)));
 
-/// Brokers, and a client to them. Dropping it kills them and removes their data.
+/// A cluster of broker processes for tests. Dropping it kills the brokers and removes their data.
 #[derive(Debug)]
 pub struct TestCluster {
-    /// The processes.
+    /// The broker processes.
     pub brokers: LocalCluster,
     dir: tempfile::TempDir,
     _turn: OwnedSemaphorePermit,
 }
 
 impl TestCluster {
-    /// Creates directories and configs; starts nothing.
+    /// Creates the directories and configuration files without starting any broker.
     ///
     /// # Errors
-    /// If the machine refuses.
+    /// Fails if the files cannot be created or no ports are free.
     pub async fn prepare(brokers: u32, settings: &[(&str, &str)]) -> Result<Self> {
         Self::prepare_own(brokers, (settings, false), |_| BTreeMap::new()).await
     }
 
-    /// As [`TestCluster::prepare`], for brokers whose program can be changed with
-    /// [`TestCluster::run_program`].
+    /// Like [`TestCluster::prepare`], but each broker's binary can be replaced with
+    /// [`TestCluster::set_binary`].
     ///
     /// # Errors
-    /// If the machine refuses.
+    /// Fails if the files cannot be created or no ports are free.
     pub async fn prepare_programs(brokers: u32, settings: &[(&str, &str)]) -> Result<Self> {
         let own = |dir: &Path| {
             let spec = |id| {
                 let program = program_link(dir, id).display().to_string();
-                // The first argument is the program that all brokers share; `shift` drops it.
+                // The first argument is the binary that all brokers share by default; `shift` drops it.
                 let wrapper = ["sh", "-c", r#"shift; exec "$0" "$@""#, &program].map(String::from).to_vec();
                 (id, BrokerSpec { wrapper, ..BrokerSpec::default() })
             };
@@ -59,10 +60,11 @@ impl TestCluster {
         Ok(cluster)
     }
 
-    /// Sets the program that a broker of [`TestCluster::prepare_programs`] runs from its next start on.
+    /// Sets the binary that a broker runs from its next start. The cluster must have been created with
+    /// [`TestCluster::prepare_upgradable`].
     ///
     /// # Errors
-    /// If the machine refuses.
+    /// Fails if the symbolic link to the binary cannot be replaced.
     pub fn run_program(&self, id: u32, program: &Path) -> Result<()> {
         let link = program_link(self.dir(), id);
         if link.is_symlink() {
@@ -95,45 +97,45 @@ impl TestCluster {
     /// Starts a cluster with default settings and waits until every broker is ready.
     ///
     /// # Errors
-    /// If a broker does not get ready.
+    /// Fails if a broker does not become ready.
     pub async fn start(brokers: u32) -> Result<Self> {
         Self::start_with(brokers, &[]).await
     }
 
-    /// As [`TestCluster::start`], for Kafka's clients as well.
+    /// Like [`TestCluster::start`], with the Kafka listener enabled.
     ///
     /// # Errors
-    /// If a broker does not get ready.
+    /// Fails if a broker does not become ready.
     pub async fn start_with_kafka(brokers: u32) -> Result<Self> {
         let mut cluster = Self::prepare_own(brokers, (&[], true), |_| BTreeMap::new()).await?;
         cluster.brokers.start_all(READY).await?;
         Ok(cluster)
     }
 
-    /// As [`TestCluster::start`], with some settings changed.
+    /// Like [`TestCluster::start`], with the given settings overridden.
     ///
     /// # Errors
-    /// If a broker does not get ready.
+    /// Fails if a broker does not become ready.
     pub async fn start_with(brokers: u32, settings: &[(&str, &str)]) -> Result<Self> {
         let mut cluster = Self::prepare(brokers, settings).await?;
         cluster.brokers.start_all(READY).await?;
         Ok(cluster)
     }
 
-    /// A client that knows all brokers.
+    /// Connects a client that uses all brokers as bootstrap servers.
     ///
     /// # Errors
-    /// If none answers.
+    /// Fails if no broker responds.
     pub async fn client(&self) -> Result<Client> {
         Client::connect(ClientConfig::new(self.brokers.bootstrap()))
             .await
             .context("failed to connect to the cluster")
     }
 
-    /// Creates a topic and waits for its leaders.
+    /// Creates a topic and waits until its partitions have leaders.
     ///
     /// # Errors
-    /// The broker's.
+    /// Returns the broker's error if the topic cannot be created.
     pub async fn topic(&self, client: &Client, name: &str, partitions: u32, rf: u32) -> Result<()> {
         let request = pb::CreateTopicRequest {
             name: name.to_owned(),
@@ -150,10 +152,10 @@ impl TestCluster {
         Ok(())
     }
 
-    /// The leader of a partition, as soon as there is one other than `besides`.
+    /// Waits until a partition has a leader other than `excluded`, and returns its ID.
     ///
     /// # Errors
-    /// If there is none in time.
+    /// Fails if no such leader is elected in time.
     pub async fn leader(
         &self,
         client: &Client,
@@ -168,7 +170,7 @@ impl TestCluster {
         .await
     }
 
-    /// A partition as some broker currently sees it.
+    /// Returns the current state of a partition, as seen by any one broker.
     pub async fn describe(&self, client: &Client, topic: &str, partition: u32) -> Option<pb::PartitionInfo> {
         let request = pb::DescribeTopicsRequest { names: vec![topic.to_owned()] };
         let topics = client.admin().describe_topics(request).await.ok()?.topics;
@@ -178,7 +180,7 @@ impl TestCluster {
     /// Waits until the cluster reports itself as healthy.
     ///
     /// # Errors
-    /// If it does not.
+    /// Fails if the cluster does not become healthy in time.
     pub async fn healthy(&self, client: &Client) -> Result<()> {
         eventually("a healthy cluster", READY, || async {
             let status = client.admin().cluster_status(pb::ClusterStatusRequest {}).await.ok()?;
@@ -187,19 +189,19 @@ impl TestCluster {
         .await
     }
 
-    /// Starts a broker again and waits until it is ready.
+    /// Restarts a stopped broker and waits until it is ready.
     ///
     /// # Errors
-    /// If it does not get ready.
+    /// Fails if the broker does not become ready.
     pub async fn restart(&mut self, id: u32) -> Result<()> {
         self.brokers.start(id)?;
         Ok(self.brokers.wait_ready(id, READY).await?)
     }
 
-    /// Resources that the running brokers have used so far.
+    /// Returns the resources that the running brokers have used so far.
     ///
     /// # Errors
-    /// If a process ends meanwhile.
+    /// Fails if a broker exits while its usage is being read.
     pub fn usage(&self) -> Result<Usage> {
         let mut usage = Usage::default();
         for id in self.brokers.ids() {
@@ -210,13 +212,13 @@ impl TestCluster {
         Ok(usage)
     }
 
-    /// Directory of all brokers.
+    /// Returns the directory that contains the files of all brokers.
     pub fn dir(&self) -> &Path {
         self.dir.path()
     }
 }
 
-/// The link through which a broker's program is started.
+/// Returns the path of the symbolic link through which a broker's binary is started.
 fn program_link(dir: &Path, id: u32) -> PathBuf {
     dir.join(format!("program-{id}"))
 }

@@ -1,4 +1,5 @@
-//! Writes unique records, keeps their receipts, and compares them with what is read back.
+//! Produces uniquely numbered records, tracks their acknowledgements, and verifies them against the records
+//! that are read back.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -11,12 +12,12 @@ use client::{Client, ConsumerConfig, ProducerConfig, ProducerRecord, TopicPartit
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::Instant;
 
-/// Time between two records of a writer.
+/// Interval between two records of a writer.
 const PACE: Duration = Duration::from_millis(2);
-/// Maximum time without a new record while reading back.
+/// Maximum time without a new record while the topic is read back.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// One receipt.
+/// An acknowledged record: its sequence number, its position and the time of the ack.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Receipt {
     number: u64,
@@ -25,7 +26,7 @@ struct Receipt {
     at: Instant,
 }
 
-/// The receipts of one writer.
+/// The outcomes of all records that one writer sent.
 #[derive(Debug, Clone)]
 pub struct Ledger {
     topic: String,
@@ -36,8 +37,8 @@ pub struct Ledger {
     failed: u64,
 }
 
-/// A running writer: an idempotent producer that sends numbered records, round robin over the partitions,
-/// until it is stopped.
+/// A background idempotent producer that sends numbered records to the partitions in round-robin order until
+/// it is stopped.
 #[derive(Debug)]
 pub struct Writer {
     stop: Arc<AtomicBool>,
@@ -45,10 +46,10 @@ pub struct Writer {
 }
 
 impl Writer {
-    /// Starts writing.
+    /// Starts producing to `topic`.
     ///
     /// # Errors
-    /// If the client refuses the producer.
+    /// Fails if the producer cannot be created.
     pub fn start(client: &Client, topic: &str, partitions: u32) -> Result<Self> {
         let producer =
             client.producer(ProducerConfig { delivery_timeout_ms: 60_000, ..ProducerConfig::default() })?;
@@ -89,10 +90,10 @@ impl Writer {
         Ok(Self { stop, task })
     }
 
-    /// Stops writing and waits for every outcome.
+    /// Stops producing and waits for the outcome of every record.
     ///
     /// # Errors
-    /// If the writer failed.
+    /// Returns the error with which the writer task failed.
     pub async fn finish(self) -> Result<Ledger> {
         self.stop.store(true, Ordering::Relaxed);
         self.task.await?
@@ -100,22 +101,23 @@ impl Writer {
 }
 
 impl Ledger {
-    /// Records with a receipt.
+    /// Returns the number of acknowledged records.
     pub fn acked(&self) -> usize {
         self.receipts.len()
     }
 
-    /// Records of which nobody can know whether they were stored.
+    /// Returns the number of records that may or may not have been stored.
     pub fn unknown(&self) -> u64 {
         self.unknown
     }
 
-    /// Partition and offset of each record with a receipt.
+    /// Returns the partition and offset of each acknowledged record.
     pub fn places(&self) -> impl Iterator<Item = (u32, u64)> + '_ {
         self.receipts.iter().map(|receipt| (receipt.partition, receipt.offset))
     }
 
-    /// Longest time between two acks of one partition that ended after `from`.
+    /// Returns the longest gap between two consecutive acks of one partition, among the gaps that ended after
+    /// `from`.
     pub fn longest_gap(&self, from: Instant) -> Duration {
         let mut last: BTreeMap<u32, Instant> = BTreeMap::new();
         let mut longest = Duration::ZERO;
@@ -131,11 +133,11 @@ impl Ledger {
         longest
     }
 
-    /// Reads everything back and compares: each acked record is at the offset of its receipt, none is stored
-    /// twice, and each partition has its records in the order in which they were sent.
+    /// Reads the whole topic and verifies that every acknowledged record is at its acknowledged offset, that
+    /// no record is duplicated, and that each partition holds its records in send order.
     ///
     /// # Errors
-    /// The first difference.
+    /// Returns the first violation found.
     pub async fn check(&self, client: &Client) -> Result<()> {
         ensure!(self.failed == 0, "{} records were rejected", self.failed);
         let read = read_all(client, &self.topic, self.partitions).await?;
@@ -166,7 +168,7 @@ impl Ledger {
     }
 }
 
-/// All records of a topic: partition, offset, number.
+/// Reads all records of a topic and returns the partition, offset and sequence number of each.
 async fn read_all(client: &Client, topic: &str, partitions: u32) -> Result<Vec<(u32, u64, u64)>> {
     let partitions: Vec<TopicPartition> = (0..partitions)
         .map(|partition| TopicPartition { topic: topic.to_owned(), partition: partition.into() })

@@ -1,4 +1,4 @@
-//! A running member of a consumer group, with what it has read and the rebalances it has seen.
+//! A consumer group member that runs in the background and tracks the records and rebalances that it sees.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -10,21 +10,21 @@ use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-/// Maximum wait of one poll.
+/// Timeout of one poll.
 const TURN: Duration = Duration::from_millis(200);
 
-/// What a member has seen so far.
+/// The records and rebalances that a group member has observed so far.
 #[derive(Debug, Default)]
 pub struct Notes {
-    /// Partition, offset and arrival time of each record.
+    /// The partition, offset and arrival time of each consumed record.
     pub read: Vec<(u32, u64, Instant)>,
-    /// Changes of its assignment.
+    /// The changes of the member's assignment, in order.
     pub changes: Vec<Rebalance>,
-    /// Its current partitions.
+    /// The partitions that are currently assigned to the member.
     pub assigned: BTreeSet<TopicPartition>,
 }
 
-/// A group consumer with a client of its own.
+/// A consumer group member that polls in a background task, with its own client.
 #[derive(Debug)]
 pub struct Member {
     notes: Arc<Mutex<Notes>>,
@@ -33,10 +33,10 @@ pub struct Member {
 }
 
 impl Member {
-    /// Joins a group and reads a topic until it is stopped.
+    /// Joins a group and consumes `topic` until the member is stopped.
     ///
     /// # Errors
-    /// If no broker answers.
+    /// Fails if no broker responds.
     pub async fn start(bootstrap: Vec<String>, config: GroupConfig, topic: &str) -> Result<Self> {
         let client = Client::connect(ClientConfig::new(bootstrap))
             .await
@@ -70,28 +70,28 @@ impl Member {
         Ok(Self { notes, stop, task })
     }
 
-    /// What it has seen so far. Do not hold the lock for long.
+    /// Locks and returns the member's history. Do not hold the lock for long.
     pub fn notes(&self) -> MutexGuard<'_, Notes> {
         lock(&self.notes)
     }
 
-    /// Number of its current partitions.
+    /// Returns the number of partitions that are currently assigned to the member.
     pub fn partitions(&self) -> usize {
         self.notes().assigned.len()
     }
 
-    /// Ends it without leaving the group.
+    /// Simulates a crash: stops the member without leaving the group, and returns its history.
     pub async fn die(self) -> Notes {
         self.task.abort();
-        // It may have been aborted, or have ended with an error.
+        // The task was either aborted or had already failed, and neither matters here.
         let _ = self.task.await;
         take(&self.notes)
     }
 
-    /// Closes it and returns what it has seen.
+    /// Closes the consumer cleanly and returns the member's history.
     ///
     /// # Errors
-    /// What ended it before, or that closing failed.
+    /// Fails if the member had already failed or the consumer cannot be closed.
     pub async fn close(self) -> Result<Notes> {
         let _ = self.stop.send(());
         self.task.await??;

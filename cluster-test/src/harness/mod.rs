@@ -1,5 +1,5 @@
-//! Shared by the cluster tests: binaries, clusters, waiting, members of groups, a ledger of acked records,
-//! and resource usage.
+//! Test harness for clusters of real processes: locating binaries, starting clusters, waiting for conditions,
+//! running consumer group members, verifying acknowledged records, and measuring resource usage.
 
 mod cluster;
 mod ledger;

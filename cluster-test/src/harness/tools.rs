@@ -1,4 +1,4 @@
-//! Finds binaries and waits for conditions.
+//! Test utilities: locating the binaries, waiting for conditions, running processes and printing output.
 
 use std::ffi::OsStr;
 use std::future::Future;
@@ -10,26 +10,27 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use tokio::time::Instant;
 
-/// Pause between two checks of a condition.
+/// Interval at which a condition is polled.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 
-/// The server binary of this build.
+/// Returns the path of the `altair` server binary of this build.
 ///
 /// # Panics
-/// If it was not built.
+/// Panics if the binary has not been built.
 pub fn altair() -> PathBuf {
     binary("ALTAIR_BIN", "altair")
 }
 
-/// The client binary of this build.
+/// Returns the path of the `altair-cli` binary of this build.
 ///
 /// # Panics
-/// If it was not built.
+/// Panics if the binary has not been built.
 pub fn altair_cli() -> PathBuf {
     binary("ALTAIR_CLI_BIN", "altair-cli")
 }
 
-/// A binary named by an environment variable, or beside this one in the target directory.
+/// Returns the path in the environment variable `env_var` if it is set, and otherwise looks for the binary in
+/// the target directory of the current executable.
 fn binary(variable: &str, name: &str) -> PathBuf {
     if let Some(path) = std::env::var_os(variable) {
         return PathBuf::from(path);
@@ -41,7 +42,7 @@ fn binary(variable: &str, name: &str) -> PathBuf {
     })
 }
 
-/// The commit of the tree, if git knows it.
+/// Returns the Git commit of the source tree, or `unknown` if Git cannot determine it.
 pub fn commit() -> String {
     let git = Command::new("git")
         .args(["-C", env!("CARGO_MANIFEST_DIR"), "describe", "--always", "--dirty", "--abbrev=12"])
@@ -52,10 +53,10 @@ pub fn commit() -> String {
     )
 }
 
-/// Waits until `condition` returns a value.
+/// Polls `condition` until it returns a value.
 ///
 /// # Errors
-/// If it returned none within `deadline`; `what` names it.
+/// Fails if the condition returns no value within `timeout`. `description` names the condition in the error.
 pub async fn eventually<T, F>(what: &str, deadline: Duration, mut condition: impl FnMut() -> F) -> Result<T>
 where
     F: Future<Output = Option<T>>,
@@ -72,10 +73,11 @@ where
     }
 }
 
-/// Runs a program on its own thread, so that the test's tasks continue.
+/// Runs a program on a blocking thread, so that the test's other tasks keep running.
 ///
 /// # Errors
-/// If it cannot be started. If the program fails, the output's status says so.
+/// Fails if the program cannot be started. If the program itself fails, that is reported in the exit status
+/// of the output.
 pub async fn run<A: AsRef<OsStr>>(
     program: PathBuf,
     args: impl IntoIterator<Item = A>,
@@ -99,12 +101,12 @@ pub async fn run<A: AsRef<OsStr>>(
     worked.await?
 }
 
-/// Prints a line. A closed pipe is not an error.
+/// Prints a line to standard output, ignoring a closed pipe.
 pub fn print(line: &str) {
     let _ = writeln!(std::io::stdout(), "{line}");
 }
 
-/// As `print`, to standard error.
+/// Prints a line to standard error, ignoring a closed pipe.
 pub fn say(line: &str) {
     let _ = writeln!(std::io::stderr(), "{line}");
 }

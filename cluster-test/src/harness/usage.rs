@@ -1,25 +1,25 @@
-//! Processor time and memory of processes, from `/proc` (proc(5)).
+//! Reads the CPU time and memory usage of processes from `/proc` (see proc(5)).
 
 use anyhow::{Context, Result};
 
-/// Clock ticks a second in `/proc/<pid>/stat`, fixed on Linux.
+/// Clock ticks per second in `/proc/<pid>/stat`, which is a constant on Linux.
 const TICKS_PER_SECOND: f64 = 100.0;
 
-/// Resources used by processes.
+/// The CPU time and memory used by a set of processes.
 #[derive(Debug, Clone, Copy, PartialEq, Default)]
 pub struct Usage {
-    /// Processor time so far, user and system, of all of them together. Unit: s.
+    /// Total user and system CPU time of all processes, in seconds.
     pub cpu_seconds: f64,
-    /// Processor time of the one that used most. Unit: s.
+    /// Highest CPU time of a single process, in seconds.
     pub cpu_seconds_max: f64,
-    /// Memory of the largest one. Unit: bytes.
+    /// Highest resident set size of a single process, in bytes.
     pub rss_bytes_max: f64,
-    /// Memory of all of them, what they share counted once. Unit: bytes.
+    /// Total memory of all processes in bytes, with shared pages counted once (PSS).
     pub memory_bytes: f64,
 }
 
 impl Usage {
-    /// Adds one process.
+    /// Adds the usage of one process.
     pub(super) fn add(&mut self, pid: &str) -> Result<()> {
         let cpu = cpu_seconds(pid)?;
         self.cpu_seconds += cpu;
@@ -30,10 +30,11 @@ impl Usage {
     }
 }
 
-/// Processor time of a process so far, user and system, in seconds; `self` is this one.
+/// Returns the user and system CPU time of a process, in seconds. Pass `self` as `pid` for the current
+/// process.
 ///
 /// # Errors
-/// If there is no such process.
+/// Fails if the process does not exist.
 pub fn cpu_seconds(pid: &str) -> Result<f64> {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat"))?;
     let rest = stat.rsplit_once(')').context("malformed /proc stat line: no process name")?.1;
@@ -41,15 +42,15 @@ pub fn cpu_seconds(pid: &str) -> Result<f64> {
     Ok(ticks.sum::<f64>() / TICKS_PER_SECOND)
 }
 
-/// Memory of a process, in bytes; `self` is this one.
+/// Returns the resident set size of a process, in bytes. Pass `self` as `pid` for the current process.
 ///
 /// # Errors
-/// If there is no such process.
+/// Fails if the process does not exist.
 pub fn rss_bytes(pid: &str) -> Result<f64> {
     kib(pid, "status", "VmRSS:")
 }
 
-/// A line of a file of `/proc/<pid>` that is a number of KiB, in bytes.
+/// Reads the field `name`, a value in KiB, from a file in `/proc/<pid>` and returns it in bytes.
 fn kib(pid: &str, file: &str, name: &str) -> Result<f64> {
     let text = std::fs::read_to_string(format!("/proc/{pid}/{file}"))?;
     let line = text.lines().find_map(|line| line.strip_prefix(name)).with_context(|| name.to_owned())?;

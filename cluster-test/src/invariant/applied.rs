@@ -1,4 +1,4 @@
-//! **Applied ≤ committed:** a replica applies only entries that are committed, each once and in order.
+//! **Applied ≤ committed:** a replica applies only committed entries, each exactly once and in order.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,7 @@ use super::{Invariant, Sighting};
 
 #[derive(Debug, Default)]
 pub(super) struct AppliedCommitted {
-    /// Life and index of the last entry that each replica applied.
+    /// For each replica, the broker's boot number and the index of the last applied entry.
     last: BTreeMap<GroupReplica, (u64, u64)>,
 }
 

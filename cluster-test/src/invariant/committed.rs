@@ -1,5 +1,5 @@
-//! **Committed is immutable:** two replicas never have different committed entries at one index, and a
-//! committed entry is only removed by a purge.
+//! **Committed entries are immutable:** two replicas never have different committed entries at the same
+//! index, and only a purge may remove a committed entry.
 
 use engine::runtime::ProbeEvent;
 use raft_store::{GroupReplica, LogPosition, WalEvent};

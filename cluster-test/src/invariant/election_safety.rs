@@ -1,5 +1,5 @@
-//! **Election safety:** one leader per term, one vote per term, and no replica continues to lead in an old
-//! term after a restart (I2, I9).
+//! **Election safety:** each term has at most one leader, each replica votes at most once per term, and no
+//! replica resumes leadership in the same term after a restart (I2, I9).
 
 use std::collections::BTreeMap;
 
@@ -11,11 +11,11 @@ use super::{Invariant, Sighting};
 
 #[derive(Debug, Default)]
 pub(super) struct ElectionSafety {
-    /// By group and term.
+    /// The leader's replica ID, keyed by Raft group and term.
     leaders: BTreeMap<(u64, u64), u64>,
-    /// The vote of each replica, by term.
+    /// The candidate that received the vote, keyed by voter and term.
     votes: BTreeMap<(GroupReplica, u64), u64>,
-    /// The life in which a replica led, by term.
+    /// The broker's boot number when a replica became leader, keyed by replica and term.
     lives: BTreeMap<(GroupReplica, u64), u64>,
 }
 
@@ -32,7 +32,7 @@ impl ElectionSafety {
 impl Invariant for ElectionSafety {
     fn see(&mut self, _: &Logs, seen: &Sighting<'_>) -> Result<(), String> {
         match seen.event {
-            // Term 0 is the initial membership, which nobody was elected to write.
+            // Term 0 holds the initial membership, which is written without an election.
             ProbeEvent::Wal(WalEvent::Vote { of, vote }) if vote.committed && vote.leader_id.term > 0 => {
                 self.leads(of.group, vote.leader_id.term, vote.leader_id.voted_for)
             }

@@ -1,5 +1,5 @@
-//! **Replicas are identical:** the bytes at an offset are the same on every replica and after every restart,
-//! and so is the end of the log after an entry (I6, I8).
+//! **Replicas are identical:** the bytes at an offset, and the log end offset after each entry, are the same
+//! on every replica and across restarts (I6, I8).
 
 use std::collections::BTreeMap;
 
@@ -14,19 +14,20 @@ pub(super) struct ReplicasIdentical {
     groups: BTreeMap<u64, Partition>,
 }
 
-/// One partition, as the first replica reported it.
+/// The expected content of a partition, as first reported by any replica.
 #[derive(Debug, Default)]
 struct Partition {
-    /// End and digest of each batch, by its first offset.
+    /// End offset and digest of each batch, keyed by base offset.
     batches: BTreeMap<u64, (u64, u32)>,
-    /// End of the log after each entry, by Raft index.
+    /// Log end offset after each entry, keyed by Raft index.
     ends: BTreeMap<u64, u64>,
 }
 
 impl Invariant for ReplicasIdentical {
     fn see(&mut self, _: &Logs, seen: &Sighting<'_>) -> Result<(), String> {
         match seen.event {
-            // Readers detect bit rot on a disk; it says nothing about the other replicas.
+            // Ignore data read back from a corrupted disk: readers detect bit rot themselves, and it does not
+            // mean that the replicas diverged.
             ProbeEvent::Stored { read_back: true, .. } if !seen.sound => Ok(()),
             ProbeEvent::Stored { of, base, next, digest, .. } => {
                 let batches = &mut self.groups.entry(of.group).or_default().batches;

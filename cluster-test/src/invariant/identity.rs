@@ -1,5 +1,5 @@
-//! **Replica ids and deletions:** a replica id is used once, and a replica that votes is not deleted (I4,
-//! I11).
+//! **Replica identity:** a replica ID is never reused, and a replica is never deleted while it is a voter
+//! (I4, I11).
 
 use engine::runtime::ProbeEvent;
 use raft_store::{GroupReplica, WalEvent};
@@ -9,7 +9,8 @@ use super::logs::Logs;
 
 pub(super) fn see(logs: &Logs, seen: &Sighting<'_>) -> Result<(), String> {
     match seen.event {
-        // On a damaged disk, a creation may look like a write that a power cut interrupted.
+        // Skip corrupted disks: there, the record of a replica's creation can be mistaken for a write torn by
+        // a power failure.
         ProbeEvent::Wal(WalEvent::Created { of }) if seen.sound => match logs.log(*of) {
             None => Ok(()),
             Some(log) => Err(format!("the ID of {of} was already used on broker {}", log.broker)),
@@ -21,7 +22,8 @@ pub(super) fn see(logs: &Logs, seen: &Sighting<'_>) -> Result<(), String> {
     }
 }
 
-/// True if the last committed membership of the group contains the replica and it is not damaged.
+/// Returns true if the replica is a voter in the group's last committed membership and its log is not
+/// corrupted.
 fn is_voter(logs: &Logs, of: GroupReplica) -> bool {
     let (Some(log), Some(group)) = (logs.log(of), logs.groups.get(&of.group)) else { return false };
     let committed =

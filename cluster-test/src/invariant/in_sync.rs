@@ -1,4 +1,4 @@
-//! **In sync is near:** a leader counts a replica as in sync only while its lag is within the limit.
+//! **ISR lag is bounded:** a leader keeps a replica in the ISR only while its lag is within the limit.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,16 +11,17 @@ use super::{Invariant, Sighting};
 
 /// `replica.lag_max_ms` of the simulated brokers.
 pub const LAG_MAX: Duration = Duration::from_millis(2_000);
-/// Allowance for the interval at which a leader measures its followers, and for messages on their way.
+/// Tolerance for the interval at which a leader checks its followers' lag, and for messages in flight.
 const SLACK: Duration = Duration::from_millis(2_000);
 
 #[derive(Debug, Default)]
 pub(super) struct InSyncNear {
-    /// When a replica began to lead, and in which term.
+    /// For each leader, its term and the time at which it first reported the ISR in that term.
     since: BTreeMap<GroupReplica, (u64, Duration)>,
-    /// When a replica was deleted: its leader notices at the first entry that it does not accept any more.
+    /// When each replica was deleted. Its leader only notices once the replica fails to accept a new entry.
     deleted: BTreeMap<GroupReplica, Duration>,
-    /// When a replica was started: on an old copy of its disk it lacks entries, and its leader measures that as it measures any lag.
+    /// When each replica last started. A replica that starts from an old copy of its disk is missing entries,
+    /// which its leader detects like any other lag.
     started: BTreeMap<GroupReplica, Duration>,
 }
 
@@ -37,7 +38,7 @@ impl Invariant for InSyncNear {
         if since.0 != *term {
             *since = (*term, seen.at);
         }
-        // A new leader uses the previous leader's set for a while.
+        // A new leader keeps the previous leader's ISR for a while.
         let patience = LAG_MAX + SLACK;
         let Some(leader) = logs.log(*of).filter(|_| seen.at >= since.1 + patience) else { return Ok(()) };
         let Some((old, appended)) = entry_before(leader, seen.at - patience) else { return Ok(()) };
@@ -56,7 +57,8 @@ impl Invariant for InSyncNear {
     }
 }
 
-/// The newest entry that existed at `at` and still exists, and when it was appended.
+/// Returns the newest entry still in the leader's log that was appended at or before `time`, and its append
+/// time.
 fn entry_before(leader: &Log, at: Duration) -> Option<(LogPosition, Duration)> {
     let (index, slot) = leader.memory.iter().rev().find(|(_, slot)| slot.at <= at)?;
     Some((LogPosition { term: slot.term, index: *index }, slot.at))

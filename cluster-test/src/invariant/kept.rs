@@ -1,5 +1,5 @@
-//! **Durable is kept:** a restart finds every vote that was sent or made durable and every durable entry, and
-//! nothing that was removed before; a replica on a sound disk never loses anything (I2, I3, I4).
+//! **Durability:** recovery after a restart finds every vote that was sent or persisted and every durable
+//! entry, and no entry that was removed earlier. A replica on an intact disk never loses data (I2, I3, I4).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,13 +9,13 @@ use raft_store::{GroupReplica, LogPosition, RecoveredEntry, Vote, WalEvent};
 use super::logs::{Log, Logs};
 use super::{Invariant, Sighting};
 
-/// After durable bytes were destroyed, the end of the log looks like a write that a power cut interrupted.
-/// Recovery must only notice damage that is at least this many writes back.
+/// Corruption near the end of the log is indistinguishable from a write torn by a power failure. Recovery is
+/// only required to detect corruption that is at least this many writes from the end.
 const TAIL_WRITES: u64 = 6;
 
 #[derive(Debug, Default)]
 pub(super) struct DurableKept {
-    /// Logs that recovery has reported, by broker.
+    /// The replicas whose logs the current recovery has reported, keyed by broker.
     recovered: BTreeMap<u32, BTreeSet<GroupReplica>>,
 }
 
@@ -49,11 +49,11 @@ fn recovered(logs: &Logs, log: &Log, seen: &Sighting<'_>, event: &WalEvent) -> R
     if *damaged {
         return match seen.sound {
             true => Err(format!("the log of {of} was reported as corrupted although its disk is intact")),
-            // The replica does not take part again.
+            // A corrupted replica never rejoins its group, so there is nothing more to check.
             false => Ok(()),
         };
     }
-    // Logs of a wiped broker can only come back with an old copy of its disk, which is rejected.
+    // The logs of a wiped broker can only reappear through an old copy of its disk, which the broker rejects.
     if log.damaged || log.lost {
         return Ok(());
     }
@@ -63,8 +63,9 @@ fn recovered(logs: &Logs, log: &Log, seen: &Sighting<'_>, event: &WalEvent) -> R
     let writes = logs.brokers.get(&seen.broker).map_or(0, |broker| broker.writes);
     let old_enough = |write: u64| seen.sound || write + TAIL_WRITES <= writes;
     entries_are_kept(log, *purged, entries, seen.sound, old_enough).map_err(|what| format!("{of} {what}"))?;
-    // A replica may know that an entry is committed while its own disk does not have it yet, or still has an
-    // older leader's entry in its place; a restart forgets both.
+    // A replica may know that an entry is committed before its own disk has that entry, or while the disk
+    // still has an older leader's entry at that index. In both cases, a restart may lose that commit
+    // position.
     let known = log.committed_durable.and_then(|hint| {
         let upto = log.disk.range(..=hint.index).next_back();
         let of_its_leader =
@@ -91,8 +92,8 @@ fn vote_is_kept(log: &Log, found: Option<Vote>) -> Result<(), String> {
     let Some(promised) = log.promised.filter(|promised| promised.leader_id.term > 0) else { return Ok(()) };
     let kept = found.is_some_and(|found| {
         let same_term = found.leader_id.term == promised.leader_id.term;
-        // An elected leader outranks the candidate that this replica voted for in the same term. It was
-        // recording that when it was stopped.
+        // An elected leader takes precedence over the candidate that this replica voted for in the same term.
+        // The replica was persisting that leader when it stopped.
         let elected = same_term && found.committed && !promised.committed && log.vote == Some(found);
         found.leader_id.term > promised.leader_id.term || found.leader_id == promised.leader_id || elected
     });
@@ -106,7 +107,8 @@ fn entries_are_kept(
     sound: bool,
     old_enough: impl Fn(u64) -> bool,
 ) -> Result<(), String> {
-    // Purged entries may come back if the newest checkpoint is damaged and an older file still has them.
+    // Purged entries may reappear if the newest checkpoint is corrupted and an older file still contains
+    // them.
     let found_again = |entry: &RecoveredEntry| !sound && Some(entry.position) <= log.purged;
     if let Some(alien) = entries.iter().find(|entry| !log.may_find(entry) && !found_again(entry)) {
         return Err(format!("recovered entry {}, which it had removed or never stored", alien.position));

@@ -1,4 +1,4 @@
-//! **Leader completeness:** whoever is elected has every entry that was committed in an earlier term.
+//! **Leader completeness:** an elected leader has every entry that was committed in an earlier term.
 
 use engine::runtime::ProbeEvent;
 use raft_store::{LogPosition, WalEvent};

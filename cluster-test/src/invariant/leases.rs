@@ -1,6 +1,6 @@
-//! **Leases are kept:** no member of a consumer group is expelled before the end of a lease that a
-//! coordinator gave it: it would still count itself as a member and read its partitions at the same time as
-//! their new owner (I12).
+//! **Session leases are honored:** a consumer group member is never evicted before a lease granted by a
+//! coordinator has expired. Otherwise it would still consider itself a member and consume its partitions
+//! concurrently with their new owner (I12).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,16 +13,17 @@ use super::{Invariant, Sighting};
 
 #[derive(Debug, Default)]
 pub(super) struct LeasesKept {
-    /// The longest lease of each member. A run has only few of them.
+    /// The lease of each member that expires last. Entries are never removed, because a run has only a few
+    /// members.
     leases: BTreeMap<MemberId, Told>,
 }
 
-/// A lease that was given.
+/// A session lease that a coordinator granted to a member.
 #[derive(Debug, Clone, Copy, Default)]
 struct Told {
     until: Duration,
-    /// Last entry of the metadata log that the coordinator knew. If an earlier entry expels the member, it
-    /// has joined again since.
+    /// Index of the last metadata log entry that the coordinator knew when it granted the lease. An eviction
+    /// at or before this index is no violation, because the member has rejoined since.
     index: u64,
 }
 
@@ -63,7 +64,7 @@ mod tests {
         let mut story = Story::of(LeasesKept::default());
         story.holds(1, leased(5));
         story.wait(Duration::from_secs(1));
-        // Another coordinator also hears from the member.
+        // A second coordinator also receives a heartbeat from the member.
         story.holds(2, leased(6));
         story.wait(Duration::from_millis(1_500));
         story.holds(3, expelled(6));

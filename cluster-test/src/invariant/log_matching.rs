@@ -1,4 +1,5 @@
-//! **Log matching:** two entries with one index and term are the same, and so are all before them.
+//! **Log matching:** two entries with the same index and term are identical, and so are all entries before
+//! them.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +11,7 @@ use super::{Invariant, Sighting};
 
 #[derive(Debug, Default)]
 pub(super) struct LogMatching {
-    /// Digest and predecessor, by group and position.
+    /// The digest of each entry and the position of its predecessor, keyed by Raft group and log position.
     entries: BTreeMap<(u64, LogPosition), (u32, Option<LogPosition>)>,
 }
 

@@ -1,5 +1,5 @@
-//! The logs of all replicas, built from the events of their write-ahead logs: what can be read, and what
-//! would survive a power cut.
+//! A model of every replica's Raft log, built from WAL events. It tracks which entries are readable and which
+//! would survive a power failure.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -9,7 +9,7 @@ use raft_store::{CheckpointMark, GroupReplica, LogPosition, RecoveredEntry, Vote
 
 use super::Sighting;
 
-/// Voters of a membership: one set, or two while it is joint.
+/// The voters of a membership: one set, or two during joint consensus.
 pub(super) type Voters = Vec<BTreeSet<u64>>;
 
 /// An entry in one replica's log.
@@ -17,19 +17,19 @@ pub(super) type Voters = Vec<BTreeSet<u64>>;
 pub(super) struct Slot {
     pub(super) term: u64,
     pub(super) digest: u32,
-    /// When it was appended here.
+    /// When the entry was appended to this replica's log.
     pub(super) at: Duration,
-    /// Number of the append among all operations on this log.
+    /// Sequence number of the append among all operations on this log.
     order: u64,
 }
 
-/// A durable entry.
+/// A log entry that has been synced to disk.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Durable {
     pub(super) slot: Slot,
-    /// The file of its most recent copy.
+    /// The WAL file that contains the most recent copy of the entry.
     pub(super) file: u64,
-    /// Approximate number of the broker's write in which it became durable.
+    /// Approximate sequence number of the broker's disk write that made the entry durable.
     pub(super) write: u64,
 }
 
@@ -41,45 +41,45 @@ struct Cut {
     entries: BTreeMap<u64, Slot>,
 }
 
-/// The log of one replica.
+/// The model of one replica's Raft log.
 #[derive(Debug, Default)]
 pub(super) struct Log {
     pub(super) broker: u32,
-    /// Entries that can be read.
+    /// Readable entries, keyed by index. They are not necessarily durable.
     pub(super) memory: BTreeMap<u64, Slot>,
-    /// Durable entries. They stay here until no checkpoint needs them any more.
+    /// Durable entries, keyed by index. They are kept until no checkpoint needs them.
     pub(super) disk: BTreeMap<u64, Durable>,
     cuts: VecDeque<Cut>,
     orders: u64,
     pub(super) purged: Option<LogPosition>,
-    /// The last vote that this replica sent to others or made durable.
+    /// The last vote that this replica sent to its peers or persisted.
     pub(super) promised: Option<Vote>,
     pub(super) vote: Option<Vote>,
     /// Last entry reported as committed since the last start.
     pub(super) committed: Option<LogPosition>,
     pub(super) committed_durable: Option<LogPosition>,
-    /// Last entry in the replica's own files, according to the newest durable checkpoint.
+    /// Last entry flushed to the replica's own files, according to the newest durable checkpoint.
     pub(super) mark: Option<LogPosition>,
     /// Last entry of the last snapshot installed from a peer.
     installed: Option<LogPosition>,
     pub(super) damaged: bool,
-    /// It may be gone after a crash.
+    /// True once deletion has started. The log may then be missing after a crash.
     pub(super) deleting: bool,
     pub(super) deleted: bool,
-    /// True if the log was lost with its disk.
+    /// True if the log was lost because its disk was wiped.
     pub(super) lost: bool,
 }
 
 impl Log {
-    /// True if this replica has the entry on disk: in its log, in a snapshot, or in its own files according
-    /// to a checkpoint.
+    /// Returns true if this replica has the entry on disk: in its log, in a snapshot, or in its own files
+    /// according to a checkpoint.
     pub(super) fn holds(&self, at: LogPosition) -> bool {
         let behind = self.purged.max(self.installed).max(self.mark);
         let covered = behind.is_some_and(|upto| upto.index >= at.index);
         covered || self.disk.get(&at.index).is_some_and(|durable| durable.slot.term == at.term)
     }
 
-    /// True if the entry can be read on this replica, or was purged.
+    /// Returns true if the entry is readable on this replica or was purged.
     pub(super) fn reads(&self, at: LogPosition) -> bool {
         self.purged.is_some_and(|purged| purged.index >= at.index)
             || self.memory.get(&at.index).is_some_and(|slot| slot.term == at.term)
@@ -91,12 +91,12 @@ impl Log {
         last.map(|(index, slot)| LogPosition { term: slot.term, index: *index }).or(self.purged)
     }
 
-    /// True if a truncation that may not be durable yet removed this index.
+    /// Returns true if this index was removed by a truncation that may not be durable yet.
     pub(super) fn in_doubt(&self, index: u64) -> bool {
         self.cuts.iter().any(|cut| cut.from <= index)
     }
 
-    /// True if a restart may find this entry.
+    /// Returns true if recovery after a restart may legitimately find this entry.
     pub(super) fn may_find(&self, entry: &RecoveredEntry) -> bool {
         let RecoveredEntry { position: LogPosition { term, index }, digest, .. } = *entry;
         let same = |slot: &Slot| (slot.term, slot.digest) == (term, digest);
@@ -120,7 +120,8 @@ impl Log {
         self.cuts.push_back(Cut { order, from, entries });
     }
 
-    /// Marks truncations before `order` as durable: the log is written in the order of its operations.
+    /// Marks all truncations before `sequence` as durable. This is valid because the WAL writes operations in
+    /// order.
     fn note_durable_before(&mut self, order: u64) {
         while self.cuts.front().is_some_and(|cut| cut.order < order) {
             self.settle_first();
@@ -137,7 +138,8 @@ impl Log {
         let (digest, file) = durable;
         let same = |slot: &&Slot| (slot.term, slot.digest) == (position.term, digest);
         let known = self.memory.get(&position.index).filter(same).copied();
-        // Truncated after it was submitted: it is on disk until the truncation is.
+        // The entry may have been truncated after its write was submitted. It stays on disk until the
+        // truncation is durable.
         let known = known.or_else(|| {
             self.cuts.iter().rev().find_map(|cut| cut.entries.get(&position.index).filter(same).copied())
         });
@@ -153,33 +155,35 @@ impl Log {
     }
 }
 
-/// What is known of one broker.
+/// The tracked state of one broker's WAL.
 #[derive(Debug, Default)]
 pub(super) struct Broker {
-    /// Approximate number of writes that made something durable: those at the same time count as one.
+    /// Approximate number of writes that made data durable. Writes at the same simulated time count as one.
     pub(super) writes: u64,
     wrote_at: Duration,
-    /// Purged positions according to the kept checkpoints, oldest first; at most two.
+    /// The purged positions recorded in each retained checkpoint, oldest first. Holds at most two
+    /// checkpoints.
     pub(super) kept: VecDeque<BTreeMap<GroupReplica, Option<LogPosition>>>,
 }
 
-/// A committed entry.
+/// An entry that is known to be committed.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Committed {
     pub(super) term: u64,
-    /// Term of the replica that reported it first: that of the leader that committed it, or a later one.
+    /// Current term of the replica that first reported the commit. This is the term of the leader that
+    /// committed the entry, or a later one.
     pub(super) in_term: u64,
 }
 
-/// One Raft group with all of its replicas.
+/// The committed entries and memberships of one Raft group, across all of its replicas.
 #[derive(Debug, Default)]
 pub(super) struct GroupLog {
     pub(super) committed: BTreeMap<u64, Committed>,
-    /// Memberships, by index and term.
+    /// Membership entries, keyed by index and term.
     pub(super) members: BTreeMap<(u64, u64), Voters>,
 }
 
-/// All logs.
+/// The model of all Raft logs in the cluster.
 #[derive(Debug, Default)]
 pub(super) struct Logs {
     pub(super) logs: BTreeMap<GroupReplica, Log>,
@@ -188,12 +192,12 @@ pub(super) struct Logs {
 }
 
 impl Logs {
-    /// The log of a replica.
+    /// Returns the log of a replica, if it is known.
     pub(super) fn log(&self, of: GroupReplica) -> Option<&Log> {
         self.logs.get(&of)
     }
 
-    /// The existing logs on one broker.
+    /// Returns the logs on one broker that have not been deleted or lost.
     pub(super) fn on(&self, broker: u32) -> impl Iterator<Item = (&GroupReplica, &Log)> {
         self.logs.iter().filter(move |(_, log)| log.broker == broker && !log.deleted && !log.lost)
     }
@@ -209,7 +213,7 @@ impl Logs {
         log
     }
 
-    /// Applies an event.
+    /// Updates the model with an event.
     pub(super) fn take(&mut self, seen: &Sighting<'_>) {
         let broker = seen.broker;
         match seen.event {
@@ -225,7 +229,7 @@ impl Logs {
                 log.installed = log.installed.max(*upto);
                 log.committed = log.committed.max(*upto);
                 if of.group == 0 {
-                    // Snapshots of the metadata group are found again without a checkpoint.
+                    // Snapshots of the metadata group are recovered even without a checkpoint.
                     log.mark = log.mark.max(*upto);
                 }
             }

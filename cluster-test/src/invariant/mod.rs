@@ -1,13 +1,14 @@
-//! Invariants of the cluster, checked during a run with the events of its brokers
+//! Cluster invariants, checked during a run against the events that the brokers emit
 //! ([`engine::runtime::ProbeEvent`]).
 //!
-//! There is one file for each invariant. A check is pure: it sees each event with the logs as they were
-//! before it (`Logs`) and reports violations. Unlike a broker, it sees every replica at once, so it finds
-//! problems that clients would notice much later or never.
+//! Each invariant has its own file. A check has no side effects on the cluster: it receives each event
+//! together with the state of the logs before that event (`ClusterLogs`) and reports violations. Unlike a
+//! broker, it sees all replicas at once, so it detects problems that clients would notice much later or
+//! never.
 //!
-//! A new one is a file with its name and a row in `Invariants::default`. Its tests plant what it must find,
-//! with the stories of `story.rs`. What no event tells yet is a variant of `ProbeEvent` and one `note` in the
-//! broker.
+//! To add an invariant, create a file for it and add a row to `InvariantChecker::default`. Its tests should
+//! use `Scenario` to construct the violations that it must detect. If no existing event has the required
+//! information, add a variant to `ProbeEvent` and emit it in the broker.
 
 mod applied;
 mod committed;
@@ -34,38 +35,38 @@ use engine::runtime::ProbeEvent;
 pub use in_sync::LAG_MAX;
 use logs::Logs;
 
-/// One event, and where it happened.
+/// A probe event together with the broker and time at which it occurred.
 #[derive(Debug, Clone, Copy)]
 pub struct Sighting<'a> {
-    /// The broker.
+    /// ID of the broker that emitted the event.
     pub broker: u32,
-    /// Number of the broker's current start.
+    /// The broker's boot number, which increases with every restart.
     pub life: u64,
-    /// Simulated time.
+    /// Simulated time of the event.
     pub at: Duration,
-    /// False once durable bytes of its disk were destroyed.
+    /// False once durable data on the broker's disk has been corrupted.
     pub sound: bool,
-    /// What happened.
+    /// The event itself.
     pub event: &'a ProbeEvent,
 }
 
-/// Something that must always hold.
+/// A safety property that must hold after every event.
 trait Invariant: Send {
-    /// Checks one event, which `logs` do not include yet; the error describes the violation.
+    /// Checks one event, which has not been applied to `logs` yet. The error describes the violation.
     fn see(&mut self, logs: &Logs, seen: &Sighting<'_>) -> Result<(), String>;
 }
 
-/// One that remembers nothing but the logs.
+/// Lets a plain function act as an invariant if it needs no state other than the logs.
 impl<F: FnMut(&Logs, &Sighting<'_>) -> Result<(), String> + Send> Invariant for F {
     fn see(&mut self, logs: &Logs, seen: &Sighting<'_>) -> Result<(), String> {
         self(logs, seen)
     }
 }
 
-/// All invariants with the logs of all replicas.
+/// Checks all invariants, and maintains the model of all replicas' logs that they need.
 pub struct Invariants {
     logs: Logs,
-    /// With their names in reports.
+    /// Each invariant with the name under which its violations are reported.
     all: Vec<(&'static str, Box<dyn Invariant>)>,
 }
 
@@ -97,7 +98,8 @@ impl std::fmt::Debug for Invariants {
 }
 
 impl Invariants {
-    /// Applies an event. `Err` lists the violated invariants; later results are not reliable.
+    /// Checks an event against all invariants, then applies it to the logs. The error lists the violated
+    /// invariants. After an error, further results are unreliable.
     pub fn see(&mut self, seen: &Sighting<'_>) -> Result<(), String> {
         let mut broken = Vec::new();
         for (name, invariant) in &mut self.all {
@@ -109,7 +111,7 @@ impl Invariants {
         if broken.is_empty() { Ok(()) } else { Err(broken.join("; ")) }
     }
 
-    /// Notes that a broker lost everything on its disk.
+    /// Records that a broker's disk was wiped.
     pub fn wiped(&mut self, broker: u32) {
         self.logs.wiped(broker);
     }

@@ -1,5 +1,4 @@
-//! **Committed by a quorum:** an entry counts as committed only when a majority of voters has it on disk
-//! (I1).
+//! **Quorum commit:** an entry is committed only once a majority of the voters has it on disk (I1).
 
 use engine::runtime::ProbeEvent;
 use raft_store::{GroupReplica, LogPosition, WalEvent};
@@ -11,7 +10,7 @@ pub(super) fn see(logs: &Logs, seen: &Sighting<'_>) -> Result<(), String> {
     let ProbeEvent::Wal(WalEvent::Committed { of, upto }) = seen.event else { return Ok(()) };
     let (Some(log), Some(group)) = (logs.log(*of), logs.groups.get(&of.group)) else { return Ok(()) };
     let known = group.committed.last_key_value().is_some_and(|(index, _)| *index >= upto.index);
-    // Memberships are recorded when they are appended; without one, nothing can be checked.
+    // Memberships are recorded when they are appended. Without one, the quorum cannot be checked.
     let mut memberships = in_force(group, log, upto.index).peekable();
     if known || memberships.peek().is_none() {
         return Ok(());
@@ -23,10 +22,12 @@ pub(super) fn see(logs: &Logs, seen: &Sighting<'_>) -> Result<(), String> {
     Err(format!("{of} marked {upto} as committed, but only replicas {holders:?} have it on disk"))
 }
 
-/// The memberships that the leader may have used: the last one up to the index, and those after it.
+/// Returns the memberships that the leader may have used to commit `index`: the last one at or before it, and
+/// all later ones.
 fn in_force<'a>(group: &'a GroupLog, log: &'a Log, index: u64) -> impl Iterator<Item = &'a Voters> {
     let there = |((index, term), voters): (&(u64, u64), &'a Voters)| {
-        // What was purged counts as read, whichever term it had.
+        // `contains` accepts a purged entry of any term, so also exclude entries that were replaced by a
+        // committed one.
         let was_replaced = group.committed.get(index).is_some_and(|entry| entry.term != *term);
         (!was_replaced && log.reads(LogPosition { term: *term, index: *index })).then_some(voters)
     };

@@ -1,5 +1,5 @@
-//! **The write-ahead log is covered:** entries are purged only up to a durable mark, and a file is released
-//! only when neither of the two kept checkpoints needs anything in it (I7).
+//! **WAL retention:** entries are purged only up to the durably flushed position, and a WAL file is released
+//! only when neither of the two retained checkpoints needs any entry in it (I7).
 
 use engine::runtime::ProbeEvent;
 use raft_store::{GroupReplica, LogPosition, WalEvent};

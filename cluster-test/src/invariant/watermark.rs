@@ -1,5 +1,5 @@
-//! **The high watermark is monotonic:** between restarts it never goes back, and it never exceeds the applied
-//! entries; a restart may set it back to the durable state, but no further (I5).
+//! **The high watermark is monotonic:** it never decreases between restarts and never exceeds the end of the
+//! applied records. A restart may reset it to the durable state, but no further (I5).
 
 use std::collections::BTreeMap;
 
@@ -17,7 +17,7 @@ pub(super) struct WatermarkMonotonic {
 #[derive(Debug, Default)]
 struct Progress {
     watermark: u64,
-    /// End of the applied records.
+    /// End offset of the applied records.
     end: u64,
 }
 

@@ -1,4 +1,5 @@
-//! How partitions begin: not always at 0, and not always under the leader that gets their first record.
+//! Initial partition states. A partition does not always start at offset 0, and its first leader is not
+//! always the one that receives its first record.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,27 +14,29 @@ use super::load::TOPIC;
 use super::operator::transfer;
 use super::plan::Plan;
 
-/// Records of the first batch that are deleted before anybody reads, and those that stay.
+/// Number of records of the first batch that are deleted before any consumer reads them. `RETAINED_RECORDS`
+/// more follow in the same batch.
 const DELETED: u64 = 4;
 const KEPT: u64 = 2;
-/// Long enough for all of them to travel in one batch. Unit: simulated ms.
+/// Producer linger time in simulated milliseconds, long enough to send all initial records in one batch.
 const LINGER_MS: u32 = 100;
-/// Pause before a request is made again. Unit: simulated.
+/// Backoff before retrying a request, in simulated time.
 const AGAIN_AFTER: Duration = Duration::from_millis(100);
 
-/// What the partitions have behind them when the workload begins.
+/// The state of the partitions when the workload starts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Beginning {
-    /// Nothing.
+    /// The partitions are newly created and empty.
     New,
-    /// Somebody deleted records up to an offset in the middle of a batch.
+    /// Records were deleted so that the log start offset is in the middle of a batch.
     InsideBatch,
-    /// Their leaders changed while they were empty.
+    /// Leadership changed while the partitions were still empty.
     Led,
 }
 
 impl Beginning {
-    /// Follows from the seed alone, so that all other choices of a seed stay the same.
+    /// Derives the state directly from the seed, without consuming random numbers, so that the seed's other
+    /// choices are unaffected.
     pub(super) fn of(seed: u64) -> Self {
         match seed % 6 {
             0 => Self::InsideBatch,
@@ -43,7 +46,8 @@ impl Beginning {
     }
 }
 
-/// Writes a batch into each partition, and deletes the first of its records. Returns where the partitions begin then.
+/// Writes one batch to each partition and deletes its first records. Returns the resulting log start offset
+/// of each partition.
 pub(super) async fn begin_inside(
     client: &Client,
     (recorder, worker): (&Recorder, u32),
@@ -89,11 +93,11 @@ pub(super) async fn begin_inside(
     Ok(starts)
 }
 
-/// Gives each partition to every broker that will lead it, one after the other.
+/// Transfers the leadership of each partition to each of its replicas in turn.
 pub(super) async fn lead_empty(client: &Client, plan: &Plan) {
     for part in 0..plan.load.partitions {
         for broker in 1..=plan.nodes {
-            // Those without a replica refuse.
+            // The transfer is rejected if the broker has no replica of the partition.
             let _ = transfer(client, part, broker).await;
         }
     }

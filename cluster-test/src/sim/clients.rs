@@ -1,5 +1,5 @@
-//! The clients of the simulated cluster: the recorded workload on its own machines, the operator, the final
-//! read.
+//! The clients of the simulated cluster: the recorded workload, which runs on its own machines, the operator,
+//! and the final read.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -24,27 +24,28 @@ use super::plan::Plan;
 use super::stage::Stage;
 use super::trace::{SimClock, Trace};
 
-/// Worker numbers of the topic's creator and of the operator, who are not part of the workload.
+/// Worker IDs of the client that creates the topic and of the operator. Neither is part of the workload.
 const CREATOR: u32 = 0;
 const OPERATOR: u32 = 100_000;
-/// Worker number of the reader that speaks Kafka's protocol.
+/// Worker ID of the consumer that uses the Kafka protocol.
 const KAFKA: u32 = 100_010;
-/// The same of who reads the operator's topics.
+/// First worker ID of the auxiliary workloads: late topics, compacted topic and exactly-once transfers.
 const LATER: u32 = 200_000;
-/// Replicas of every partition.
+/// Replication factor of every topic.
 pub(super) const REPLICAS: u32 = 3;
-/// Time for all replicas to agree on their ends after the workload, and for reading one of them. Unit:
-/// simulated.
+/// Timeouts in simulated time: for all replicas to reach the same end offset after the workload, and for
+/// reading one replica.
 const CATCH_UP: Duration = Duration::from_secs(20);
 const READ: Duration = Duration::from_secs(20);
-/// Time for the group to read everything after its members left. Unit: simulated.
+/// Timeout for the consumer group to read all remaining records after its members have left, in simulated
+/// time.
 const DRAIN: Duration = Duration::from_secs(40);
 
-/// Time for the queue's last records after its workers ended, and for delayed ones to appear. Disks that have little in memory bring a few
-/// records at a time. Unit: simulated.
+/// Timeout in simulated time for draining the queue after its workers have stopped, including delayed
+/// records. It is long because, with little data cached in memory, reads return only a few records at a time.
 const EMPTY: Duration = Duration::from_secs(300);
 
-/// Everything the clients need.
+/// The state shared by all simulated client machines.
 #[derive(Debug, Clone)]
 pub(super) struct Clients {
     pub(super) plan: Arc<Plan>,
@@ -68,8 +69,8 @@ impl Clients {
         }
     }
 
-    /// The software of a client machine; the first one also creates the topic, runs the operator and does the
-    /// final read.
+    /// The main function of a client machine. Machine 0 also creates the topic, runs the operator and
+    /// performs the final read.
     pub(super) async fn run(self, machine: u32) -> turmoil::Result {
         let (stage, mut kafka) = (self.stage.clone(), None);
         if machine == 0 {
@@ -122,7 +123,8 @@ impl Clients {
         Ok(())
     }
 
-    /// Gives the partitions what they have behind them, and a reader as Kafka's clients are.
+    /// Puts the partitions into the plan's initial state. Unless that state is `New`, returns a
+    /// Kafka-protocol consumer for them.
     async fn begin(&self) -> anyhow::Result<Option<Reader>> {
         let (client, partitions) = (Client::start(self.config(KAFKA))?, self.plan.load.partitions);
         let starts = match self.plan.beginning {
@@ -163,7 +165,7 @@ impl Clients {
             };
             match admin.admin().create_topic(request).await {
                 Ok(_) => break,
-                // An earlier attempt created it, but its answer was lost.
+                // An earlier attempt created the topic, but its response was lost.
                 Err(error) if error.code() == wire::error_code::ErrorCode::TopicExists => break,
                 Err(error) => self.trace.note(format_args!("create_topic: {error}")),
             }
@@ -176,7 +178,8 @@ impl Clients {
         Ok(())
     }
 
-    /// Lets group and queue come to their ends, and reads every replica of every partition into the history.
+    /// Waits for the cluster to stabilize, drains the consumer group and the queue, and reads every replica
+    /// of every partition into the history.
     async fn look(&self) -> Result<FinalReads, String> {
         let topics = self.plan.load.topics();
         let operator = Client::start(self.config(OPERATOR + 4)).map_err(|error| error.to_string())?;

@@ -1,4 +1,4 @@
-//! The latency of the simulated disk.
+//! Simulates disk latency by delaying each I/O job.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +12,7 @@ struct Device {
     tasks: Tasks,
     disk: FaultyDisk,
     random: Random,
-    /// Maximum delay of a healthy device. Unit: ms.
+    /// Maximum latency of a healthy device, in milliseconds.
     base_ms: u64,
 }
 
@@ -31,7 +31,8 @@ impl Submit for Device {
     }
 }
 
-/// Access to `disk` until the broker's next restart; waiting jobs are dropped with `tasks`.
+/// Creates the I/O handle for `disk`, valid until the broker's next restart. Pending jobs are dropped
+/// together with `tasks`.
 pub(super) fn io(tasks: Tasks, disk: FaultyDisk, random: Random, base_ms: u64) -> Io {
     Io::new(Arc::new(Device { tasks, disk, random, base_ms }))
 }

@@ -1,18 +1,18 @@
-//! The kinds of faults, with their names in histories and reports.
+//! The fault kinds that the simulator can inject, and their names in histories and reports.
 
 macro_rules! kinds {
     ($($(#[$about:meta])* $kind:ident = $name:literal,)*) => {
-        /// A kind of fault that the nemesis installs.
+        /// A kind of fault that the nemesis can inject.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
         pub enum FaultKind {
             $($(#[$about])* $kind,)*
         }
 
         impl FaultKind {
-            /// All of them.
+            /// All fault kinds.
             pub const ALL: &[Self] = &[$(Self::$kind,)*];
 
-            /// Its name in histories and reports.
+            /// Returns the name used in histories, in reports and on the command line.
             #[must_use]
             pub fn name(self) -> &'static str {
                 match self {
@@ -24,31 +24,31 @@ macro_rules! kinds {
 }
 
 kinds! {
-    /// A broker's process dies and starts again.
+    /// A broker process is killed and restarted.
     Kill = "kill",
-    /// The processes of most brokers or of all die and start again.
+    /// A majority of the broker processes, or all of them, are killed and restarted.
     KillMany = "kill_many",
     /// A broker's machine loses power.
     PowerOne = "power_one",
     /// All machines lose power at once.
     PowerAll = "power_all",
-    /// A broker's machine loses power between two operations on its disk.
+    /// A broker's machine loses power between two disk operations.
     PowerMidWrite = "power_mid_write",
-    /// A broker is stopped properly and starts again.
+    /// A broker shuts down gracefully and restarts.
     Restart = "restart",
-    /// A broker is cut off from the others, and sometimes from the clients too.
+    /// A broker is partitioned from the other brokers, and sometimes also from the clients.
     Isolate = "isolate",
-    /// The brokers are split into two groups; clients can reach one or both.
+    /// The network is partitioned into two groups of brokers. Each client can reach one side or both.
     Split = "split",
-    /// Two brokers cannot talk, all others can.
+    /// The link between two brokers is cut, while all other links work.
     CutPair = "cut_pair",
-    /// A broker can receive from the others but not send, or the other way round.
+    /// An asymmetric partition: a broker can receive but not send, or the reverse.
     OneWay = "one_way",
-    /// Packets of a broker are kept and delivered late.
+    /// A broker's packets are held back and delivered late.
     Hold = "hold",
-    /// The links of a broker are slow.
+    /// A broker's network links have high latency.
     SlowLink = "slow_link",
-    /// A broker's disk is slow.
+    /// A broker's disk has high latency.
     SlowDisk = "slow_disk",
     /// The wall clock of a machine jumps.
     ClockJump = "clock_jump",
@@ -56,42 +56,43 @@ kinds! {
     FsyncError = "fsync_error",
     /// A write fails; the broker may stop.
     WriteError = "write_error",
-    /// A disk runs full and has space again later.
+    /// A disk fills up, and space is freed later.
     DiskFull = "disk_full",
-    /// Bits of one broker's durable files flip while it is down.
+    /// Bits are flipped in one broker's durable files while it is down.
     BitRot = "bit_rot",
-    /// Bits of one broker's write-ahead log flip where there are entries, while it is down.
+    /// Bits are flipped in the written part of one broker's WAL while it is down.
     WalRot = "wal_rot",
-    /// One broker comes back with an empty disk.
+    /// One broker restarts with an empty disk.
     Wipe = "wipe",
-    /// One broker comes back on an old copy of its disk.
+    /// One broker restarts from an old copy of its disk.
     OldCopy = "old_copy",
-    /// All brokers restart, and a copy of their disks from before that is put up beside them: a second cluster with the same ids, and
-    /// seeds of its own.
+    /// All brokers restart, and copies of their earlier disks are started as a second cluster on the same
+    /// network, with the same IDs but its own seed addresses.
     CopyBeside = "copy_beside",
-    /// A leadership is moved.
+    /// The leadership of a partition is transferred.
     Transfer = "transfer",
     /// A topic is created.
     CreateTopic = "create_topic",
-    /// A topic of few keys is compacted while it is written and read.
+    /// A topic with few keys is compacted while clients produce to it and consume from it.
     Compact = "compact",
-    /// An operator gives some orders: partitions move, brokers are emptied, removed and taken back, the topic gets more replicas.
+    /// An operator issues admin operations: reassigning partitions, draining, removing and undraining
+    /// brokers, and changing the replication factor.
     Orders = "orders",
-    /// What a broker and the others send each other comes seconds late.
+    /// Traffic between one broker and its peers, including heartbeats, is delayed by seconds.
     LateBeats = "late_beats",
     /// A broker fails during a vote or an election.
     AtVote = "at_vote",
-    /// A broker fails between the write of an entry and the answer.
+    /// A broker fails between writing an entry and responding.
     AtWrite = "at_write",
     /// A broker fails while it truncates or purges its log.
     AtRelease = "at_release",
     /// A broker fails while it installs a snapshot.
     AtInstall = "at_install",
-    /// A broker fails while it hands a leadership over.
+    /// A broker fails during a leadership transfer.
     AtTransfer = "at_transfer",
-    /// A broker fails right after it created a replica.
+    /// A broker fails immediately after creating a replica.
     AtCreate = "at_create",
-    /// A broker is cut off from the others together with all clients, and fails when it removes what it wrote
-    /// alone.
+    /// A broker and all clients are partitioned from the other brokers. The broker later fails while it
+    /// truncates the uncommitted entries that it wrote during the partition.
     AtTruncate = "at_truncate",
 }

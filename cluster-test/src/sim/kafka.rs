@@ -1,5 +1,5 @@
-//! What Kafka's clients do and the SDK does not: they delete records up to an offset, and ask each new leader whether what they read is
-//! still there.
+//! A minimal Kafka-protocol client for behavior that the SDK does not exercise: deleting records up to an
+//! offset, and checking for log truncation after each leader change.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -20,21 +20,22 @@ use super::load::TOPIC;
 use super::machine::name_of;
 
 const PORT: u16 = 9092;
-/// Keys and versions of requests.
+/// API key and version of each request.
 const FETCH: (i16, i16) = (1, 4);
 const DELETE_RECORDS: (i16, i16) = (21, 0);
 const EPOCH_END: (i16, i16) = (23, 2);
 const OFFSET_OUT_OF_RANGE: i16 = 1;
-/// Bytes of one answer.
+/// Maximum size of a fetch response, in bytes.
 const PAGE_BYTES: i32 = 1 << 20;
-/// Time for one request, and between two looks. Unit: simulated.
+/// Timeout of one request, in simulated time.
 const ANSWER_WITHIN: Duration = Duration::from_secs(2);
 const LOOK_EVERY: Duration = Duration::from_millis(100);
-/// How much later than the workload the reader begins. Unit: simulated.
+/// How long after the workload the consumer starts, in simulated time.
 const LATE: Duration = Duration::from_secs(1);
 
-/// Asks a broker about one partition. What a request says stands before the partition, in it and behind it. Returns what the answer says of
-/// the partition.
+/// Sends a request for one partition to a broker. The three byte slices are the encoded fields before the
+/// topic list, within the partition entry, and after the topic list. Returns the response from the start of
+/// the partition entry.
 async fn ask(
     broker: u32,
     (key, version): (i16, i16),
@@ -44,7 +45,7 @@ async fn ask(
     let mut frame = BytesMut::new();
     frame.put_i16(key);
     frame.put_i16(version);
-    // Its number, and a client without a name.
+    // The correlation ID and a null client ID.
     frame.put_i32(0);
     frame.put_i16(-1);
     frame.put_slice(before);
@@ -60,7 +61,7 @@ async fn ask(
         let length = stream.read_u32().await?;
         let mut answer = vec![0; usize::try_from(length).map_err(io::Error::other)?];
         stream.read_exact(&mut answer).await?;
-        // Number, throttling, and the names of topic and partition's list.
+        // Skip the correlation ID, throttle time, topic count, topic name and partition count.
         let about_all = 4 + 4 + 4 + 2 + TOPIC.len() + 4;
         if answer.len() < about_all {
             return Err(io::Error::other("response is too short to contain a partition"));
@@ -70,7 +71,7 @@ async fn ask(
     tokio::time::timeout(ANSWER_WITHIN, talk).await?
 }
 
-/// Deletes the records of a partition below an offset; false if the broker does not do it now.
+/// Deletes the records of a partition below an offset. Returns false if the broker responds with an error.
 pub(super) async fn delete_records(leader: u32, part: u32, before: u64) -> io::Result<bool> {
     let timeout_ms = 1_000_i32.to_be_bytes();
     let mut answer = ask(leader, DELETE_RECORDS, part, [&[], &before.to_be_bytes(), &timeout_ms]).await?;
@@ -78,7 +79,8 @@ pub(super) async fn delete_records(leader: u32, part: u32, before: u64) -> io::R
     Ok(answer.get_i16() == 0)
 }
 
-/// Where the records of a leader end, by the word of its successor: below 0 if that does not know; `None` if it does not say now.
+/// Queries the current leader for the end offset of a leader epoch. The offset is negative if the leader does
+/// not know the epoch. Returns `None` if the leader responds with an error.
 async fn epoch_end(leader: u32, part: u32, epoch: u32) -> io::Result<Option<i64>> {
     let within = [(-1_i32).to_be_bytes(), epoch.to_be_bytes()].concat();
     let mut answer = ask(leader, EPOCH_END, part, [&[], &within, &[]]).await?;
@@ -87,20 +89,21 @@ async fn epoch_end(leader: u32, part: u32, epoch: u32) -> io::Result<Option<i64>
     Ok((error == 0).then(|| answer.get_i64()))
 }
 
-/// The error, and the batches from an offset on.
+/// Fetches from `offset`. Returns the error code and the record batches.
 async fn fetch(leader: u32, part: u32, offset: u64) -> io::Result<(i16, Bytes)> {
-    // No replica, no wait, no least number of bytes.
+    // The fields are `replica_id` (none), `max_wait_ms` (0), `min_bytes` (0) and `max_bytes`.
     let before = [(-1_i32).to_be_bytes(), [0; 4], [0; 4], PAGE_BYTES.to_be_bytes()].concat();
     let within = [&offset.to_be_bytes()[..], &PAGE_BYTES.to_be_bytes()].concat();
     let mut answer = ask(leader, FETCH, part, [&[&before[..], &[0]].concat(), &within, &[]]).await?;
     answer.advance(4);
     let error = answer.get_i16();
-    // Watermarks, no aborted transactions, and the length.
+    // Skip the high watermark, the last stable offset, the empty list of aborted transactions and the length
+    // of the records.
     answer.advance(8 + 8 + 4 + 4);
     Ok((error, answer))
 }
 
-/// The leader of each partition, and its epoch.
+/// Returns the leader and the leader epoch of each partition that has a leader.
 pub(super) async fn leaders(client: &Client) -> Result<BTreeMap<u32, (u32, u32)>, ClientError> {
     let topics = client.admin().metadata(vec![TOPIC.to_owned()]).await?.topics;
     let partitions = topics.into_iter().flat_map(|topic| topic.partitions);
@@ -110,13 +113,14 @@ pub(super) async fn leaders(client: &Client) -> Result<BTreeMap<u32, (u32, u32)>
 #[derive(Debug)]
 struct Position {
     next: u64,
-    /// Epoch of the last record read, or of the leader that said where to begin.
+    /// Leader epoch of the last record read, or the epoch that was current when the start offset was set.
     epoch: u32,
-    /// Epoch of the leader that knows this position.
+    /// Leader epoch in which this position was last validated.
     known_to: u32,
 }
 
-/// A consumer like librdkafka's. What it takes for lost it passes over, so that the history shows what it missed.
+/// A consumer that behaves like librdkafka's. When it detects truncation or an out-of-range offset, it skips
+/// to the log end, so that the history shows the records it missed.
 #[derive(Debug)]
 pub(super) struct Reader {
     client: Client,
@@ -126,13 +130,14 @@ pub(super) struct Reader {
 }
 
 impl Reader {
-    /// Begins where each partition does.
+    /// Creates a consumer positioned at the start offset of each partition.
     pub(super) async fn begin(
         client: Client,
         (recorder, worker): (Recorder, u32),
         starts: &BTreeMap<u32, u64>,
     ) -> Self {
-        // Whoever knows no leader yet asks the first one that it finds.
+        // If a partition has no known leader yet, use epoch 0, so that the position is validated with the
+        // first leader found.
         let leaders = leaders(&client).await.unwrap_or_default();
         let begin = |(part, next): (&u32, &u64)| {
             let epoch = leaders.get(part).map_or(0, |(_, epoch)| *epoch);
@@ -151,11 +156,12 @@ impl Reader {
         u64::from(self.worker) << 32
     }
 
-    /// Reads until the stop. It begins late: leaders that changed before are new to it, and have the first records by then.
+    /// Consumes until `stop` is cancelled. The start is delayed so that earlier leader changes are still
+    /// unknown to the consumer and the new leaders already have records.
     pub(super) async fn run(mut self, stop: CancellationToken) {
         tokio::time::sleep(LATE).await;
         while !stop.is_cancelled() {
-            // Without an answer it asks again.
+            // If the metadata request fails, retry in the next iteration.
             for (part, (leader, epoch)) in leaders(&self.client).await.unwrap_or_default() {
                 let call = self.recorder.invoke(self.worker, Op::Poll(Poll { consumer: self.consumer() }));
                 match self.read(part, leader, epoch).await {
@@ -185,7 +191,7 @@ impl Reader {
             fetch(leader, part, position.next).await?
         };
         if error == OFFSET_OUT_OF_RANGE {
-            // The end of the newest leader's records is that of the log.
+            // The end offset of the highest possible epoch is the log end offset.
             let end = epoch_end(leader, part, i32::MAX.unsigned_abs()).await?;
             position.next = end.and_then(|end| u64::try_from(end).ok()).unwrap_or(position.next);
         }

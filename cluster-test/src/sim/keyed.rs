@@ -1,5 +1,5 @@
-//! A topic that keeps the newest record of each key: one client writes to few keys and deletes some, another follows. However often it is
-//! compacted, both must come to the same values.
+//! The compacted-topic workload. One client writes values and tombstones for a few keys while another tails
+//! the topic. No matter how often the topic is compacted, both must end up with the same value for each key.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -19,32 +19,32 @@ use super::clients::REPLICAS;
 
 const TOPIC: &str = "keyed";
 const KEYS: u8 = 6;
-/// One record in this many deletes its key.
+/// One in this many records is a tombstone.
 const DELETES_ONE_IN: u64 = 4;
-/// Time between two records, and for one of them. Unit: simulated.
+/// Interval between two records, in simulated time.
 const PACE: Duration = Duration::from_millis(40);
 const WRITTEN_WITHIN_MS: u32 = 4_000;
 const POLL: Duration = Duration::from_millis(200);
 
-/// Offset and value of a record; one without a value deletes its key.
+/// The offset and value of a key's latest record. A record without a value is a tombstone.
 type Newest = (u64, Option<Bytes>);
 
 #[derive(Debug, Default)]
 struct State {
-    /// The newest record of each key that was acknowledged.
+    /// The latest acknowledged record of each key.
     acked: BTreeMap<u8, Newest>,
-    /// What the follower has read.
+    /// The view of the consumer that tails the topic.
     seen: Seen,
 }
 
-/// The newest record of each key by the word of a reader, and where it reads on.
+/// A consumer's view of the topic: the latest record of each key, and the next offset to read.
 #[derive(Debug, Clone, Default)]
 struct Seen {
     keys: BTreeMap<u8, Newest>,
     next: u64,
 }
 
-/// What was written, and what the follower made of it.
+/// The compacted-topic workload, which tracks the produced and the consumed records.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Keyed(Arc<Mutex<State>>);
 
@@ -53,13 +53,13 @@ impl Keyed {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Orders a round of compaction.
+    /// Requests a compaction of the topic.
     pub(super) async fn compact(&self, client: &Client) -> Result<(), ClientError> {
         let request = CompactTopicRequest { name: TOPIC.to_owned(), partitions: Vec::new() };
         client.admin().compact_topic(request).await.map(drop)
     }
 
-    /// Writes and follows until `stop` is ready.
+    /// Produces to the topic and tails it until `stop` completes.
     pub(super) async fn run(&self, config: &ClientConfig, stop: impl Future<Output = ()>) {
         let both = async {
             while create(config).await.is_err_and(|error| error.code() != ErrorCode::TopicExists) {
@@ -90,7 +90,7 @@ impl Keyed {
                 Some(value) => ProducerRecord::new(TOPIC, value.clone()).key(key_bytes),
                 None => ProducerRecord::tombstone(TOPIC, key_bytes),
             };
-            // What is unknown may still come, as a newer record of the key.
+            // A send with an unknown outcome may still appear later, as a newer record for the key.
             if let Ok(sent) = producer.send(record).await
                 && let Ok(receipt) = sent.await
                 && let Some(offset) = receipt.offset
@@ -113,10 +113,11 @@ impl Keyed {
         }
     }
 
-    /// Reads the topic anew, lets the follower read the rest, and compares.
+    /// Reads the topic from the beginning, lets the tailing consumer catch up, and compares the results.
     ///
     /// # Errors
-    /// A key whose newest record is gone, or whose deletion the follower never learnt.
+    /// Fails if the latest acknowledged record of a key is missing, or if the tailing consumer ends up with
+    /// different values, for example because it missed a tombstone.
     pub(super) async fn finish(&self, config: &ClientConfig, patience: Duration) -> Result<(), String> {
         let (acked, mut seen) = {
             let state = self.lock();
@@ -160,7 +161,7 @@ impl Seen {
         self.keys.insert(key, (record.offset, record.value));
     }
 
-    /// Reads to the end.
+    /// Consumes from the next offset up to the current end offset.
     async fn read_on(&mut self, config: &ClientConfig) -> Result<(), ClientError> {
         let mut consumer = reader(config, self.next).await?;
         let place = TopicPartition { topic: TOPIC.to_owned(), partition: PartitionIndex(0) };
@@ -171,7 +172,7 @@ impl Seen {
         Ok(())
     }
 
-    /// Keys that are not deleted, with their records.
+    /// Returns the keys that are not deleted, with their latest records.
     fn values(&self) -> impl Iterator<Item = (&u8, &Newest)> {
         self.keys.iter().filter(|(_, (_, value))| value.is_some())
     }
@@ -180,7 +181,8 @@ impl Seen {
 async fn create(config: &ClientConfig) -> Result<(), ClientError> {
     let topic =
         NewTopic::new(TOPIC).partitions(1).replication_factor(REPLICAS).config("cleanup_policy", "compact");
-    // Each look that finds something new compacts it. Deletions stay longer than the follower may be cut off.
+    // Compact whenever there are new records. Tombstones are retained for longer than the consumer can be
+    // partitioned.
     let topic = topic.config("min_cleanable_dirty_ratio", "0").config("delete_retention_ms", 600_000);
     Client::start(config.clone())?.admin().create_topic(topic).await.map(drop)
 }

@@ -1,5 +1,6 @@
-//! Topics and partitions that come while a group reads which began at the latest records: all that they get is new to the group, so it
-//! has to read all of it.
+//! The late-topics workload: topics and partitions are created while a consumer group with offset reset
+//! `latest` is already running. All of their records are newer than the group, so the group must consume
+//! every one.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -14,13 +15,14 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::clients::REPLICAS;
 
-/// The group, and the topics that it reads.
+/// The consumer group. It subscribes to `TOPIC_PATTERN`.
 const GROUP: &str = "later";
 const TOPICS: &str = "extra.*";
-/// Records of each partition, written as soon as it is there.
+/// Number of records written to each partition immediately after its creation.
 const RECORDS: u32 = 3;
 const WRITTEN_WITHIN_MS: u32 = 8_000;
-/// How long a member lives: some partitions pass to another one before anything of them was committed. Unit: simulated.
+/// Lifetime of a group member, in simulated time. It is short so that some partitions are reassigned before
+/// any offset has been committed for them.
 const LIVES: Duration = Duration::from_secs(4);
 const POLL: Duration = Duration::from_millis(200);
 const GOODBYE: Duration = Duration::from_secs(5);
@@ -30,13 +32,14 @@ type Place = (String, u32, u64);
 
 #[derive(Debug, Default)]
 struct State {
-    /// True once the group is there: what comes from then on is later.
+    /// True once the group has had a member. Only partitions created after that are checked.
     has_begun: bool,
     written: BTreeSet<Place>,
     read: BTreeSet<Place>,
 }
 
-/// What was written to later partitions, and what the group has read.
+/// The late-topics workload, which tracks the records produced to new partitions and those that the group has
+/// consumed.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Later(Arc<Mutex<State>>);
 
@@ -45,14 +48,15 @@ impl Later {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Creates the topic with this number, and lets the one before it grow. Both get records at once.
+    /// Creates the topic with this number and adds partitions to the previous one. Immediately produces
+    /// records to all new partitions.
     pub(super) async fn create(&self, client: &Client, number: u32) -> Result<(), ClientError> {
         let is_later = self.lock().has_begun;
         let (admin, name) = (client.admin(), |number| format!("extra.{number}"));
         admin.create_topic(NewTopic::new(name(number)).partitions(1).replication_factor(REPLICAS)).await?;
         let mut places = vec![(name(number), 0)];
         if number > 1 {
-            // The other one may be lacking, if its creation failed.
+            // The previous topic may not exist if its creation failed.
             let grown = admin.alter_topic(TopicChange::new(name(number - 1)).partitions(3)).await;
             places.extend(grown.iter().flat_map(|_| [(name(number - 1), 1), (name(number - 1), 2)]));
         }
@@ -77,13 +81,13 @@ impl Later {
         Ok(())
     }
 
-    /// What the group has not read yet of what was acknowledged.
+    /// Returns the first acknowledged record that the group has not consumed yet.
     fn unread(&self) -> Option<Place> {
         let state = self.lock();
         state.written.difference(&state.read).next().cloned()
     }
 
-    /// Reads as one member after the other, until `stop` is ready.
+    /// Consumes with a sequence of short-lived group members until `stop` completes.
     pub(super) async fn read(&self, config: &ClientConfig, stop: impl Future<Output = ()>) {
         let lives = async {
             loop {
@@ -96,10 +100,10 @@ impl Later {
         }
     }
 
-    /// Reads what is left.
+    /// Consumes the remaining records.
     ///
     /// # Errors
-    /// A record that the group never gets.
+    /// Fails if the group does not receive an acknowledged record within `time_limit`.
     pub(super) async fn finish(&self, config: &ClientConfig, patience: Duration) -> Result<(), String> {
         let end = Instant::now() + patience;
         while let Some((topic, partition, offset)) = self.unread() {
@@ -115,7 +119,7 @@ impl Later {
         Ok(())
     }
 
-    /// One member.
+    /// Runs one group member until `deadline`, then closes it.
     async fn live(&self, config: &ClientConfig, until: Instant) {
         let group = GroupConfig {
             session_timeout_ms: 2_000,

@@ -1,4 +1,4 @@
-//! The load: the recorded workload of [`verify::workload`], drawn from the seed.
+//! Generates the configuration of the recorded workload ([`verify::workload`]) from the seed.
 
 use std::time::Duration;
 
@@ -14,42 +14,42 @@ use super::plan::pick;
 
 /// Topic of the workload.
 pub(super) const TOPIC: &str = "t";
-/// Number of client machines; faults may separate them.
+/// Number of client machines. Network faults may separate them.
 pub(super) const MACHINES: u32 = 2;
-/// Worker numbers reserved for one machine.
+/// Number of worker IDs reserved for each machine.
 const WORKERS_PER_MACHINE: u32 = 100;
 /// Consumer group of the workload.
 pub(super) const GROUP: &str = "g";
-/// One seed in this many has large records.
+/// One in this many seeds uses large records.
 const HEAVY_ONE_IN: u64 = 5;
-/// Size of their values. Unit: bytes.
+/// Value size of a large record, in bytes.
 const HEAVY_BYTES: u32 = 30_000;
-/// Queue of the workload, and the topic for its dead letters.
+/// Name of the workload's queue.
 const QUEUE: &str = "q";
 const LETTERS: &str = "q.dlq";
-/// One seed in this many has a queue, unless all are to have one.
+/// One in this many seeds has a queue, unless `--queues` enables it for all seeds.
 const QUEUE_ONE_IN: u64 = 4;
-/// Longest delay of records that appear later. Unit: simulated.
+/// Maximum delay of delayed records, in simulated time.
 const DELAY: Duration = Duration::from_secs(3);
-/// Time to wait for the outcomes of earlier sends at the end. Unit: simulated.
+/// How long to wait for the outcomes of pending sends when the workload stops, in simulated time.
 const SETTLE: Duration = Duration::from_secs(30);
 
-/// What the clients do.
+/// The client workload of one run.
 #[derive(Debug, Clone)]
 pub(super) struct Load {
-    /// Partitions of the topic.
+    /// Number of partitions of the workload topic.
     pub(super) partitions: u32,
-    /// Replicas that must be in sync for a write with acks=all to be accepted.
+    /// Minimum number of in-sync replicas for an acks=all write to be accepted.
     pub(super) min_insync: u32,
-    /// The workers, by machine.
+    /// The workers of each client machine.
     pub(super) machines: Vec<Workers>,
-    /// The queue, if there is one.
+    /// The queue configuration, if this run has a queue.
     pub(super) queue: Option<QueueSpec>,
-    /// True if some records appear later.
+    /// True if the workload produces delayed records.
     pub(super) delays: bool,
 }
 
-/// The workers of one machine.
+/// The workers that run on one client machine.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Workers {
     writers: Vec<WriterSpec>,
@@ -63,7 +63,8 @@ pub(super) struct Workers {
 impl Load {
     pub(super) fn draw(random: &Random) -> Self {
         let reader = |seek_every| ReaderSpec { poll: Duration::from_millis(200), seek_every };
-        // There is always one writer whose acks prove that every partition accepts writes.
+        // Always include one acks=all writer, whose acknowledgements prove that every partition accepts
+        // writes.
         let first = Workers {
             writers: vec![steady(random)],
             readers: vec![reader(Duration::ZERO)],
@@ -90,8 +91,8 @@ impl Load {
         Self { partitions, min_insync, machines, queue: None, delays: false }
     }
 
-    /// Adds a queue with its workers, and records that appear later, to some seeds or to all. Uses its own random
-    /// numbers, so that all other choices of a seed stay the same.
+    /// Adds a queue with its workers, and possibly delayed records, to some seeds, or unconditionally if
+    /// `always` is set. Uses a separate random generator so that the seed's other choices are unaffected.
     pub(super) fn add_queue(&mut self, seed: u64, always: bool) {
         let random = Random::from_seed(seed ^ 0x00EE_0E00);
         if random.range(0..QUEUE_ONE_IN) != 0 && !always {
@@ -112,7 +113,7 @@ impl Load {
         self.delays = random.range(0..2) == 0;
         for (at, workers) in self.machines.iter_mut().enumerate() {
             workers.queue_workers = vec![worker(), worker()];
-            // Few keys, so that records wait for each other.
+            // Use few keys, so that records with the same key block each other.
             let keyed = WriterSpec { placement: Placement::Keyed(6), ..steady(&random) };
             let late = WriterSpec { delay: DELAY, pace: Duration::from_millis(200), ..keyed.clone() };
             workers.writers.extend(queue.keyed.then_some(keyed));
@@ -121,12 +122,12 @@ impl Load {
         self.queue = Some(queue);
     }
 
-    /// The topic and its partitions.
+    /// Returns the workload topic with its partition count.
     pub(super) fn topics(&self) -> Vec<TopicTarget> {
         vec![TopicTarget::new(TOPIC, self.partitions)]
     }
 
-    /// The workload of one machine.
+    /// Builds the workload spec for one client machine.
     pub(super) fn spec(&self, machine: u32, seed: u64, clients: Clients) -> WorkloadSpec {
         let at = usize::try_from(machine).unwrap_or(usize::MAX);
         let workers = self.machines.get(at).cloned();
@@ -146,19 +147,20 @@ impl Load {
     }
 }
 
-/// A member of the group. Its session is short, so that faults end sessions.
+/// Builds the spec of a consumer group member. Its session timeout is short, so that faults cause sessions to
+/// expire.
 fn member(restart_every: Duration) -> MemberSpec {
     MemberSpec { group: GROUP.to_owned(), session_timeout_ms: 2_000, restart_every, ..MemberSpec::default() }
 }
 
-/// Makes a writer fill files of the write-ahead log, so that segments still need files that the log itself
-/// does not.
+/// Makes a writer produce large uncompressed values that fill WAL files quickly. Segments then still depend
+/// on WAL files that the Raft log no longer needs.
 fn make_heavy(writer: &mut WriterSpec) {
     writer.value_bytes = HEAVY_BYTES;
     writer.producer.compression = Compression::None;
 }
 
-/// An idempotent writer with acks=all that writes to all partitions in turn.
+/// Builds an acks=all writer that writes to all partitions round-robin and never restarts.
 fn steady(random: &Random) -> WriterSpec {
     WriterSpec {
         producer: producer(random, Acks::All),
@@ -192,7 +194,7 @@ fn producer(random: &Random, acks: Acks) -> ProducerConfig {
     let delivery_timeout_ms = pick(random, &[3_000, 8_000, 20_000]);
     ProducerConfig {
         acks,
-        // Without idempotence, acks=all may write a record twice; the checks then allow that.
+        // Without idempotence, acks=all may write a record twice. The checker allows duplicates in that case.
         idempotent: (acks == Acks::All && random.range(0..5) == 0).then_some(false),
         linger_ms: pick(random, &[0, 5, 20]),
         batch_size: pick(random, &[1_024, 16_384]),

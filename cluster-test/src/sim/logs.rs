@@ -1,4 +1,4 @@
-//! The brokers' logs between the lines of a trace.
+//! Interleaves the brokers' log output with the events of the trace.
 
 use std::io;
 
@@ -7,19 +7,19 @@ use tracing_subscriber::EnvFilter;
 
 use super::trace::Trace;
 
-/// Log levels of crates that log every step, unless the user asks for them. The simulator's own spans name
-/// the machine.
+/// Default filter that silences verbose crates unless the user enables them. The `turmoil[node]` spans stay
+/// enabled because they identify the machine.
 const QUIET: &str = "openraft=error,h2=warn,hyper=warn,tonic=warn,turmoil=off,turmoil[node]=info";
 
-/// Puts the logs of this process into a trace from now on. `level` is a level or a filter such as
-/// `info,broker::raft=debug`. Fails if it is invalid.
+/// Installs a global subscriber that writes this process's logs to the trace. `level` is a log level or a
+/// filter such as `info,broker::raft=debug`. Fails if the filter is invalid.
 pub(super) fn install(level: &str, trace: &Trace) -> Result<()> {
     let (filter, trace) = (EnvFilter::try_new(format!("{QUIET},{level}"))?, trace.clone());
     let lines = tracing_subscriber::fmt().with_env_filter(filter).with_ansi(false).without_time();
     lines.with_writer(move || Line(trace.clone())).try_init().map_err(|error| anyhow!(error))
 }
 
-/// Takes one event.
+/// A writer that appends one formatted log event to the trace.
 struct Line(Trace);
 
 impl io::Write for Line {

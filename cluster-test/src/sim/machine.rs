@@ -1,4 +1,4 @@
-//! One simulated machine with its broker: its disk and clock survive restarts, the broker does not.
+//! A simulated machine that runs one broker. Its disk and clock survive broker restarts.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -17,65 +17,68 @@ use super::plan::Plan;
 use super::trace::{SimClock, Trace};
 use super::watch::Watch;
 
-/// Wall clock of a machine without skew at the beginning of the simulation, a year after the numbers with which Kafka's clients count
-/// leaders begin: they are told from those in records by being far higher. Unit: ms since the Unix epoch.
+/// Wall-clock time of a machine without skew at the start of the simulation, in Unix milliseconds. It is one
+/// year after the origin of the leader epochs shown to Kafka clients, because those are distinguished from
+/// the epochs in records by being much larger.
 const EPOCH_MS: i64 = 1_798_761_600_000;
-/// Ports of every broker; each has an address of its own.
+/// Listener ports. All brokers use the same ports, because each has its own address.
 const GRPC_PORT: u16 = 7400;
 const HTTP_PORT: u16 = 8080;
 const PEER_PORT: u16 = 7500;
-/// Lives of the brokers of a copy are numbered from here on, so that they draw other random numbers than the originals.
+/// Offset of the boot numbers in a cloned cluster, so that its brokers get different random seeds than the
+/// originals.
 const COPIED: u64 = 1_000;
-/// The brokers of a copy start one after the other within this time. Unit: simulated ms.
+/// Maximum start delay of a broker in a cloned cluster, in simulated milliseconds.
 const COPIES_START_WITHIN: u64 = 3_000;
-/// Time limit for an orderly stop. Unit: simulated.
+/// Timeout for a graceful shutdown, in simulated time.
 const STOP_WITHIN: Duration = Duration::from_secs(5);
 
-/// How a broker ended by itself.
+/// The reason why a broker exited without being killed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Exit {
     /// The broker triggered [`Fatal`].
     Fatal(String),
-    /// It refused to start.
+    /// The broker failed to start.
     Refused(String),
-    /// It was asked to stop and did.
+    /// The broker shut down gracefully on request.
     Stopped,
 }
 
-/// State of a broker since its last start.
+/// The lifecycle state of a broker since its last start.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Phase {
     /// The machine is down, or the broker was not started.
     Down,
-    /// Recovery runs.
+    /// The broker is starting and running recovery.
     Starting,
-    /// It listens.
+    /// The broker is accepting connections.
     Running,
-    /// It ended by itself.
+    /// The broker exited without being killed.
     Ended(Exit),
 }
 
 #[derive(Debug)]
 pub(super) struct Life {
     number: u64,
-    /// `Starting` from the moment when the broker is started; its software runs at the next step.
+    /// Set to `Starting` as soon as the broker is started, although its code only runs at the next simulation
+    /// step.
     pub(super) phase: Phase,
-    /// True if the simulation broke the disk since the broker's start: a fatal end is then expected.
+    /// True if a disk fault was injected since the broker started. A fatal exit is then expected.
     pub(super) broken: bool,
-    /// True while the disk is full, across restarts.
+    /// True while the disk is full. Persists across restarts.
     full: bool,
-    /// True once the disk was replaced by an empty one.
+    /// True once the disk has been replaced with an empty one.
     pub(super) replaced: bool,
-    /// Cancelled to stop the broker properly.
+    /// Cancelled to shut the broker down gracefully.
     pub(super) stop: CancellationToken,
 }
 
 /// The cluster that a machine belongs to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Cluster {
-    /// The one under test.
+    /// The cluster under test.
     Original,
-    /// A copy that was put up beside it.
+    /// A clone that was started from copies of the original's disks, on the same network.
     Copy,
 }
 
@@ -88,12 +91,12 @@ impl Cluster {
     }
 }
 
-/// One machine; shared by the world and by the software that runs on it.
+/// A simulated broker machine, shared between the `World` and the code that runs on the machine.
 #[derive(Debug)]
 pub(super) struct Machine {
-    /// Number of the broker, from 1.
+    /// Broker ID, starting at 1.
     pub(super) id: u32,
-    /// Name in the simulated network.
+    /// Host name in the simulated network.
     pub(super) name: String,
     /// The machine's disk.
     pub(super) disk: FaultyDisk,
@@ -103,7 +106,7 @@ pub(super) struct Machine {
     pub(super) around: Surroundings,
 }
 
-/// State that all machines share.
+/// State shared by all machines of a cluster.
 #[derive(Debug, Clone)]
 pub(super) struct Surroundings {
     pub(super) plan: Arc<Plan>,
@@ -112,17 +115,17 @@ pub(super) struct Surroundings {
     pub(super) watch: Watch,
 }
 
-/// Name of a broker in the simulated network.
+/// Returns the host name of a broker in the simulated network.
 pub(super) fn name_of(id: u32) -> String {
     format!("broker-{id}")
 }
 
-/// Address that clients use for a broker.
+/// Returns the gRPC address at which clients reach a broker.
 pub(super) fn grpc_address(id: u32) -> String {
     format!("{}:{GRPC_PORT}", name_of(id))
 }
 
-/// Wall clock of a machine without skew. Unit: ms since the Unix epoch.
+/// Returns the wall-clock time of a machine without skew, in Unix milliseconds.
 pub(super) fn wall_ms(clock: &SimClock) -> i64 {
     EPOCH_MS + i64::try_from(clock.now_ns() / 1_000_000).unwrap_or(i64::MAX - EPOCH_MS)
 }
@@ -154,26 +157,26 @@ impl Machine {
         self.life.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The broker's current state.
+    /// Returns the broker's current lifecycle state.
     pub(super) fn phase(&self) -> Phase {
         self.life().phase.clone()
     }
 
-    /// True if the simulation broke the disk since the broker's start.
+    /// Returns true if the disk is full or a disk fault was injected since the broker started.
     pub(super) fn is_broken(&self) -> bool {
         let life = self.life();
         life.broken || life.full
     }
 
-    /// Sets whether the disk is full. A broker that was running meanwhile may still end fatally after there
-    /// is space again.
+    /// Records whether the disk is full. A broker that ran while it was full may still exit with a fatal
+    /// error after space has been freed.
     pub(super) fn set_full(&self, full: bool) {
         let mut life = self.life();
         life.broken |= life.full;
         life.full = full;
     }
 
-    /// Moves the wall clock of this machine.
+    /// Sets the skew of this machine's wall clock.
     pub(super) fn set_skew(&self, skew_ms: i64) {
         self.skew_ms.store(skew_ms, Ordering::Relaxed);
     }
@@ -187,8 +190,9 @@ impl Machine {
         let mut config = BrokerConfig::default();
         config.node.id = self.id;
         let founding = &self.around.plan.founding;
-        // A cluster's only seed must know the other brokers when it returns with an empty disk or an old one. Otherwise,
-        // while cut off from them, it could not find out that its cluster exists and would start a new one.
+        // A cluster's only seed broker must know the other brokers when it restarts with an empty or outdated
+        // disk. Otherwise, while partitioned from them, it could not discover that the cluster exists and
+        // would bootstrap a new one.
         let knows_all = self.life().replaced || self.cluster == Cluster::Copy;
         let seeds = if knows_all { self.around.plan.nodes } else { founding.seeds };
         config.cluster.seeds =
@@ -209,7 +213,7 @@ impl Machine {
         config
     }
 
-    /// Runs the broker from a start to its end: the software of the simulated host.
+    /// The main function of the simulated host: runs the broker from startup until it exits.
     pub(super) async fn live(self: Arc<Self>) -> turmoil::Result {
         let (number, stop) = {
             let mut life = self.life();
@@ -229,7 +233,7 @@ impl Machine {
         Ok(())
     }
 
-    /// How much later than its machine a broker begins its first life; `None` for any other life.
+    /// Returns the delay before the broker's first start, or `None` for any later start.
     fn first_start(&self, number: u64) -> Option<Duration> {
         let plan = &self.around.plan;
         let at = usize::try_from(self.id - 1).unwrap_or(usize::MAX);

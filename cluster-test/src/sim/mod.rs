@@ -1,26 +1,29 @@
-//! The deterministic simulator: a whole cluster of real brokers and real clients in one thread, on simulated
-//! time, network and disks. One seed decides everything; the same seed gives the same run.
+//! The deterministic simulator: runs a complete cluster of real brokers and real clients in one thread, on
+//! simulated time, network and disks. The seed determines every choice, so the same seed always produces the
+//! same run.
 //!
-//! A run has phases. First the cluster forms, often while its founders fail and hang. In the safety phase,
-//! faults are injected. Then everything is healed and every client must make progress. Finally the clients
-//! end, and every replica is read completely. The clients' calls and answers are recorded in a history, which
-//! [`verify::check`](mod@verify::check) judges. [`run_seed`] runs one seed; `src/bin/sim` runs each in its
-//! own process.
+//! A run has four phases. First the cluster bootstraps, often while its initial voters crash or stall. In the
+//! safety phase, faults are injected. Then all faults are healed, and every client must make progress.
+//! Finally the clients stop, and every replica is read in full. Client requests and responses are recorded in
+//! a history, which [`verify::check`](mod@verify::check) validates. [`run_seed`] runs one seed; `src/bin/sim`
+//! runs each seed in its own process.
 //!
-//! **Findings** are what the judge and the [invariants](crate::invariant) say. These count as well: a broker that
-//! ends although its disk is sound; a partition that takes no writes within 10 s of the heal, or a client that
-//! does not get on within 15 s; a replica that does not catch up; and `false-out-of-range`, a reader who is told
-//! that an offset is out of range although it is there. The first broken invariant ends the seed at once.
+//! **Findings** come from the history checker and the [invariants](crate::invariant). The following also fail
+//! a seed: a broker that exits although its disk is intact; a partition that accepts no writes within 10 s of
+//! healing, or a client that makes no progress within 15 s; a replica that does not catch up; and
+//! `false-out-of-range`, an out-of-range error for an offset that exists. The first invariant violation ends
+//! the run immediately.
 //!
-//! **Aimed faults** wait for a moment of a broker's work, such as a vote or a checkpoint, and strike whichever
-//! broker comes to it first: its process dies, its power goes, or it is cut off from the others while clients
-//! still reach it. `moment.rs` lists the moments.
+//! **Targeted faults** wait for a trigger point in a broker's work, such as a vote or a checkpoint, and hit
+//! the first broker that reaches it. That broker is killed, loses power, or is partitioned from the other
+//! brokers while clients can still reach it. `trigger.rs` lists the trigger points.
 //!
-//! **A new fault** is a kind in `fault.rs` and a function in `nemesis` that installs it, says what it did, and
-//! appoints its end with `later`; `heal` must end it, too. Only the victim of the plan may lose durable bytes.
+//! **To add a fault**, add a kind in `fault.rs` and a function in `nemesis` that injects it, describes what
+//! it did, and schedules its end with `schedule_undo`. `heal` must also revert it. Only the plan's victim
+//! broker may lose durable data.
 //!
-//! **Not covered:** threads and memory ordering, since everything runs in one thread; the kernel, since disks are
-//! `disk::faulty`; real sockets, files and processes, which have tests of their own.
+//! **Not covered:** threads and memory ordering, because everything runs in one thread; the kernel, because
+//! disks are simulated by `disk::faulty`; and real sockets, files and processes, which have their own tests.
 
 mod beginning;
 mod clients;

@@ -1,47 +1,47 @@
-//! Moments at which an aimed fault can strike.
+//! Trigger points: the steps of a broker's work at which a targeted fault can be injected.
 
 use engine::runtime::ProbeEvent;
 use raft_store::WalEvent;
 
-/// Something that a broker is doing or has just done.
+/// A step that a broker is performing or has just completed, at which a targeted fault can fire.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Moment {
-    /// It gave its vote to a candidate.
+    /// The broker granted its vote to a candidate.
     Voted,
-    /// It is making a vote durable.
+    /// The broker is persisting a vote.
     Voting,
-    /// It was elected.
+    /// The broker was elected leader.
     Elected,
-    /// An entry is durable in its log, but not applied.
+    /// An entry is durable in the broker's log, but not yet applied.
     Written,
-    /// It learned that an entry is committed, but has not applied it.
+    /// The broker learned that an entry is committed, but has not applied it yet.
     Committed,
-    /// It applied an entry, but has not answered.
+    /// The broker applied an entry, but has not responded yet.
     Applied,
-    /// It removed entries of a deposed leader.
+    /// The broker truncated entries of a deposed leader.
     Truncated,
-    /// The first entry after such a removal is durable.
+    /// The first entry after a truncation became durable.
     Overwritten,
-    /// As [`Moment::Overwritten`], but the log is shorter than before.
+    /// Like [`TriggerPoint::Overwritten`], but the log is shorter than before the truncation.
     Shortened,
-    /// It created a replica's log.
+    /// The broker created a replica's log.
     Created,
-    /// It wrote a checkpoint.
+    /// The broker wrote a checkpoint.
     Checkpointed,
-    /// It purged its log.
+    /// The broker purged its log.
     Purged,
-    /// It begins to replace its files with a snapshot.
+    /// The broker started to replace a replica's files with a snapshot.
     Installing,
-    /// It has replaced its files with a snapshot.
+    /// The broker finished replacing a replica's files with a snapshot.
     Installed,
-    /// It begins to hand a leadership over.
+    /// The broker started a leadership transfer.
     HandingOver,
-    /// It handed a leadership over.
+    /// The broker completed a leadership transfer.
     HandedOver,
 }
 
 impl Moment {
-    /// The moment that an event stands for, if any.
+    /// Returns the trigger point that corresponds to an event, if any.
     pub(super) fn of(event: &ProbeEvent) -> Option<Self> {
         Some(match event {
             ProbeEvent::Voted { .. } => Self::Voted,

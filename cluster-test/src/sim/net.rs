@@ -1,4 +1,4 @@
-//! The simulated network, as used by brokers and clients.
+//! Adapters that connect brokers and clients to the simulated network.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -11,7 +11,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use turmoil::net::{TcpListener, TcpStream};
 
-/// Sockets of the simulated host on whose runtime they are used.
+/// The brokers' network implementation. Sockets belong to the simulated host whose runtime uses them.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct SimNet;
 
@@ -55,7 +55,7 @@ impl Listener for SimListener {
     }
 }
 
-/// How SDK clients connect within the simulation.
+/// The connector that SDK clients use inside the simulation.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct SimConnect;
 

@@ -1,4 +1,4 @@
-//! The operator: makes administrative changes to the cluster when the nemesis asks for them.
+//! The simulated operator, which performs admin operations on the cluster at the request of the nemesis.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -18,45 +18,46 @@ use super::orders::Wish;
 use super::trace::Trace;
 use crate::transfers::Transfers;
 
-/// Pause between two checks for a job. Unit: simulated.
+/// Interval at which the operator polls for new tasks, in simulated time.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
-/// Maximum number of waiting jobs.
+/// Maximum number of queued tasks.
 const JOBS_MAX: usize = 4;
 
-/// A change of the cluster.
+/// An admin operation for the operator to perform.
 #[derive(Debug, Clone)]
 pub(super) enum Job {
-    /// Moves the leadership of a partition of the workload's topic.
+    /// Transfers the leadership of a partition of the workload topic.
     Transfer {
-        /// The partition.
+        /// The partition index.
         partition: u32,
-        /// The broker that is to lead.
+        /// ID of the broker that should become leader.
         to: u32,
     },
-    /// Creates a topic, and lets an earlier one grow.
+    /// Creates a topic and adds partitions to the previously created one.
     CreateTopic,
-    /// Has a topic compacted.
+    /// Requests a compaction of the compacted topic.
     Compact,
-    /// Gives an order that takes a while.
+    /// Starts or reverts a long-running reassignment.
     Order(Wish),
 }
 
-/// Queue of jobs, and the worker that does them.
+/// The simulated operator: a queue of admin tasks, and the auxiliary workloads.
 #[derive(Debug, Default)]
 pub(super) struct Operator {
     jobs: Mutex<VecDeque<Job>>,
-    /// Who reads the topics that it creates.
+    /// The workload that consumes the topics that the operator creates.
     pub(super) later: Later,
-    /// Who writes and reads the topic that is compacted.
+    /// The workload that produces to and consumes the compacted topic.
     pub(super) keyed: Keyed,
-    /// Who moves records exactly once.
+    /// The exactly-once transfer workload.
     pub(super) transfers: Transfers,
-    /// Number of finished jobs.
+    /// Number of tasks that succeeded.
     pub(super) installed: AtomicU64,
 }
 
 impl Operator {
-    /// Queues a job; its outcome is recorded when it is known.
+    /// Queues a task. Always returns `Err` with a reason, so that the nemesis records the fault as skipped.
+    /// The operator records the actual outcome once it is known.
     pub(super) fn ask<T>(&self, job: Job) -> Result<T, String> {
         let mut jobs = self.jobs.lock().unwrap_or_else(PoisonError::into_inner);
         if jobs.len() >= JOBS_MAX {
@@ -70,7 +71,7 @@ impl Operator {
         self.jobs.lock().unwrap_or_else(PoisonError::into_inner).pop_front()
     }
 
-    /// Does jobs until `stop`.
+    /// Performs queued tasks until `stop` is cancelled.
     pub(super) async fn run(
         self: Arc<Self>,
         config: ClientConfig,

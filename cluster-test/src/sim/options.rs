@@ -1,4 +1,4 @@
-//! Input and output of a run.
+//! The configuration and the report of a simulation run.
 
 use std::time::Duration;
 
@@ -6,52 +6,53 @@ use serde::{Deserialize, Serialize};
 
 use super::fault::FaultKind;
 
-/// Options of a run; the same for all seeds of a sweep.
+/// Options for a simulation run. All seeds of a sweep use the same options.
 #[derive(Debug, Clone)]
 pub struct SimConfig {
-    /// Length of the safety phase. Unit: simulated.
+    /// Duration of the safety (fault injection) phase, in simulated time.
     pub secs: Duration,
-    /// Cluster sizes from which a seed chooses: 3 and 5.
+    /// Cluster sizes that a seed can choose from. The supported sizes are 3 and 5.
     pub nodes: Vec<u32>,
-    /// Kinds of faults that occur in every seed, besides those that it draws.
+    /// Fault kinds enabled in every seed, in addition to the randomly selected ones.
     pub with: Vec<FaultKind>,
-    /// True: every seed has a queue; false: some have.
+    /// If true, every seed has a queue. Otherwise only some seeds do.
     pub queues: bool,
-    /// False: no faults.
+    /// If false, only the faults in `forced_faults` are injected.
     pub faults: bool,
-    /// True if the lines of the trace are kept for printing.
+    /// Whether to keep the trace lines for printing.
     pub keep_trace: bool,
-    /// Level of the brokers' logs in the trace, or a filter such as `info,broker::raft=debug`; `None`: without them.
+    /// Log level or filter (such as `info,broker::raft=debug`) for including broker logs in the trace. `None`
+    /// omits them.
     pub logs: Option<String>,
 }
 
-/// Outcome of one seed.
+/// The summary of one seed's run.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct SeedReport {
-    /// The seed.
+    /// The seed that was run.
     pub seed: u64,
-    /// Brokers.
+    /// Number of brokers.
     pub nodes: u32,
     /// Hash of the trace, as 16 hex digits.
     pub hash: String,
-    /// Events in the trace.
+    /// Number of events in the trace.
     pub events: u64,
-    /// Simulated milliseconds.
+    /// Simulated duration of the run, in milliseconds.
     pub sim_ms: u64,
-    /// Processor time of the run. Unit: ms. Not part of the determinism check.
+    /// CPU time of the run, in milliseconds. Not part of the determinism check.
     pub cpu_ms: u64,
-    /// Records acked.
+    /// Number of acknowledged records.
     pub acked: u64,
-    /// Faults installed.
+    /// Number of injected faults.
     pub faults: u64,
     /// Violated invariants and failed checks.
     pub violations: Vec<String>,
-    /// What did not make progress after the heal.
+    /// Liveness failures, such as partitions or clients that made no progress after the faults were healed.
     pub liveness_failures: Vec<String>,
 }
 
 impl SeedReport {
-    /// True if nothing is wrong.
+    /// Returns true if the run had no violations and no liveness failures.
     pub fn is_clean(&self) -> bool {
         self.violations.is_empty() && self.liveness_failures.is_empty()
     }

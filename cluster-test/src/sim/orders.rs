@@ -1,4 +1,5 @@
-//! Orders of an operator: partitions move, brokers are emptied, removed and taken back, the topic gets more replicas.
+//! Random admin operations that move replicas: reassigning partitions, draining, removing and undraining
+//! brokers, and changing the replication factor.
 
 use std::time::Duration;
 
@@ -11,26 +12,27 @@ use super::clients::REPLICAS;
 use super::load::TOPIC;
 use super::plan::{Plan, pick};
 
-/// Time for everything that moves to arrive. Unit: simulated.
+/// Timeout for all reassignments to finish, in simulated time.
 const CALM_WITHIN: Duration = Duration::from_secs(120);
-/// Pause between two looks. Unit: simulated.
+/// Interval between two checks of the cluster state, in simulated time.
 const LOOK_EVERY: Duration = Duration::from_millis(300);
-/// Looks in a row that must find nothing on its way: the cluster looks for what to move every few seconds.
+/// Number of consecutive checks that must find no pending work. One is not enough, because the cluster only
+/// plans reassignments every few seconds.
 const STILL_LOOKS: u32 = 20;
 
-/// What the operator wants.
+/// An admin operation that starts or reverts a reassignment.
 #[derive(Debug, Clone)]
 pub(super) enum Wish {
-    /// A job.
+    /// Starts a reassignment job.
     Start(Order),
-    /// A drained broker is taken back.
+    /// Puts a draining broker back into service.
     Undrain(u32),
-    /// The newest job that runs is taken back.
+    /// Cancels the newest running job.
     Cancel,
 }
 
 impl Wish {
-    /// Draws any order, sensible or not: what cannot be, the cluster must refuse.
+    /// Generates a random action, which may be invalid. The cluster must reject invalid ones.
     pub(super) fn draw(random: &Random, plan: &Plan) -> Self {
         let broker = || u32::try_from(random.range(1..u64::from(plan.nodes) + 1)).unwrap_or(1);
         let topic = || TOPIC.to_owned();
@@ -58,7 +60,7 @@ impl Wish {
         }
     }
 
-    /// Gives the order; does not wait until it is carried out.
+    /// Submits the action without waiting for the resulting job to finish.
     pub(super) async fn give(&self, client: &Client) -> Result<(), ClientError> {
         let admin = client.admin();
         match self {
@@ -84,7 +86,8 @@ async fn cancel(client: &Client, number: u64) -> Result<(), ClientError> {
     client.admin().cancel_job(pb::CancelJobRequest { number, dry_run: false }).await.map(drop)
 }
 
-/// Takes all orders back, gives the topic its replicas, and waits until nothing moves any more.
+/// Reverts all admin actions, restores the topic's replication factor, and waits until no reassignment is
+/// running.
 pub(super) async fn calm(client: &Client, plan: &Plan) -> Result<(), String> {
     let end = tokio::time::Instant::now() + CALM_WITHIN;
     let (mut still, mut last) = (0, String::new());
@@ -102,7 +105,8 @@ pub(super) async fn calm(client: &Client, plan: &Plan) -> Result<(), String> {
     Ok(())
 }
 
-/// What is on its way, if anything is.
+/// Takes one step toward a stable cluster. Returns a description of what is still pending, or `None` if
+/// nothing is.
 async fn look(client: &Client, plan: &Plan) -> Result<Option<String>, ClientError> {
     let admin = client.admin();
     let brokers = admin.list_brokers(pb::ListBrokersRequest {}).await?.brokers;

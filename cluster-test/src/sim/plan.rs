@@ -1,8 +1,8 @@
-//! Everything that a seed decides before the first tick: size and settings of the cluster, speed of its
-//! parts, and its faults.
+//! The plan of a run: everything that the seed determines before the first tick, namely the cluster size and
+//! settings, the timing of its components, and the faults.
 //!
-//! Each seed uses only some kinds of faults (swarm testing): with all of them all the time, a run would never
-//! reach states that need a quiet moment.
+//! Each seed enables only some fault kinds (swarm testing). With all of them always enabled, a run would
+//! never reach states that require a quiet period.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,40 +16,40 @@ use super::load::Load;
 use super::options::SimConfig;
 use crate::invariant::LAG_MAX;
 
-/// One seed's choices.
+/// All choices derived from one seed.
 #[derive(Debug, Clone)]
 pub(super) struct Plan {
-    /// The seed itself.
+    /// The seed from which the plan was generated.
     pub(super) seed: u64,
-    /// Brokers: 3 or 5.
+    /// Number of brokers: 3 or 5.
     pub(super) nodes: u32,
-    /// Voters of the metadata group.
+    /// Number of voters in the metadata Raft group.
     pub(super) metadata_voters: u32,
     /// Length of a tick: 1 ms for a quarter of the seeds, 5 ms for the rest.
     pub(super) tick: Duration,
-    /// Maximum duration of a disk job on a healthy device. Unit: ms.
+    /// Maximum latency of an I/O job on a healthy disk, in milliseconds.
     pub(super) device_ms: u64,
-    /// Sizes and intervals of the brokers.
+    /// Storage sizes and intervals for all brokers.
     pub(super) settings: Settings,
-    /// Retention of the workload's topic: longer than the run, so that nothing may be removed, and shorter
-    /// than the jumps of the clocks.
+    /// Retention of the workload topic. It is longer than the run, so no record may be deleted, and shorter
+    /// than the largest clock jumps.
     pub(super) retention: Duration,
-    /// Silence after which replicas are built anew on other brokers.
+    /// How long a broker may be unreachable before its replicas are rebuilt on other brokers.
     pub(super) replace_after: Duration,
-    /// How the cluster is founded.
+    /// How the cluster bootstraps.
     pub(super) founding: Founding,
-    /// What the partitions have behind them when the workload begins.
+    /// The state of the partitions when the workload starts.
     pub(super) beginning: Beginning,
-    /// What the clients do.
+    /// The client workload.
     pub(super) load: Load,
-    /// True if some of them move records exactly once.
+    /// True if the exactly-once transfer workload runs.
     pub(super) transfers: bool,
-    /// What happens to the cluster.
+    /// The faults to inject.
     pub(super) faults: FaultPlan,
 }
 
-/// Settings of all brokers; far below what a user may set, so that rolled files, snapshots and purges happen
-/// within seconds.
+/// Storage settings for all brokers. They are far below the minimums allowed for users, so that file rolls,
+/// snapshots and purges happen within seconds.
 #[derive(Debug, Clone)]
 pub(super) struct Settings {
     wal_file_bytes: u64,
@@ -60,38 +60,39 @@ pub(super) struct Settings {
     write_once_bytes: u64,
 }
 
-/// How the cluster is founded. It must always succeed in the end.
+/// How the cluster bootstraps. Bootstrap must always succeed eventually.
 #[derive(Debug, Clone)]
 pub(super) struct Founding {
-    /// Number of brokers that found it together; the others join.
+    /// Number of brokers that bootstrap the cluster together. The others join later.
     pub(super) expect: u32,
-    /// Number of brokers, counted from the first, that are seeds.
+    /// Number of seed brokers, counted from broker 1.
     pub(super) seeds: u32,
-    /// When each broker starts for the first time.
+    /// Delay before each broker's first start.
     pub(super) starts: Vec<Duration>,
-    /// Duration of faults during the founding.
+    /// How long faults are injected during bootstrap.
     pub(super) trouble: Duration,
 }
 
-/// The faults of a run.
+/// The fault injection plan of a run.
 #[derive(Debug, Clone)]
 pub(super) struct FaultPlan {
-    /// Kinds of faults with their weights; empty: none.
+    /// The enabled fault kinds with their weights. If empty, no faults are injected.
     pub(super) kinds: BTreeMap<FaultKind, u64>,
-    /// Mean time between two faults.
+    /// Mean interval between two faults.
     pub(super) mean_gap: Duration,
-    /// The one broker whose durable bytes may be destroyed.
+    /// The only broker whose durable data may be corrupted or wiped.
     pub(super) victim: u32,
 }
 
-/// Additional weight of kinds of faults that were requested.
+/// Extra weight for fault kinds requested with `--with`.
 const WITH_WEIGHT: u64 = 6;
 
-/// Kinds of faults that came when the choices of seeds were made, each with what its own choices are derived from.
+/// Fault kinds that are selected with their own random generator, each with the salt for its seed. This keeps
+/// them from changing the other choices of existing seeds.
 const LATER_KINDS: [(FaultKind, u64); 3] =
     [(FaultKind::Orders, 0x0DE5), (FaultKind::LateBeats, 0x1A7E), (FaultKind::Compact, 0x0C0C)];
 
-/// Longer than all phases of a run without the one with faults.
+/// Upper bound on the total duration of all phases other than fault injection.
 const BESIDE_FAULTS: Duration = Duration::from_secs(600);
 
 const KIB: u64 = 1 << 10;
@@ -100,20 +101,20 @@ const MIB: u64 = 1 << 20;
 impl Settings {
     fn draw(random: &Random) -> Self {
         Self {
-            // Half of the smallest size must still hold the largest entry that a broker makes.
+            // Half of the smallest file size must still fit the largest entry that a broker writes.
             wal_file_bytes: pick(random, &[2 * MIB + 256 * KIB, 4 * MIB, 8 * MIB]),
             wal_pool_files: pick(random, &[1, 4, 8]),
             segment_bytes: pick(random, &[64 * KIB, 256 * KIB, MIB]),
             flush_interval_ms: pick(random, &[50, 200, 1_000]),
-            // With the small value, leaders purge entries that absent followers still need, so that those get
-            // snapshots.
+            // With the smaller value, leaders purge entries that offline followers still need, which forces
+            // snapshot transfers.
             wal_outstanding_max: pick(random, &[32 * MIB, 128 * MIB]),
-            // All batches, only larger ones, or none.
+            // Enables write-once storage for all batches, only for larger ones, or for none.
             write_once_bytes: pick(random, &[0, 0, 512, MIB]),
         }
     }
 
-    /// Applies the settings to a configuration.
+    /// Applies the settings to a broker configuration.
     pub(super) fn apply(&self, config: &mut BrokerConfig) {
         let storage = &mut config.storage;
         storage.wal_file_bytes = self.wal_file_bytes;
@@ -124,7 +125,8 @@ impl Settings {
         storage.write_once_bytes = self.write_once_bytes;
         storage.reject_free_bytes = 8 * MIB;
         config.limits.tail_cache_bytes = 4 * MIB;
-        // The default depends on the host, and would enter the metadata log.
+        // The default depends on the host and is written to the metadata log, which would make runs
+        // host-dependent.
         config.limits.replicas = Some(10_000);
         config.replica.lag_max_ms = u64::try_from(LAG_MAX.as_millis()).unwrap_or(u64::MAX);
         config.topics.default_partitions = 3;
@@ -133,7 +135,7 @@ impl Settings {
 }
 
 impl Founding {
-    /// Uses its own random numbers, so that all other choices of a seed stay the same.
+    /// Uses a separate random generator so that the seed's other choices are unaffected.
     fn draw(seed: u64, nodes: u32, faults: bool) -> Self {
         let random = Random::from_seed(seed ^ 0xF0_04D1);
         let some = |most: u32| pick(&random, &[1, 3, 5].map(|count: u32| count.min(most)));
@@ -153,12 +155,13 @@ impl FaultPlan {
                 || LATER_KINDS.iter().any(|later| later.0 == *kind)
         };
         let kinds_at_first = FaultKind::ALL.iter().filter(|kind| !is_apart(kind));
-        // Old copies came later than the others, and are drawn behind them, so that seeds stay the same.
+        // `OldCopy` is selected after all other kinds, so that it does not change their selection for
+        // existing seeds.
         for kind in kinds_at_first.chain([&FaultKind::OldCopy]) {
             let (weight, is_drawn) = (random.range(1..6), random.range(0..100) < 40);
             let asked = with.contains(kind);
             if is_drawn || asked {
-                // Requested kinds are frequent, or a short run might not have any.
+                // Give requested kinds a high weight. Otherwise a short run might not inject them at all.
                 kinds.insert(*kind, weight + if asked { WITH_WEIGHT } else { 0 });
             }
         }
@@ -171,8 +174,8 @@ impl FaultPlan {
 }
 
 impl FaultPlan {
-    /// Adds one of the later kinds to some seeds, or to this one in any case. Uses its own random numbers, so that all other choices
-    /// of a seed stay the same.
+    /// Enables one of `INDEPENDENT_KINDS` for a third of the seeds, or unconditionally if `always` is set.
+    /// Uses a separate random generator so that the seed's other choices are unaffected.
     fn add(&mut self, (kind, salt): (FaultKind, u64), seed: u64, always: bool) {
         let random = Random::from_seed(seed ^ salt);
         if always || random.range(0..3) == 0 {
@@ -180,8 +183,9 @@ impl FaultPlan {
         }
     }
 
-    /// Puts a copy beside the cluster, only where that is asked for: it doubles the work. Brokers that lose their disks or leave are
-    /// another story, since nobody remembers the starts of what they had before.
+    /// Enables the cluster clone fault only if it was requested, because it doubles the work. Disables the
+    /// faults in which brokers lose their disks or leave the cluster, because the cluster then forgets their
+    /// earlier incarnations.
     fn add_copy(&mut self, with: &[FaultKind]) {
         use FaultKind::{BitRot, CopyBeside, OldCopy, Orders, WalRot, Wipe};
         if with.contains(&CopyBeside) {
@@ -190,14 +194,14 @@ impl FaultPlan {
         }
     }
 
-    /// True if the cluster has nothing to bear but orders.
+    /// Returns true if reassignments are the only enabled fault kind.
     pub(super) fn is_orders_only(&self) -> bool {
         self.kinds.keys().eq([&FaultKind::Orders])
     }
 }
 
 impl Plan {
-    /// Draws the choices of `seed` under `config`.
+    /// Generates the plan for `seed` with the options in `config`.
     pub(super) fn draw(seed: u64, config: &SimConfig) -> Self {
         let random = Random::from_seed(seed);
         let nodes = pick(&random, &config.nodes);
@@ -232,18 +236,18 @@ impl Plan {
         }
     }
 
-    /// Derives a seed for one part of the world.
+    /// Derives the random seed for one component of the simulation.
     pub(super) fn derive(&self, part: u64, number: u64) -> u64 {
         Random::from_seed(self.seed ^ part.rotate_left(40) ^ number.rotate_left(20)).u64()
     }
 }
 
-/// Sometimes shorter than the stops of brokers.
+/// Picks the replica replacement delay, which is sometimes shorter than a broker's downtime.
 fn replace_after(seed: u64) -> Duration {
     Duration::from_secs(pick(&Random::from_seed(seed ^ 0x6E9), &[1, 3, 600]))
 }
 
-/// One of `choices`, which must not be empty.
+/// Picks a random element of `choices`, which must not be empty.
 pub(super) fn pick<T: Copy>(random: &Random, choices: &[T]) -> T {
     let at = usize::try_from(random.range(0..choices.len() as u64)).unwrap_or(0);
     choices[at]

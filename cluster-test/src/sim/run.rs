@@ -1,4 +1,4 @@
-//! Runs one seed from the first tick to the verdict.
+//! Runs one seed through all phases and checks the results.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -24,38 +24,38 @@ use super::trace::Trace;
 use super::world::World;
 use crate::harness::cpu_seconds;
 
-/// Time for a new cluster to form. Unit: simulated.
+/// Timeout for a new cluster to bootstrap, in simulated time.
 const FORM_WITHIN: Duration = Duration::from_secs(30);
-/// Time after the heal within which every partition must accept writes again. Unit: simulated.
+/// Every partition must accept writes again within this simulated time after the faults are healed.
 const WRITABLE_WITHIN: Duration = Duration::from_secs(10);
-/// Time after the heal within which every client must make progress. Unit: simulated.
+/// Every client must make progress within this simulated time after the faults are healed.
 const LIVE_WITHIN: Duration = Duration::from_secs(15);
-/// Time for the clients to end, including the wait for outcomes. Unit: simulated.
+/// Timeout for the clients to stop, including the wait for pending sends, in simulated time.
 const END_WITHIN: Duration = Duration::from_secs(60);
-/// Time for the final read, longer than all limits within it. Unit: simulated.
+/// Timeout for the final read, in simulated time. It is longer than each timeout used within the final read.
 const LOOK_WITHIN: Duration = Duration::from_secs(400);
-/// Orders alone never stop a partition for so long. Unit: simulated.
+/// Without other faults, reassignments must never stall a partition for this long, in simulated time.
 const MOVES_UNSEEN: Duration = Duration::from_secs(10);
 
-/// Maximum number of printed findings of each anomaly; the rest is only counted.
+/// Maximum number of findings printed per anomaly type. The rest are only counted.
 const TOLD_MAX: usize = 3;
 
-/// Result of a seed.
+/// The complete result of running one seed.
 #[derive(Debug)]
 pub struct Outcome {
-    /// The summary.
+    /// The summary of the run.
     pub report: SeedReport,
-    /// The trace, with its lines if they were kept.
+    /// The event trace. It contains lines only if they were kept.
     pub trace: Trace,
-    /// The history of the clients' calls, and the faults.
+    /// The history of client operations and injected faults.
     pub history: Vec<Event>,
 }
 
-/// Runs one seed. Only one per process, because thread-local state outlives a run and would leak into the
-/// next.
+/// Runs one seed. Call this only once per process, because thread-local state outlives a run and would leak
+/// into the next one.
 ///
 /// # Errors
-/// If the harness itself failed.
+/// Fails if the test harness itself fails. Findings are returned in the report.
 pub fn run_seed(seed: u64, config: &SimConfig) -> Result<Outcome> {
     let mut run = Run::new(seed, config)?;
     run.all(config)?;
@@ -165,7 +165,8 @@ impl Run {
         self.copy_lives()
     }
 
-    /// Waits until a copy that was put up beside the cluster leads the metadata and all partitions of the workload's topic.
+    /// If the cluster was cloned, waits until the clone has elected leaders for the metadata group and for
+    /// all partitions of the workload topic.
     fn copy_lives(&mut self) -> Result<()> {
         let copies = self.world.copies.clone();
         let partitions = usize::try_from(self.world.plan.load.partitions).unwrap_or(usize::MAX);
@@ -178,7 +179,7 @@ impl Run {
         Ok(())
     }
 
-    /// Steps until a condition holds; false if it does not within the time.
+    /// Steps the simulation until `condition` holds or an invariant is violated. Returns false on timeout.
     fn until(&mut self, within: Duration, holds: impl Fn() -> bool) -> Result<bool> {
         let end = self.world.elapsed() + within;
         while !holds() {
@@ -195,7 +196,7 @@ impl Run {
         Ok(true)
     }
 
-    /// True once an invariant was violated.
+    /// Returns true once an invariant has been violated.
     fn is_broken(&self) -> bool {
         self.world.watch.broken().is_some()
     }
@@ -205,7 +206,7 @@ impl Run {
         self.report.liveness_failures.push(what);
     }
 
-    /// Checks that every replica was read up to the end that a quorum proves.
+    /// Checks that every replica was read up to the end offset confirmed by a quorum.
     fn judge_final_reads(&mut self) -> Option<FinalReads> {
         match self.stage.final_reads()? {
             Ok(reads) => {
@@ -237,10 +238,10 @@ impl Run {
         let retention = world.plan.beginning == Beginning::InsideBatch;
         let expectations = Expectations { replicas, retention, ..Expectations::default() };
         let joined = History::from_events(vec![(format!("seed-{}", report.seed), history.clone())])?;
-        // The history of a run that was aborted proves nothing.
+        // The history of an aborted run is incomplete, so it is not checked.
         if broken.is_none() {
             report.violations.extend(told(&check(&joined, &expectations)));
-            // Readers may ask for what stood before the first record that is left.
+            // If records were deleted, consumers may legitimately request offsets below the log start offset.
             report.violations.extend(out_of_range(&history).filter(|_| !retention));
         }
         for violation in &report.violations {
@@ -256,7 +257,7 @@ impl Run {
     }
 }
 
-/// The first findings of each anomaly, and the number of others.
+/// Formats the first few findings of each anomaly type, followed by a count of the remaining ones.
 fn told(verdict: &Verdict) -> Vec<String> {
     let mut told = Vec::new();
     for (anomaly, count) in &verdict.counts {
@@ -270,7 +271,8 @@ fn told(verdict: &Verdict) -> Vec<String> {
     told
 }
 
-/// Where nothing is ever removed no offset is out of range, since nobody requests more than was already read.
+/// Reports the first out-of-range error in the history. If no records are ever deleted, such an error is
+/// always wrong, because no consumer requests an offset beyond what has already been read.
 fn out_of_range(history: &[Event]) -> Option<String> {
     let lie = history.iter().find(|event| match &event.kind {
         EventKind::Fail { err, .. } => *err == ErrorCode::OffsetOutOfRange.name(),

@@ -1,4 +1,4 @@
-//! Signals between the simulated world and the clients.
+//! Signals that coordinate the phases of a run between the simulation driver and the clients.
 
 use std::sync::atomic::AtomicU32;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -6,28 +6,28 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use tokio_util::sync::CancellationToken;
 use verify::workload::{FinalReads, Progress, ProgressWatch, WorkerProgress};
 
-/// Signals and counters that the world, which runs the ticks, shares with the clients inside it.
+/// Signals and counters shared between the simulation driver and the simulated clients.
 #[derive(Debug, Default)]
 pub(super) struct Stage {
-    /// Cancelled when the topic exists.
+    /// Cancelled once the workload topic exists.
     pub(super) ready: CancellationToken,
-    /// Cancelled to end the workload.
+    /// Cancelled to stop the workload.
     pub(super) stop: CancellationToken,
-    /// Cancelled to begin the final read.
+    /// Cancelled to start the final read.
     pub(super) last_look: CancellationToken,
-    /// Number of machines whose workload has ended.
+    /// Number of client machines whose workload has finished.
     pub(super) ended: AtomicU32,
     watches: Mutex<Vec<ProgressWatch>>,
     final_reads: Mutex<Option<Result<FinalReads, String>>>,
 }
 
 impl Stage {
-    /// Adds the progress of a workload.
+    /// Registers the progress counters of a workload.
     pub(super) fn watch(&self, watch: ProgressWatch) {
         lock(&self.watches).push(watch);
     }
 
-    /// Progress of all workloads.
+    /// Returns a snapshot of the progress of all workloads.
     pub(super) fn progress(&self) -> Snapshot {
         Snapshot(lock(&self.watches).iter().map(ProgressWatch::snapshot).collect())
     }
@@ -37,7 +37,7 @@ impl Stage {
         *lock(&self.final_reads) = Some(reads);
     }
 
-    /// Result of the final read; `None` until it has ended.
+    /// Returns the result of the final read, or `None` if it has not finished.
     pub(super) fn final_reads(&self) -> Option<Result<FinalReads, String>> {
         lock(&self.final_reads).clone()
     }
@@ -47,12 +47,12 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// The counters of all workloads at one moment.
+/// The progress counters of all workloads at one point in time.
 #[derive(Debug, Default)]
 pub(super) struct Snapshot(Vec<Progress>);
 
 impl Snapshot {
-    /// Records with a receipt.
+    /// Returns the total number of acknowledged records.
     pub(super) fn acked(&self) -> u64 {
         self.0.iter().map(|progress| progress.total(|worker| worker.acked)).sum()
     }

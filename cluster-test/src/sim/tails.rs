@@ -1,4 +1,4 @@
-//! Tracks the ends of all logs, to detect moments that no single event shows.
+//! Tracks the end of every Raft log, to detect trigger points that span more than one event.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use raft_store::{GroupReplica, LogPosition, WalEvent};
 
 use super::moment::Moment;
 
-/// The end of one log.
+/// The state of the end of one replica's log.
 #[derive(Debug, Default)]
 struct Tail {
     /// Index of the last entry.
@@ -15,21 +15,21 @@ struct Tail {
     cut: Option<Cut>,
 }
 
-/// Entries that were removed, and are not yet replaced by other durable ones.
+/// A truncation whose removed entries have not yet been replaced by durable ones.
 #[derive(Debug)]
 struct Cut {
-    /// Last index removed.
+    /// The highest index that was removed.
     last: u64,
-    /// The first entry after it, once it is appended.
+    /// Position of the first entry appended after the truncation, if any.
     next: Option<LogPosition>,
 }
 
-/// The ends of all logs: a few numbers for each replica.
+/// Tracks the log end of every replica, using constant space per replica.
 #[derive(Debug, Default)]
 pub(super) struct Tails(BTreeMap<GroupReplica, Tail>);
 
 impl Tails {
-    /// Applies an event; returns the moment that it completes, if any.
+    /// Applies an event and returns the trigger point that it completes, if any.
     pub(super) fn moment(&mut self, event: &ProbeEvent) -> Option<Moment> {
         let ProbeEvent::Wal(event) = event else { return None };
         match event {
@@ -48,7 +48,7 @@ impl Tails {
             }
             WalEvent::Truncated { of, from } => {
                 let tail = self.0.entry(*of).or_default();
-                // Several removals in a row: entries of the first one are still on the disk.
+                // After consecutive truncations, the entries removed by the first one are still on disk.
                 let last = tail.cut.as_ref().map_or(tail.last, |cut| cut.last.max(tail.last));
                 *tail = Tail { last: from.saturating_sub(1), cut: Some(Cut { last, next: None }) };
                 None
@@ -88,7 +88,7 @@ mod tests {
             (1..=4).for_each(|index| appended(&mut tails, 1, index));
             assert_eq!(tails.moment(&ProbeEvent::Wal(WalEvent::Truncated { of: OF, from: 3 })), None);
             (3..3 + entries).for_each(|index| appended(&mut tails, 2, index));
-            // A removed entry that becomes durable late does not count.
+            // A truncated entry that becomes durable late is ignored.
             assert_eq!(durable(&mut tails, 1, 3), None);
             assert_eq!(durable(&mut tails, 2, 3), Some(moment));
             assert_eq!(durable(&mut tails, 2, 4), None);

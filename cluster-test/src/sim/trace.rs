@@ -1,26 +1,26 @@
-//! Records events in order, with simulated times: a hash that must be the same in two runs of a seed, and
-//! lines for printing.
+//! The event trace of a run. It records events in order with their simulated times, and keeps a hash that
+//! must be identical for two runs of the same seed, and optionally the lines for printing.
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// Simulated time of the whole world. Cheap to clone.
+/// The global simulated clock. Cheap to clone.
 #[derive(Debug, Clone, Default)]
 pub(super) struct SimClock(Arc<Ticks>);
 
 #[derive(Debug, Default)]
 struct Ticks {
-    /// Time at the last boundary between two ticks. Unit: ns.
+    /// Simulated time at the last tick boundary, in nanoseconds.
     border: AtomicU64,
-    /// True while hosts are torn down, because their own clocks are gone then.
+    /// True while hosts are being torn down, when their own clocks are unavailable.
     frozen: AtomicBool,
 }
 
 impl SimClock {
-    /// Nanoseconds since the simulation began: within a tick from the calling host, otherwise at the last
-    /// boundary.
+    /// Returns the nanoseconds since the start of the simulation. Uses the calling host's clock during a
+    /// tick, and the last tick boundary otherwise.
     pub(super) fn now_ns(&self) -> u64 {
         let border = self.0.border.load(Ordering::Relaxed);
         if self.0.frozen.load(Ordering::Relaxed) {
@@ -33,7 +33,8 @@ impl SimClock {
         self.0.border.store(nanos(elapsed), Ordering::Relaxed);
     }
 
-    /// Runs something that tears hosts down.
+    /// Runs `work` with the clock frozen at the last tick boundary. Required for any operation that tears
+    /// down hosts.
     pub(super) fn frozen<T>(&self, work: impl FnOnce() -> T) -> T {
         self.0.frozen.store(true, Ordering::Relaxed);
         let result = work();
@@ -49,7 +50,7 @@ fn nanos(time: Duration) -> u64 {
 const FNV_OFFSET: u64 = 0xCBF2_9CE4_8422_2325;
 const FNV_PRIME: u64 = 0x0100_0000_01B3;
 
-/// The trace of one seed. Cheap to clone.
+/// The event trace of one seed. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Trace(Arc<Inner>);
 
@@ -64,12 +65,12 @@ struct Inner {
 struct Sum {
     hash: u64,
     events: u64,
-    /// Times in ns and texts, if they are kept.
+    /// The time in nanoseconds and the text of each event, if lines are kept.
     lines: Vec<(u64, String)>,
 }
 
 impl Trace {
-    /// An empty trace; with `keep` the events are also kept as lines.
+    /// Creates an empty trace. With `keep_lines`, events are stored for printing as well as hashed.
     pub(super) fn new(clock: SimClock, keep: bool) -> Self {
         let sum = Sum { hash: FNV_OFFSET, events: 0, lines: Vec::new() };
         Self(Arc::new(Inner { clock, keep, sum: Mutex::new(sum) }))
@@ -84,7 +85,7 @@ impl Trace {
         self.note_at(self.0.clock.now_ns(), event.to_string());
     }
 
-    /// Adds an event from another recording. Unit of `time`: ns.
+    /// Adds an event with an explicit time in nanoseconds, such as an event from the client history.
     pub(super) fn note_at(&self, time: u64, text: String) {
         let mut sum = self.sum();
         for byte in time.to_le_bytes().iter().chain(text.as_bytes()) {
@@ -106,16 +107,16 @@ impl Trace {
         self.sum().events
     }
 
-    /// Adds lines of a log at the current time, which are not part of the hash.
+    /// Adds log output at the current time. It is not included in the hash.
     pub(super) fn log(&self, text: &str) {
         let time = self.0.clock.now_ns();
         self.sum().lines.extend(text.lines().map(|line| (time, line.to_owned())));
     }
 
-    /// The kept lines, by time.
+    /// Returns the stored lines, sorted by time.
     pub fn lines(&self) -> Vec<String> {
         let mut lines = self.sum().lines.clone();
-        // Stable, so that events at the same time stay in their order.
+        // The sort is stable, so events with the same time keep their order.
         lines.sort_by_key(|(time, _)| *time);
         let show = |(time, text): (u64, String)| {
             format!("{:>12.6} {text}", Duration::from_nanos(time).as_secs_f64())

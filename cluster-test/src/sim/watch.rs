@@ -1,5 +1,5 @@
-//! Receives the events of every broker: passes them to the invariants, and triggers the traps for chosen
-//! moments.
+//! The cluster monitor: receives the probe events of every broker, checks them against the invariants, and
+//! fires the traps of targeted faults.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -15,25 +15,25 @@ use super::tails::Tails;
 use super::trace::{SimClock, Trace};
 use crate::invariant::{Invariants, Sighting};
 
-/// What happens to the broker that triggers a trap.
+/// The fault applied to the broker that triggers a trap.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Strike {
-    /// Its process dies.
+    /// The broker process is killed.
     Kill,
-    /// Its machine loses power.
+    /// The broker's machine loses power.
     Power,
-    /// It is cut off from the other brokers; clients can reach it.
+    /// The broker is partitioned from the other brokers. Clients can still reach it.
     Cut,
-    /// It is cut off from the other brokers, together with all clients.
+    /// The broker and all clients are partitioned from the other brokers.
     CutWithClients,
 }
 
-/// Strikes a broker at a chosen moment.
+/// A pending targeted fault, which fires when a broker reaches a trigger point.
 #[derive(Debug, Clone)]
 pub(super) struct Trap {
     pub(super) kind: FaultKind,
     pub(super) moment: Moment,
-    /// Number of moments to let pass before it strikes.
+    /// Number of occurrences of the trigger point to skip before firing.
     pub(super) passes: u64,
     pub(super) strike: Strike,
 }
@@ -43,11 +43,11 @@ pub(super) struct Trap {
 pub(super) struct TriggeredTrap {
     pub(super) broker: u32,
     pub(super) trap: Trap,
-    /// What the broker was doing.
+    /// The event that triggered the trap, formatted for display.
     pub(super) event: String,
 }
 
-/// Listener of all brokers. Cheap to clone.
+/// Observes the probe events of all brokers in a cluster. Cheap to clone.
 #[derive(Debug, Clone)]
 pub(super) struct Watch(Arc<Inner>);
 
@@ -62,13 +62,13 @@ struct Inner {
 struct State {
     invariants: Invariants,
     broken: Option<String>,
-    /// Brokers whose durable bytes were destroyed.
+    /// Brokers whose durable data has been corrupted.
     rotten: BTreeSet<u32>,
     /// The WAL file of the newest durable entry, by broker.
     wal_files: BTreeMap<u32, u64>,
-    /// Brokers that led each Raft group, or applied something of it.
+    /// For each Raft group, the brokers that have led it or applied one of its entries.
     knows: BTreeMap<u64, BTreeSet<u32>>,
-    /// Raft groups that had a leader.
+    /// Raft groups that have had a leader.
     led: BTreeSet<u64>,
     tails: Tails,
     traps: Vec<Trap>,
@@ -84,7 +84,7 @@ impl Watch {
         self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The probe for a broker from one start to the next.
+    /// Creates the probe for one boot of a broker.
     pub(super) fn probe(&self, broker: u32, life: u64, disk: FaultyDisk) -> Probe {
         let watch = self.clone();
         Probe::new(move |event| watch.hear(broker, life, &disk, event))
@@ -112,28 +112,28 @@ impl Watch {
         }
         let Some(triggered) = state.trigger(broker, event) else { return };
         if matches!(triggered.trap.strike, Strike::Kill | Strike::Power) {
-            // At this very moment: nothing that the broker writes from now on counts.
+            // Power off the disk immediately, so that none of the broker's later writes take effect.
             disk.power_off();
         }
         state.triggered.push(triggered);
     }
 
-    /// Number of Raft groups that had a leader.
+    /// Returns the number of Raft groups that have had a leader.
     pub(super) fn groups_led(&self) -> usize {
         self.state().led.len()
     }
 
-    /// The first invariant that was broken, if any was.
+    /// Returns the first invariant violation, if any.
     pub(super) fn broken(&self) -> Option<String> {
         self.state().broken.clone()
     }
 
-    /// Sets a trap.
+    /// Arms a trap.
     pub(super) fn set(&self, trap: Trap) {
         self.state().traps.push(trap);
     }
 
-    /// Number of waiting traps.
+    /// Returns the number of armed traps.
     pub(super) fn traps(&self) -> usize {
         self.state().traps.len()
     }
@@ -143,27 +143,27 @@ impl Watch {
         self.state().traps.clear();
     }
 
-    /// The traps triggered since the last call.
+    /// Removes and returns the traps triggered since the last call.
     pub(super) fn take_triggered(&self) -> Vec<TriggeredTrap> {
         std::mem::take(&mut self.state().triggered)
     }
 
-    /// Number of the WAL file with a broker's newest durable entry.
+    /// Returns the number of the WAL file that contains a broker's newest durable entry.
     pub(super) fn wal_file(&self, broker: u32) -> Option<u64> {
         self.state().wal_files.get(&broker).copied()
     }
 
-    /// Notes that durable bytes of a broker were destroyed.
+    /// Records that a broker's durable data was corrupted.
     pub(super) fn rotted(&self, broker: u32) {
         self.state().rotten.insert(broker);
     }
 
-    /// True if the broker is the only one that ever heard of a Raft group.
+    /// Returns true if some Raft group has state only on this broker.
     pub(super) fn is_alone(&self, broker: u32) -> bool {
         self.state().knows.values().any(|brokers| brokers.len() == 1 && brokers.contains(&broker))
     }
 
-    /// Notes that a broker's disk was emptied; it is sound again.
+    /// Records that a broker's disk was wiped. The empty disk counts as intact again.
     pub(super) fn wiped(&self, broker: u32) {
         let mut state = self.state();
         state.knows.values_mut().for_each(|brokers| _ = brokers.remove(&broker));
@@ -177,7 +177,8 @@ impl State {
         let of_log = self.tails.moment(event);
         let overwritten = of_log.filter(|moment| *moment == Moment::Shortened).map(|_| Moment::Overwritten);
         let moments = [Moment::of(event), of_log, overwritten];
-        // One strike at a time: the next moment may be a consequence of the first.
+        // Fire only one trap at a time, because the next trigger point may be a consequence of the first
+        // fault.
         if !self.triggered.is_empty() {
             return None;
         }
@@ -196,7 +197,7 @@ impl State {
     }
 }
 
-/// True if the event is worth a line in the trace.
+/// Returns true if the event is infrequent enough to be recorded in the trace.
 fn is_rare(event: &ProbeEvent) -> bool {
     matches!(
         event,

@@ -11,41 +11,41 @@ use super::plan::Plan;
 use super::trace::{SimClock, Trace};
 use super::watch::Watch;
 
-/// Latency of a healthy link. Unit: simulated. At least one millisecond: within a tick the machines run one
-/// after the other, so a shorter latency could deliver a packet before it was sent.
+/// Latency range of a healthy link, in simulated time. The minimum is one millisecond: machines run
+/// sequentially within a tick, so a lower latency could deliver a packet before it was sent.
 const LATENCY_MIN: Duration = Duration::from_millis(1);
 pub(super) const LATENCY_MAX: Duration = Duration::from_millis(5);
 
-/// Maximum number of unread segments of a connection. Held packets arrive all at once, and exceeding the
-/// limit would abort the run.
+/// Maximum number of unread TCP segments per connection. It is large because held packets arrive all at once,
+/// and exceeding the limit would abort the run.
 const SEGMENTS_MAX: usize = 1 << 16;
 
-/// How a machine goes down.
+/// The way in which a machine crashes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Crash {
-    /// The process dies; the page cache survives.
+    /// The process is killed. The page cache survives.
     Kill,
-    /// The power is cut; anything not synced may be lost or torn.
+    /// The machine loses power. Unsynced data may be lost or torn.
     Power,
 }
 
-/// The whole simulation. Between two steps nothing runs, so that faults can be injected.
+/// The complete simulated environment. No host runs between two steps, which is when faults are injected.
 pub(super) struct World {
     /// The network and its hosts.
     pub(super) sim: turmoil::Sim<'static>,
-    /// The machines, by number from 1.
+    /// The broker machines, ordered by broker ID starting at 1.
     pub(super) machines: Vec<Arc<Machine>>,
-    /// The machines of a copy of the cluster, if there is one.
+    /// The machines of the cloned cluster, if there is one.
     pub(super) copies: Vec<Arc<Machine>>,
-    /// Names of the clients' machines.
+    /// Host names of the client machines.
     pub(super) clients: Vec<String>,
-    /// The choices of the seed.
+    /// The plan generated from the seed.
     pub(super) plan: Arc<Plan>,
-    /// Simulated time.
+    /// The simulated clock.
     pub(super) clock: SimClock,
-    /// What happened.
+    /// The event trace of the run.
     pub(super) trace: Trace,
-    /// Events of all brokers.
+    /// The monitor that receives the events of all brokers.
     pub(super) watch: Watch,
 }
 
@@ -88,10 +88,11 @@ impl World {
         self.sim.host(name.as_str(), move || machine.clone().live());
     }
 
-    /// Puts up the machines of a copy of the cluster; `fill` puts onto each disk what it is to have. Their brokers start soon.
+    /// Adds the machines of a cloned cluster. `populate_disk` is called to fill each machine's disk. The
+    /// brokers start shortly afterwards.
     pub(super) fn add_copies(&mut self, mut fill: impl FnMut(&Machine)) {
         let (plan, clock, trace) = (self.plan.clone(), self.clock.clone(), self.trace.clone());
-        // The invariants are those of one cluster, so the copy has a listener of its own.
+        // The invariants apply to a single cluster, so the clone gets its own monitor.
         let watch = Watch::new(clock.clone(), Trace::new(clock.clone(), false));
         let around = Surroundings { plan, clock, trace, watch };
         for id in 1..=self.plan.nodes {
@@ -102,7 +103,7 @@ impl World {
         }
     }
 
-    /// Adds a machine without a broker, for clients.
+    /// Adds a client machine that runs `host_main`.
     pub(super) fn add_clients<F>(&mut self, name: &str, software: impl Fn() -> F + 'static)
     where
         F: Future<Output = turmoil::Result> + 'static,
@@ -114,28 +115,28 @@ impl World {
     /// Runs every machine for one tick.
     ///
     /// # Errors
-    /// If the software of a machine failed or panicked, which is a fault of the harness.
+    /// Fails if a machine's main function fails or panics, which indicates a bug in the test harness.
     pub(super) fn step(&mut self) -> Result<()> {
         self.sim.step().map_err(|error| anyhow!("simulation step failed: {error}"))?;
         self.clock.set(self.sim.elapsed());
         Ok(())
     }
 
-    /// Simulated time so far.
+    /// Returns the elapsed simulated time.
     pub(super) fn elapsed(&self) -> Duration {
         self.sim.elapsed()
     }
 
-    /// The machine of a broker.
+    /// Returns the machine of the broker with this ID.
     pub(super) fn machine(&self, id: u32) -> Arc<Machine> {
         let at = usize::try_from(id.clamp(1, self.plan.nodes) - 1).unwrap_or(0);
         self.machines[at].clone()
     }
 
-    /// Stops a machine immediately.
+    /// Crashes a machine immediately.
     pub(super) fn crash(&mut self, machine: &Machine, how: Crash) {
         self.trace.note(format_args!("{} crashed: {how:?}", machine.name));
-        // The disk first, so that nothing can write to it while the process is dropped.
+        // Power off the disk first, so that nothing can write to it while the process is dropped.
         machine.disk.power_off();
         let (sim, name) = (&mut self.sim, machine.name.as_str());
         self.clock.frozen(|| sim.crash(name));
@@ -146,7 +147,7 @@ impl World {
         machine.life().phase = Phase::Down;
     }
 
-    /// Starts a broker that is down or has ended.
+    /// Starts a broker that is down or has exited.
     pub(super) fn start(&mut self, machine: &Machine) {
         if machine.phase() != Phase::Down {
             self.crash(machine, Crash::Kill);

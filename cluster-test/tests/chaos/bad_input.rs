@@ -1,4 +1,4 @@
-//! Impossible requests are refused with a reason and a remedy.
+//! The chaos harness rejects invalid arguments and unsupported environments with a reason and a hint.
 
 use std::process::Output;
 
@@ -24,7 +24,7 @@ fn arguments_that_make_no_sense_are_refused() -> Result<()> {
     refused(&turn.run("--fabric proxy --binary /nowhere/altair")?, &["/nowhere/altair is not a file"])
 }
 
-/// Programs that a fabric needs are missing from this run's PATH.
+/// The test sets `PATH` to an empty directory, so the tools that the `netns` fabric needs are not found.
 #[test]
 fn a_fabric_that_this_machine_cannot_make_is_refused_with_what_it_needs() -> Result<()> {
     let turn = Turn::take()?;

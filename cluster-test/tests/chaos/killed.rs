@@ -1,5 +1,5 @@
-//! A harness that gets SIGKILL leaves no process, mount or disk behind; at most a directory, which
-//! the next run removes.
+//! A chaos harness that is killed with SIGKILL leaves no process, mount or loop device behind. At most a
+//! directory remains, which the next run removes.
 
 use std::path::Path;
 use std::time::Duration;
@@ -10,17 +10,17 @@ use tokio::time::Instant;
 
 use super::run::{Turn, missing, told};
 
-/// Far more than needed, so that only a hang exceeds it.
+/// Generous, so that only a hang exceeds it.
 const PATIENCE: Duration = Duration::from_secs(60);
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 const BROKERS: usize = 3;
 
-/// Which of the two processes of a run gets the signal.
+/// Selects which of the two processes of a chaos run is killed.
 #[derive(Clone, Copy)]
 enum Who {
-    /// The one that the user starts.
+    /// The launcher process, which the user starts.
     Outer,
-    /// The one that plays the rounds.
+    /// The sandboxed child process, which runs the rounds.
     Inner,
 }
 
@@ -41,11 +41,11 @@ fn leaves_nothing(fabric: &str, who: Who) -> Result<()> {
         return Ok(());
     }
     let turn = Turn::take()?;
-    // A directory of another program, next to those of runs.
+    // An unrelated directory next to the run directories, which the cleanup must not remove.
     let foreign = turn.dir.path().join("altair-chaos-notes");
     std::fs::create_dir(&foreign)?;
     let disks_before = loop_disks();
-    // Faults that keep the harness's disks busy.
+    // These faults keep the loop devices of the harness in use.
     let mut run = turn.start(&format!("--fabric {fabric} --rounds 1 --secs 600 --faults power-cut,pause"))?;
     let brokers = |at_least| move |found: &Found| found.brokers.len() >= at_least;
     let found = wait("the cluster to start", &turn, brokers(BROKERS))?;
@@ -61,14 +61,14 @@ fn leaves_nothing(fabric: &str, who: Who) -> Result<()> {
     wait("all loop devices to be released", &turn, |_| loop_disks() <= disks_before)?;
     let cleaned = turn.run("--clean")?;
     ensure!(cleaned.status.success(), "{}", told(&cleaned));
-    // Files that a round was asked to keep are not leftovers.
+    // Artifacts saved with `--keep` do not count as leftovers.
     let others = std::fs::read_dir(turn.dir.path())?.flatten().filter(|entry| entry.file_name() != "kept");
     let left: Vec<_> = others.map(|entry| entry.path()).collect();
     ensure!(left == [foreign], "{left:?}");
     Ok(())
 }
 
-/// Processes and containers of this test's run.
+/// The processes that belong to this test's chaos run.
 struct Found {
     brokers: Vec<String>,
     player: Option<u32>,
@@ -92,11 +92,11 @@ fn wait(what: &str, turn: &Turn, met: impl Fn(&Found) -> bool) -> Result<Found> 
     }
 }
 
-/// Processes that have the test's directory in their command line.
+/// Finds the processes whose command line contains the test directory.
 fn processes(dir: &Path) -> Result<Found> {
     let (dir, mut found) = (dir.to_string_lossy(), Found { brokers: Vec::new(), player: None });
     for entry in std::fs::read_dir("/proc")?.flatten() {
-        // Not a process, or one that has just ended.
+        // Skip entries that are not processes, and processes that have just exited.
         let Some(pid) = entry.file_name().to_str().and_then(|name| name.parse().ok()) else { continue };
         let Ok(line) = std::fs::read(entry.path().join("cmdline")) else { continue };
         let line = String::from_utf8_lossy(&line).replace('\0', " ");
@@ -109,7 +109,7 @@ fn processes(dir: &Path) -> Result<Found> {
     Ok(found)
 }
 
-/// Loop devices of the harness's images.
+/// Counts the loop devices that are backed by disk images of the harness.
 fn loop_disks() -> usize {
     let devices = std::fs::read_dir("/sys/block").into_iter().flatten().flatten();
     let image = |path: &Path| std::fs::read_to_string(path.join("loop/backing_file")).unwrap_or_default();

@@ -1,10 +1,10 @@
-//! Short rounds on each fabric, and one that must fail.
+//! Runs short chaos rounds on each network fabric, and one round that must report data loss.
 
 use anyhow::{Result, ensure};
 
 use super::run::{Turn, line, missing, told};
 
-/// A round with a kill, a pause and a cut.
+/// Runs one round with a kill, a pause and a network partition, and checks that it passes.
 fn is_clean(fabric: &str) -> Result<()> {
     if missing(fabric) {
         return Ok(());
@@ -21,7 +21,7 @@ fn is_clean(fabric: &str) -> Result<()> {
         ensure!(line[key].as_u64() > Some(0), "{key}: {line}");
     }
     ensure!(line["installed"] == 3, "{line}");
-    // Exactly the requested files were kept.
+    // The artifacts were saved in the `--keep` directory, and nothing else is left behind.
     let kept = turn.dir.path().join("kept").join(format!("{fabric}-5-round-1"));
     for file in ["history.jsonl", "report.json", "plan.txt", "broker-1.log"] {
         ensure!(kept.join(file).is_file(), "{file} is missing from {}", kept.display());
@@ -55,7 +55,8 @@ fn power_cuts_of_one_disk_and_of_all_lose_nothing_that_was_acked() -> Result<()>
     Ok(())
 }
 
-/// All disks are set back by some seconds: acknowledged records are gone, and the cluster cannot notice.
+/// The fault rolls all disks back by a few seconds. This loses acknowledged records in a way that the cluster
+/// cannot detect, so the history checker must report it.
 #[test]
 fn acknowledged_records_that_vanish_are_found() -> Result<()> {
     let turn = Turn::take()?;

@@ -1,4 +1,4 @@
-//! Runs the program.
+//! Helpers for running the `chaos` binary and parsing its output.
 
 use std::process::{Child, Command, Output, Stdio};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -6,10 +6,11 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use anyhow::{Context, Result};
 use cluster_test::chaos::sandbox;
 
-/// One run at a time: two cores are enough for one cluster.
+/// Serializes the chaos runs, because a two-core machine can only run one cluster at a time.
 static TURN: Mutex<()> = Mutex::new(());
 
-/// Permission to run clusters, and a directory for everything that this test's runs create.
+/// Runs the `chaos` binary. Holds `RUN_LOCK`, and owns the temporary directory in which the runs of one test
+/// create their files.
 pub(crate) struct Turn {
     pub(crate) dir: tempfile::TempDir,
     _turn: MutexGuard<'static, ()>,
@@ -22,8 +23,8 @@ impl Turn {
         Ok(Self { dir, _turn: turn })
     }
 
-    /// Runs the program with these arguments, separated by spaces. It must not notice that cargo runs the
-    /// test, or it would build its binaries first.
+    /// Builds a `chaos` command from space-separated arguments. `CARGO` is removed from the environment,
+    /// because `chaos` rebuilds the binaries first when it is started by cargo.
     pub(crate) fn command(&self, line: &str) -> Command {
         let mut command = Command::new(env!("CARGO_BIN_EXE_chaos"));
         command
@@ -46,20 +47,21 @@ impl Turn {
     }
 }
 
-/// Output of a run, for messages of failed tests.
+/// Formats the exit status, stdout and stderr of a run for assertion messages.
 pub(crate) fn told(output: &Output) -> String {
     let [out, errors] = [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes));
     format!("{}\n{out}{errors}", output.status)
 }
 
-/// The last line.
+/// Parses the JSON summary on the last line of stdout.
 pub(crate) fn line(output: &Output) -> Result<serde_json::Value> {
     let text = String::from_utf8_lossy(&output.stdout);
     let last = text.lines().last().context("stdout is empty")?;
     serde_json::from_str(last).with_context(|| format!("failed to parse {last}"))
 }
 
-/// Why a fabric is not available here; its tests are then skipped with this message.
+/// Returns true, and prints the reason, if the fabric is not available on this machine. The caller then skips
+/// its test.
 #[expect(clippy::print_stderr, reason = "a skipped test prints the reason")]
 pub(crate) fn missing(fabric: &str) -> bool {
     fabric == "netns" && sandbox::check().inspect_err(|why| eprintln!("skipped: {why:#}")).is_err()

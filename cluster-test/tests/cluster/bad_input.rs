@@ -1,5 +1,5 @@
-//! Invalid input at every port, and operators' mistakes: a clear answer or a closed connection, and the
-//! broker continues.
+//! Invalid input on every port, and operator mistakes. The broker must return a clear error or close the
+//! connection, and a running broker must keep running.
 
 use std::net::SocketAddr;
 use std::process::Command;
@@ -13,10 +13,10 @@ use raft_store::{FORMAT, NodeIdentity};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-/// Maximum time that a port may keep a connection with invalid input.
+/// Maximum time for which the broker may keep a connection open after receiving invalid input.
 const PATIENCE: Duration = Duration::from_secs(40);
 
-/// Invalid input.
+/// Returns random bytes and malformed HTTP/1, HTTP/2, TLS and Kafka requests.
 fn nonsense() -> Vec<Vec<u8>> {
     let mut noise = Vec::new();
     let mut state = 0x9e37_79b9_7f4a_7c15_u64;
@@ -29,7 +29,7 @@ fn nonsense() -> Vec<Vec<u8>> {
     let mut preface = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec();
     let settings = [0, 0, 0, 4, 0, 0, 0, 0, 0];
     preface.extend_from_slice(&settings);
-    // A frame that claims 16 MiB less one byte of headers and then ends.
+    // An HTTP/2 HEADERS frame that declares a length of 16 MiB minus one byte and is then truncated.
     let mut oversized = preface.clone();
     oversized.extend_from_slice(&[0xff, 0xff, 0xff, 1, 4, 0, 0, 0, 1]);
     oversized.extend_from_slice(&noise[..1000]);
@@ -47,16 +47,16 @@ fn nonsense() -> Vec<Vec<u8>> {
         oversized,
         truncated,
         [b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03".to_vec(), noise[..500].to_vec()].concat(),
-        // A Kafka request that claims 2 GiB.
+        // A Kafka request that declares a length of 2 GiB.
         [vec![0x7f, 0xff, 0xff, 0xff, 0, 18, 0, 3], noise[..100].to_vec()].concat(),
         Vec::new(),
     ]
 }
 
-/// Sends the bytes, then waits until the other side closes the connection or answers.
+/// Sends `payload`, then waits until the broker closes the connection, with or without a response.
 async fn say(address: SocketAddr, words: &[u8]) -> Result<()> {
     let mut stream = TcpStream::connect(address).await.with_context(|| format!("connecting to {address}"))?;
-    // The other side may close the connection in the middle, which counts as an answer.
+    // The broker may close the connection during the write, which is acceptable.
     let _ = stream.write_all(words).await;
     let _ = stream.shutdown().await;
     let mut answer = Vec::new();
@@ -134,7 +134,7 @@ async fn a_second_broker_on_one_data_directory_is_refused() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_broker_with_the_data_of_another_cluster_is_refused() -> Result<()> {
-    // One broker that was a cluster by itself, then a cluster of three that it is told to join.
+    // Copy the data directory of a single-broker cluster, then give it to a member of a three-broker cluster.
     let stray = {
         let mut alone = TestCluster::start(1).await?;
         alone.brokers.stop(1, Duration::from_secs(20)).await?;

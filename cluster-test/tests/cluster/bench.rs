@@ -1,4 +1,5 @@
-//! `altair-cli bench` against real brokers: its figures are right, and it leaves nothing behind.
+//! Runs `altair-cli bench` against real brokers and checks that its results are plausible and that it deletes
+//! its topics.
 
 use std::time::Duration;
 
@@ -6,10 +7,10 @@ use anyhow::{Context, Result, ensure};
 use cluster_test::harness::{TestCluster, altair_cli, eventually, run};
 use serde_json::Value;
 
-/// Far more than a deletion takes to be known everywhere.
+/// Generous upper bound on the time for a topic deletion to reach every broker.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// Runs one benchmark and returns its JSON.
+/// Runs one benchmark and returns its JSON result.
 async fn bench(cluster: &TestCluster, args: &[&str]) -> Result<Value> {
     let addr = cluster.brokers.bootstrap().join(",");
     let all = [&["bench"], args, &["--addr", &addr, "-o", "json"]].concat();
@@ -45,7 +46,8 @@ async fn benchmarks_measure_real_records_and_delete_their_topics() -> Result<()>
     ensure!(number(&through, "/arrived_bytes_per_second") > 0.0, "{through}");
     ensure!(number(&through, "/end_to_end_ms/max") >= number(&through, "/ack_ms/p50") / 2.0, "{through}");
 
-    // The broker that is asked may hear of the deletion a moment later than the one that carried it out.
+    // The broker that serves this request may apply the deletion slightly later than the one that executed
+    // it.
     eventually("all benchmark topics to be deleted", PATIENCE, || async {
         client.admin().metadata(Vec::new()).await.ok().filter(|all| all.topics.is_empty())
     })

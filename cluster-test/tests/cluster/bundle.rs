@@ -1,4 +1,5 @@
-//! `altair-cli debug bundle`: what support needs is in it, no secret is, and a broker that is gone is named.
+//! Tests of `altair-cli debug bundle`: the bundle contains the diagnostics that support needs, contains no
+//! secrets, and names unreachable brokers.
 
 use std::path::Path;
 use std::process::Command;
@@ -11,14 +12,14 @@ use crate::secured::{PASSWORD, PLANTED, cli, said, secured_with};
 
 const RECORD: &str = "a-record-of-a-customer";
 
-/// Runs a command that has to succeed, as the administrator; returns what it printed.
+/// Runs a CLI command as the admin user, checks that it succeeds, and returns its stdout.
 async fn done(cluster: &TestCluster, line: &str) -> Result<String> {
     let output = cli(cluster, "admin", PASSWORD, line, "").await?;
     ensure!(output.status.success(), "{line}: {}", said(&output));
     Ok(String::from_utf8(output.stdout)?.trim().to_owned())
 }
 
-/// All files of an archive, by their names below its folder.
+/// Extracts an archive and returns the path (relative to its top-level directory) and content of each file.
 fn unpacked(archive: &Path) -> Result<Vec<(String, String)>> {
     let dir = tempfile::tempdir()?;
     let tar = Command::new("tar").arg("-xzf").arg(archive).arg("-C").arg(dir.path()).status()?;

@@ -1,4 +1,4 @@
-//! Full and failing disks.
+//! Broker behavior when the disk is full or `fsync` fails.
 
 use std::process::Command;
 use std::time::Duration;
@@ -10,7 +10,8 @@ use cluster_test::harness::{TestCluster, eventually};
 use disk::Disk;
 use wire::error_code::ErrorCode;
 
-/// Bytes left free: below 5 % of the filesystem, above what the broker needs to continue.
+/// Free space that remains after the test fills the disk: less than 5% of the filesystem, but enough for the
+/// broker to keep running.
 const LEFT_FREE: u64 = 60 << 20;
 
 /// A small separate filesystem, unmounted when dropped.
@@ -50,7 +51,7 @@ async fn a_full_disk_refuses_writes_serves_reads_and_resumes() -> Result<()> {
     let record = || ProducerRecord::new("orders", Bytes::from_static(b"one")).partition(0);
     producer.send(record()).await?.await?;
 
-    // Another program fills the disk, so that less is free than the broker's reserve (5 % here).
+    // Fill the disk from outside the broker until the free space is below the broker's reserve (5% here).
     let ballast = data.join("ballast");
     let free = disk::OsDisk::new().space(&data)?.free;
     let size = free.saturating_sub(LEFT_FREE).to_string();

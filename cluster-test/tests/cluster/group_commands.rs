@@ -1,4 +1,4 @@
-//! `altair-cli consume --group` and `altair-cli group` against a real broker.
+//! Tests of `altair-cli consume --group` and `altair-cli group` against a real broker.
 
 use std::process::Output;
 
@@ -12,7 +12,7 @@ async fn cli(cluster: &TestCluster, line: &str) -> Result<Output> {
     run(altair_cli(), ["--addr", addresses.as_str()].into_iter().chain(line.split(' ')), None).await
 }
 
-/// Output of a command that must succeed.
+/// Runs a command that must succeed and returns its stdout.
 async fn text(cluster: &TestCluster, line: &str) -> Result<String> {
     let output = cli(cluster, line).await?;
     ensure!(output.status.success(), "{line}: {}", String::from_utf8_lossy(&output.stderr));
@@ -28,11 +28,11 @@ async fn code(cluster: &TestCluster, line: &str) -> Result<Option<i32>> {
     Ok(cli(cluster, line).await?.status.code())
 }
 
-/// Ten records in each of two partitions, all different.
+/// Produces ten distinct records to each of the two partitions.
 async fn fill(client: &Client) -> Result<()> {
     let producer = client.producer(ProducerConfig::default())?;
     for number in 0..20 {
-        // The flush reports the outcome.
+        // The delivery handle is not needed, because `flush` reports any failure.
         drop(producer.send(ProducerRecord::new("orders", number.to_string()).partition(number % 2)).await?);
     }
     producer.flush().await?;
@@ -46,7 +46,7 @@ async fn a_group_is_read_looked_at_moved_and_deleted() -> Result<()> {
     cluster.topic(&client, "orders", 2, 1).await?;
     fill(&client).await?;
 
-    // Two runs share the group's progress: no record is returned twice.
+    // The two runs share the committed offsets of the group, so no record is returned twice.
     let mut lines = text(&cluster, "consume orders --group billing -n 7").await?;
     ensure!(lines.lines().count() == 7, "{lines}");
     lines.push_str(&text(&cluster, "consume orders --group billing").await?);
@@ -95,7 +95,7 @@ async fn a_group_is_read_looked_at_moved_and_deleted() -> Result<()> {
     Ok(())
 }
 
-/// Output of the commands while the group has a member.
+/// Checks the `group` commands while the group has an active member.
 async fn with_a_member(cluster: &TestCluster) -> Result<()> {
     let member = Member::start(cluster.brokers.bootstrap(), GroupConfig::new("billing"), "orders").await?;
     eventually("the member to consume the remaining records", std::time::Duration::from_secs(30), || async {

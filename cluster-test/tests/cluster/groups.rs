@@ -1,5 +1,5 @@
-//! Consumer groups while brokers and members fail: no acked record is skipped, and no partition moves without
-//! need.
+//! Consumer groups under broker and member failures: no acknowledged record is skipped, and no partition is
+//! reassigned unnecessarily.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use wire::pb;
 
 const PARTITIONS: u32 = 6;
-/// Far more than needed, so that only a hang exceeds it.
+/// Generous, so that only a hang exceeds it.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 async fn members(cluster: &TestCluster, count: usize, config: &GroupConfig) -> Result<Vec<Member>> {
@@ -23,7 +23,7 @@ async fn members(cluster: &TestCluster, count: usize, config: &GroupConfig) -> R
     Ok(members)
 }
 
-/// Waits until the members share all partitions evenly.
+/// Waits until the partitions are evenly assigned to the members.
 async fn share(members: &[Member], deadline: Duration) -> Result<()> {
     let each = PARTITIONS as usize / members.len();
     eventually("an even partition assignment", deadline, || async {
@@ -37,7 +37,8 @@ async fn describe(client: &Client) -> Option<pb::GroupDescription> {
     client.groups().describe_groups(request).await.ok()?.groups.pop()
 }
 
-/// Waits until the group reports a rebalance for this reason; the broker that is asked may learn of it late.
+/// Waits until the group reports `reason` as the cause of its last rebalance. The broker that serves the
+/// request may lag behind the coordinator.
 async fn because(client: &Client, reason: &str) -> Result<()> {
     eventually(reason, PATIENCE, || async {
         let last = describe(client).await?.last_rebalance?;
@@ -66,7 +67,8 @@ async fn the_coordinator_dies_and_no_partition_moves() -> Result<()> {
     })
     .await?;
     assert_ne!(next, coordinator);
-    // Longer than a session: members unknown to the new coordinator would be expelled.
+    // Wait longer than the session timeout, after which the new coordinator would evict members that it does
+    // not know.
     let session = Duration::from_millis(u64::from(before.members[0].session_timeout_ms));
     tokio::time::sleep(session + Duration::from_secs(1)).await;
     cluster.restart(coordinator).await?;

@@ -1,4 +1,5 @@
-//! What a cluster says of itself while brokers are away, start, or have lost their disks: the truth about now.
+//! Cluster health reporting must be accurate and current while brokers are down, are starting, or have lost
+//! their disks.
 
 use std::process::Output;
 use std::time::Duration;
@@ -11,7 +12,7 @@ use serde_json::Value;
 use wire::error_code::ErrorCode;
 use wire::pb;
 
-/// Far more than anything here takes: only a hang trips it.
+/// Generous, so that only a hang exceeds it.
 const PATIENCE: Duration = Duration::from_secs(60);
 /// Exit codes of `altair-cli`.
 const UNAVAILABLE: i32 = 6;
@@ -31,7 +32,7 @@ fn said(output: &Output) -> String {
     format!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr))
 }
 
-/// The state of the cluster once it is as wanted.
+/// Waits until the cluster status satisfies `condition`, and returns that status.
 async fn status(
     client: &Client,
     what: &str,
@@ -83,7 +84,8 @@ async fn a_cluster_without_a_quorum_is_unhealthy_and_names_who_is_missing() -> R
         "without a quorum, the broker cannot know whether the topic exists: {}",
         said(&denied)
     );
-    // The broker may try for 10 s. Producers do not wait that long, and would never hear why they get no id.
+    // The broker may retry for up to 10 s. Producers use a shorter timeout, so the broker must respond within
+    // it, or they would never see why they get no producer ID.
     let address = cluster.brokers.addresses(1)?.grpc.to_string();
     let impatient = ClientConfig { request_timeout_ms: 5_000, ..ClientConfig::new([address.clone()]) };
     let one = Client::connect(impatient).await?.pinned(address);
@@ -98,7 +100,8 @@ async fn a_cluster_without_a_quorum_is_unhealthy_and_names_who_is_missing() -> R
     cluster.healthy(&left).await
 }
 
-/// Goal: `cluster health --wait` is the gate of rolling restarts, so what it lets pass is whole in that moment.
+/// `cluster health --wait` gates rolling restarts, so the cluster must be fully healthy at the moment when
+/// the command succeeds.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn health_waits_until_every_broker_has_said_that_all_is_well() -> Result<()> {
     let mut cluster = TestCluster::start(3).await?;
@@ -115,7 +118,7 @@ async fn health_waits_until_every_broker_has_said_that_all_is_well() -> Result<(
         let now: Value = serde_json::from_slice(&now.stdout).context("the status is not valid JSON")?;
         ensure!(now["verdict"] == "healthy", "{now:#}");
     }
-    // Whoever is woken by errors sleeps through planned restarts.
+    // Planned restarts must not log errors, because operators alert on them.
     for id in cluster.brokers.ids() {
         let log = std::fs::read_to_string(cluster.brokers.dir(id)?.join("broker.log"))?;
         let errors: Vec<&str> = log.lines().filter(|line| line.contains(" ERROR ")).collect();
@@ -127,7 +130,7 @@ async fn health_waits_until_every_broker_has_said_that_all_is_well() -> Result<(
     Ok(())
 }
 
-/// Method: silent brokers make each look take seconds, so the time is over in the middle of one.
+/// The paused brokers make each health check take seconds, so the timeout expires in the middle of a check.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn waiting_for_health_in_vain_ends_with_what_is_wrong() -> Result<()> {
     let cluster = TestCluster::start(3).await?;
@@ -148,7 +151,8 @@ async fn waiting_for_health_in_vain_ends_with_what_is_wrong() -> Result<()> {
     Ok(())
 }
 
-/// Has partitions with replicas on both of these brokers led by their third replica; returns how many there are.
+/// For each partition that has replicas on both of the given brokers, transfers leadership to its third
+/// replica. Returns the number of such partitions.
 async fn lead_elsewhere(cluster: &TestCluster, topic: &str, both: [u32; 2]) -> Result<usize> {
     let all: Vec<u32> = cluster.brokers.ids().collect();
     let listed = cli(cluster, &all, &format!("partition list {topic} -o json")).await?;
@@ -161,7 +165,7 @@ async fn lead_elsewhere(cluster: &TestCluster, topic: &str, both: [u32; 2]) -> R
             replicas.iter().filter(|id| both.iter().all(|broker| **id != *broker)).collect();
         if let [third] = others[..] {
             let line = format!("partition transfer-leader {topic}/{} --to {third}", partition["partition"]);
-            // On a busy machine an election may take longer than the broker waits for it.
+            // On a busy machine, the election may outlast the broker's timeout for the transfer, so retry.
             eventually("the leadership transfer", PATIENCE, || async {
                 cli(cluster, &all, &line).await.ok()?.status.success().then_some(())
             })
@@ -178,8 +182,8 @@ async fn partitions_whose_leader_is_alone_are_counted_and_take_no_writes() -> Re
     let client = cluster.client().await?;
     cluster.topic(&client, "orders", 20, 3).await?;
     cluster.healthy(&client).await?;
-    // One broker is gone, another one is back with a new disk: of some partitions only one replica is left. The metadata group
-    // keeps its majority, since those that do not vote on it go first.
+    // One broker stays down and another restarts with an empty disk, which leaves some partitions with a
+    // single replica. Non-voters of the metadata group are chosen first, so that this group keeps its quorum.
     let mut brokers = client.admin().list_brokers(pb::ListBrokersRequest {}).await?.brokers;
     brokers.sort_by_key(|broker| broker.metadata_role == "voter");
     let (gone, emptied) = (brokers[0].id, brokers[1].id);
@@ -210,7 +214,8 @@ async fn partitions_whose_leader_is_alone_are_counted_and_take_no_writes() -> Re
     cluster.healthy(&client).await
 }
 
-/// Goal: a load balancer never takes every broker away while partitions take records.
+/// Brokers must stay ready while their partitions accept writes. Otherwise a load balancer would take all of
+/// them out of service.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn brokers_whose_partitions_work_are_ready_without_a_majority_for_metadata() -> Result<()> {
     let mut cluster = TestCluster::start(5).await?;

@@ -1,4 +1,4 @@
-//! `-o json` of every command has only fields that its `-o help` explains.
+//! Every field that a command prints with `-o json` must be documented by its `-o help`.
 
 use std::collections::BTreeSet;
 
@@ -6,7 +6,8 @@ use anyhow::{Context as _, Result, ensure};
 use cluster_test::harness::{TestCluster, altair_cli, run};
 use serde_json::Value;
 
-/// In an order in which each finds what it needs. `log dump` needs a stopped broker, and `completion` prints no JSON.
+/// The commands to check, ordered so that each one finds the resources that it needs. `log dump` is omitted
+/// because it needs a stopped broker, and `completion` because it prints no JSON.
 const LINES: [&str; 28] = [
     "topic create orders --partitions 2",
     "topic list",
@@ -46,7 +47,7 @@ async fn output(cluster: &TestCluster, line: &str, form: &str) -> Result<String>
     Ok(String::from_utf8(output.stdout)?)
 }
 
-/// The object that a command printed, or those of its list.
+/// Returns the items of the list in `document`, or `document` itself if it is a single object.
 fn objects(document: Value, known: &BTreeSet<&str>) -> Result<Vec<Value>> {
     let fields = document.as_object().context("the output is not a JSON object")?;
     let list = fields.iter().find(|(name, value)| value.is_array() && !known.contains(name.as_str()));

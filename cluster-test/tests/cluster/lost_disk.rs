@@ -1,4 +1,5 @@
-//! A broker's whole data directory is removed; it comes back with the same number and recovers by itself.
+//! A broker loses its entire data directory, restarts with the same ID and rebuilds its replicas
+//! automatically.
 
 use std::time::Duration;
 
@@ -11,11 +12,11 @@ use wire::pb::partition_offset_query::At;
 
 const RUN: Duration = Duration::from_secs(2);
 const PARTITIONS: u32 = 3;
-/// Far more than replacing three small replicas takes, so that only a hang exceeds it.
+/// Generous upper bound on the time to rebuild three small replicas, so that only a hang exceeds it.
 const REBUILT: Duration = Duration::from_secs(60);
 
 async fn acks_for(time: Duration) {
-    // How long the load runs; this does not wait for a condition.
+    // This sleep sets the duration of the load. It does not wait for a condition.
     tokio::time::sleep(time).await;
 }
 
@@ -40,7 +41,7 @@ async fn a_broker_whose_data_directory_was_removed_is_rebuilt_and_then_carries_t
     }
     cluster.healthy(&client).await?;
 
-    // Without the rebuilt broker there is no majority now.
+    // Kill another broker, so that the quorum depends on the rebuilt one.
     let other = cluster.brokers.ids().find(|id| *id != victim).unwrap_or(victim);
     cluster.brokers.kill(other).await?;
     acks_for(RUN).await;
@@ -51,10 +52,11 @@ async fn a_broker_whose_data_directory_was_removed_is_rebuilt_and_then_carries_t
     cluster.healthy(&client).await
 }
 
-/// Goal: a client that still takes the broker for the leader does not hear from it that the partition is empty.
+/// A client that still considers the wiped broker the leader must not be told that the partition is empty.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replica_that_is_not_rebuilt_yet_answers_no_readers() -> Result<()> {
-    // With five the metadata keeps its majority, so the replica is made anew and has nobody to copy from.
+    // With five brokers the metadata group keeps its quorum, so the replica is recreated but has no peer to
+    // copy from.
     let mut cluster = TestCluster::start(5).await?;
     let client = cluster.client().await?;
     cluster.topic(&client, "orders", 1, 2).await?;

@@ -1,4 +1,5 @@
-//! Brokers come, are emptied, die and leave while records are written: none is lost, and every partition keeps its replicas.
+//! Replica reassignment under load while brokers join, are drained, crash and are removed. No record is lost,
+//! and every partition keeps its replication factor.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -10,10 +11,10 @@ use wire::pb;
 use wire::pb::start_job_request::Order;
 
 const PARTITIONS: u32 = 4;
-/// Far more than moving small replicas takes, so that only a hang exceeds it.
+/// Generous upper bound on the time to reassign small replicas, so that only a hang exceeds it.
 const MOVED: Duration = Duration::from_secs(90);
 
-/// A cluster that begins with three of its brokers.
+/// Prepares a cluster of `brokers` brokers and starts the first three.
 async fn three_of(brokers: u32) -> Result<TestCluster> {
     let settings = [("cluster.bootstrap_expect", "3"), ("cluster.replace_after", "3s")];
     let mut cluster = TestCluster::prepare(brokers, &settings).await?;
@@ -29,7 +30,8 @@ async fn partitions(client: &Client) -> Option<Vec<pb::PartitionInfo>> {
     client.admin().describe_topics(request).await.ok()?.topics.pop().map(|topic| topic.partitions)
 }
 
-/// Waits until each partition has so many replicas in sync, some of them on `with` and none on `without`.
+/// Waits until every partition has exactly `replicas` replicas, all in sync, every broker in `included` hosts
+/// a replica, and no broker in `excluded` does.
 async fn settled(client: &Client, replicas: usize, with: &[u32], without: &[u32]) -> Result<()> {
     eventually(&format!("{replicas} replicas, on {with:?} and not on {without:?}"), MOVED, || async {
         let partitions = partitions(client).await?;
@@ -42,7 +44,7 @@ async fn settled(client: &Client, replicas: usize, with: &[u32], without: &[u32]
     .await
 }
 
-/// Gives an order, and waits until it is carried out.
+/// Starts a job and waits until it completes.
 async fn done(client: &Client, order: Order) -> Result<pb::StartJobResponse> {
     let admin = client.admin();
     let started = admin.start_job(pb::StartJobRequest { order: Some(order), dry_run: false }).await?;
@@ -71,13 +73,13 @@ async fn a_cluster_grows_loses_a_broker_and_shrinks_under_load_without_losing_a_
     settled(&client, 3, &[], &[2]).await?;
     client.admin().undrain_broker(pb::UndrainBrokerRequest { id: 2, dry_run: false }).await?;
 
-    // Nobody brings this one back, and nobody has to do anything about it.
+    // Broker 1 is never restarted. Its replicas must be replaced without operator action.
     cluster.brokers.kill(1).await?;
     settled(&client, 3, &[2], &[1]).await?;
     done(&client, Order::RemoveBroker(1)).await?;
     done(&client, Order::RemoveBroker(5)).await?;
     settled(&client, 3, &[2, 3, 4], &[1, 5]).await?;
-    // Whoever is asked may hear of it a little later than the one that told of the job.
+    // The broker that serves this request may lag slightly behind the one that reported the job as complete.
     eventually("the removed brokers to leave the broker list", MOVED, || async {
         let brokers = client.admin().list_brokers(pb::ListBrokersRequest {}).await.ok()?.brokers;
         brokers.iter().map(|broker| broker.id).eq([2, 3, 4]).then_some(())
@@ -103,7 +105,7 @@ async fn topics_get_more_and_fewer_replicas_and_orders_that_cannot_be_are_refuse
     done(&client, replicas(3)).await?;
     settled(&client, 3, &[1, 2, 3], &[]).await?;
 
-    // Three brokers cannot be two of them.
+    // Draining would leave two brokers for three replicas.
     let admin = client.admin();
     let drain = pb::StartJobRequest { order: Some(Order::DrainBroker(3)), dry_run: false };
     let refused =

@@ -1,6 +1,6 @@
-//! Real input: the Debian package index, one stanza per record, keyed by package name, is written with
-//! `altair-cli` into a replicated topic while a leader is killed and restarted. It must come back byte for
-//! byte.
+//! A test with real-world data. `altair-cli` produces the Debian package index to a replicated topic (one
+//! stanza per record, keyed by package name) while a leader is killed and restarted. The data must be read
+//! back byte for byte.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -15,7 +15,8 @@ const PARTITIONS: u32 = 12;
 /// Number of written records after which the leader is killed, so that this happens in the middle.
 const RECORDS_BEFORE_KILL: u64 = 200;
 
-/// The machine's own index if there is one, otherwise the sample in the repository.
+/// Writes the package index of this machine to `dir`, or the sample from the repository if the machine has
+/// none. Returns the path of the file.
 fn index(dir: &Path) -> Result<PathBuf> {
     let own = Command::new("apt-cache").arg("dumpavail").output();
     let text = match own {
@@ -27,7 +28,7 @@ fn index(dir: &Path) -> Result<PathBuf> {
     Ok(path)
 }
 
-/// The stanzas of an index, as `--delimiter '\n\n'` cuts them.
+/// Splits an index into stanzas in the same way as `--delimiter '\n\n'`.
 fn stanzas(text: &str) -> Vec<&str> {
     text.split("\n\n").filter(|stanza| !stanza.is_empty()).collect()
 }
@@ -102,7 +103,8 @@ async fn the_package_index_comes_back_byte_for_byte_though_a_leader_dies() -> Re
     Ok(())
 }
 
-/// The values of each key in reading order, once `count` records have arrived or no more arrive.
+/// Consumes until `count` records have arrived or the consumer has been idle for 30 s. Returns the values of
+/// each key in the order in which they were read.
 async fn by_key(consumer: &mut client::Consumer, count: usize) -> Result<BTreeMap<String, Vec<Vec<u8>>>> {
     let mut read: BTreeMap<String, Vec<Vec<u8>>> = BTreeMap::new();
     let mut came = 0;

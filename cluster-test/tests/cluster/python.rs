@@ -1,4 +1,5 @@
-//! The Python example as somebody who writes a client of their own tries it, with a leader that dies in the middle.
+//! Runs the Python example client, as the author of a new client library would, and kills a leader partway
+//! through.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
@@ -13,12 +14,12 @@ use tokio::task::block_in_place;
 use wire::murmur2::partition_for_key;
 
 const LINES: usize = 60;
-/// Lines that are written before the leader dies.
+/// Number of lines that are written before the leader is killed.
 const LINES_BEFORE: usize = 20;
-/// Polls without a record after which no more will come.
+/// Number of consecutive empty polls after which the test stops reading.
 const SILENT_POLLS: usize = 60;
 
-/// Records by partition and offset.
+/// Record values by partition and offset.
 type Places = BTreeMap<(u32, u64), String>;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -76,7 +77,8 @@ async fn the_python_example_writes_each_line_once_though_a_leader_dies() -> Resu
     Ok(())
 }
 
-/// Folder with the packages and the generated code that the example needs, or why this machine cannot get them.
+/// Sets up the Python packages and generated code that the example needs. Returns their directory, or the
+/// reason why they are not available on this machine.
 async fn environment() -> Result<Result<PathBuf, String>> {
     let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).with_file_name("python");
     let made = run("bash".into(), [&root().join(".ci/python"), &folder], None).await?;
@@ -88,7 +90,7 @@ fn root() -> PathBuf {
 }
 
 fn start(environment: &Path, addresses: &str) -> Result<Child> {
-    // Far more time than it takes: it ends even if this test does not wait for it.
+    // The generous timeout ensures that the example exits even if the test does not wait for it.
     let mut command = Command::new("timeout");
     command.arg("180").arg(environment.join("venv/bin/python")).arg(root().join("examples/python/tour.py"));
     command.args([addresses, "numbers"]).env("PYTHONPATH", environment).env("PYTHONDONTWRITEBYTECODE", "1");
@@ -96,17 +98,17 @@ fn start(environment: &Path, addresses: &str) -> Result<Child> {
     command.spawn().context("starting the example")
 }
 
-/// What it said on standard error.
+/// Returns the stderr output of the example.
 fn complaint(tour: &mut Child) -> String {
     let mut text = String::new();
     if let Some(mut errors) = tour.stderr.take() {
-        // What cannot be read is not there to be shown.
+        // The text is only used in failure messages, so read errors are ignored.
         let _ = block_in_place(|| errors.read_to_string(&mut text));
     }
     text
 }
 
-/// Places in lines such as `read numbers/2@17 text`.
+/// Parses the output lines that start with `verb`, such as `read numbers/2@17 text`.
 fn places(said: &[String], verb: &str) -> Result<Places> {
     let lines = said.iter().filter_map(|line| line.strip_prefix(verb)?.strip_prefix(" numbers/"));
     lines
@@ -119,7 +121,7 @@ fn places(said: &[String], verb: &str) -> Result<Places> {
         .collect()
 }
 
-/// What is in the topic, by the Rust SDK.
+/// Reads the contents of the topic with the Rust SDK.
 async fn stored(client: &Client) -> Result<Places> {
     let mut consumer = client.consumer(ConsumerConfig::default())?;
     consumer.assign_topic("numbers").await?;

@@ -1,4 +1,5 @@
-//! Most replicas are gone for good: an operator lets the cluster go on with what is left.
+//! Unclean recovery: a majority of replicas is permanently lost, and an operator restores availability from
+//! the surviving replicas.
 
 use std::time::Duration;
 
@@ -6,12 +7,12 @@ use anyhow::{Context, Result, ensure};
 use client::{Client, ProducerConfig, ProducerRecord};
 use cluster_test::harness::{TestCluster, altair_cli, eventually, run};
 
-/// Far more than anything here takes, so that only a hang exceeds it.
+/// Generous, so that only a hang exceeds it.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// Records of one round.
+/// Number of records that each call of `produce_records` writes.
 const ROUND: usize = 200;
 
-/// Exit code and everything that a command of `altair-cli` wrote.
+/// Runs an `altair-cli` command and returns its exit code and its combined stdout and stderr.
 async fn cli(cluster: &TestCluster, line: &str) -> Result<(i32, String)> {
     let addresses = cluster.brokers.bootstrap().join(",");
     let output = run(altair_cli(), line.split(' ').chain(["--addr", &addresses]), None).await?;
@@ -19,7 +20,7 @@ async fn cli(cluster: &TestCluster, line: &str) -> Result<(i32, String)> {
     Ok((output.status.code().unwrap_or(-1), String::from_utf8_lossy(&text).into_owned()))
 }
 
-/// Runs a command that has to end with this code and say this.
+/// Runs a command, and checks that it exits with `code` and that its output contains `fragment`.
 async fn expect(cluster: &TestCluster, line: &str, code: i32, words: &str) -> Result<String> {
     let (ended, text) = cli(cluster, line).await?;
     ensure!(
@@ -37,7 +38,7 @@ async fn write(client: &Client, topic: &str) -> Result<()> {
     Ok(producer.flush().await?)
 }
 
-/// Reads as many records as were written, and makes sure that there are no more.
+/// Consumes the topic and checks that it contains exactly `records` records.
 async fn holds(cluster: &TestCluster, topic: &str, records: usize) -> Result<()> {
     let read = expect(cluster, &format!("consume {topic} --from earliest"), 0, "value-0").await?;
     let found = read.lines().filter(|line| line.contains("value-")).count();
@@ -86,7 +87,7 @@ async fn lose(cluster: &mut TestCluster, brokers: &[u32]) -> Result<()> {
     Ok(())
 }
 
-/// Waits until the survivors know that the others are gone, and recovers the cluster with broker 1.
+/// Waits until broker 1 has detected the loss of the quorum, then recovers the cluster from its metadata.
 async fn recover_cluster(cluster: &TestCluster) -> Result<()> {
     eventually("the loss of the quorum to be detected", PATIENCE, || async {
         cli(cluster, "cluster recover --dry-run").await.ok().filter(|(code, _)| *code == 0)
@@ -94,7 +95,8 @@ async fn recover_cluster(cluster: &TestCluster) -> Result<()> {
     .await?;
     expect(cluster, "cluster recover --unsafe --gone 2", 4, "missing: 2, 3").await?;
     expect(cluster, "cluster recover --unsafe --gone 2,3", 0, "with the metadata of broker 1").await?;
-    // Broker 1 starts anew, and places no topic on the others once it has found them silent.
+    // Broker 1 restarts. Once it has detected that the other brokers are down, it places no new topics on
+    // them.
     eventually("brokers 2 and 3 to be reported as down", PATIENCE, || async {
         let (_, text) = cli(cluster, "cluster status").await.ok()?;
         (text.contains("broker 2 is down") && text.contains("broker 3 is down")).then_some(())
@@ -102,10 +104,11 @@ async fn recover_cluster(cluster: &TestCluster) -> Result<()> {
     .await
 }
 
-/// Old brokers come back first, then empty ones in their place.
+/// The lost brokers rejoin first with their old data and, after a second recovery, with empty data
+/// directories.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cluster_goes_on_with_its_last_broker_and_takes_the_others_back_as_new_ones() -> Result<()> {
-    // What only broker 1 has is to stay there.
+    // Disable rebalancing, so that replicas that exist only on broker 1 stay there.
     let mut cluster = TestCluster::start_with(3, &[("cluster.rebalance", "false")]).await?;
     let client = cluster.client().await?;
     cluster.topic(&client, "orders", 1, 3).await?;
@@ -115,7 +118,7 @@ async fn a_cluster_goes_on_with_its_last_broker_and_takes_the_others_back_as_new
     expect(&cluster, "cluster recover --unsafe --gone 2,3", 4, "has a majority").await?;
 
     lose(&mut cluster, &[2, 3]).await?;
-    // A survivor may have been started again before anybody looks.
+    // Recovery must also work if the surviving broker was restarted before the operator intervenes.
     cluster.brokers.kill(1).await?;
     cluster.brokers.start(1)?;
     recover_cluster(&cluster).await?;
@@ -125,13 +128,13 @@ async fn a_cluster_goes_on_with_its_last_broker_and_takes_the_others_back_as_new
     cluster.topic(&client, "later", 1, 1).await?;
     write(&client, "orders").await?;
 
-    // Together they are the majority that the cluster had.
+    // Brokers 2 and 3 together form a majority of the cluster as it was before the recovery.
     cluster.brokers.start(2)?;
     cluster.brokers.start(3)?;
     for broker in [2, 3] {
         cluster.brokers.wait_ready(broker, PATIENCE).await?;
     }
-    // The partition that was not recovered has its majority again, and all its records.
+    // The partition that was not recovered has regained its majority and still has all its records.
     holds(&cluster, "bills", ROUND).await?;
     write(&client, "bills").await?;
     write(&client, "later").await?;
@@ -144,7 +147,7 @@ async fn a_cluster_goes_on_with_its_last_broker_and_takes_the_others_back_as_new
     }
     recover_cluster(&cluster).await?;
     expect(&cluster, "partition recover bills/0 --unsafe", 0, "goes on at broker 1").await?;
-    // It had got its replicas back since it was recovered.
+    // `orders` has regained its replicas since its first recovery, so it needs to be recovered again.
     expect(&cluster, "partition recover orders/0 --unsafe", 0, "goes on at broker 1").await?;
     write(&client, "bills").await?;
     for broker in [2, 3] {
@@ -153,7 +156,7 @@ async fn a_cluster_goes_on_with_its_last_broker_and_takes_the_others_back_as_new
     holds(&cluster, "bills", 3 * ROUND).await?;
     holds(&cluster, "later", ROUND).await?;
     cluster.healthy(&client).await?;
-    // With two new voters the cluster bears the loss of its last old broker.
+    // With two new voters, the cluster can tolerate the loss of its last original broker.
     eventually("three metadata voters", PATIENCE, || async {
         let brokers = client.admin().list_brokers(wire::pb::ListBrokersRequest {}).await.ok()?.brokers;
         (brokers.iter().filter(|broker| broker.metadata_role == "voter").count() == 3).then_some(())

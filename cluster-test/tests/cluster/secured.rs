@@ -1,4 +1,5 @@
-//! A cluster that asks for logins: no secret shows up anywhere, and a run of `verify` is as clean as without.
+//! Tests of a cluster with authentication enabled: no secret is leaked, and `verify run` passes as it does
+//! without authentication.
 
 use std::io::Write as _;
 use std::process::{Command, Output, Stdio};
@@ -7,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use cluster_test::harness::{TestCluster, altair, altair_cli, eventually};
 
-/// Part of every secret here.
+/// A substring of every secret in these tests, which is used to search for leaks.
 pub(crate) const PLANTED: &str = "planted";
 pub(crate) const PASSWORD: &str = "planted-password-of-admin";
 
@@ -15,7 +16,8 @@ async fn secured(brokers: u32) -> Result<TestCluster> {
     secured_with(brokers, &[]).await
 }
 
-/// As [`secured`], with some more settings.
+/// Starts a cluster with authentication enabled and the given extra settings, and waits until the admin user
+/// can log in.
 pub(crate) async fn secured_with(brokers: u32, more: &[(&str, &str)]) -> Result<TestCluster> {
     let settings = [
         ("security.enabled", "true"),
@@ -33,7 +35,7 @@ pub(crate) async fn secured_with(brokers: u32, more: &[(&str, &str)]) -> Result<
     Ok(cluster)
 }
 
-/// Runs a command as a user. `input` is what it reads.
+/// Runs an `altair-cli` command as `user`, with `input` on stdin.
 pub(crate) async fn cli(
     cluster: &TestCluster,
     user: &str,
@@ -53,7 +55,7 @@ pub(crate) async fn cli(
         .stderr(Stdio::piped());
     let (mut child, input) = (command.spawn().context("starting altair-cli")?, input.to_owned());
     let ended = tokio::task::spawn_blocking(move || {
-        // A command that reads nothing may have ended.
+        // The write may fail, because a command that does not read stdin may already have exited.
         let _ = child.stdin.take().map(|mut stdin| stdin.write_all(input.as_bytes()));
         child.wait_with_output()
     });
@@ -67,7 +69,7 @@ pub(crate) fn said(output: &Output) -> String {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_secret_shows_up_in_logs_answers_metrics_or_arguments() -> Result<()> {
     let cluster = secured(1).await?;
-    // An endpoint that never answers.
+    // A webhook endpoint that never responds.
     let endpoint = std::net::TcpListener::bind("127.0.0.1:0")?;
     let subscribe = format!(
         "-v sub create billing --topic orders --url http://{}/ --header-env authorization=SHOP_TOKEN",
@@ -95,7 +97,7 @@ async fn no_secret_shows_up_in_logs_answers_metrics_or_arguments() -> Result<()>
         let output = cli(&cluster, user, password, line, input).await?;
         let shown = said(&output);
         ensure!(output.status.success() == (password != "planted-wrong"), "{line}: {shown}");
-        // What was asked for stands in the line itself.
+        // The output of `--text` is not checked, because the search term itself is the secret marker.
         seen.push((line.to_owned(), if line.contains("--text") { String::new() } else { shown }));
     }
     let dir = cluster.brokers.dir(1)?.to_owned();
@@ -134,10 +136,11 @@ async fn a_run_on_a_secured_cluster_is_clean_and_whoever_recovers_it_gets_an_ans
         output.status.success().then_some(())
     })
     .await?;
-    // The audit trail cannot be written now, which holds the answer back, and the broker starts again for the recovery.
+    // The command must get a response, even though the audit log is unwritable (which delays the response)
+    // and the broker restarts for the recovery.
     let output = cli(&cluster, "admin", PASSWORD, "cluster recover --unsafe --yes", "").await?;
     ensure!(output.status.success(), "{}", said(&output));
-    // Once the trail can be written, it says who did that.
+    // Once the audit log is writable again, it must record who ran the recovery.
     for (what, line, told) in [
         ("the recovery of all partitions, including the audit log", "partition recover --all --unsafe", ""),
         ("the audit entry of the recovery", "audit search --principal admin", "recover_cluster"),

@@ -1,5 +1,5 @@
-//! `altair-cli verify` against real brokers: a run with a killed broker is judged clean, and later changes to
-//! its history are detected.
+//! Tests of `altair-cli verify` against real brokers: a run passes although a broker is killed, and later
+//! tampering with its history is detected.
 
 #[path = "../../../verify/tests/planted/write.rs"]
 mod write;
@@ -27,7 +27,7 @@ async fn cli(cluster: &TestCluster, args: &[&str]) -> Result<Output> {
     run(altair_cli(), ["--addr", addresses.as_str()].iter().chain(args), None).await
 }
 
-/// A background run; it ends when it is told to.
+/// Starts `verify run` in the background. It runs until it receives SIGINT.
 fn start(cluster: &TestCluster, keep: &Path) -> Result<Child> {
     let addresses = cluster.brokers.bootstrap().join(",");
     let run = "verify run --minutes 60 --partitions 3 --with transfers --yes -o json --topic-prefix";
@@ -44,7 +44,7 @@ fn start(cluster: &TestCluster, keep: &Path) -> Result<Child> {
         .context("starting altair-cli")
 }
 
-/// Names of the topics that runs created.
+/// Returns the names of the topics that `verify run` created.
 async fn topics(client: &Client) -> Option<Vec<String>> {
     let answer = client.admin().describe_topics(pb::DescribeTopicsRequest::default()).await.ok()?;
     let mut names: Vec<String> = answer.topics.into_iter().map(|topic| topic.name).collect();
@@ -52,7 +52,8 @@ async fn topics(client: &Client) -> Option<Vec<String>> {
     Some(names)
 }
 
-/// Sums over all partitions, if each has some: committed records, and leader epochs.
+/// Returns the sum of the high watermarks and the sum of the leader epochs over all partitions, or `None` if
+/// any partition is still empty.
 async fn progress(client: &Client, topic: &str) -> Option<(u64, u64)> {
     let request = pb::DescribePartitionsRequest { topic: topic.to_owned(), ..Default::default() };
     let replicas = client.admin().describe_partitions(request).await.ok()?.replicas;
@@ -65,7 +66,7 @@ async fn progress(client: &Client, topic: &str) -> Option<(u64, u64)> {
     Some((all.iter().map(|(records, _)| records).sum(), all.iter().map(|(_, epoch)| epoch).sum()))
 }
 
-/// Waits until every partition has accepted many more records, and a leader has changed.
+/// Waits until more than 100 further records are committed and a leader has changed.
 async fn goes_on(client: &Client, topic: &str) -> Result<()> {
     let before = eventually("records in every partition", PATIENCE, || progress(client, topic)).await?;
     eventually("more records and a leader change", PATIENCE, || async {
@@ -83,7 +84,7 @@ async fn a_run_through_a_killed_broker_is_clean_and_a_doctored_history_is_not() 
     let child = start(&cluster, &kept)?;
     let pid = Pid::from_child(&child);
     let disturbed = disturb(&mut cluster, &client).await;
-    // End the run whether that succeeded or not.
+    // Stop the run even if the fault injection failed.
     kill_process(pid, Signal::INT)?;
     let output = tokio::task::spawn_blocking(move || child.wait_with_output()).await??;
     disturbed.with_context(|| text(&output.stderr))?;
@@ -94,7 +95,7 @@ async fn a_run_through_a_killed_broker_is_clean_and_a_doctored_history_is_not() 
     ensure!(report["acked"].as_u64() > Some(100) && report["topic_kept"] == false, "{report}");
     ensure!(report["faults"]["transfer"]["installed"].as_u64() > Some(0), "{report}");
     ensure!(report["expectations"]["replicas"] == 3 && report["unread"] == serde_json::json!([]), "{report}");
-    // This client may ask a broker that has not applied the deletion yet.
+    // This client may query a broker that has not applied the deletion yet.
     eventually("the deletion of the run's topic", PATIENCE, || async {
         topics(&client).await.filter(Vec::is_empty)
     })
@@ -103,7 +104,7 @@ async fn a_run_through_a_killed_broker_is_clean_and_a_doctored_history_is_not() 
     judged_again(&cluster, &kept).await
 }
 
-/// Kills and restarts the leader of a partition of the run's topic while writes go on.
+/// Kills and restarts the leader of one partition of the verification topic while writes continue.
 async fn disturb(cluster: &mut TestCluster, client: &Client) -> Result<()> {
     let topic = eventually("the verification topic to be created", PATIENCE, || async {
         topics(client).await?.pop()
@@ -118,7 +119,8 @@ async fn disturb(cluster: &mut TestCluster, client: &Client) -> Result<()> {
     cluster.healthy(client).await
 }
 
-/// The kept history gives the same verdict, a changed one another, and an incomplete one none.
+/// Checks that `verify report` reproduces the report from the saved history, finds a violation in a tampered
+/// copy, and rejects an incomplete copy.
 async fn judged_again(cluster: &TestCluster, kept: &Path) -> Result<()> {
     let report = |path: &Path| {
         let path = path.to_string_lossy().into_owned();
@@ -150,7 +152,8 @@ async fn judged_again(cluster: &TestCluster, kept: &Path) -> Result<()> {
     Ok(())
 }
 
-/// The history without one acknowledged record on any replica, and the offset of that record.
+/// Removes one acknowledged record from the final read of every replica. Returns the modified history and the
+/// offset of that record.
 fn without_one_record(file: &Path) -> Result<(History, u64)> {
     let mut history = History::read(&[file])?;
     let committed = |call: &verify::history::Call| match (&call.op, &call.outcome) {

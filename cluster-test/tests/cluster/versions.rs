@@ -1,5 +1,5 @@
-//! Brokers of two versions work together: the released program is replaced on one broker after the other
-//! while clients continue.
+//! Rolling upgrades: brokers of two versions interoperate while the released binary is replaced on one broker
+//! at a time and clients keep running.
 
 use std::collections::BTreeSet;
 use std::os::unix::fs::PermissionsExt;
@@ -18,18 +18,18 @@ use wire::pb;
 
 use crate::secured::{PASSWORD, cli};
 
-/// Released programs, kept beside the repository.
+/// Directory of the released binaries, next to the repository checkout.
 const RELEASED: &str = "../../shared/compat";
-/// The oldest one.
+/// The oldest released version.
 pub(crate) const FIRST: &str = "3974dc9";
 const PARTITIONS: u32 = 6;
-/// Far more than needed, so that only a hang exceeds it.
+/// Generous, so that only a hang exceeds it.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// `admin` and [`PASSWORD`], as HTTP has them.
+/// `admin` and [`PASSWORD`], encoded for HTTP Basic authentication.
 const LOGIN: &str = "YWRtaW46cGxhbnRlZC1wYXNzd29yZC1vZi1hZG1pbg==";
 
-/// A released program, unpacked into a directory; `None` if it is not there.
+/// Decompresses the binary of a released version into `dir`. Returns `None` if that release is not available.
 pub(crate) fn released(version: &str, dir: &Path) -> Result<Option<PathBuf>> {
     let packed = Path::new(env!("CARGO_MANIFEST_DIR")).join(RELEASED).join(version).join("altair.zst");
     let program = dir.join("released");
@@ -42,7 +42,7 @@ pub(crate) fn released(version: &str, dir: &Path) -> Result<Option<PathBuf>> {
     Ok(Some(program))
 }
 
-/// This build as a broker that only knows a lower feature level.
+/// Writes a wrapper script that runs the current build limited to a lower feature level.
 fn lowered(dir: &Path, level: u32) -> Result<PathBuf> {
     let program = dir.join("lowered");
     let text = format!("#!/bin/sh\nALTAIR_FEATURE_LEVEL={level} exec '{}' \"$@\"\n", altair().display());
@@ -51,7 +51,7 @@ fn lowered(dir: &Path, level: u32) -> Result<PathBuf> {
     Ok(program)
 }
 
-/// Waits until each broker leads a partition that all the others follow.
+/// Waits until every broker leads at least one partition with a full ISR.
 async fn all_lead_and_follow(cluster: &TestCluster, client: &Client) -> Result<()> {
     eventually("leaders on every broker", PATIENCE, || async {
         let mut leaders = BTreeSet::new();
@@ -86,9 +86,9 @@ async fn transactions_commit_during_a_rolling_upgrade() -> Result<()> {
     upgrade("83eea651", TRANSACTIONS).await
 }
 
-/// From a released version, which has this feature level.
+/// Runs a rolling upgrade from the released `version`, whose feature level is `level`.
 async fn upgrade(version: &str, level: u32) -> Result<()> {
-    // This test is not about failures, so a busy machine must not cause any.
+    // Use a long failure detection timeout, so that a busy machine does not cause spurious failovers.
     let mut cluster = TestCluster::prepare_programs(3, &[("peer.dead_ms", "5000")]).await?;
     let old = released(version, cluster.dir())?.map_or_else(|| lowered(cluster.dir(), level), Ok)?;
     let new = altair();
@@ -103,14 +103,15 @@ async fn upgrade(version: &str, level: u32) -> Result<()> {
     let member = Member::start(cluster.brokers.bootstrap(), GroupConfig::new("billing"), "orders").await?;
     let writer = Writer::start(&client, "orders", PARTITIONS)?;
 
-    // The third broker goes back to the released program and forth again, which is allowed before the upgrade
-    // is finalized.
+    // Broker 3 is downgraded to the released binary and upgraded again, which is allowed until the upgrade is
+    // finalized.
     for (id, program) in [(3, &old), (3, &new), (1, &new), (2, &new)] {
         replace(&mut cluster, &client, id, program).await?;
         commit_transfer_if_supported(&client, level).await?;
     }
     finalize(&client, level).await?;
-    // From now on brokers store new data, which this one reads when it comes back.
+    // After finalization, brokers store data in the new formats. Broker 1 must be able to read that data when
+    // it restarts.
     cluster.brokers.kill(1).await?;
     cluster.restart(1).await?;
     cluster.topic(&client, "since", 1, 3).await?;
@@ -121,7 +122,7 @@ async fn upgrade(version: &str, level: u32) -> Result<()> {
     check_member(member, &ledger.places().collect()).await
 }
 
-/// Finalizes the upgrade, and checks that transactions and push settings work afterwards.
+/// Finalizes the upgrade, and checks that transactions and the newer webhook settings work afterwards.
 async fn finalize(client: &Client, level: u32) -> Result<()> {
     let mut transfer = new_transfer(client)?;
     if level < TRANSACTIONS {
@@ -145,7 +146,7 @@ async fn finalize(client: &Client, level: u32) -> Result<()> {
     Ok(())
 }
 
-/// Whether a subscription may say how its endpoint is to be reached.
+/// Returns whether the cluster supports webhook delivery settings such as `max_in_flight`.
 async fn takes_terms(client: &Client) -> bool {
     let push = pb::PushSettings {
         url: Some("http://127.0.0.1:9".into()),
@@ -155,7 +156,7 @@ async fn takes_terms(client: &Client) -> bool {
     let settings =
         pb::QueueSettings { topics: vec!["orders".into()], push: Some(push), ..Default::default() };
     let request = pb::CreateQueueRequest { name: "hooks".into(), settings: Some(settings), dry_run: true };
-    // Whether the address is allowed is another matter.
+    // Only `NotSupported` matters here. The URL may still be rejected as a disallowed address.
     let refused = client.queues().create_queue(request).await.map_err(ClientError::into_api).err();
     refused.is_none_or(|error| error.code != ErrorCode::NotSupported)
 }
@@ -176,7 +177,8 @@ fn new_transfer(client: &Client) -> Result<Transaction> {
     Ok(transfer)
 }
 
-/// A member of a group has read all of these records, and those of partitions that it kept once.
+/// Checks that the group member has read every acknowledged record, and that it read no duplicates unless it
+/// lost a partition.
 async fn check_member(member: Member, acked: &BTreeSet<(u32, u64)>) -> Result<()> {
     let places =
         |read: &[(u32, u64, _)]| read.iter().map(|(partition, offset, _)| (*partition, *offset)).collect();
@@ -195,7 +197,7 @@ async fn check_member(member: Member, acked: &BTreeSet<(u32, u64)>) -> Result<()
     Ok(())
 }
 
-/// Writes a message over HTTP under an idempotency key; true if it was there already.
+/// Produces a record over HTTP with an idempotency key. Returns whether the broker reports it as a duplicate.
 async fn was_there(cluster: &TestCluster, key: &str) -> Result<bool> {
     let body = r#"{"topic": "orders", "value": "two coffees"}"#;
     let request = format!(
@@ -212,7 +214,8 @@ async fn was_there(cluster: &TestCluster, key: &str) -> Result<bool> {
     document["duplicate"].as_bool().with_context(|| answer.clone())
 }
 
-/// Goal: who sends a request again after the upgrade has written it once, though idempotency keys are each user's own since.
+/// A request that is retried after the upgrade must be written only once, even though the upgrade scopes
+/// idempotency keys per user.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_request_that_comes_again_after_an_upgrade_is_recognised() -> Result<()> {
     let settings = [("security.enabled", "true"), ("security.admin.password", PASSWORD)];

@@ -1,5 +1,5 @@
-//! An upgrade that is taken back: the brokers of a released cluster go over to this build one by one, and back again, under a
-//! workload whose history is judged at the end.
+//! Upgrade rollback: the brokers of a cluster on a released version are upgraded to the current build one at
+//! a time and then downgraded again. A workload runs throughout, and its history is checked at the end.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -25,7 +25,7 @@ use crate::versions::{FIRST, released};
 const TOPIC: &str = "orders";
 const PARTITIONS: u32 = 3;
 const BROKERS: u32 = 3;
-/// Far more than needed, so that only a hang exceeds it.
+/// Generous, so that only a hang exceeds it.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 fn workload(bootstrap: Vec<String>, topics: Vec<TopicTarget>) -> WorkloadSpec {
@@ -39,7 +39,7 @@ fn workload(bootstrap: Vec<String>, topics: Vec<TopicTarget>) -> WorkloadSpec {
     spec
 }
 
-/// Waits until every worker and every partition has got on.
+/// Waits until every worker and every partition has made progress.
 async fn everyone_moves(progress: &ProgressWatch) -> Result<()> {
     let before = progress.snapshot();
     let moved =
@@ -50,7 +50,7 @@ async fn everyone_moves(progress: &ProgressWatch) -> Result<()> {
     .await
 }
 
-/// Waits until all replicas are in sync: the next broker may only stop then.
+/// Waits until all replicas are in sync. Only then may the next broker be stopped.
 async fn in_sync(cluster: &TestCluster, client: &Client) -> Result<()> {
     eventually("replicas in sync on every broker", PATIENCE, || async {
         for partition in 0..PARTITIONS {
@@ -78,7 +78,8 @@ async fn phase(client: &Client) -> Result<(String, BTreeSet<u32>)> {
     Ok((status.phase, new))
 }
 
-/// What only this build has is refused, with a word on what to do; then the command that it names says the same.
+/// Checks that features of the new version are rejected with a hint before finalization, and that the command
+/// named in the hint explains the next step.
 async fn refuses_what_is_new(cluster: &TestCluster, client: &Client) -> Result<()> {
     let queue = client.queues().create_queue(NewQueue::new("billing").topic(TOPIC)).await;
     let user = pb::PutUserRequest { name: "alice".to_owned(), ..Default::default() };
@@ -120,7 +121,7 @@ async fn there_and_back(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_upgrade_is_taken_back_under_load_and_no_record_is_lost_or_repeated() -> Result<()> {
-    // This test is not about failures, so a busy machine must not cause any.
+    // Use a long failure detection timeout, so that a busy machine does not cause spurious failovers.
     let mut cluster = TestCluster::prepare_programs(BROKERS, &[("peer.dead_ms", "5000")]).await?;
     let Some(old) = released(FIRST, cluster.dir())? else {
         eprintln!(

@@ -1,18 +1,20 @@
-//! The dashboards as files: what Grafana needs of them. That their queries find something is seen with real brokers.
+//! Static checks of the Grafana dashboard files. `monitoring.rs` checks against real brokers that their
+//! queries return data.
 
 use serde_json::Value;
 
 use super::files::{installed, output, root, text};
 
-/// All dashboards.
+/// The names of all dashboards.
 pub(crate) const BOARDS: [&str; 4] = ["cluster", "topics", "groups", "brokers"];
 
-/// A dashboard.
+/// Parses the dashboard with this name.
 pub(crate) fn board(name: &str) -> Value {
     serde_json::from_str(&text(&format!("deploy/monitoring/grafana/{name}.json"))).unwrap()
 }
 
-/// Queries of a dashboard as Prometheus gets them when everything is chosen.
+/// Returns the queries of a dashboard as Prometheus receives them when every dashboard variable is set to
+/// "All".
 pub(crate) fn queries(board: &Value) -> Vec<String> {
     let panels = board["panels"].as_array().unwrap().iter();
     let targets = panels.flat_map(|panel| panel["targets"].as_array().unwrap());

@@ -1,26 +1,26 @@
-//! Files of the workspace, and the tools that read them.
+//! Helpers for reading workspace files and running external tools on them.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use serde_json::Value;
 
-/// Root of the workspace.
+/// Returns the root directory of the workspace.
 pub(crate) fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
 }
 
-/// Text of a file.
+/// Reads a file whose path is relative to the workspace root.
 pub(crate) fn text(path: &str) -> String {
     std::fs::read_to_string(root().join(path)).unwrap_or_else(|error| panic!("{path}: {error}"))
 }
 
-/// A document in YAML.
+/// Parses a YAML document.
 pub(crate) fn yaml(text: &str) -> Value {
     serde_saphyr::from_str(text).unwrap_or_else(|error| panic!("{error}\n{text}"))
 }
 
-/// Whether a program is there. If not, the test that asks is skipped, and says so.
+/// Returns whether `program` is installed. If it is not, prints a message that the calling test is skipped.
 #[expect(clippy::print_stderr, reason = "a skipped test prints the reason")]
 pub(crate) fn installed(program: &str, package: &str) -> bool {
     let found =
@@ -31,10 +31,11 @@ pub(crate) fn installed(program: &str, package: &str) -> bool {
     found
 }
 
-/// Runs a command in a folder of the workspace and returns what it prints.
+/// Runs a command in a directory of the workspace and returns its stdout.
 ///
 /// # Panics
-/// If it fails.
+///
+/// Panics if the command fails.
 pub(crate) fn output(folder: &str, program: &str, args: &[&str]) -> String {
     let output = Command::new(program).args(args).current_dir(root().join(folder)).output().unwrap();
     let [said, errors] = [output.stdout, output.stderr].map(|bytes| String::from_utf8(bytes).unwrap());

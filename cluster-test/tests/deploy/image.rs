@@ -1,10 +1,11 @@
-//! `deploy/image.sh` on systems whose C library cannot resolve host names in a minimal image.
+//! Tests that `deploy/image.sh` rejects systems whose C library cannot resolve host names in a minimal image.
 
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::process::{Command, Output};
 
-/// Runs the script with a `getconf` that reports this library, only up to the build.
+/// Runs the script with a stub `getconf` that reports `library`, and a stub `cargo` that fails as soon as the
+/// build starts.
 fn image_on(library: &str) -> Output {
     let programs = tempfile::tempdir().unwrap();
     for (name, script) in [

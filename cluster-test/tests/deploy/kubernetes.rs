@@ -1,11 +1,11 @@
-//! The manifests for Kubernetes: what a pod gets is a configuration that the broker takes.
+//! Tests that the Kubernetes manifests give each pod a valid broker configuration.
 
 use cluster_test::harness::altair;
 use serde_json::Value;
 
 use super::files::{root, text, yaml};
 
-/// The first resource of a kind in the plain manifests.
+/// Returns the first resource of this kind in the plain (non-Helm) manifests.
 pub(crate) fn resource(kind: &str) -> Value {
     let manifests = text("deploy/kubernetes/altair.yaml");
     let all = manifests.split("\n---\n").map(yaml);
@@ -14,12 +14,12 @@ pub(crate) fn resource(kind: &str) -> Value {
         .unwrap_or_else(|| panic!("no {kind} in the manifests"))
 }
 
-/// The container of a broker.
+/// Returns the broker container of the StatefulSet.
 pub(crate) fn container() -> Value {
     resource("StatefulSet")["spec"]["template"]["spec"]["containers"][0].clone()
 }
 
-/// The configuration of a broker as `altair check-config` understands it in the pod with this number.
+/// Returns the broker configuration that `altair check-config` resolves for the pod with this ordinal.
 fn config(number: u32) -> Value {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("altair.yaml");
@@ -59,7 +59,7 @@ fn the_number_of_a_pod_is_that_of_its_broker() {
     }
 }
 
-/// The chart has links to the files that everybody uses.
+/// The Helm chart has symbolic links to the shared monitoring files.
 #[test]
 fn the_chart_brings_the_alerts_and_dashboards() {
     let files = root().join("deploy/helm/altair/files");

@@ -1,4 +1,5 @@
-//! Alert rules, dashboards and the example of a configuration: in the tests of Prometheus, and on real brokers.
+//! Tests of the alert rules, the dashboards and the example Prometheus configuration, using `promtool` and
+//! real brokers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -11,12 +12,11 @@ use super::dashboards::{BOARDS, board, queries};
 use super::files::{installed, output, text, yaml};
 use super::prometheus::Prometheus;
 
-/// Far more than needed, so that only a hang exceeds it.
+/// Generous, so that only a hang exceeds it.
 const PATIENCE: Duration = Duration::from_secs(180);
-/// Expressions that find nothing while all is well.
+/// Prefixes of the expressions that return no series on a healthy cluster, each with the reason.
 const ONLY_IN_TROUBLE: [(&str, &str); 1] = [("absent(", "Prometheus is scraping the brokers")];
 
-/// The alert rules.
 fn rules() -> Vec<Value> {
     let rules = yaml(&text("deploy/monitoring/alerts.yml"));
     rules["groups"]
@@ -48,7 +48,7 @@ fn every_alert_fires_in_its_unit_test() {
 fn the_manual_says_what_to_do_about_each_alert() {
     const PAGE: &str = "docs/troubleshooting.md";
     let manual = text(PAGE);
-    // Each section under the link that leads to it.
+    // The sections of the page, keyed by their link.
     let sections: BTreeMap<String, &str> = manual
         .split("\n## ")
         .filter_map(|section| section.split_once('\n'))
@@ -68,13 +68,13 @@ fn the_manual_says_what_to_do_about_each_alert() {
     assert!(unknown.is_empty(), "{PAGE} mentions undefined alerts: {unknown:?}");
 }
 
-/// What a link to a heading has after `#`.
+/// Returns the Markdown anchor of a heading, which is the part of its link after `#`.
 fn anchor(title: &str) -> String {
     let is_kept = |letter: &char| letter.is_alphanumeric() || [' ', '-'].contains(letter);
     title.to_lowercase().chars().filter(is_kept).collect::<String>().replace(' ', "-")
 }
 
-/// Runs `altair-cli` with one line of arguments.
+/// Runs `altair-cli` with space-separated arguments and checks that it succeeds.
 async fn cli(cluster: &TestCluster, line: &str) -> Result<()> {
     let addresses = cluster.brokers.bootstrap().join(",");
     let output = run(altair_cli(), ["--addr", &addresses].into_iter().chain(line.split(' ')), None).await?;
@@ -82,7 +82,8 @@ async fn cli(cluster: &TestCluster, line: &str) -> Result<()> {
     Ok(())
 }
 
-/// An expression of an alert without what it is compared with, so that it finds something while all is well.
+/// Removes the threshold comparisons from an alert expression, so that it returns series on a healthy
+/// cluster.
 fn compared(expression: &str) -> String {
     let mut words = expression.split_whitespace();
     let mut left = Vec::new();
@@ -96,7 +97,7 @@ fn compared(expression: &str) -> String {
     left.join(" ")
 }
 
-/// What dashboards and alerts ask for.
+/// Returns the queries of all alerts, dashboard variables and dashboard panels.
 fn all_queries() -> Vec<String> {
     let alerts = rules().iter().map(|rule| compared(rule["expr"].as_str().unwrap())).collect::<Vec<_>>();
     let choices =
@@ -109,8 +110,8 @@ fn all_queries() -> Vec<String> {
     alerts.into_iter().chain(chosen).chain(BOARDS.iter().flat_map(|name| queries(&board(name)))).collect()
 }
 
-/// Goal: people see their cluster, and hear of what is wrong with it. Method: a real Prometheus watches three brokers with the
-/// files that we ship; first every query finds something, then one broker stops.
+/// A real Prometheus scrapes three brokers using the shipped configuration. Every dashboard and alert query
+/// must return data. Then one broker is stopped, and the matching alerts must fire and later resolve.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn prometheus_finds_all_that_is_shown_and_tells_when_a_broker_stops() -> Result<()> {
     if !installed("prometheus", "prometheus") || !installed("setpriv", "util-linux") {
@@ -119,13 +120,13 @@ async fn prometheus_finds_all_that_is_shown_and_tells_when_a_broker_stops() -> R
     let mut cluster = TestCluster::start_with(3, &[("push.allow", "127.0.0.1")]).await?;
     let client = cluster.client().await?;
     cluster.topic(&client, "orders", 3, 3).await?;
-    // Each broker has some partition for itself.
+    // With replication factor 1, each broker holds the only replica of some partition.
     cluster.topic(&client, "notes", 6, 1).await?;
     for line in [
         "produce notes coffee",
         "consume notes --from earliest --group billing -n 1",
         "group create packing --topic notes --mode queue",
-        // Nobody listens there.
+        // No server listens on this port.
         "sub create shop --topic notes --url http://127.0.0.1:1",
     ] {
         cli(&cluster, line).await?;
@@ -142,7 +143,8 @@ async fn prometheus_finds_all_that_is_shown_and_tells_when_a_broker_stops() -> R
             ensure!(prometheus.query(&query).await?.is_empty(), "{query}: {reason}");
             continue;
         }
-        // What is wrong is told at once; what is not there yet may come.
+        // An invalid query fails the test immediately. An empty result is retried, because the series may not
+        // exist yet.
         prometheus.query(&query).await?;
         eventually(&format!("a series for {query}"), PATIENCE, || async {
             (!prometheus.query(&query).await.ok()?.is_empty()).then_some(())

@@ -1,4 +1,4 @@
-//! What the probes of Kubernetes and of load balancers are told, by three real brokers.
+//! Tests of the health endpoints that Kubernetes probes and load balancers use, with three real brokers.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -9,18 +9,19 @@ use local_cluster::supervise::http_get;
 
 use super::kubernetes::container;
 
-/// Far more than needed, so that only a hang exceeds it.
+/// Generous, so that only a hang exceeds it.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// The time that a load balancer gets; as `node.stop_delay_ms` takes it.
+/// The setting that delays shutdown, so that load balancers have time to notice that the broker is not ready.
 const STOP_DELAY: (&str, &str) = ("node.stop_delay_ms", "2s");
 
-/// The status with which a broker answers a probe of the manifests; `None` if it does not.
+/// Sends the named probe from the Kubernetes manifests and returns the HTTP status, or `None` if the broker
+/// does not respond.
 async fn probe(name: &str, http: SocketAddr) -> Option<u16> {
     let path = container()[name]["httpGet"]["path"].as_str().unwrap_or_default().to_owned();
     Some(http_get(http, &path, Duration::from_secs(5)).await.ok()?.status)
 }
 
-/// Goal: Kubernetes restarts no broker because others are away, and sends nobody to it.
+/// When the other brokers are down, Kubernetes must neither restart this broker nor route traffic to it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_broker_without_a_majority_is_alive_and_not_ready() -> Result<()> {
     let mut cluster = TestCluster::start(3).await?;
@@ -37,7 +38,8 @@ async fn a_broker_without_a_majority_is_alive_and_not_ready() -> Result<()> {
     for name in ["livenessProbe", "startupProbe"] {
         ensure!(probe(name, http).await == Some(200), "{name} must still succeed");
     }
-    // Whoever was restarted meanwhile counts as started, too: only a majority brings readiness back.
+    // A broker that restarts without a quorum also passes the startup probe. Only readiness requires a
+    // quorum.
     cluster.brokers.stop(1, PATIENCE).await?;
     cluster.brokers.start(1)?;
     for name in ["startupProbe", "livenessProbe"] {
@@ -54,7 +56,7 @@ async fn a_broker_without_a_majority_is_alive_and_not_ready() -> Result<()> {
     Ok(())
 }
 
-/// Goal: load balancers hear of a stop while whoever comes is still served.
+/// Load balancers must be able to detect a shutdown while the broker still serves requests.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_broker_that_stops_says_so_before_it_closes_its_doors() -> Result<()> {
     let mut cluster = TestCluster::start_with(3, &[STOP_DELAY]).await?;
@@ -78,8 +80,8 @@ async fn a_broker_that_stops_says_so_before_it_closes_its_doors() -> Result<()> 
     watched
 }
 
-/// Goal: an update of the StatefulSet disturbs nobody. Method: as Kubernetes does it, from the last broker to the first, each as soon as
-/// the one before is ready, while somebody writes.
+/// A StatefulSet update must not disrupt clients. Like Kubernetes, the test restarts the brokers from last to
+/// first, each as soon as the previous one is ready, while a producer writes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_rolling_restart_loses_and_refuses_nothing() -> Result<()> {
     let mut cluster = TestCluster::start_with(3, &[("topics.min_insync_replicas", "2")]).await?;

@@ -1,4 +1,4 @@
-//! A Prometheus that runs the files of `deploy/monitoring` on the brokers of a test.
+//! Runs a Prometheus server that monitors a test cluster with the configuration in `deploy/monitoring`.
 
 use std::net::SocketAddr;
 use std::process::{Child, Command, Stdio};
@@ -11,10 +11,10 @@ use serde_json::Value;
 
 use super::files::text;
 
-/// Far more than an answer takes.
+/// Generous timeout for a Prometheus API request.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// A running Prometheus; it ends with its owner.
+/// A running Prometheus process, which is killed on drop.
 pub(crate) struct Prometheus {
     process: Child,
     address: SocketAddr,
@@ -29,7 +29,7 @@ impl Drop for Prometheus {
 }
 
 impl Prometheus {
-    /// Watches these brokers, each second, and tells of alerts at once.
+    /// Starts a Prometheus that scrapes the brokers every second and fires alerts immediately (`for: 0s`).
     pub(crate) fn start(cluster: &TestCluster) -> Result<Self> {
         let dir = tempfile::tempdir()?;
         let mut config = text("deploy/monitoring/prometheus.yml").replace("15s", "1s");
@@ -46,7 +46,7 @@ impl Prometheus {
         std::fs::write(dir.path().join("prometheus.yml"), config)?;
         std::fs::write(dir.path().join("alerts.yml"), at_once.collect::<Vec<_>>().join("\n"))?;
         let address = *free_addresses(1)?.first().context("no free port")?;
-        // The kernel ends it if this process is killed.
+        // `--pdeathsig` makes the kernel kill Prometheus if the test process is killed.
         let process = Command::new("setpriv")
             .args(["--pdeathsig", "KILL", "prometheus", "--config.file=prometheus.yml"])
             .args(["--storage.tsdb.path=data", &format!("--web.listen-address={address}")])
@@ -58,7 +58,7 @@ impl Prometheus {
         Ok(Self { process, address, _dir: dir })
     }
 
-    /// What the API says under a path.
+    /// Sends a GET request to the Prometheus API and returns the `data` field of the response.
     pub(crate) async fn ask(&self, path: &str) -> Result<Value> {
         let answer = http_get(self.address, path, PATIENCE).await?;
         let body: Value = serde_json::from_str(&answer.body).context("the response is not valid JSON")?;
@@ -66,14 +66,14 @@ impl Prometheus {
         Ok(body["data"].clone())
     }
 
-    /// The series that an expression has now.
+    /// Evaluates an instant query and returns the resulting series.
     pub(crate) async fn query(&self, expression: &str) -> Result<Vec<Value>> {
         let encoded: String = expression.bytes().map(|byte| format!("%{byte:02X}")).collect();
         let found = self.ask(&format!("/api/v1/query?query={encoded}")).await?;
         Ok(found["result"].as_array().context("the response has no list of series")?.clone())
     }
 
-    /// Names of the alerts that fire.
+    /// Returns the names of the firing alerts.
     pub(crate) async fn firing(&self) -> Result<Vec<String>> {
         let found = self.ask("/api/v1/alerts").await?;
         let alerts = found["alerts"].as_array().context("the response has no list of alerts")?;

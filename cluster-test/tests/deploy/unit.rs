@@ -1,4 +1,5 @@
-//! The systemd unit. That its command starts a broker is seen where the manual's own commands run.
+//! Validates the systemd unit file. The tests that run the commands of the manual check that its command
+//! starts a broker.
 
 use std::process::Command;
 
@@ -20,7 +21,7 @@ fn systemd_understands_every_line_of_the_unit() -> Result<()> {
         return Ok(());
     };
     let said = String::from_utf8_lossy(&output.stderr);
-    // A line that it does not know is only a warning to it.
+    // `systemd-analyze` only warns about unknown directives, so stderr must be checked too.
     assert!(output.status.success() && !said.contains("altair.service"), "{said}");
     Ok(())
 }

@@ -1,7 +1,10 @@
-//! Each `sh` block of a page runs as it stands, in order, in one shell in a network of its own.
+//! Runs the `sh` blocks of the manual's pages as written, in order, in a single shell inside an isolated
+//! network namespace.
 //!
-//! Names of machines become addresses, and their `/etc` and `/var` folders below the test's own: [`machines.sh`](machines.sh).
-//! The sentence before a block says where it runs: "on each machine", "on one machine after the other", "on `altair-2` and `altair-3`".
+//! Host names are replaced with loopback addresses, and each machine's `/etc` and `/var` with directories
+//! inside the test's temporary directory; see [`machines.sh`](machines.sh). The sentence before a block
+//! determines where it runs: "on each machine", "on one machine after the other", or "on `altair-2` and
+//! `altair-3`".
 
 use std::fmt::Write as _;
 use std::os::unix::fs::symlink;
@@ -16,9 +19,11 @@ use cluster_test::harness::{altair, altair_cli};
 use super::page::{Block, Page, root};
 
 const MACHINES: &str = include_str!("machines.sh");
-/// Blocks that begin with these build programs and images, or speak to Kubernetes, which has tests of its own.
+/// Blocks that start with one of these commands are skipped. They build binaries or images, or talk to
+/// Kubernetes, which is tested separately.
 const BUILDERS: [&str; 6] = ["cargo", "docker", "bash", "just", "helm", "kubectl"];
-/// How the page on webhooks counts what its receiver printed.
+/// Shell overrides for the webhooks page: `wc` waits for 1000 deliveries and fails on duplicates, and
+/// `sleep 20` is skipped.
 const COUNTS: &str = r#"
 wc() {
   until [ "$(grep -c "'[0-9]*'\$" received)" -ge 1000 ]; do sleep 0.1; done
@@ -29,18 +34,18 @@ sleep() {
   # It waits for the thousand instead.
   [ "$1" = 20 ] || command sleep "$@"
 }"#;
-/// Far more than any page takes. Unit: s.
+/// Timeout for a script in seconds, far longer than any page needs.
 const PATIENCE: &str = "900";
 
-/// One page at a time: two cores carry one cluster.
+/// Ensures that only one script runs at a time, because two CPU cores can only sustain one cluster.
 static TURN: Mutex<()> = Mutex::new(());
 
-/// Runs the blocks of a page behind the commands `first`.
+/// Runs the shell commands in `prelude`, followed by the blocks of one page.
 fn run(page: &Page, first: &str) -> Result<()> {
     run_all(std::slice::from_ref(page), first)
 }
 
-/// Runs the blocks of pages that follow each other, in one shell.
+/// Runs the blocks of consecutive pages in a single shell.
 #[expect(clippy::print_stderr, reason = "a skipped test must report that it was skipped")]
 fn run_all(pages: &[Page], first: &str) -> Result<()> {
     if !sandbox::possible() {
@@ -67,7 +72,8 @@ fn run_all(pages: &[Page], first: &str) -> Result<()> {
         .current_dir(dir.path())
         .env("PATH", format!("{}:{path}", dir.path().display()))
         .env_remove("ALTAIR_ADDR")
-        // Where `altair dev` says that it runs: there may be others.
+        // `altair dev` writes its discovery file here. Use a private directory, because other instances may
+        // be running.
         .env("XDG_STATE_HOME", dir.path().join("state"))
         .stdin(Stdio::null())
         .output()
@@ -112,7 +118,7 @@ fn script(pages: &[Page], first: &str, dir: &Path) -> Result<String> {
     Ok(script)
 }
 
-/// The machines on which a block runs; 0 is the operator's own.
+/// Returns the numbers of the machines on which a block runs. 0 is the operator's workstation.
 fn places(block: &Block<'_>, machines: &mut u32) -> Vec<u32> {
     let before = block.before.to_lowercase();
     if ["on each machine", "on one machine after the other"].iter().any(|words| before.contains(words)) {
@@ -130,7 +136,7 @@ fn places(block: &Block<'_>, machines: &mut u32) -> Vec<u32> {
     named
 }
 
-/// Folders of a machine, and the page's configuration with what differs there.
+/// Creates a machine's directories and writes the page's configuration, adapted to that machine.
 fn furnish(folder: &Path, machine: u32, config: &Block<'_>) -> Result<()> {
     for name in ["etc/altair", "etc/systemd/system", "var/lib/altair", "var/backups"] {
         std::fs::create_dir_all(folder.join(name))?;
@@ -145,7 +151,7 @@ fn furnish(folder: &Path, machine: u32, config: &Block<'_>) -> Result<()> {
     Ok(std::fs::write(folder.join("etc/altair/altair.yaml"), addresses(&text))?)
 }
 
-/// Each machine has an address of loopback, so that all may use the same ports.
+/// Replaces each host name with a distinct loopback address, so that all machines can use the same ports.
 fn addresses(text: &str) -> String {
     (1..=9).fold(text.to_owned(), |text, machine| {
         text.replace(&format!("altair-{machine}:"), &format!("127.0.1.{machine}:"))
@@ -164,15 +170,15 @@ fn a_cluster_is_installed_run_and_mended_as_the_manual_says() -> Result<()> {
     run_all(&pages.map(Page::read), "")
 }
 
-/// Goal: a newcomer sees every record once. Method: where the page counts after some seconds, `wc` waits for the last of a
-/// thousand, and `uniq` fails if one came twice.
+/// Checks that a new user who follows the pages sees every record exactly once. Where the page counts records
+/// after a fixed wait, the overridden `wc` waits for all 1000 and fails if any was delivered twice.
 #[test]
 fn every_record_reaches_its_endpoint_once_as_the_manual_says() -> Result<()> {
     let pages = ["docs/webhooks.md", "docs/queues.md", "docs/filters-and-routing.md"];
     run_all(&pages.map(Page::read), COUNTS)
 }
 
-/// Goal: ten commands lead from nothing to a secured cluster.
+/// Checks that the page's ten commands set up a secured cluster from scratch.
 #[test]
 fn a_cluster_is_secured_as_the_manual_says() -> Result<()> {
     run(&Page::read("docs/security.md"), "")

@@ -1,25 +1,25 @@
-//! A page of the manual, as far as tests read it: fenced blocks and tables.
+//! A minimal Markdown parser for the manual's pages. It extracts fenced code blocks and tables.
 
 use std::path::{Path, PathBuf};
 
-/// A page by its path from the root of the workspace.
+/// A page of the manual, identified by its path relative to the workspace root.
 pub(crate) struct Page {
     pub(crate) path: &'static str,
     text: String,
 }
 
-/// What stands between two fences.
+/// A fenced code block.
 #[derive(Debug)]
 pub(crate) struct Block<'a> {
     pub(crate) language: &'a str,
     pub(crate) lines: Vec<&'a str>,
-    /// Number of its first line in the page.
+    /// Line number of the block's first line in the page.
     pub(crate) number: usize,
-    /// The last sentence before it; empty right behind another block.
+    /// The last sentence before the block. Empty if the block directly follows another block.
     pub(crate) before: String,
 }
 
-/// Root of the workspace.
+/// Returns the root directory of the workspace.
 pub(crate) fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
 }
@@ -54,7 +54,8 @@ impl Page {
         found
     }
 
-    /// Rows of the table whose first column has this title, without title and rule; cells have lost their backticks.
+    /// Returns the rows of the table whose first column header is `title`, without the header and separator
+    /// rows. Backticks are removed from the cells.
     pub(crate) fn table(&self, title: &str) -> Vec<Vec<String>> {
         let cells = |line: &str| -> Vec<String> {
             let inner = line.trim().trim_start_matches('|').trim_end_matches('|');

@@ -1,4 +1,4 @@
-//! Tables of the manual against the programs.
+//! Checks the manual's tables against the actual behavior of the broker.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -10,13 +10,13 @@ use local_cluster::supervise::http_get;
 
 use super::page::Page;
 
-/// Far more than an answer takes.
+/// Timeout for HTTP requests, far longer than a response takes.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// What a metric is: its type and labels.
+/// A metric's type and label names.
 type Metric = (String, BTreeSet<String>);
 
-/// The metrics of a page in the OpenMetrics format, by the names under which they are asked for.
+/// Parses an OpenMetrics exposition into its metrics, keyed by the name used in queries.
 fn shown(text: &str) -> BTreeMap<String, Metric> {
     let mut found: BTreeMap<String, Metric> = BTreeMap::new();
     for line in text.lines() {
@@ -34,12 +34,12 @@ fn shown(text: &str) -> BTreeMap<String, Metric> {
     found
 }
 
-/// The metric to which a series belongs.
+/// Returns the name of the metric family to which a series belongs.
 fn family(name: &str) -> &str {
     ["_bucket", "_sum", "_count"].iter().find_map(|part| name.strip_suffix(part)).unwrap_or(name)
 }
 
-/// The metrics of the manual.
+/// Returns the metrics listed in `docs/metrics.md`.
 fn documented() -> BTreeMap<String, Metric> {
     let rows = Page::read("docs/metrics.md").table("Name");
     let metric = |row: Vec<String>| {
@@ -95,7 +95,7 @@ fn metrics_that_other_pages_name_are_in_the_table() {
     }
 }
 
-/// The number in a setting; `None` where there is no bound.
+/// Returns the numeric value of a setting, or `None` if it is unlimited or not numeric.
 fn number(setting: &TopicSetting) -> Option<u64> {
     match setting {
         TopicSetting::RetentionMs(value) | TopicSetting::RetentionBytes(value) => *value,
@@ -153,7 +153,7 @@ fn the_table_of_topic_settings_is_the_engines() {
     }
 }
 
-/// The defaults are those of an unchanged configuration, whose page is written from the code.
+/// The topic defaults must match those in `docs/config.md`, which is generated from the code.
 #[test]
 fn topics_have_the_defaults_of_the_configuration() {
     let (topics, config) = (Page::read("docs/topics.md"), Page::read("docs/config.md"));

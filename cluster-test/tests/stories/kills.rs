@@ -1,4 +1,4 @@
-//! Brokers are killed and come back; no acked record is lost or stored twice.
+//! Brokers are killed and restarted under load. No acknowledged record may be lost or duplicated.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ const GAP_MAX: Duration = Duration::from_secs(5);
 const RUN: Duration = Duration::from_secs(2);
 
 async fn acks_for(time: Duration) {
-    // How long the load runs; this does not wait for a condition.
+    // This sleep sets the duration of the load. It does not wait for a condition.
     tokio::time::sleep(time).await;
 }
 
@@ -69,7 +69,7 @@ async fn a_broker_killed_again_and_again_rejoins_without_help() -> Result<()> {
     let client = cluster.client().await?;
     cluster.topic(&client, "orders", 6, 3).await?;
     let writer = Writer::start(&client, "orders", 6)?;
-    // Kills before, during and after the broker's own recovery.
+    // The varying delays make the kills land before, during and after the startup recovery of a broker.
     for (victim, alive_ms) in [(1, 700), (2, 150), (3, 400), (1, 30), (2, 900), (3, 1)] {
         acks_for(Duration::from_millis(alive_ms)).await;
         cluster.brokers.kill(victim).await?;
@@ -86,8 +86,8 @@ async fn a_broker_killed_again_and_again_rejoins_without_help() -> Result<()> {
 async fn a_broker_that_is_told_to_stop_hands_its_leaderships_over_first() -> Result<()> {
     let mut cluster = TestCluster::start(3).await?;
     let client = cluster.client().await?;
-    // Far below the time of a failover, because nobody had to detect a failure. A busy machine may delay one
-    // check, but not three.
+    // The gap must be far shorter than in a failover, because no failure has to be detected. A busy machine
+    // may slow down one attempt, so the test makes up to three.
     let mut gaps = Vec::new();
     for topic in ["orders", "again", "once-more"] {
         let gap = gap_around_a_stop(&mut cluster, &client, topic).await?;
@@ -99,7 +99,7 @@ async fn a_broker_that_is_told_to_stop_hands_its_leaderships_over_first() -> Res
     panic!("all three graceful shutdowns paused acks for too long: {gaps:?}");
 }
 
-/// The longest time without an ack while the leader of a partition is stopped properly.
+/// Gracefully stops the leader of a partition and returns the longest interval without an ack.
 async fn gap_around_a_stop(cluster: &mut TestCluster, client: &Client, topic: &str) -> Result<Duration> {
     cluster.topic(client, topic, 3, 3).await?;
     let writer = Writer::start(client, topic, 3)?;

@@ -1,4 +1,5 @@
-//! Queues while brokers fail: every record is done in the end, and none comes again after that.
+//! Queues under broker failures: every record is eventually acknowledged, and none is redelivered after its
+//! acknowledgment.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -12,24 +13,24 @@ use tokio::time::Instant;
 
 const PARTITIONS: u32 = 3;
 const WORKERS: usize = 4;
-/// Far more than needed, so that only a hang exceeds it.
+/// Generous, so that only a hang exceeds it.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// Time in which records are written, before and after the kill.
+/// How long records are produced before the kill, and again after it.
 const RUN: Duration = Duration::from_secs(2);
 
-/// Partition and offset.
+/// The partition and offset of a record.
 type Place = (u32, u64);
 
-/// What the workers got and ended.
+/// The deliveries and acknowledgments that the workers observed.
 #[derive(Debug, Default)]
 struct Notes {
-    /// Each record that came, with the begin of the call that brought it.
+    /// Each delivered record, with the start time of the `receive` call that returned it.
     came: Vec<(Place, Instant)>,
-    /// When the end of each was confirmed for the first time.
+    /// The time at which the acknowledgment of each record was first confirmed.
     ended: BTreeMap<Place, Instant>,
 }
 
-/// Works until it is dropped.
+/// Receives and acknowledges records until the future is dropped.
 async fn work(client: Client, notes: Arc<Mutex<Notes>>) -> Result<(), ClientError> {
     let worker = client.queue("billing").batch(20);
     let note = |write: &dyn Fn(&mut Notes)| write(&mut notes.lock().unwrap_or_else(PoisonError::into_inner));
@@ -38,11 +39,11 @@ async fn work(client: Client, notes: Arc<Mutex<Notes>>) -> Result<(), ClientErro
         let records = worker.receive().await?;
         let place = |record: &client::QueueRecord| (record.partition, record.offset);
         note(&|notes| notes.came.extend(records.iter().map(|record| (place(record), asked))));
-        // There are always some records with workers.
+        // Hold the records briefly, so that some are always in flight.
         tokio::time::sleep(Duration::from_millis(50)).await;
         let said: Vec<_> = records.into_iter().map(|record| (place(&record), record.done())).collect();
         for (place, settled) in said {
-            // One that was refused or lost comes again.
+            // If the acknowledgment was rejected or lost, the record is redelivered.
             if settled.await.is_ok() {
                 note(&|notes| _ = notes.ended.entry(place).or_insert_with(Instant::now));
             }

@@ -1,4 +1,4 @@
-//! Topics of a real cluster: refusals have named errors, and all brokers give the same answers.
+//! Topics on a real cluster: invalid requests fail with specific error codes, and all replicas agree.
 
 use anyhow::{Result, ensure};
 use client::{ConsumerConfig, Position, ProducerConfig, ProducerRecord};
@@ -89,7 +89,8 @@ async fn an_offset_past_the_end_is_out_of_range() -> Result<()> {
     Ok(())
 }
 
-/// Goal: a topic made while a broker restarts has as many replicas as any other, so that a later failure does not stop it.
+/// A topic that is created while a broker restarts must get the full replication factor, so that it survives
+/// a later failure.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_topic_made_during_a_restart_has_all_its_replicas_afterwards() -> Result<()> {
     let mut cluster = TestCluster::start(3).await?;
@@ -106,7 +107,7 @@ async fn a_topic_made_during_a_restart_has_all_its_replicas_afterwards() -> Resu
     let early = client.admin().create_topic(request.clone()).await;
     cluster.restart(3).await?;
     cluster.healthy(&client).await?;
-    // A refusal while a broker is missing is right as well.
+    // Rejecting the request while a broker is down is also correct.
     if let Err(error) = early {
         ensure!(error.code() == ErrorCode::NotEnoughBrokers, "{error}");
         client.admin().create_topic(request).await?;

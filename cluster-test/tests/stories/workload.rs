@@ -1,4 +1,5 @@
-//! The workload that all harnesses use, against real brokers: its history must match the cluster's content.
+//! Runs the workload that all test harnesses share against real brokers, and checks that its history matches
+//! the data in the cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -84,7 +85,7 @@ async fn a_workload_goes_on_over_a_killed_leader_and_every_replica_holds_what_wa
     Ok(())
 }
 
-/// Every committed record is at its offset on every replica, and all replicas are equal.
+/// Checks that every committed record is at its offset on every replica, and that all replicas are identical.
 fn holds_what_was_acked(history: &History) {
     let mut contents = BTreeMap::new();
     let mut committed = Vec::new();

@@ -1,11 +1,12 @@
-//! The border between doors and core, the crate `api`: every request says who asks, and stands in one table.
+//! Lints for the `api` crate, the boundary between the protocol frontends and the engine: every request
+//! method takes the caller's context and maps to exactly one entry in the table of operations.
 
 use std::collections::BTreeMap;
 
 use super::tree::{Source, sources, text};
 
-/// Public methods of `api` that answer no request of a client: the broker's own parts call them, and probes that must get an
-/// answer whoever they are.
+/// Public methods of `api` that do not handle client requests. They are called by the broker's own
+/// components, or by probes that must get a response without authentication.
 const NO_REQUESTS: &[&str] = &[
     "new",
     "connections",
@@ -80,20 +81,20 @@ fn each_request_has_a_context_and_an_operation_of_its_own() {
     assert!(wrong.is_empty(), "{wrong:#?}");
 }
 
-/// The floors of `api`, from the ground up.
+/// The types that implement the layers of `api`, lowest layer first.
 const FLOORS: &[&str] = &["Access", "Routes", "Records", "ConsumerGroups", "Queues", "Api"];
 
-/// A public method of a floor.
+/// A public method of one of the `API_LAYERS`.
 struct Method {
     name: String,
-    /// From the word `fn` or `async` to the end of its arguments, in one line.
+    /// The signature from `fn` or `async` to the end of the parameter list, on one line.
     head: String,
-    /// Operations that it names.
+    /// The operations that the method passes to `admit`.
     operations: Vec<String>,
 }
 
 fn fault(method: &Method) -> Option<&'static str> {
-    // Both are compiled again in every crate that calls them.
+    // Async and generic methods are compiled again in every crate that calls them.
     if method.head.starts_with("async") || method.head.contains(&format!("{}<", method.name)) {
         return Some("must not be async or generic; return a boxed future instead");
     }
@@ -106,7 +107,7 @@ fn fault(method: &Method) -> Option<&'static str> {
     (method.operations.len() != 1).then_some("must admit exactly one operation")
 }
 
-/// Names in the table of operations.
+/// Extracts the operation names from the `operations!` table.
 fn operations(text: &str) -> Vec<String> {
     let table = text.split("\noperations! {").nth(1).and_then(|rest| rest.split("\n}").next());
     let rows = table.unwrap_or_default().lines().filter(|line| !line.trim_start().starts_with("//"));
@@ -125,7 +126,8 @@ fn methods(source: &Source) -> Vec<Method> {
         let head = text.split(')').next().unwrap_or_default();
         let name = head.split("fn ").nth(1).unwrap_or_default();
         let is_word = |letter: &char| letter.is_alphanumeric() || *letter == '_';
-        // What it asks `admit` for: a method may ask for the same or more of things that it finds later.
+        // Only count operations passed to `admit`. A method may additionally authorize the same or other
+        // operations on resources that it discovers later.
         let admitted = text.split("self.admit(").skip(1).filter_map(|rest| rest.split("Operation::").nth(1));
         Method {
             name: name.chars().take_while(is_word).collect(),
@@ -158,8 +160,8 @@ fn faults_of_requests_are_seen() {
     assert_eq!(operations("x\noperations! {\n    /// One: it.\n    One: Topic,\n}\n"), ["One"]);
 }
 
-/// Parts of a broker that know no messages of the protocol, and the files among them that do: what brokers ask each other travels in
-/// the same messages.
+/// Directories that must not use protobuf message types. The files in `PEER_RPC_FILES` are exempt, because
+/// RPCs between brokers use the same messages.
 const WITHOUT_MESSAGES: &[&str] =
     &["broker/api/src/", "broker/engine/src/", "broker/http/src/", "broker/src/"];
 const BETWEEN_BROKERS: &[&str] = &["/messages.rs", "api/src/routes/relay.rs"];

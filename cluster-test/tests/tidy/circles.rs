@@ -1,16 +1,18 @@
-//! Files that use each other in circles: none of them can be read, or changed, without the others.
+//! Detects dependency cycles between the files of a crate. No file in a cycle can be understood or changed
+//! without the others.
 //!
-//! A file uses another one if it names something that stands there: in a `use`, or in a path of its code. A `pub use` passes a
-//! name on and uses nothing, so a name counts where it is defined, by whatever way it came. Calls of methods are not seen.
+//! A file depends on another file if it refers to an item defined there, in a `use` declaration or in a path.
+//! A `pub use` only re-exports a name and is not a dependency, so each name is resolved to the file that
+//! defines it. Method calls are not detected.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::tree::{Source, sources};
 
-/// Folders whose files may still use each other in circles.
+/// Directories in which dependency cycles are allowed.
 const STILL_CIRCULAR: &[&str] = &["cluster-test/"];
 
-/// A name leads from file to file at most this often: `pub use` of a `pub use` and so on.
+/// Maximum length of a chain of re-exports that is followed when resolving a name.
 const WAY_MAX: usize = 16;
 
 #[test]
@@ -29,33 +31,33 @@ fn files_do_not_use_each_other_in_circles() {
     assert!(wrong.is_empty(), "dependency cycles between files: {wrong:#?}");
 }
 
-/// Names from a crate's root on, the last of which may be anything.
+/// The segments of a path, starting at the crate root. The last segment may be any kind of item.
 type Way = Vec<String>;
 
-/// What one file says about names.
+/// The imports and references of one source file.
 #[derive(Default)]
 struct Module {
     file: String,
-    /// What each name of a `use` stands for.
+    /// The path that each imported name refers to.
     names: BTreeMap<String, Way>,
-    /// What the file uses.
+    /// The paths that the file refers to.
     used: BTreeSet<Way>,
 }
 
-/// The files of a crate by their module.
+/// The files of a crate, keyed by module path.
 struct Crate {
     modules: BTreeMap<Way, Module>,
 }
 
-/// Files that can all be reached from each other.
+/// A set of files that all depend on each other, directly or indirectly.
 struct Circle {
     files: BTreeSet<String>,
-    /// Which of them names what of which other.
+    /// The dependencies within the cycle, each formatted as `from -> to: item`.
     by: Vec<String>,
 }
 
 impl Crate {
-    /// Reads the files below `root`, which ends with a `/`.
+    /// Parses the files below `root`, which must end with a `/`.
     fn read(root: &str, sources: &[Source]) -> Self {
         let module = |source: &Source| {
             let way = module_way(source.path.strip_prefix(root)?);
@@ -65,7 +67,8 @@ impl Crate {
         Self { modules: sources.iter().filter_map(module).collect() }
     }
 
-    /// The file that defines what a way leads to; none if it leads to a module or out of the crate.
+    /// Returns the file that defines the item at `item_path`, or `None` if the path refers to a module or
+    /// leaves the crate.
     fn file_of(&self, way: &[String], left: usize) -> Option<&str> {
         let mut at = 0;
         let mut module = self.modules.get(&way[..0])?;
@@ -83,7 +86,8 @@ impl Crate {
         None
     }
 
-    /// Which file uses which others, and by what name.
+    /// Returns the dependency graph: for each file, the files that it depends on and one item that causes
+    /// each dependency.
     fn uses(&self) -> BTreeMap<&str, BTreeMap<&str, String>> {
         let of = |module: &Module| {
             let mut used = BTreeMap::new();
@@ -122,7 +126,7 @@ impl Crate {
     }
 }
 
-/// All files that one uses, directly or through others.
+/// Returns all files that `from` depends on, directly or transitively.
 fn reachable<'a>(uses: &BTreeMap<&'a str, BTreeMap<&'a str, String>>, from: &'a str) -> BTreeSet<&'a str> {
     let mut found = BTreeSet::new();
     let mut open = vec![from];
@@ -133,20 +137,21 @@ fn reachable<'a>(uses: &BTreeMap<&'a str, BTreeMap<&'a str, String>>, from: &'a 
     found
 }
 
-/// The module that a file is, by its path below `src/`.
+/// Returns the module path of a file, given its path relative to `src/`.
 fn module_way(within: &str) -> Way {
     let path = within.strip_suffix(".rs").unwrap_or(within);
     let path = path.strip_suffix("/mod").unwrap_or(path);
     if path == "lib" { Way::new() } else { path.split('/').map(String::from).collect() }
 }
 
-/// Reads the names of one file.
+/// Extracts the imports and referenced paths from the tokens of one file.
 struct Reader<'a> {
     tokens: Vec<&'a str>,
     at: usize,
-    /// The module that the file is.
+    /// The module path of the file.
     module: Way,
-    /// Braces that are open, and those of them that belong to a module within the file.
+    /// The current brace depth. `inline_modules` holds the depths at which the enclosing inline modules were
+    /// opened.
     depth: usize,
     inner: Vec<usize>,
 }
@@ -197,7 +202,7 @@ impl<'a> Reader<'a> {
                 _ => self.at += 1,
             }
         }
-        // A single word is a name from elsewhere only if a `use` says so.
+        // A bare identifier refers to another file only if it was imported with `use`.
         module.used.extend(words.iter().filter_map(|word| module.names.get(word)).cloned());
         module
     }
@@ -206,7 +211,8 @@ impl<'a> Reader<'a> {
         self.tokens[self.at..].starts_with(wanted)
     }
 
-    /// Steps over an attribute and what it stands at: up to a semicolon, or over a block.
+    /// Skips an attribute and the item that it applies to, up to the next semicolon or the end of the item's
+    /// block.
     fn skip_item(&mut self) {
         let mut open = 0_usize;
         while let Some(token) = self.tokens.get(self.at) {
@@ -225,7 +231,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// A path in the code, as it stands there.
+    /// Parses a path as it is written in the code.
     fn path(&mut self) -> Way {
         let mut path = Way::new();
         while let Some(word) = self.tokens.get(self.at).filter(|word| is_word(word)) {
@@ -239,7 +245,7 @@ impl<'a> Reader<'a> {
         path
     }
 
-    /// What a `use` names: each name with its way from the crate's root on.
+    /// Parses a `use` tree. Returns each imported name with its path from the crate root.
     fn tree(&mut self, before: &[String]) -> Vec<(String, Way)> {
         let mut way = before.to_vec();
         let mut found = Vec::new();
@@ -279,7 +285,7 @@ impl<'a> Reader<'a> {
         found
     }
 
-    /// A path as it stands in this file, from the crate's root on.
+    /// Converts a path as written in this file to a path from the crate root.
     fn absolute(&self, path: &[String]) -> Way {
         let mut module = self.module.clone();
         let mut inner = self.inner.len();
@@ -288,7 +294,7 @@ impl<'a> Reader<'a> {
             match first.as_str() {
                 "crate" => module.clear(),
                 "self" => {}
-                // A module within the file has the file as its parent.
+                // The parent of an inline module is still in this file.
                 "super" if inner > 0 => inner -= 1,
                 "super" => drop(module.pop()),
                 _ => break,
@@ -304,7 +310,8 @@ fn is_word(token: &str) -> bool {
     token.starts_with(|first: char| first.is_alphabetic() || first == '_')
 }
 
-/// Words, `::`, and single characters; without comments, strings and spaces.
+/// Splits source code into identifiers, `::` and single characters, omitting comments, string literals and
+/// whitespace.
 fn tokens(text: &str) -> Vec<&str> {
     let mut found = Vec::new();
     let mut rest = text;
@@ -339,7 +346,7 @@ fn string_len(text: &str) -> usize {
     end.map_or(text.len(), |(at, _)| at + 1)
 }
 
-/// Length of a character in quotes, or of the quote before a lifetime.
+/// Returns the length of a character literal, or 1 for the quote that starts a lifetime.
 fn quote_len(text: &str) -> usize {
     let mut letters = text.char_indices().skip(1);
     let (first, second) = (letters.next(), letters.next());
@@ -350,7 +357,7 @@ fn quote_len(text: &str) -> usize {
     }
 }
 
-/// Length of what follows the `r` of a raw string; none if it is no such string.
+/// Returns the length of the text after the `r` of a raw string literal, or `None` if it is not a raw string.
 fn raw_string_len(text: &str) -> Option<usize> {
     let hashes = text.len() - text.trim_start_matches('#').len();
     let inside = text[hashes..].strip_prefix('"')?;

@@ -1,17 +1,17 @@
-//! The files of the workspace as text.
+//! Helpers that read the workspace's files as plain text.
 
 use std::path::{Path, PathBuf};
 
-/// One Rust file.
+/// A Rust source file.
 pub(crate) struct Source {
-    /// Path from the workspace's root, with `/`.
+    /// Path relative to the workspace root, with `/` as the separator.
     pub(crate) path: String,
-    /// All of it.
+    /// The full contents of the file.
     pub(crate) text: String,
 }
 
 impl Source {
-    /// The text without comments and without the unit tests at its end.
+    /// Returns the source text without comment lines and without the trailing unit tests.
     pub(crate) fn code(&self) -> String {
         let mut code = String::new();
         for line in self.text.lines() {
@@ -27,24 +27,24 @@ impl Source {
     }
 }
 
-/// Root of the workspace.
+/// Returns the root directory of the workspace.
 pub(crate) fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
 }
 
-/// Text of one file of the workspace.
+/// Reads a file, given its path relative to the workspace root.
 pub(crate) fn text(path: &str) -> String {
     std::fs::read_to_string(root().join(path)).unwrap_or_else(|error| panic!("{path}: {error}"))
 }
 
-/// All Rust files but generated ones.
+/// Reads all Rust source files except generated ones.
 pub(crate) fn sources() -> Vec<Source> {
     let files = workspace_files(".rs");
     assert!(files.len() > 20, "only {} Rust files found: is this the workspace's root?", files.len());
     files.into_iter().map(|path| Source { text: text(&path), path }).collect()
 }
 
-/// Paths of all files with an ending, sorted, build output left out.
+/// Returns the sorted paths of all files whose name ends with `suffix`, excluding build output.
 pub(crate) fn workspace_files(ending: &str) -> Vec<String> {
     let mut found = Vec::new();
     let mut folders = vec![PathBuf::new()];

@@ -1,47 +1,49 @@
-//! Bytes of one simulated file: what readers see, and what would survive a power cut.
+//! The content of one simulated file: the bytes that readers see, and the bytes that would survive a power
+//! failure.
 //!
-//! The content is sparse pages. A write to a durable page keeps its old image and the set of sectors written
-//! since; a sync drops the images. So the cost of a sync depends on what was written, not on the size of the
-//! file, and a crash can decide about each unsynced sector separately.
+//! Content is stored as sparse pages. The first write to a clean page saves its pre-image, and each write
+//! records the sectors that it touches. A sync drops the pre-images. The cost of a sync therefore depends on
+//! the amount written rather than on the file size, and a crash can treat each unsynced sector separately.
 
 use std::collections::BTreeMap;
 
 use super::seed::Seed;
 
-/// Bytes of a page of the simulated cache.
+/// Page size of the simulated page cache, in bytes.
 pub(super) const PAGE: usize = 4096;
-/// Bytes that the simulated device writes atomically.
+/// Sector size of the simulated device, in bytes: its unit of atomic writes.
 pub(super) const SECTOR: usize = 512;
 const _: () = assert!(PAGE == 8 * SECTOR, "the dirty sectors of a page must fit in a one-byte bitmap");
 
 type Image = Box<[u8; PAGE]>;
 
-/// A page's content before its unsynced writes; `None` means that it was all zeros or past the end.
+/// A page's content before its unsynced writes. `image` is `None` if the page was all zeros or past the end
+/// of the file.
 #[derive(Debug, Default)]
 struct Before {
     image: Option<Image>,
-    /// One bit for each sector written since.
+    /// Bitmap of the sectors written since the last sync.
     sectors: u8,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Content {
     pages: BTreeMap<u64, Image>,
-    /// Unsynced pages.
+    /// Pre-images of the pages with unsynced writes.
     before: BTreeMap<u64, Before>,
-    /// Pages whose sync failed: the cache takes them for clean, but the device never got them (which is why
-    /// callers must stop, I3).
+    /// Pre-images of the pages whose sync failed. The page cache treats them as clean, but they never reached
+    /// the device, which is why callers must stop (I3).
     lost: BTreeMap<u64, Before>,
     len: u64,
     durable_len: u64,
 }
 
-/// Part of a page that a range of bytes covers.
+/// The part of one page that a byte range covers.
 struct Span {
     page: u64,
-    /// First byte within the page.
+    /// Offset of the first byte within the page.
     from: usize,
-    /// Bytes within the page.
+    /// Length in bytes.
     count: usize,
 }
 
@@ -54,7 +56,7 @@ impl Content {
         self.pages.len() as u64
     }
 
-    /// Pages that a write of `len` bytes at `offset` would add.
+    /// Returns the number of new pages that a write of `len` bytes at `offset` would allocate.
     pub(super) fn pages_added(&self, offset: u64, len: u64) -> u64 {
         if len == 0 {
             return 0;
@@ -78,7 +80,7 @@ impl Content {
         count
     }
 
-    /// Writes; `track` is false if crashes are not simulated.
+    /// Writes `buf` at `offset`. `track_unsynced` is false if crashes are not simulated.
     pub(super) fn write(&mut self, buf: &[u8], offset: u64, track: bool) {
         if buf.is_empty() {
             return;
@@ -118,7 +120,7 @@ impl Content {
         }
     }
 
-    /// Zeros the rest of the last page, so that a file that grows again shows zeros.
+    /// Zeros the rest of the last page, so that the bytes read as zeros if the file grows again.
     fn zero_after(&mut self, len: u64, track: bool) {
         let (page, from) = split(len);
         if from == 0 || !self.pages.contains_key(&page) {
@@ -138,8 +140,8 @@ impl Content {
             std::collections::btree_map::Entry::Vacant(entry) => {
                 let lost = self.lost.remove(&span.page);
                 let clean = || Before { image: self.pages.get(&span.page).cloned(), sectors: 0 };
-                // A page is dirty as a whole: the next successful sync also writes what a failed one left
-                // behind.
+                // Dirtiness is tracked per page, so the next successful sync also writes the sectors that a
+                // failed sync left unwritten.
                 entry.insert(lost.unwrap_or_else(clean))
             }
         };
@@ -153,20 +155,20 @@ impl Content {
         }
     }
 
-    /// A successful sync.
+    /// Simulates a successful sync.
     pub(super) fn sync(&mut self) {
         self.before.clear();
         self.durable_len = self.len;
     }
 
-    /// A failed sync: dirty pages count as clean although the device does not have them.
+    /// Simulates a failed sync: dirty pages are marked clean although they never reached the device.
     pub(super) fn fail_sync(&mut self) {
         for (page, before) in std::mem::take(&mut self.before) {
             self.lost.entry(page).or_insert(before);
         }
     }
 
-    /// A power cut: each unsynced sector is kept, lost or torn.
+    /// Simulates a power failure: each unsynced sector is kept, lost or torn.
     pub(super) fn crash(&mut self, seed: &mut Seed) {
         let live_len = self.len;
         let len = if live_len == self.durable_len {
@@ -182,7 +184,7 @@ impl Content {
         for (page, before) in std::mem::take(&mut self.lost) {
             self.restore(page, &before, &mut |_| 0);
         }
-        // One probability for the whole crash, so that "everything was written" and "nothing was written" are
+        // Pick one mode for the entire crash, so that "everything was written" and "nothing was written" are
         // common outcomes.
         let mood = seed.below(4);
         for (page, before) in std::mem::take(&mut self.before) {
@@ -196,14 +198,14 @@ impl Content {
                 },
             });
         }
-        // Pages beyond the old end may have come back. Removing them makes sure that the file shows zeros if
-        // it grows again.
+        // Pages past the new end may have been restored. Remove them so that they read as zeros if the file
+        // grows again.
         self.len = u64::MAX;
         self.set_len(len, false);
     }
 
-    /// Restores a page's old content, except for the first `landed(SECTOR)` bytes of each sector that was
-    /// written.
+    /// Restores a page's pre-image, except for the first `persisted_len(SECTOR_SIZE)` bytes of each dirty
+    /// sector.
     fn restore(&mut self, page: u64, before: &Before, landed: &mut dyn FnMut(usize) -> usize) {
         let mut image = before.image.clone().unwrap_or_else(zero_page);
         let live = self.pages.remove(&page);
@@ -220,7 +222,8 @@ impl Content {
         }
     }
 
-    /// Bit rot: readers see the flipped bit, and it survives crashes. False past the end.
+    /// Simulates bit rot: readers see the flipped bit, and it survives crashes. Returns false if `offset` is
+    /// past the end.
     pub(super) fn flip_bit(&mut self, offset: u64, bit: u8) -> bool {
         if offset >= self.len {
             return false;
@@ -241,7 +244,7 @@ fn zero_page() -> Image {
     Box::new([0; PAGE])
 }
 
-/// Page and byte within it.
+/// Splits a file offset into a page number and an offset within that page.
 fn split(offset: u64) -> (u64, usize) {
     (offset / PAGE as u64, usize::try_from(offset % PAGE as u64).unwrap_or(0))
 }

@@ -1,4 +1,4 @@
-//! Handles of the simulated disk.
+//! File handles and locks of the simulated disk.
 
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
@@ -9,7 +9,7 @@ use super::plan::{OpKind, failed};
 use super::world::Shared;
 use crate::{DIRECT_ALIGN, DiskError, DiskFile, DiskLock, Result, locked};
 
-/// Zeros are written in pieces of this size.
+/// Chunk size for writing zeros, in bytes.
 const ZERO_CHUNK: usize = 1 << 16;
 
 #[derive(Debug)]
@@ -41,7 +41,7 @@ impl FaultyFile {
         Err(DiskError::Io { operation: kind.name(), path: self.path.clone(), source })
     }
 
-    /// Writes the pieces one after the other, as one operation.
+    /// Writes the chunks contiguously as a single operation.
     fn write(&self, pieces: &[&[u8]], offset: u64) -> Result<()> {
         self.check_writable(OpKind::Write)?;
         let total: usize = pieces.iter().map(|piece| piece.len()).sum();
@@ -112,7 +112,7 @@ impl DiskFile for FaultyFile {
     }
 
     fn start_writeback(&self, _offset: u64, _len: u64) -> Result<()> {
-        // This promises nothing: whether an unsynced sector survives a crash is random anyway.
+        // Write-back gives no guarantee, and whether an unsynced sector survives a crash is random anyway.
         drop(self.shared.begin(OpKind::Open, &self.path, Some(self.life))?);
         Ok(())
     }

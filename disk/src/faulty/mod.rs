@@ -1,15 +1,15 @@
-//! A disk in memory that loses, tears and refuses writes, controlled by a seed.
+//! `FaultyDisk`: an in-memory disk with seeded fault injection (lost, torn and failed writes).
 //!
-//! It replaces [`crate::OsDisk`] in tests and in the simulator; without faults, it is also the disk of
-//! `storage.mode: memory`. The same seed and the same calls give the same bytes.
+//! It replaces [`crate::OsDisk`] in tests and in the simulator. Without faults, it also backs
+//! `storage.mode: memory`. The same seed and the same calls always produce the same bytes.
 //!
-//! - Written bytes are durable after [`DiskFile::sync_data`], names after [`Disk::sync_dir`] of their
-//!   directory. [`FaultyDisk::crash`] decides for each unsynced 512-byte sector whether it is kept, lost or
-//!   torn, and for each unsynced length and name whether it is kept.
-//! - After a failed sync the dirty bytes count as clean and are gone at the next crash, as on Linux: a caller
-//!   that repeats the sync and trusts it loses data here.
-//! - Handles and locks opened before a crash or a [`FaultyDisk::kill`] fail afterwards, so that a dead
-//!   process cannot write anything after its successor started.
+//! - Written bytes are durable after [`DiskFile::sync_data`], and directory entries after [`Disk::sync_dir`].
+//!   [`FaultyDisk::crash`] decides whether each unsynced 512-byte sector is kept, lost or torn, and whether
+//!   each unsynced file length and directory entry is kept.
+//! - As on Linux, a failed sync marks the dirty pages clean, and they are lost in the next crash. A caller
+//!   that retries the sync and trusts the result loses data.
+//! - Handles and locks opened before a crash or a [`FaultyDisk::kill`] are invalid afterwards, so a dead
+//!   process cannot write after its successor has started.
 
 mod content;
 mod file;
@@ -33,23 +33,24 @@ use world::{Shared, World};
 
 use crate::{DirEntry, Disk, DiskError, DiskFile, DiskLock, OpenOptions, Result, Space, locked};
 
-/// Size of the simulated filesystem unless [`FaultyDisk::set_capacity`] says otherwise.
+/// Default size of the simulated filesystem; see [`FaultyDisk::set_capacity`].
 const CAPACITY: u64 = 1 << 40;
 
-/// A simulated disk; clones share it.
+/// A simulated disk with fault injection. Clones share the same disk.
 #[derive(Debug, Clone)]
 pub struct FaultyDisk {
     shared: Arc<Shared>,
 }
 
 impl FaultyDisk {
-    /// A disk with simulated crashes. It has no other faults until some are planned.
+    /// Creates a disk that can simulate crashes. Other faults occur only once they are scheduled.
     #[must_use]
     pub fn new(seed: u64) -> Self {
         Self::build(seed, true)
     }
 
-    /// A disk without crashes, for `storage.mode: memory`: it keeps only the current content.
+    /// Creates a disk that cannot simulate crashes and keeps only the current content, for
+    /// `storage.mode: memory`.
     #[must_use]
     pub fn quiet() -> Self {
         Self::build(0, false)
@@ -69,8 +70,8 @@ impl FaultyDisk {
         Self { shared: Arc::new(Shared { world: Mutex::new(world), track }) }
     }
 
-    /// A power cut: what was not synced may be lost or torn, open handles become invalid, and planned faults
-    /// and a power-off end. Capacity and hook stay.
+    /// Simulates a power failure. Unsynced data may be lost or torn, open handles become invalid, scheduled
+    /// faults are cleared and power is restored. The capacity and the hook are kept.
     pub fn crash(&self) {
         let mut world = self.shared.world();
         let mut seed = world.seed.clone();
@@ -83,42 +84,43 @@ impl FaultyDisk {
         world.next_life();
     }
 
-    /// Death of the process without a power cut: handles and locks become invalid, the page cache survives.
+    /// Simulates a process kill without a power failure: handles and locks become invalid, but the page cache
+    /// survives.
     pub fn kill(&self) {
         self.shared.world().next_life();
     }
 
-    /// From now on every operation fails, until [`FaultyDisk::crash`] or [`FaultyDisk::kill`].
+    /// Makes every operation fail until the next [`FaultyDisk::crash`] or [`FaultyDisk::kill`].
     pub fn power_off(&self) {
         self.shared.world().plan.off = true;
     }
 
-    /// Cuts the power just before the `nth` changing operation from now (1 is the next). See
-    /// [`OpKind::changes`].
+    /// Cuts the power just before the `nth` mutating operation from now (1 is the next). See
+    /// [`OpKind::is_mutating`].
     pub fn power_off_at(&self, nth: u64) {
         self.shared.world().plan.off_in = Some(nth);
     }
 
-    /// The `nth` sync of a file or directory from now (1 is the next) fails with an input/output error.
+    /// Makes the `nth` file or directory sync from now (1 is the next) fail with an I/O error.
     pub fn fail_sync(&self, nth: u64) {
         let mut world = self.shared.world();
         world.plan.sync_fails_in = Some(nth);
         world.plan.sync_fails_below = None;
     }
 
-    /// As [`FaultyDisk::fail_sync`], but only syncs below `directory` count.
+    /// Like [`FaultyDisk::fail_sync`], but counts only syncs of paths under `directory`.
     pub fn fail_sync_below(&self, directory: &Path, nth: u64) {
         let mut world = self.shared.world();
         world.plan.sync_fails_in = Some(nth);
         world.plan.sync_fails_below = Some(directory.to_path_buf());
     }
 
-    /// The `nth` write from now (1 is the next) fails with an input/output error after writing a part.
+    /// Makes the `nth` write from now (1 is the next) fail with an I/O error after a partial write.
     pub fn fail_write(&self, nth: u64) {
         self.shared.world().plan.write_fails_in = Some(nth);
     }
 
-    /// The `nth` read from now (1 is the next) fails with an input/output error.
+    /// Makes the `nth` read from now (1 is the next) fail with an I/O error.
     pub fn fail_read(&self, nth: u64) {
         self.shared.world().plan.read_fails_in = Some(nth);
     }
@@ -128,29 +130,29 @@ impl FaultyDisk {
         self.shared.world().plan.capacity = bytes;
     }
 
-    /// Refuses direct I/O, as tmpfs does.
+    /// Makes the disk reject direct I/O, as tmpfs does.
     pub fn set_direct_refused(&self, refused: bool) {
         self.shared.world().plan.direct_refused = refused;
     }
 
-    /// Makes [`DiskFile::read_nowait`] find nothing in the cache.
+    /// Simulates a cold page cache: [`DiskFile::read_nowait`] always misses.
     pub fn set_cold(&self, cold: bool) {
         self.shared.world().plan.cold = cold;
     }
 
-    /// Sets the latency of a sync. This disk never sleeps; the simulator reads the value with
-    /// [`FaultyDisk::slow`].
+    /// Sets the sync latency. This disk never sleeps; the simulator reads the value with
+    /// [`FaultyDisk::sync_latency`].
     pub fn set_slow(&self, latency: Duration) {
         self.shared.world().plan.slow = latency;
     }
 
-    /// The latency set by [`FaultyDisk::set_slow`].
+    /// Returns the latency set by [`FaultyDisk::set_sync_latency`].
     #[must_use]
     pub fn slow(&self) -> Duration {
         self.shared.world().plan.slow
     }
 
-    /// Calls `hook` before each operation; its verdict may fail it. The hook must not use this disk.
+    /// Installs a hook that runs before each operation and can make it fail. The hook must not use this disk.
     pub fn set_hook(&self, hook: impl Fn(&Op<'_>) -> Verdict + Send + Sync + 'static) {
         self.shared.world().plan.hook = Some(Arc::new(hook));
     }
@@ -160,8 +162,8 @@ impl FaultyDisk {
         self.shared.world().plan.hook = None;
     }
 
-    /// Flips bit `bit % 8` of the byte at `offset`, in the cache and on the device. False if there is no such
-    /// byte.
+    /// Flips bit `bit % 8` of the byte at `offset`, both in the page cache and on the device. Returns false
+    /// if the byte does not exist.
     pub fn flip_bit(&self, path: &Path, offset: u64, bit: u8) -> bool {
         let world = self.shared.world();
         match world.names.get(path) {
@@ -172,13 +174,13 @@ impl FaultyDisk {
         }
     }
 
-    /// Counts of operations since the disk was made.
+    /// Returns the operation counters since the disk was created.
     #[must_use]
     pub fn stats(&self) -> DiskStats {
         self.shared.world().plan.stats
     }
 
-    /// Bytes of memory that hold file content.
+    /// Returns the number of bytes of memory that hold file content.
     #[must_use]
     pub fn bytes_used(&self) -> u64 {
         self.shared.world().pages_used * PAGE as u64
@@ -317,7 +319,7 @@ impl Disk for FaultyDisk {
 
     fn remove_dir_all(&self, path: &Path) -> Result<()> {
         let mut world = self.shared.begin(OpKind::Remove, path, None)?;
-        // Children before their directory, as in a real filesystem.
+        // Remove children before their parent directory, as a real filesystem does.
         for (name, node) in world.names.files_below(path).into_iter().rev() {
             world.names.unlink(&name);
             if let Node::File(number) = node {

@@ -1,19 +1,20 @@
-//! The simulated directory tree: what is visible, and what would survive a power cut.
+//! The simulated directory tree: the entries that are visible, and the entries that would survive a power
+//! failure.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use super::seed::Seed;
 
-/// What a name stands for.
+/// The target of a directory entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Node {
     Directory,
-    /// Number of the file's content.
+    /// A file, identified by its inode number.
     File(u64),
 }
 
-/// A change of names that no directory sync has made durable yet.
+/// A namespace change that has not been made durable by a directory sync.
 #[derive(Debug, Clone)]
 enum Change {
     Link(PathBuf, Node),
@@ -50,9 +51,9 @@ impl Change {
 pub(super) struct Names {
     live: BTreeMap<PathBuf, Node>,
     durable: BTreeMap<PathBuf, Node>,
-    /// In order of creation.
+    /// Unsynced changes, oldest first.
     pending: Vec<Change>,
-    /// False if crashes are not simulated: then nothing is kept for one.
+    /// False if crashes are not simulated, in which case unsynced changes are not tracked.
     track: bool,
 }
 
@@ -68,7 +69,7 @@ impl Names {
         self.live.get(path).copied()
     }
 
-    /// Files below or at a path.
+    /// Returns the entry at `path` and all entries under it.
     pub(super) fn files_below(&self, path: &Path) -> Vec<(PathBuf, Node)> {
         self.live
             .range(path.to_path_buf()..)
@@ -77,7 +78,7 @@ impl Names {
             .collect()
     }
 
-    /// Names directly within a directory.
+    /// Returns the direct children of a directory.
     pub(super) fn children(&self, directory: &Path) -> Vec<(String, Node)> {
         self.files_below(directory)
             .into_iter()
@@ -86,7 +87,7 @@ impl Names {
             .collect()
     }
 
-    /// Numbers of all visible files.
+    /// Returns the inode numbers of all visible files.
     pub(super) fn live_files(&self) -> impl Iterator<Item = u64> {
         self.live.values().filter_map(|node| match node {
             Node::File(number) => Some(*number),
@@ -133,8 +134,8 @@ impl Names {
         }
     }
 
-    /// Forgets the contents of directories whose removal is durable. No crash can bring them back, and no sync
-    /// of these directories will ever apply their pending changes.
+    /// Drops the contents of directories whose removal is durable. No crash can restore them, and no sync of
+    /// these directories will ever apply their pending changes.
     fn forget_below(&mut self, removed: &BTreeSet<&Path>) {
         let is_below = |path: &Path| path.ancestors().skip(1).any(|parent| removed.contains(parent));
         self.pending.retain(|change| match change {
@@ -150,7 +151,7 @@ impl Names {
         }
     }
 
-    /// True if a durable or pending name may still lead to the file after a crash.
+    /// Returns true if a durable or pending entry could still reference the file after a crash.
     pub(super) fn may_return(&self, number: u64) -> bool {
         let node = Node::File(number);
         self.durable.values().any(|&found| found == node)
@@ -160,8 +161,9 @@ impl Names {
             })
     }
 
-    /// A power cut: each pending change is kept or lost. In half of the crashes a prefix is kept, as with a
-    /// journal; in the other half any subset, as the standard allows. Names without their directory are lost.
+    /// Simulates a power failure: each pending change is kept or lost. Half of the crashes keep a prefix of
+    /// the changes, like a journaling filesystem. The other half keep an arbitrary subset, as POSIX allows.
+    /// Entries whose parent directory is lost are lost too.
     pub(super) fn crash(&mut self, seed: &mut Seed) {
         let pending = std::mem::take(&mut self.pending);
         let prefix = seed.below(2) == 0;
@@ -185,7 +187,7 @@ impl Names {
     }
 }
 
-/// The root and the working directory, which always exist.
+/// Returns true for the root and the working directory, which always exist.
 pub(super) fn is_root(path: &Path) -> bool {
     path == Path::new("/") || path == Path::new("") || path == Path::new(".")
 }

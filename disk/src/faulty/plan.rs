@@ -1,4 +1,4 @@
-//! Decides which operations of the simulated disk fail, and counts operations.
+//! The fault plan of the simulated disk: decides which operations fail, and counts operations.
 
 use std::fmt;
 use std::io;
@@ -15,7 +15,7 @@ pub enum OpKind {
     Open,
     /// Creating a file or directory.
     Create,
-    /// Reading bytes, lengths or names.
+    /// Reading data, a file length or a directory listing.
     Read,
     /// Writing bytes or zeros.
     Write,
@@ -32,7 +32,7 @@ pub enum OpKind {
 }
 
 impl OpKind {
-    /// True if the operation changes what a crash could leave behind.
+    /// Returns true if the operation can change the state that a crash leaves behind.
     #[must_use]
     pub fn changes(self) -> bool {
         !matches!(self, Self::Open | Self::Read)
@@ -53,49 +53,49 @@ impl OpKind {
     }
 }
 
-/// An operation that is about to happen.
+/// A disk operation that is about to run, as passed to a hook.
 #[derive(Debug, Clone, Copy)]
 pub struct Op<'a> {
-    /// Its kind.
+    /// The kind of operation.
     pub kind: OpKind,
     /// The file or directory.
     pub path: &'a Path,
-    /// Number of the changing operation, from 1; reads and opens carry the number of the last one before
-    /// them.
+    /// Sequence number of the mutating operation, starting at 1. Reads and opens carry the number of the last
+    /// mutating operation before them.
     pub number: u64,
 }
 
-/// What a hook decides.
+/// The action that a hook chooses for an operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verdict {
-    /// The operation goes on.
+    /// The operation runs normally.
     Proceed,
-    /// It fails with an input/output error and has no effect.
+    /// The operation fails with an I/O error and has no effect.
     Fail,
-    /// It fails for lack of space and has no effect. For a sync this is the same as [`Verdict::Fail`],
-    /// because a failed sync is never a shortage.
+    /// The operation fails with ENOSPC and has no effect. For a sync this is equivalent to
+    /// [`FaultAction::Fail`], because a failed sync never counts as resource exhaustion.
     Full,
-    /// It fails because the process has too many open files, and has no effect. Applies only to operations
-    /// that open a file; all others proceed.
+    /// The operation fails with EMFILE and has no effect. Applies only to operations that open a file; all
+    /// others proceed.
     TooManyOpen,
-    /// The power is cut: this and every later operation fails, until a crash or a kill.
+    /// The power is cut: this operation and all later ones fail until a crash or a kill.
     PowerOff,
 }
 
-/// Counts of operations.
+/// Operation counters of a simulated disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct DiskStats {
-    /// Operations that change something, see [`OpKind::changes`].
+    /// Number of mutating operations; see [`OpKind::is_mutating`].
     pub changes: u64,
-    /// Reads of bytes, lengths or names.
+    /// Number of reads of data, file lengths or directory listings.
     pub reads: u64,
-    /// Writes.
+    /// Number of writes.
     pub writes: u64,
     /// Bytes written.
     pub bytes_written: u64,
-    /// Syncs of files.
+    /// Number of file syncs.
     pub syncs: u64,
-    /// Syncs of directories.
+    /// Number of directory syncs.
     pub dir_syncs: u64,
 }
 
@@ -105,7 +105,7 @@ pub(super) struct Plan {
     pub(super) off: bool,
     pub(super) off_in: Option<u64>,
     pub(super) sync_fails_in: Option<u64>,
-    /// Only syncs of files below it count, if it is set.
+    /// If set, only syncs of paths under this directory count towards `sync_fails_in`.
     pub(super) sync_fails_below: Option<PathBuf>,
     pub(super) write_fails_in: Option<u64>,
     pub(super) read_fails_in: Option<u64>,
@@ -135,7 +135,7 @@ impl Plan {
         }
     }
 
-    /// Resets what does not outlive a process.
+    /// Restores power and clears the scheduled faults, which do not outlive a process.
     pub(super) fn reset(&mut self) {
         self.off = false;
         self.off_in = None;
@@ -144,7 +144,7 @@ impl Plan {
         self.read_fails_in = None;
     }
 
-    /// Counts the operation and decides whether it may happen.
+    /// Counts the operation and returns an error if a fault applies to it.
     pub(super) fn admit(&mut self, kind: OpKind, path: &Path) -> Result<()> {
         self.count(kind);
         if kind.changes() && count_down(&mut self.off_in) {
@@ -207,7 +207,7 @@ impl fmt::Debug for Plan {
     }
 }
 
-/// True when the counter reaches its end; it is then cleared.
+/// Decrements the counter. Returns true and clears the counter when it reaches zero.
 fn count_down(counter: &mut Option<u64>) -> bool {
     let Some(left) = counter else { return false };
     *left = left.saturating_sub(1);
@@ -218,7 +218,7 @@ fn count_down(counter: &mut Option<u64>) -> bool {
     over
 }
 
-/// An error as from the operating system.
+/// Builds an I/O error like one that the operating system would return.
 pub(super) fn failed(kind: OpKind, path: &Path, why: &'static str) -> DiskError {
     DiskError::Io { operation: kind.name(), path: path.to_path_buf(), source: io::Error::other(why) }
 }

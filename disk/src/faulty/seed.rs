@@ -1,6 +1,7 @@
-//! Random numbers of the simulated disk.
+//! The deterministic random number generator of the simulated disk.
 
-/// SplitMix64 (Steele, Lea, Flood 2014): short, and the same seed will always give the same numbers.
+/// The SplitMix64 generator (Steele, Lea, Flood 2014). It is small, and a given seed always produces the same
+/// sequence.
 #[derive(Debug, Clone)]
 pub(super) struct Seed(u64);
 
@@ -17,7 +18,7 @@ impl Seed {
         z ^ (z >> 31)
     }
 
-    /// A number in `0..bound`; `bound` is not 0. The bias of the remainder does not matter here.
+    /// Returns a number in `0..bound`. `bound` must not be 0. Modulo bias does not matter here.
     pub(super) fn below(&mut self, bound: u64) -> u64 {
         self.next() % bound
     }

@@ -1,4 +1,5 @@
-//! State that all handles of a simulated disk share: names, contents, locks and planned faults.
+//! The state that all handles of a simulated disk share: directory tree, file contents, locks and scheduled
+//! faults.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -13,7 +14,8 @@ use crate::{DiskError, Result, locked};
 #[derive(Debug)]
 pub(super) struct Shared {
     pub(super) world: Mutex<World>,
-    /// False for `quiet` disks: no old images, no pending names.
+    /// False for disks created with `without_crashes`, which keep no page pre-images and no unsynced
+    /// directory changes.
     pub(super) track: bool,
 }
 
@@ -24,7 +26,7 @@ pub(super) struct World {
     pub(super) files: BTreeMap<u64, Arc<Mutex<Content>>>,
     pub(super) next_file: u64,
     pub(super) locks: BTreeSet<PathBuf>,
-    /// Number of the current process; handles of earlier ones are invalid.
+    /// Generation of the current simulated process. Handles from earlier generations are invalid.
     pub(super) life: u64,
     pub(super) plan: Plan,
     pub(super) pages_used: u64,
@@ -35,8 +37,8 @@ impl Shared {
         locked(&self.world)
     }
 
-    /// Checks that the calling process is alive, counts the operation, and asks the plan whether it may
-    /// happen.
+    /// Begins an operation: checks that the calling process is alive, counts the operation and applies the
+    /// fault plan.
     pub(super) fn begin(
         &self,
         kind: OpKind,
@@ -59,15 +61,16 @@ impl World {
         self.plan.reset();
     }
 
-    /// Removes files without a name. Called only after a crash: before, an open handle may still use one.
+    /// Removes files that have no directory entry. Called only after a crash, because until then an open
+    /// handle may still use such a file.
     pub(super) fn drop_unreachable(&mut self) {
         let reachable: BTreeSet<u64> = self.names.live_files().collect();
         self.files.retain(|number, _| reachable.contains(number));
         self.pages_used = self.files.values().map(|content| locked(content).pages()).sum();
     }
 
-    /// Drops the content of a file that lost a name, unless it has another name or a crash may bring one
-    /// back. Open handles keep theirs.
+    /// Frees the content of an unlinked file, unless it has another link or a crash could restore one. Open
+    /// handles keep their reference to the content.
     pub(super) fn release(&mut self, number: u64) {
         if self.names.may_return(number) || self.names.live_files().any(|other| other == number) {
             return;
@@ -77,7 +80,7 @@ impl World {
         }
     }
 
-    /// Drops removed files that a crash cannot bring back any more.
+    /// Frees unlinked files that a crash can no longer restore.
     pub(super) fn release_unnamed(&mut self) {
         let live: BTreeSet<u64> = self.names.live_files().collect();
         let gone: Vec<u64> = self.files.keys().copied().filter(|number| !live.contains(number)).collect();

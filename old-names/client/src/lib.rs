@@ -1,3 +1,3 @@
-//! [`altair_client`] under its old name, for programs that were written when it was called `client`.
+//! Compatibility crate that re-exports [`altair_client`] under its former name, `client`.
 
 pub use altair_client::*;

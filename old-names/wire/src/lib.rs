@@ -1,3 +1,3 @@
-//! [`altair_wire`] under its old name, for programs that were written when it was called `wire`.
+//! Compatibility crate that re-exports [`altair_wire`] under its former name, `wire`.
 
 pub use altair_wire::*;

@@ -1,8 +1,8 @@
-//! The redo record of a snapshot installation: `incoming/journal`.
+//! The redo journal of a snapshot installation: `incoming/journal`.
 //!
-//! An installation replaces and removes files that the previous state names, so it cannot be rolled back. The
-//! journal is durable before the first of them changes, and lets the next start complete the installation.
-//! Versions that do not know it discard it with the rest of `incoming/`.
+//! An installation replaces and deletes files that the previous state references, so it cannot be rolled
+//! back. The journal is durable before the first of these files changes, and lets the next startup complete
+//! the installation. Older versions without journal support discard it with the rest of `incoming/`.
 //!
 //! | size | field of the framed payload, little endian |
 //! |---|---|
@@ -57,7 +57,8 @@ impl InstallJournal {
         Ok(Some(journal))
     }
 
-    /// Writes the journal durably, after the names of all segments that the installation needs.
+    /// Durably writes the journal, after syncing the directory entries of all segments that the installation
+    /// needs.
     pub(super) fn write(&self, disk: &dyn Disk, dir: &Path) -> Result<(), DiskError> {
         disk.create_dir_all(&incoming(dir))?;
         disk.sync_dir(&incoming(dir))?;

@@ -1,4 +1,4 @@
-//! A log under test, and the simplest possible model of it: a vector of stamped batches.
+//! Test helpers: a log under test, and a minimal model of it (a vector of stamped batches).
 
 #![allow(dead_code, reason = "each test file uses only some of the helpers")]
 
@@ -14,12 +14,11 @@ use partition_log::{DurableCopy, LogConfig, LogError, OpenReport, PartitionLog, 
 use wire::ids::{LeaderEpoch, Offset};
 use wire::record::{BatchHeader, Compression, RecordBatchBuilder, stamp};
 
-/// A write-ahead log file is released when segments use fewer bytes of it than this: about two of five
-/// batches.
+/// A WAL file is released when segments reference fewer bytes of it than this: about two of five batches.
 const SPARSE: u64 = 500;
 pub(crate) const STATE_MAGIC: [u8; 8] = *b"TESTSTAT";
 
-/// What is appended: epoch, timestamps of the records, bytes of each value.
+/// Describes a batch to append: its leader epoch, record timestamps and value length in bytes.
 #[derive(Debug, Clone)]
 pub(crate) struct Input {
     pub(crate) epoch: u32,
@@ -38,7 +37,7 @@ impl Input {
     }
 }
 
-/// A batch as it must be stored.
+/// A batch in the form in which the log must store it.
 #[derive(Debug, Clone)]
 pub(crate) struct Stored {
     pub(crate) base: u64,
@@ -47,7 +46,7 @@ pub(crate) struct Stored {
     pub(crate) timestamps: Vec<i64>,
 }
 
-/// Everything that was ever appended, as the WAL would have it, and the log start.
+/// The model of a log: every batch that was ever appended, and the log start offset.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Model {
     pub(crate) batches: Vec<Stored>,
@@ -67,7 +66,8 @@ impl Model {
         self.batches.push(Stored { base, next, bytes: bytes.into(), timestamps: input.timestamps.clone() });
     }
 
-    /// The greedy read that [`partition_log::LogReader::read`] promises. `None` if the offset is not stored.
+    /// Models the greedy read that [`partition_log::LogReader::read`] guarantees. Returns `None` if the
+    /// offset is out of range.
     pub(crate) fn read(&self, from: u64, upto: u64, max_bytes: usize) -> Option<Vec<Bytes>> {
         if from < self.log_start || from > self.next() {
             return None;
@@ -85,7 +85,7 @@ impl Model {
         Some(out)
     }
 
-    /// The first record at or after `timestamp`.
+    /// Returns the offset and timestamp of the first record at or after `timestamp`.
     pub(crate) fn since(&self, timestamp: i64, upto: u64) -> Option<(u64, i64)> {
         let records =
             self.batches.iter().flat_map(|stored| (stored.base..).zip(stored.timestamps.iter().copied()));
@@ -94,12 +94,12 @@ impl Model {
     }
 }
 
-/// The broker's part around the log: keeps the state file that the mark belongs to.
+/// Plays the broker's role around the log: owns the disk and maintains the state file.
 pub(crate) struct Host {
     pub(crate) disk: FaultyDisk,
     pub(crate) dir: PathBuf,
     pub(crate) config: LogConfig,
-    /// The write-ahead log that contains the batches; `None` if the segments write all bytes themselves.
+    /// The WAL that contains the batches, or `None` if the segments write all bytes themselves.
     pub(crate) wal: Option<RefCell<Wal>>,
 }
 
@@ -153,7 +153,7 @@ impl Host {
         Self { disk, dir: PathBuf::from("/data/groups/7-1"), config, wal: None }
     }
 
-    /// As [`Host::new`], but segments may refer to batches in the write-ahead log's files.
+    /// Like [`TestHost::new`], but segments may reference batches in WAL files.
     pub(crate) fn with_wal(disk: FaultyDisk, config: LogConfig) -> Self {
         let config = LogConfig { write_once_bytes: 0, ..config };
         Self { wal: Some(RefCell::default()), ..Self::new(disk, config) }
@@ -184,7 +184,7 @@ impl Host {
         }
     }
 
-    /// Treats the newest state as damaged: the one before it becomes the newest.
+    /// Simulates corruption of the newest state: the previous state becomes the newest.
     pub(crate) fn fall_back(&self) -> Result<(), DiskError> {
         let (newest, before) = (self.state_path("state"), self.state_path("state-before"));
         match self.load("state-before") {
@@ -195,15 +195,15 @@ impl Host {
         self.disk.sync_dir(Path::new("/data"))
     }
 
-    /// Opens with the newest state.
+    /// Opens the log with the newest state.
     pub(crate) fn open(&self) -> Result<(PartitionLog, OpenReport), LogError> {
         let state = self.load("state");
         let mark = state.as_ref().map(StateSnapshot::mark);
         PartitionLog::open(Arc::new(self.disk.clone()), &self.dir, self.config.clone(), state, mark)
     }
 
-    /// Flushes as the broker does: plan and state of the same moment, then the state file. Keeps the previous
-    /// state.
+    /// Flushes as the broker does: takes the flush plan and the state at the same moment, runs the plan, then
+    /// writes the state file. Keeps the previous state.
     pub(crate) fn flush(&self, log: &mut PartitionLog) -> Result<(), LogError> {
         let plan = log.flush_plan()?;
         let state = log.state();
@@ -214,7 +214,7 @@ impl Host {
         }
         write_framed(&self.disk, &self.state_path("state"), STATE_MAGIC, 1, &state.encode())?;
         if let Some(wal) = &self.wal {
-            // The previous state may be needed as well, so what was appended since then must still be
+            // The previous state may also be restored, so everything appended since then must remain
             // available.
             let let_go = wal.borrow_mut().release(&self.disk)?;
             let sparse = self.config.wal_usage.sparse(let_go, SPARSE);
@@ -247,7 +247,7 @@ pub(crate) fn append(log: &mut PartitionLog, input: &Input) -> Result<(), LogErr
     Ok(())
 }
 
-/// Appends everything above the restored state again, as the WAL does after a recovery.
+/// Appends everything after the restored state again, as WAL replay does after recovery.
 pub(crate) fn replay(log: &mut PartitionLog, model: &Model, inputs: &[Input]) -> Result<(), LogError> {
     let from = log.next_offset().0;
     assert!(

@@ -1,40 +1,42 @@
-//! Stands in for the crate of this name, into which openraft counts what its groups do.
+//! No-op replacement for the `base2histogram` crate, in which openraft records runtime statistics of its Raft
+//! groups.
 //!
-//! Nobody can read those counts here: openraft shows them only with its feature `runtime-stats`, which is off. The real
-//! crate builds 26 MiB of tables at its first use, half of what an idle broker occupied, and keeps fifteen histograms for
-//! each group. This one has the same calls and forgets everything; with `runtime-stats` openraft shows "not counted".
+//! Altair cannot read those statistics: openraft only exposes them with its `runtime-stats` feature, which is
+//! disabled. The real crate builds 26 MiB of lookup tables on first use, which is half of an idle broker's
+//! memory, and fifteen histograms are kept per group. This replacement has the same API but discards every
+//! value. With `runtime-stats` enabled, openraft prints "not counted".
 //!
-//! A version of openraft that asks for another version of the crate brings the tables back without a word: look at
-//! `cargo tree -i base2histogram` after each update.
+//! If an openraft upgrade requires a different version of the crate, this patch silently stops applying and
+//! the tables are built again. Check `cargo tree -i base2histogram` after each upgrade.
 
 use std::fmt;
 use std::marker::PhantomData;
 
-/// Takes what is recorded, and keeps nothing.
+/// A no-op histogram that discards all recorded values.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Histogram<T = ()>(PhantomData<T>);
 
 impl<T> Histogram<T> {
-    /// An empty histogram.
+    /// Creates an empty histogram.
     #[must_use]
     pub const fn new() -> Self {
         Self(PhantomData)
     }
 
-    /// Forgets a value.
+    /// Discards the value.
     pub const fn record(&mut self, _value: u64) {}
 
-    /// Forgets a value that came several times.
+    /// Discards the value and its number of occurrences.
     pub const fn record_n(&mut self, _value: u64, _count: u64) {}
 
-    /// What nothing amounts to.
+    /// Returns all-zero statistics, because no values are stored.
     #[must_use]
     pub fn percentile_stats(&self) -> PercentileStats {
         PercentileStats::default()
     }
 }
 
-/// Percentiles of no samples.
+/// Percentile statistics of a histogram. All fields are zero in this no-op implementation.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[expect(missing_docs, reason = "the field names are self-explanatory and every value is 0")]
 pub struct PercentileStats {
@@ -55,18 +57,18 @@ impl fmt::Display for PercentileStats {
     }
 }
 
-/// A chart of empty histograms.
+/// A no-op ASCII chart of histograms.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct AsciiChart;
 
 impl AsciiChart {
-    /// An empty chart.
+    /// Creates an empty chart.
     #[must_use]
     pub const fn new() -> Self {
         Self
     }
 
-    /// Adds nothing.
+    /// Ignores the histogram and returns the chart unchanged.
     #[must_use]
     pub fn add<T>(self, _name: &str, _histogram: Histogram<T>) -> Self {
         self

@@ -1,4 +1,4 @@
-//! The file that is being written, and how a new one is started.
+//! The active WAL file, which receives all writes, and the creation of the next one.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -11,23 +11,24 @@ use super::frame::{BLOCK, FileHeader};
 use super::shared::Shared;
 use crate::layout;
 
-/// Bytes zeroed at the head of a file that was not prepared in advance: no more than are written at once.
+/// Number of bytes zeroed at the start of a file that was not preallocated. It is no more than a single write
+/// covers.
 const HURRIED_ZEROS: u64 = 256 << 10;
 
 pub(super) struct Active {
     pub(super) seq: u64,
     pub(super) file: Arc<dyn DiskFile>,
-    /// The same file through the page cache.
+    /// A second handle to the same file that writes through the page cache.
     pub(super) cached: Arc<dyn DiskFile>,
     pub(super) salt: u64,
     pub(super) position: u64,
     pub(super) length: u64,
 }
 
-/// Starts a file: its header and its name are durable when this returns.
+/// Starts a new WAL file. Its header and its directory entry are durable when this function returns.
 ///
-/// The header is durable before the file gets its name, so a named file without a readable header is damage
-/// and never the result of a crash.
+/// The header is synced before the file is renamed to its final name. A WAL file without a readable header
+/// therefore indicates corruption and is never the result of a crash.
 pub(super) fn begin_file(
     shared: &Arc<Shared>,
     seq: u64,
@@ -56,8 +57,8 @@ pub(super) fn begin_file(
     Ok((Active { seq, file, cached, salt, position, length: shared.config.file_bytes }, direct))
 }
 
-/// Writes the first block of a file that has no name yet, durably. Returns whether the file is open for
-/// direct I/O.
+/// Durably writes the header block of a file that does not have its final name yet. Returns the file and
+/// whether it is open for direct I/O.
 fn write_header(
     shared: &Shared,
     path: &Path,

@@ -1,41 +1,43 @@
-//! Bound on outstanding WAL bytes: written and not yet released, or about to be written.
+//! Limits outstanding WAL bytes: those that are written but not yet released, and those that are about to be
+//! written.
 //!
-//! Proposers and peer links take a permit before they bring new bytes in, and hold it until the bytes are in
-//! the WAL's queue; from then on the WAL counts them itself, until the file that holds them is released.
-//! openraft's own votes and entries take no permit and use the reserve: a group that had to wait for space to
-//! vote would be stuck.
+//! Proposers and peer links acquire a permit before they submit new data, and hold it until the data is in
+//! the WAL's queue. From then on the WAL accounts for the bytes itself, until the file that contains them is
+//! released. openraft's internal votes and entries need no permit and use the reserve instead, because a
+//! group would be stuck if it had to wait for space in order to vote.
 
 use std::sync::{Arc, Mutex};
 
 use disk::locked;
 use tokio::sync::Semaphore;
 
-/// Bound on outstanding WAL bytes. Cheap to clone.
+/// A limit on outstanding WAL bytes that applies backpressure to writers. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct ByteBudget {
     inner: Arc<Inner>,
-    /// The bound on a disk with enough space.
+    /// The configured limit, which applies while the disk has enough space.
     whole: usize,
 }
 
 #[derive(Debug)]
 struct Inner {
-    /// Free bytes. Fair: waiters are served in order.
+    /// One permit per available byte. The semaphore is fair, so waiters are served in FIFO order.
     free: Semaphore,
     usage: Mutex<Usage>,
 }
 
 #[derive(Debug)]
 struct Usage {
-    /// Bytes that permits and the WAL may hold together.
+    /// Maximum number of bytes that permits and the WAL may hold in total.
     limit: usize,
-    /// Bytes of WAL files that are not released.
+    /// Total bytes in WAL files that have not been released yet.
     used: u64,
-    /// Bytes taken that were not free; they are paid back before anyone gets more.
+    /// Bytes that were charged beyond the available budget. Freed bytes reduce this deficit before they
+    /// become available again.
     debt: usize,
 }
 
-/// Bytes taken from a [`ByteBudget`]; dropping it gives them back.
+/// Bytes reserved from a [`ByteBudget`]. Dropping the permit returns them to the budget.
 #[derive(Debug)]
 pub struct BudgetPermit {
     bytes: usize,
@@ -50,15 +52,15 @@ impl ByteBudget {
         Self { inner, whole: limit }
     }
 
-    /// Waits until `bytes` may be brought in. A request larger than the whole budget is reduced to it, or it
-    /// would wait for ever.
+    /// Waits until `bytes` are available and reserves them. A request larger than the entire budget is capped
+    /// at the limit, because it would otherwise wait forever.
     ///
     /// # Cancel safety
-    /// Dropping the future takes nothing.
+    /// Dropping the future reserves nothing.
     pub async fn acquire(&self, bytes: u64) -> BudgetPermit {
         let bytes = self.cut(bytes);
-        // The semaphore is never closed, so an error cannot occur; an empty permit would be the right answer
-        // to one.
+        // The semaphore is never closed, so this cannot fail. If it did, an empty permit would be the correct
+        // result.
         match self.inner.free.acquire_many(count(bytes)).await {
             Ok(permit) => permit.forget(),
             Err(_) => return BudgetPermit { bytes: 0, inner: Arc::clone(&self.inner) },
@@ -66,7 +68,7 @@ impl ByteBudget {
         BudgetPermit { bytes, inner: Arc::clone(&self.inner) }
     }
 
-    /// Takes `bytes` if they are free now.
+    /// Reserves `bytes` if they are available immediately.
     #[must_use]
     pub fn try_acquire(&self, bytes: u64) -> Option<BudgetPermit> {
         let bytes = self.cut(bytes);
@@ -74,32 +76,32 @@ impl ByteBudget {
         Some(BudgetPermit { bytes, inner: Arc::clone(&self.inner) })
     }
 
-    /// Bytes that can be taken now.
+    /// Returns the number of bytes that can be reserved immediately.
     #[must_use]
     pub fn available(&self) -> u64 {
         self.inner.free.available_permits() as u64
     }
 
-    /// Bytes of WAL files that are not released.
+    /// Returns the total bytes in WAL files that have not been released yet.
     #[must_use]
     pub fn outstanding(&self) -> u64 {
         self.inner.lock().used
     }
 
-    /// True while the bound is lower than configured because the WAL cannot get more files.
+    /// Returns `true` while the limit is lower than configured because the WAL cannot create more files.
     #[must_use]
     pub fn is_cut(&self) -> bool {
         self.inner.lock().limit < self.whole
     }
 
-    /// Counts `bytes` that the WAL wrote, whether the budget allowed them or not.
+    /// Charges `bytes` that the WAL has written, even if they exceed the budget.
     pub(crate) fn wrote(&self, bytes: u64) {
         let mut usage = self.inner.lock();
         usage.used += bytes;
         self.inner.take(&mut usage, clamp(bytes));
     }
 
-    /// Counts `bytes` that the WAL released.
+    /// Returns `bytes` to the budget after the WAL has released the files that contained them.
     pub(crate) fn released(&self, bytes: u64) {
         let mut usage = self.inner.lock();
         assert!(bytes <= usage.used, "cannot release more bytes than were written");
@@ -107,7 +109,7 @@ impl ByteBudget {
         self.inner.give(&mut usage, clamp(bytes));
     }
 
-    /// Changes the bound: lower when the disk has no space for more files.
+    /// Changes the limit. It is lowered when the disk has no space for more files.
     pub(crate) fn set_limit(&self, limit: u64) {
         let limit = clamp(limit);
         assert!(limit <= self.whole, "the limit must not exceed the configured limit");
@@ -121,7 +123,8 @@ impl ByteBudget {
     }
 
     fn cut(&self, bytes: u64) -> usize {
-        // At least 1: a bound of 0 would reduce every request to nothing and so let it through.
+        // Cap at no less than 1. A limit of 0 would otherwise reduce every request to zero bytes, which
+        // always succeeds.
         clamp(bytes).min(self.inner.lock().limit.max(1))
     }
 }
@@ -143,7 +146,7 @@ impl Inner {
 }
 
 impl BudgetPermit {
-    /// Bytes of this permit.
+    /// Returns the number of bytes that this permit holds.
     #[must_use]
     pub fn bytes(&self) -> u64 {
         self.bytes as u64
@@ -157,7 +160,7 @@ impl Drop for BudgetPermit {
     }
 }
 
-/// Bytes as a number that a semaphore can hold: 1 TiB is more than any WAL.
+/// Clamps a byte count to a value that a semaphore can hold. The cap of 1 TiB is larger than any WAL.
 fn clamp(bytes: u64) -> usize {
     usize::try_from(bytes.min(1 << 40)).unwrap_or(usize::MAX >> 4)
 }

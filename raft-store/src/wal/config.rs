@@ -1,4 +1,4 @@
-//! Settings of the write-ahead log.
+//! Configuration of the write-ahead log.
 
 use disk::Reserve;
 
@@ -6,43 +6,46 @@ use super::error::WalError;
 use super::frame;
 use crate::observe::Observer;
 
-/// Smallest WAL file: a few blocks must fit.
+/// Minimum size of a WAL file in bytes. A file must hold at least a few blocks.
 const FILE_BYTES_MIN: u64 = 64 << 10;
 
-/// Whether the WAL bypasses the page cache.
+/// Whether the WAL uses direct I/O to bypass the page cache.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum DirectMode {
-    /// Direct I/O where the filesystem offers it.
+    /// Use direct I/O if the filesystem supports it.
     #[default]
     Auto,
-    /// Through the page cache.
+    /// Always write through the page cache.
     Never,
 }
 
-/// Settings of the WAL.
+/// Configuration of the WAL.
 #[derive(Debug, Clone)]
 pub struct WalConfig {
-    /// Size of each file. Unit: bytes. Default 64 MiB. At least 64 KiB, a multiple of 4 KiB.
+    /// Size of each WAL file in bytes. Must be a multiple of 4 KiB and at least 64 KiB. Default: 64 MiB.
     pub file_bytes: u64,
-    /// Maximum number of files kept ready. Default 8.
+    /// Maximum number of spare files kept for reuse. Default: 8.
     pub pool_files: usize,
-    /// Maximum size of all files that are not released. Unit: bytes. Default 1 GiB.
+    /// Maximum total size in bytes of all files that have not been released. Default: 1 GiB.
     pub outstanding_max: u64,
-    /// Part of `outstanding_max` that only openraft's own votes and entries may use. Default 64 MiB.
+    /// The part of `max_outstanding_bytes` that only openraft's internal votes and entries may use. Default:
+    /// 64 MiB.
     pub reserve: u64,
-    /// Approximate maximum size of one write. Unit: bytes. Default 4 MiB.
+    /// Approximate maximum size of one write in bytes. Default: 4 MiB.
     pub write_max: u64,
-    /// Wait for the device before acknowledging anything. Default true.
+    /// Whether to fsync each write before acknowledging it. Default: `true`.
     pub fsync: bool,
-    /// Direct or buffered. Default automatic.
+    /// Whether to use direct or buffered I/O. Default: direct I/O if supported.
     pub direct: DirectMode,
-    /// Bytes of entries kept in memory for replication and apply. Default 64 MiB.
+    /// Number of bytes of recent entries to cache in memory for replication and apply. Default: 64 MiB.
     pub tail_cache_bytes: u64,
-    /// A group whose oldest entry is this many files back is written again at the front. Default 8.
+    /// A group's entries are relocated to the active file once its oldest entry is this many files behind.
+    /// Default: 8.
     pub relocate_after_files: u64,
-    /// Half of this stays free on the disk when a file is created. Default nothing.
+    /// The free space reserve of the disk. A spare file is only created if half of the reserve stays free.
+    /// Default: no reserve.
     pub keep_free: Reserve,
-    /// Receives the WAL's events. Default none.
+    /// Receives the events of the WAL. Default: no listener.
     pub observer: Observer,
 }
 
@@ -79,12 +82,12 @@ impl WalConfig {
         Err(WalError::Config { reason: problem })
     }
 
-    /// Longest body of one frame.
+    /// Returns the maximum size of a frame body in bytes.
     pub(crate) fn body_max(&self) -> u64 {
         (self.file_bytes / 2).min(u64::from(u32::MAX / 2))
     }
 
-    /// Bytes of requests gathered for one write.
+    /// Returns the maximum number of request bytes that are batched into one write.
     pub(super) fn gather_max(&self) -> u64 {
         self.write_max.min(self.file_bytes / 2)
     }

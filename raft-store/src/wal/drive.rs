@@ -1,4 +1,4 @@
-//! Drives the writer: a thread in production, a task in simulation.
+//! Runs the WAL writer loop: on a dedicated thread in production, or as an async task in simulation.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,13 +8,14 @@ use super::queue::Waited;
 use super::shared::Shared;
 use super::writer::{MARK_AFTER, Step, Wait, WalWriter};
 
-/// Pause before a write that met a shortage is tried again. Nothing signals when the disk has space again.
+/// Backoff before retrying a write that ran out of disk space or file descriptors. Polling is necessary
+/// because nothing signals when space becomes available.
 const STARVED_PAUSE: Duration = Duration::from_millis(200);
 
-/// Drives the writer until the WAL is closed or fails, in a thread of its own.
+/// Runs the writer on a dedicated thread until the WAL is closed or fails.
 ///
 /// # Errors
-/// If the operating system gives no thread.
+/// Fails if the thread cannot be spawned.
 pub fn drive_in_thread(mut writer: WalWriter) -> std::io::Result<WalThread> {
     let shared = Arc::clone(&writer.shared);
     let thread = std::thread::Builder::new().name("wal".into()).spawn(move || {
@@ -30,9 +31,9 @@ pub fn drive_in_thread(mut writer: WalWriter) -> std::io::Result<WalThread> {
     Ok(WalThread { shared, thread: Some(thread) })
 }
 
-/// Drives the writer until the WAL is closed or fails, in the calling task. Each step goes through the WAL's
-/// `Io`, so that a simulation decides how long the device takes; meanwhile requests gather as they do with a
-/// real one.
+/// Runs the writer in the calling task until the WAL is closed or fails. Each step is executed through the
+/// WAL's `Io`, so a simulation controls the disk latency. Requests accumulate during a step, as they do with
+/// a real disk.
 pub async fn drive_in_task(mut writer: WalWriter) {
     let mut starved = false;
     loop {
@@ -62,7 +63,7 @@ pub async fn drive_in_task(mut writer: WalWriter) {
     }
 }
 
-/// Fails the WAL if the writer panics, so that nobody waits for it.
+/// Marks the WAL as failed if the writer panics, so that pending requests do not wait forever.
 struct FailOnPanic(Arc<Shared>);
 
 impl Drop for FailOnPanic {
@@ -73,7 +74,7 @@ impl Drop for FailOnPanic {
     }
 }
 
-/// The thread that drives the writer.
+/// Handle to the thread that runs the WAL writer.
 pub struct WalThread {
     shared: Arc<Shared>,
     thread: Option<std::thread::JoinHandle<()>>,
@@ -86,7 +87,7 @@ impl std::fmt::Debug for WalThread {
 }
 
 impl WalThread {
-    /// Closes the WAL and waits until what was submitted is written. Blocks.
+    /// Closes the WAL and blocks until all submitted requests are written.
     pub fn close(mut self) {
         self.join();
     }

@@ -1,4 +1,4 @@
-//! Encodes the frames of the next write, those of each group in the order of its requests.
+//! Encodes requests into the frames of the next write, preserving the request order within each group.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,11 +16,12 @@ use crate::entry;
 use crate::observe::WalEvent;
 use crate::types::LogPosition;
 
-/// Maximum number of groups listed in a `GroupStart`, and the maximum part of a file that the list may take.
+/// Limits on the group list in a `WriteStart` frame: the maximum number of groups, and the divisor that caps
+/// the list at a fraction of the file size.
 const LISTED_MAX: u64 = 8192;
 const LISTED_FILE_PART: u64 = 64;
 
-/// The frame of an entry in the write that is being encoded.
+/// An encoded entry and the offset of its frame within the pending write.
 pub(super) struct Placed {
     pub(super) group: Arc<Group>,
     pub(super) index: u64,
@@ -29,26 +30,26 @@ pub(super) struct Placed {
     pub(super) relocated: bool,
 }
 
-/// Requests whose frames are in the buffer but not in a file yet.
+/// A batch of requests that has been encoded into the write buffer but not written to a file yet.
 pub(super) struct Unwritten {
     pub(super) requests: Vec<Request>,
     pub(super) first_lsn: u64,
-    /// Frames of groups.
+    /// Number of frames encoded for Raft groups, excluding the `WriteStart` and `Pad` frames.
     pub(super) frames: usize,
     pub(super) placed: Vec<Placed>,
     pub(super) groups: BTreeSet<u64>,
 }
 
-/// A frame to be encoded.
+/// The contents of a frame before it is encoded.
 struct Frame {
     kind: FrameKind,
     flags: u8,
-    /// Group, index and term.
+    /// The group ID, Raft index and Raft term.
     about: [u64; 3],
     body: Bytes,
-    /// Checksum of the body, if it is known.
+    /// The checksum of the body, if it has already been computed.
     crc: Option<u32>,
-    /// True if a large body goes through the page cache.
+    /// Whether a large body is written through the page cache.
     is_cached: bool,
 }
 
@@ -58,20 +59,21 @@ impl Frame {
     }
 }
 
-/// Numbers frames and appends them to the buffer of the next write.
+/// Assigns LSNs to frames and appends them to the buffer of the next write.
 pub(super) struct Encoder {
     shared: Arc<Shared>,
     pub(super) buf: WriteBuffer,
-    /// Salt of the file that the write is meant for.
+    /// The salt of the file that the write is destined for.
     salt: u64,
-    /// True if that file can be written past the page cache.
+    /// Whether that file is open for direct I/O.
     pub(super) is_direct: bool,
     next_lsn: u64,
-    /// First LSN of the previous write. The next write records it, so that recovery knows whose frames were
-    /// lost with that one.
+    /// The first LSN of the previous write. The next write records it, so that recovery can determine which
+    /// groups lost frames if the previous write is corrupt.
     previous_first_lsn: u64,
     previous_groups: Option<BTreeSet<u64>>,
-    /// Groups that may owe a committed position, to be written with the next durable mark.
+    /// Recently written groups that may have an unwritten commit index. It is written with the next
+    /// durability marker.
     touched: BTreeMap<u64, Arc<Group>>,
     /// Events to send to the observer once the write is durable.
     untold: Vec<WalEvent>,
@@ -93,14 +95,16 @@ impl Encoder {
         }
     }
 
-    /// LSN of the last encoded frame.
+    /// Returns the LSN of the last encoded frame.
     pub(super) fn last_lsn(&self) -> u64 {
         self.next_lsn - 1
     }
 
-    /// Encodes the frames of a write for a file with this salt. Every frame up to `durable_lsn` is on disk.
+    /// Encodes the frames of one write for a file with this salt. All frames up to `durable_lsn` are already
+    /// durable.
     ///
-    /// Groups with a large entry of this broker's own come last, so that all before them can go past the page cache in one piece.
+    /// Groups with a large, locally proposed entry are encoded last, so that everything before them can be
+    /// written as one contiguous range with direct I/O.
     pub(super) fn encode(&mut self, requests: Vec<Request>, salt: u64, durable_lsn: u64) -> Unwritten {
         assert_eq!(self.buf.len(), 0, "the previous write must finish before the next one is encoded");
         self.salt = salt;
@@ -124,7 +128,7 @@ impl Encoder {
         Unwritten { requests, first_lsn, frames, placed, groups }
     }
 
-    /// Clears the buffer after its write, and remembers whose frames it held.
+    /// Clears the buffer after it has been written, and remembers which groups had frames in it.
     pub(super) fn wrote(&mut self, first_lsn: u64, groups: BTreeSet<u64>) {
         let most = LISTED_MAX.min(self.shared.config.file_bytes / LISTED_FILE_PART / 8);
         self.previous_first_lsn = first_lsn;
@@ -147,7 +151,8 @@ impl Encoder {
         match op {
             Op::Entry { group, index, term, kind, ticket, body, crc, relocated, is_own } => {
                 if *relocated && group.lock().slot(*index).is_none_or(|slot| slot.ticket != *ticket) {
-                    // Truncated or purged since. Writing it now would bring it back at the next start.
+                    // The entry was truncated or purged in the meantime. Writing it now would resurrect it
+                    // during the next recovery.
                     return;
                 }
                 self.put_hint(group, groups);
@@ -160,7 +165,7 @@ impl Encoder {
                     of: group.of(),
                     position: LogPosition { term: *term, index: *index },
                     digest: entry::digest(*kind, *crc),
-                    // Set once the write has a file.
+                    // Filled in by `emit_durable_events` once the file is known.
                     file: 0,
                     relocated: *relocated,
                 });
@@ -224,7 +229,7 @@ impl Encoder {
         }
     }
 
-    /// Writes the group's committed position if it is newer than what the WAL says.
+    /// Encodes a `Committed` frame if the group's commit index is newer than the one recorded in the WAL.
     fn put_hint(&mut self, group: &Arc<Group>, groups: &mut BTreeSet<u64>) {
         let committed = {
             let mut state = group.lock();
@@ -242,15 +247,15 @@ impl Encoder {
         }
     }
 
-    /// Queues an event to be sent once the write is durable.
+    /// Queues an event to be emitted once the write is durable.
     fn owe(&mut self, event: impl FnOnce() -> WalEvent) {
-        // Without fsync, nothing is ever known to be durable.
+        // With fsync disabled, no write is ever known to be durable.
         if self.shared.config.observer.listens() && self.shared.config.fsync {
             self.untold.push(event());
         }
     }
 
-    /// Sends the observer the events of what has just become durable in this file.
+    /// Emits the deferred events for the write that has just become durable in `file`.
     pub(super) fn tell(&mut self, file: u64) {
         for mut event in self.untold.drain(..) {
             if let WalEvent::EntryDurable { file: of_entry, .. } = &mut event {
@@ -260,8 +265,8 @@ impl Encoder {
         }
     }
 
-    /// Writes the committed positions of groups that wrote lately, as many as fit into a write. The others
-    /// follow with the next durable mark.
+    /// Encodes the commit indexes of recently written groups, as many as fit into one write. The rest are
+    /// written with the next durability marker.
     fn put_owed_hints(&mut self, groups: &mut BTreeSet<u64>) {
         let most = self.shared.config.file_bytes / 2;
         while (self.buf.len() as u64) < most
@@ -271,7 +276,7 @@ impl Encoder {
         }
     }
 
-    /// Appends one frame.
+    /// Appends one frame to the write buffer.
     fn put(&mut self, frame: Frame) {
         let Frame { kind, flags, about: [group, index, term], body, crc, is_cached } = frame;
         let body_len = u32::try_from(body.len()).unwrap_or(u32::MAX);

@@ -1,98 +1,99 @@
-//! What can go wrong with the WAL.
+//! The error type of the write-ahead log.
 
 use std::io;
 
 use disk::DiskError;
 
-/// Why the WAL did not do what was asked.
+/// An error returned by a WAL operation.
 #[derive(Debug, thiserror::Error)]
 pub enum WalError {
-    /// An earlier write or fsync failed: nothing is written or acknowledged any more, the broker must stop
+    /// An earlier write or fsync failed. Nothing more is written or acknowledged, and the broker must stop
     /// (I3).
     #[error("the write-ahead log has failed: {reason}")]
     Failed {
-        /// The error that stopped it.
+        /// The error that caused the failure.
         reason: String,
     },
     /// The WAL was closed.
     #[error("the write-ahead log is closed")]
     Closed,
-    /// No such group has a log here.
+    /// The group has no log on this broker.
     #[error("group {group} has no log on this broker")]
     UnknownGroup {
-        /// The group.
+        /// The Raft group ID.
         group: u64,
     },
-    /// The log of this group belongs to another replica.
+    /// The log of this group belongs to a different replica.
     #[error("the log of group {group} belongs to replica {replica}")]
     OtherReplica {
-        /// The group.
+        /// The Raft group ID.
         group: u64,
-        /// The replica that has the log.
+        /// The ID of the replica that owns the log.
         replica: u64,
     },
-    /// The group lost durable frames: this replica must not take part again (I4).
+    /// The group's log lost durable frames, so this replica must not rejoin the group (I4).
     #[error("the log of group {group} lost durable entries; its replica must be replaced")]
     Damaged {
-        /// The group.
+        /// The Raft group ID.
         group: u64,
     },
-    /// An entry is longer than a WAL file can take.
+    /// An entry is too large to fit into a WAL file.
     #[error("entry of {bytes} bytes exceeds the maximum of {max} bytes")]
     EntryTooLarge {
-        /// Its length.
+        /// The size of the entry in bytes.
         bytes: u64,
-        /// The longest.
+        /// The maximum entry size in bytes.
         max: u64,
     },
-    /// An entry does not follow the last one.
+    /// An appended entry does not directly follow the last entry in the log.
     #[error("cannot append entry {index} to the log of group {group}: expected index {next}")]
     Gap {
-        /// The group.
+        /// The Raft group ID.
         group: u64,
-        /// Index of the entry.
+        /// The index of the rejected entry.
         index: u64,
-        /// Expected index.
+        /// The index that the next entry must have.
         next: u64,
     },
-    /// Entries are missing.
+    /// A requested entry is not in the log.
     #[error("entry {index} of group {group} is not in the log")]
     Missing {
-        /// The group.
+        /// The Raft group ID.
         group: u64,
-        /// Index of the entry.
+        /// The index of the missing entry.
         index: u64,
     },
-    /// An entry that was read back fails its checksum.
+    /// An entry that was read from disk failed checksum validation.
     #[error("entry {index} of group {group} is corrupt in WAL file {file}")]
     DamagedEntry {
-        /// The group.
+        /// The Raft group ID.
         group: u64,
-        /// Index of the entry.
+        /// The index of the corrupt entry.
         index: u64,
-        /// The file.
+        /// The sequence number of the WAL file.
         file: u64,
     },
-    /// The directory cannot be opened without losing votes: both checkpoints are gone, and WAL files were
-    /// already released.
+    /// The WAL cannot be opened without losing votes, because both checkpoints are lost and WAL files have
+    /// already been released.
     #[error("the write-ahead log cannot be recovered: {reason}")]
     Unrecoverable {
-        /// What is missing.
+        /// A description of the missing data.
         reason: &'static str,
     },
-    /// The configuration makes no sense.
+    /// The WAL configuration is invalid.
     #[error("invalid WAL configuration: {reason}")]
     Config {
-        /// What is wrong.
+        /// The constraint that the configuration violates.
         reason: &'static str,
     },
-    /// The disk failed while the WAL was being opened or read.
+    /// A disk operation failed while opening or reading the WAL.
     #[error("failed to access the write-ahead log")]
     Disk(#[from] DiskError),
 }
 
 impl WalError {
-    /// True if something ran out and nothing else is wrong: the same call may succeed later.
+    /// Returns `true` if the operation only failed because disk space or file descriptors ran out. A retry
+    /// may succeed.
     #[must_use]
     pub fn is_shortage(&self) -> bool {
         matches!(self, Self::Disk(error) if error.is_shortage())

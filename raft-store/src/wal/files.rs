@@ -1,4 +1,4 @@
-//! The files of the WAL: those in use, those kept ready, and reading from them.
+//! Manages the WAL's files: tracks the files in use, maintains a pool of spare files, and reads from files.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -13,20 +13,20 @@ use super::config::{DirectMode, WalConfig};
 use crate::layout;
 use crate::observe::{Observer, WalEvent};
 
-/// Files prepared in advance. Used files are kept too, up to the configured pool. Zeroing the whole pool at
-/// the first start would delay it by seconds.
+/// Number of spare files that are preallocated. Released files are also recycled as spares, up to the
+/// configured pool size. Zeroing the entire pool on the first start would delay it by seconds.
 pub(crate) const READY_MIN: usize = 2;
-/// If the log fills a file faster than this, the next ones are not zeroed: zeroing would take a third of the
-/// disk's throughput from the log, and the cost of the journal hardly matters for large writes. A log with
-/// little to write needs the zeros: without them a small sync takes twice as long until the files are used
-/// again, which may be hours.
+/// If a file fills up in less than this time, the next files are not pre-zeroed. Zeroing would use a third of
+/// the disk's throughput, and filesystem journaling adds little overhead to large writes. A lightly loaded
+/// WAL does need zeroed files: without them a small fsync takes twice as long until files are recycled, which
+/// may take hours.
 const FILLED_FAST: Duration = Duration::from_secs(3);
 
-/// A file with frames that may still be needed.
+/// A WAL file that contains frames that may still be needed.
 #[derive(Debug, Clone)]
 pub(crate) struct UsedFile {
     pub(crate) first_lsn: u64,
-    /// Bytes written, with the header.
+    /// Number of bytes written, including the file header.
     pub(crate) bytes: u64,
     reader: Option<Arc<dyn DiskFile>>,
 }
@@ -40,23 +40,23 @@ impl UsedFile {
 #[derive(Debug, Default)]
 struct Table {
     used: BTreeMap<u64, UsedFile>,
-    /// Files no longer in use, which are about to lose their names.
+    /// Released files that have yet to be renamed or removed.
     leaving: BTreeSet<u64>,
     ready: BTreeSet<u64>,
     next_number: u64,
     making: usize,
-    /// True if the last attempt to create a file met a shortage.
+    /// Whether the last attempt to create a file ran out of disk space or file descriptors.
     full: bool,
-    /// True while a write waits for what ran out.
+    /// Whether a write is waiting for disk space or file descriptors.
     starved: bool,
-    /// True while the disk is short of space: then only the files needed next are kept ready.
+    /// Whether the disk is low on space. If so, only the minimum number of spare files is kept.
     disk_short: bool,
-    /// When the newest file was started, and whether the one before it was filled fast.
+    /// When the newest file was started. `filled_fast` records whether the file before it filled up quickly.
     begun: Option<Instant>,
     fast: bool,
 }
 
-/// All files of one WAL.
+/// The set of files that belong to one WAL.
 #[derive(Debug)]
 pub(crate) struct WalFiles {
     disk: Arc<dyn Disk>,
@@ -64,23 +64,23 @@ pub(crate) struct WalFiles {
     file_bytes: u64,
     pool_max: usize,
     keep_free: Reserve,
-    /// True if files are zeroed with direct I/O.
+    /// Whether files are zeroed with direct I/O.
     direct: bool,
     observer: Observer,
     table: Mutex<Table>,
 }
 
-/// A file to write to.
+/// The file that will become the next active file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Taken {
-    /// A file that was ready, zeroed or used.
+    /// An existing spare file, either zeroed or recycled.
     Ready(u64),
-    /// No file was ready; this one does not exist yet.
+    /// No spare file was available, so this file must be created on demand.
     Hurried(u64),
 }
 
-/// Opens a file for writing, with direct I/O if it is wanted and the filesystem allows it; returns whether it
-/// does.
+/// Opens a file for writing, with direct I/O if it is requested and the filesystem supports it. Returns the
+/// file and whether it uses direct I/O.
 pub(crate) fn open_file(
     disk: &dyn Disk,
     path: &Path,
@@ -96,7 +96,7 @@ pub(crate) fn open_file(
     }
 }
 
-/// Figures for metrics and the budget.
+/// File statistics for the metrics and the byte budget.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct FileCounts {
     pub(crate) used: usize,
@@ -127,18 +127,18 @@ impl WalFiles {
         FileCounts {
             used: table.used.len(),
             ready: table.ready.len(),
-            // Files may have been freed since the last attempt.
+            // Files may have been recycled since the last failed attempt.
             full: table.starved || (table.full && table.ready.len() < READY_MIN),
         }
     }
 
-    /// Adds a file in use that recovery found.
+    /// Registers a live file that was found by recovery or has just been started.
     pub(crate) fn add_used(&self, seq: u64, file: UsedFile) {
         let other = self.lock().used.insert(seq, file);
         assert!(other.is_none(), "WAL file sequence numbers must be unique");
     }
 
-    /// Adds a ready file that recovery found.
+    /// Registers a spare file that was found by recovery.
     pub(crate) fn add_ready(&self, number: u64) {
         let mut table = self.lock();
         table.next_number = table.next_number.max(number.saturating_add(1));
@@ -162,13 +162,13 @@ impl WalFiles {
         self.lock().used.keys().next().copied()
     }
 
-    /// The oldest file that still has its name.
+    /// Returns the oldest file that has not been renamed or removed yet.
     pub(crate) fn oldest_named(&self) -> Option<u64> {
         let table = self.lock();
         table.leaving.first().copied().or_else(|| table.used.keys().next().copied())
     }
 
-    /// Takes a ready file for use, or the number of a new one if there is none.
+    /// Takes a spare file from the pool, or allocates the number of a new file if the pool is empty.
     pub(crate) fn take_ready(&self, now: Instant) -> Taken {
         let mut table = self.lock();
         table.fast = table.begun.is_some_and(|begun| now.saturating_duration_since(begun) < FILLED_FAST);
@@ -182,8 +182,8 @@ impl WalFiles {
         }
     }
 
-    /// Takes back a file that could not be started. If it was created for this purpose, it is removed: a
-    /// partial file is useless.
+    /// Returns a file that could not be started to the pool. A file that was created on demand is removed
+    /// instead, because a partially created file is useless.
     pub(crate) fn give_back(&self, taken: Taken) {
         match taken {
             Taken::Ready(number) => drop(self.lock().ready.insert(number)),
@@ -191,7 +191,8 @@ impl WalFiles {
         }
     }
 
-    /// Notes whether a write waits for what ran out; returns true if that changed.
+    /// Sets whether a write is waiting for disk space or file descriptors. Returns `true` if the value
+    /// changed.
     pub(crate) fn note_starved(&self, starved: bool) -> bool {
         std::mem::replace(&mut self.lock().starved, starved) != starved
     }
@@ -200,7 +201,7 @@ impl WalFiles {
         self.lock().disk_short
     }
 
-    /// Notes whether the disk is short of space. If so, ready files are removed except those needed next.
+    /// Sets whether the disk is low on space. If it is, all spare files except the minimum are removed.
     pub(crate) fn set_disk_short(&self, disk_short: bool) -> Result<(), DiskError> {
         loop {
             let surplus = {
@@ -217,12 +218,12 @@ impl WalFiles {
         }
     }
 
-    /// The newest file in use.
+    /// Returns the sequence number of the newest live file.
     pub(crate) fn newest(&self) -> u64 {
         self.lock().used.keys().next_back().copied().unwrap_or(0)
     }
 
-    /// The number of a file to be created, if one is wanted.
+    /// Reserves a number for a new spare file, or returns `None` if there are enough spare files.
     pub(crate) fn want_file(&self) -> Option<u64> {
         let mut table = self.lock();
         if table.ready.len() + table.making >= READY_MIN {
@@ -233,8 +234,9 @@ impl WalFiles {
         Some(table.next_number - 1)
     }
 
-    /// Creates the file that [`WalFiles::want_file`] named, zeroed and synced so that writes into it need no
-    /// journal. If there is no time for that, only reserves its space.
+    /// Creates the spare file whose number [`WalFiles::reserve_spare_number`] returned. The file is zeroed
+    /// and synced, so that later writes need no filesystem journal updates. If files are filling up too
+    /// quickly for that, its space is only preallocated.
     pub(crate) fn make_file(&self, number: u64) -> Result<(), DiskError> {
         let path = layout::recycle_file(&self.root, number);
         let (fast, making) = {
@@ -250,14 +252,14 @@ impl WalFiles {
             table.ready.insert(number);
         } else {
             drop(table);
-            // A partial file is useless and takes space that others may need.
+            // A partially created file is useless and occupies space that other writers may need.
             let _ = self.disk.remove(&path);
         }
         made
     }
 
-    /// Fails if the files being created would take more than the WAL's half of the reserve. Filling the disk
-    /// to find out would briefly take the space from everybody else.
+    /// Fails if the files being created would use more than the WAL's half of the disk reserve. Checking
+    /// first avoids briefly filling the disk, which would take the space from all other writers.
     fn check_room(&self, making: u64) -> Result<(), DiskError> {
         let space = self.disk.space(&self.root)?;
         match self.keep_free.allows(space, making * self.file_bytes) {
@@ -275,8 +277,8 @@ impl WalFiles {
         file.sync_data()
     }
 
-    /// Takes files before `floor` out of use; they are kept ready for reuse or removed. Returns how many
-    /// there were, and their bytes.
+    /// Releases all files with a sequence number below `oldest_needed`. Each one is recycled as a spare or
+    /// removed. Returns the number of files and their total size in bytes.
     pub(crate) fn release(&self, floor: u64) -> Result<(usize, u64), DiskError> {
         let bytes = {
             let mut table = self.lock();
@@ -291,7 +293,7 @@ impl WalFiles {
         loop {
             let Some(seq) = self.lock().leaving.first().copied() else { break };
             match self.retire(seq) {
-                // It keeps its name until the next attempt.
+                // The file keeps its current name until the next attempt.
                 Err(error) if error.is_shortage() => {
                     tracing::warn!(%error, file = seq, "failed to remove released WAL file; will retry");
                     break;
@@ -304,8 +306,8 @@ impl WalFiles {
         Ok((count, bytes))
     }
 
-    /// Keeps an unneeded file ready for reuse, or removes it. One that segments also need keeps its bytes and
-    /// its other names.
+    /// Recycles a released file as a spare, or removes it. A file that is also hard-linked by segments is
+    /// never recycled, so its contents and its other links stay intact.
     pub(crate) fn retire(&self, seq: u64) -> Result<(), DiskError> {
         self.observer.note(|| WalEvent::FileReleased { file: seq });
         let path = &layout::wal_file(&self.root, seq);
@@ -322,7 +324,7 @@ impl WalFiles {
         let Some(number) = number else { return self.disk.remove(path) };
         let ready = layout::recycle_file(&self.root, number);
         self.disk.rename(path, &ready)?;
-        // Second names are linked from the old name, so none can be added from here on.
+        // Hard links are created from the old name, so no link can be added after the rename.
         if self.disk.links(&ready)? > 1 && !mutant::on(Mutant::SharedFileRecycled) {
             return self.disk.remove(&ready);
         }
@@ -330,7 +332,7 @@ impl WalFiles {
         Ok(())
     }
 
-    /// Reads from a file in use. Blocks.
+    /// Reads from a live file. This call blocks.
     pub(crate) fn read(&self, seq: u64, offset: u64, buf: &mut [u8]) -> Result<(), DiskError> {
         let path = layout::wal_file(&self.root, seq);
         let opened = {

@@ -1,7 +1,8 @@
-//! Bytes of a WAL file. Little endian throughout.
+//! The on-disk format of a WAL file. All integers are little endian.
 //!
-//! A file begins with one block of [`BLOCK`] bytes that holds four copies of its header, 1024 bytes apart, so
-//! that one lost sector does not take the salt and with it the whole file:
+//! A file starts with one block of [`BLOCK_SIZE`] bytes that contains four copies of the file header, 1024
+//! bytes apart. Losing one sector therefore does not lose the salt, without which the whole file would be
+//! unreadable:
 //!
 //! | offset | size | field |
 //! |---|---|---|
@@ -10,22 +11,23 @@
 //! | 10 | 2 | header block length / 64 |
 //! | 12 | 4 | flags, bit 0 = written by direct I/O |
 //! | 16 | 8 | sequence number of the file |
-//! | 24 | 8 | salt: random, new whenever a file is used again |
+//! | 24 | 8 | salt: random, regenerated whenever the file is recycled |
 //! | 32 | 8 | LSN of the first frame |
-//! | 40 | 8 | LSN of the last frame of the file before |
+//! | 40 | 8 | LSN of the last frame of the previous file |
 //! | 48 | 24 | reserved, 0 |
 //! | 72 | 4 | CRC-32C of bytes 0..72 |
 //!
-//! Frames follow. Each write begins on a block border with a `GroupStart` frame and ends with a `Pad` frame
-//! on one. A frame is this header, its body, and zeros to a multiple of 8 bytes:
+//! The header block is followed by frames. Each write starts on a block boundary with a `WriteStart` frame
+//! and is padded to the next boundary with a `Pad` frame. A frame consists of the following header, the body,
+//! and zero padding to a multiple of 8 bytes:
 //!
 //! | offset | size | field |
 //! |---|---|---|
 //! | 0 | 4 | length of the body |
 //! | 4 | 1 | type, see [`FrameKind`] |
-//! | 5 | 1 | flags: bit 1 = entry of openraft itself, bit 2 = relocated, bits 4–5 = payload kind |
+//! | 5 | 1 | flags: bit 1 = openraft-internal entry, bit 2 = relocated, bits 4–5 = payload kind |
 //! | 6 | 2 | reserved, 0 |
-//! | 8 | 8 | LSN: one more than that of the frame before |
+//! | 8 | 8 | LSN (log sequence number): the previous frame's LSN plus one |
 //! | 16 | 8 | group |
 //! | 24 | 8 | raft index |
 //! | 32 | 8 | raft term |
@@ -34,7 +36,7 @@
 //!
 //! | type | index and term | body |
 //! |---|---|---|
-//! | 0 GroupStart | – | durable LSN u64, first LSN of the write before u64, count u32 (`u32::MAX` = not listed), count × group u64 of the write before |
+//! | 0 WriteStart | – | durable LSN u64, first LSN of the previous write u64, count u32 (`u32::MAX` = not listed), count × group u64 of the previous write |
 //! | 1 Entry | of the entry | payload (see `crate::entry`) |
 //! | 2 Vote | term of the vote | vote |
 //! | 3 Truncate | first index removed | – |
@@ -44,16 +46,16 @@
 //! | 7 GroupDelete | – | replica u64 |
 //! | 255 Pad | – | zeros |
 //!
-//! The salt in the checksum of every frame invalidates the frames of a file's earlier uses. The list of
-//! groups in `GroupStart` tells recovery whose frames a damaged write held.
+//! Every frame checksum includes the salt, which invalidates stale frames in a recycled file. The group list
+//! in `WriteStart` lets recovery determine which groups had frames in a corrupt write.
 
 use bytes::{Buf, BufMut};
 
-/// Size in bytes of a block: the unit in which a file is written.
+/// The block size in bytes. Files are always written in whole blocks.
 pub(crate) const BLOCK: usize = disk::DIRECT_ALIGN;
-/// Size in bytes of a frame's header.
+/// The size of a frame header in bytes.
 pub(crate) const FRAME_HEADER: usize = 48;
-/// `count` of a `GroupStart` whose groups are not listed.
+/// The `count` value of a `WriteStart` frame that omits the group list.
 const NOT_LISTED: u32 = u32::MAX;
 const FILE_MAGIC: &[u8; 8] = b"ALTRWAL1";
 const FILE_VERSION: u16 = 1;
@@ -67,33 +69,33 @@ const _: () = assert!(
 const _: () =
     assert!(FRAME_HEADER.is_multiple_of(8), "a frame without a body must keep the next frame 8-byte aligned");
 
-/// Flag of a frame whose entry belongs to openraft: blank or membership.
+/// Flag for an entry that openraft generated internally: a blank or membership entry.
 pub(crate) const FLAG_INTERNAL: u8 = 1 << 1;
-/// Flag of a frame that repeats an older frame's entry at a newer place.
+/// Flag for a frame that is a relocated copy of an entry from an older file.
 pub(crate) const FLAG_RELOCATED: u8 = 1 << 2;
 const PAYLOAD_KIND_SHIFT: u8 = 4;
 
-/// Type of a frame.
+/// The type of a WAL frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
 pub(crate) enum FrameKind {
-    /// Begins a write.
+    /// Marks the start of a write.
     GroupStart = 0,
-    /// One log entry.
+    /// One Raft log entry.
     Entry = 1,
-    /// A vote.
+    /// A Raft vote.
     Vote = 2,
-    /// The log ends before an index.
+    /// Removes the entries at and after an index.
     Truncate = 3,
-    /// The log begins after a position.
+    /// Removes the entries up to and including a position.
     Purge = 4,
-    /// A hint: entries up to here are committed.
+    /// A hint that the entries up to this position are committed.
     Committed = 5,
-    /// A group begins; its older frames no longer count.
+    /// Creates the log of a group. Earlier frames with the same group ID are ignored.
     GroupCreate = 6,
-    /// A group ends.
+    /// Deletes the log of a group.
     GroupDelete = 7,
-    /// Fills a write up to a block border.
+    /// Pads a write to the next block boundary.
     Pad = 255,
 }
 
@@ -114,7 +116,7 @@ impl FrameKind {
     }
 }
 
-/// Header of a frame.
+/// The header of a WAL frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct FrameHeader {
     pub(crate) body_len: u32,
@@ -143,7 +145,7 @@ impl FrameHeader {
         bytes
     }
 
-    /// Decodes a header; `None` if its checksum does not hold for this salt.
+    /// Decodes a frame header. Returns `None` if its checksum does not match for this salt.
     pub(crate) fn decode(bytes: &[u8; FRAME_HEADER], salt: u64) -> Option<Self> {
         let mut rest = &bytes[..];
         let body_len = rest.get_u32_le();
@@ -159,7 +161,7 @@ impl FrameHeader {
         Some(Self { body_len, kind: FrameKind::from_byte(kind)?, flags, lsn, group, index, term, body_crc })
     }
 
-    /// Length of the whole frame with its padding.
+    /// Returns the length of the entire frame, including header and padding.
     pub(crate) fn total_len(&self) -> usize {
         frame_len(usize::try_from(self.body_len).unwrap_or(usize::MAX / 2))
     }
@@ -173,14 +175,14 @@ impl FrameHeader {
     }
 }
 
-/// Flags of an entry frame.
+/// Returns the flags byte of an entry frame.
 pub(crate) fn entry_flags(payload_kind: u8, relocated: bool) -> u8 {
     let internal = if payload_kind == crate::entry::KIND_NORMAL { 0 } else { FLAG_INTERNAL };
     let relocated = if relocated { FLAG_RELOCATED } else { 0 };
     (payload_kind << PAYLOAD_KIND_SHIFT) | internal | relocated
 }
 
-/// Length of a frame with a body of this length.
+/// Returns the total length of a frame whose body has the given length.
 pub(crate) fn frame_len(body: usize) -> usize {
     (FRAME_HEADER + body).next_multiple_of(8)
 }
@@ -189,14 +191,14 @@ fn header_crc(bytes: &[u8; FRAME_HEADER], salt: u64) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(&salt.to_le_bytes()), &bytes[..44])
 }
 
-/// Body of a `GroupStart`.
+/// The body of a `WriteStart` frame.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct GroupStart {
-    /// Every frame up to this LSN was on disk before this write began.
+    /// All frames up to this LSN were durable before this write started.
     pub(crate) durable_lsn: u64,
-    /// First LSN of the write before; 0 if there was none since the WAL was opened.
+    /// The first LSN of the previous write, or 0 if this is the first write since the WAL was opened.
     pub(crate) previous_first_lsn: u64,
-    /// Groups that had frames in the previous write, sorted; `None` if they are not listed.
+    /// The sorted IDs of the groups that had frames in the previous write, or `None` if the list is omitted.
     pub(crate) previous_groups: Option<Vec<u64>>,
 }
 
@@ -230,7 +232,7 @@ impl GroupStart {
     }
 }
 
-/// Header of a WAL file.
+/// The header of a WAL file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct FileHeader {
     pub(crate) direct: bool,
@@ -241,7 +243,7 @@ pub(crate) struct FileHeader {
 }
 
 impl FileHeader {
-    /// The first block of a file.
+    /// Encodes the first block of a file, which contains all copies of the header.
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut copy = Vec::with_capacity(HEADER_COPY_STEP);
         copy.put_slice(FILE_MAGIC);
@@ -259,7 +261,7 @@ impl FileHeader {
         copy.repeat(HEADER_COPIES)
     }
 
-    /// Decodes the header of a file, from any copy that is whole.
+    /// Decodes the file header from the first valid copy in the block.
     pub(crate) fn decode(block: &[u8]) -> Option<Self> {
         block.chunks(HEADER_COPY_STEP).take(HEADER_COPIES).find_map(Self::decode_copy)
     }

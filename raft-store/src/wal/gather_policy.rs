@@ -1,4 +1,5 @@
-//! Decides how long a write waits for more requests, from how many groups wrote lately.
+//! The group commit policy: decides how long a write waits for more requests, based on how many Raft groups
+//! wrote recently.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -7,20 +8,20 @@ use tokio::time::Instant;
 
 use super::queue::Gathering;
 
-/// Requests are gathered before a write if this many groups wrote within `COUNTED_FOR`: one sync then serves
-/// all of them, and it is most of the cost of a small write.
+/// A write waits for more requests if at least this many groups wrote within `SAMPLE_WINDOW`. They then share
+/// one fsync, which dominates the cost of a small write.
 const MANY_GROUPS: usize = 64;
 const COUNTED_FOR: Duration = Duration::from_millis(100);
-/// With this many requests in that time, more are certain to come, even if their senders have no processor at
-/// the moment.
+/// If at least this many requests arrived within `SAMPLE_WINDOW`, more are expected, even if their senders
+/// are not currently scheduled on a CPU.
 const MANY_REQUESTS: usize = 150;
-/// Waits up to 5 ms, and only as long as requests keep coming.
+/// Waits up to 5 ms, but only while new requests keep arriving.
 const WHILE_MORE_COME: Gathering = Gathering { looks: 20, every: GATHER_EVERY, sure: false };
-/// Waits up to 8 ms, even if no request came lately.
+/// Waits up to 8 ms, even if no new request has arrived since the last poll.
 const FULL_TIME: Gathering = Gathering { looks: 32, every: GATHER_EVERY, sure: true };
 const GATHER_EVERY: Duration = Duration::from_micros(250);
 
-/// Counts groups and requests, and decides from them how long the next write waits.
+/// Counts recent groups and requests to choose the group commit delay of the next write.
 pub(super) struct GatherPolicy {
     groups: BTreeSet<u64>,
     requests: usize,
@@ -33,7 +34,8 @@ impl GatherPolicy {
         Self { groups: BTreeSet::new(), requests: 0, since: now, gathering: None }
     }
 
-    /// Notes a write of `requests` requests.
+    /// Records a write of `requests` requests from `groups`, and updates the delay at the end of each sample
+    /// window.
     pub(super) fn note(&mut self, groups: &BTreeSet<u64>, requests: usize, now: Instant) {
         self.groups.extend(groups);
         self.requests += requests;

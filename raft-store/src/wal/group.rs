@@ -1,5 +1,5 @@
-//! One group's log in memory: the position of each entry in the WAL, and the entries themselves as far as the
-//! cache allows.
+//! The in-memory state of one group's log: the WAL location of each entry, plus as many payloads as the cache
+//! limit allows.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard};
@@ -13,26 +13,26 @@ use crate::entry;
 use crate::observe::{GroupReplica, RecoveredEntry, WalEvent};
 use crate::types::{LogPosition, Payload, Vote};
 
-/// Memory that an entry takes besides its body; counts against the tail cache. Unit: bytes.
+/// Memory overhead per entry in bytes, in addition to its body. It counts against the tail cache limit.
 const SLOT_COST: u64 = 64;
 
-/// Position of a frame.
+/// The location of a frame: the sequence number of its WAL file and its byte offset in that file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Place {
     pub(crate) file: u64,
     pub(crate) offset: u64,
 }
 
-/// One entry.
+/// The in-memory record of one log entry.
 #[derive(Debug, Clone)]
 pub(crate) struct Slot {
     pub(crate) term: u64,
-    /// Number of the append, unique while the process lives: an entry that was truncated and written again at
-    /// the same index has another one.
+    /// An ID of the append that is unique for the lifetime of the process. An entry that is truncated and
+    /// appended again at the same index gets a new ID.
     pub(crate) ticket: u64,
-    /// `None` until the entry is on disk.
+    /// The location of the entry's frame, or `None` until the entry has been written.
     pub(crate) place: Option<Place>,
-    /// `None` if the entry has to be read from disk.
+    /// The cached payload, or `None` if it must be read from disk.
     pub(crate) payload: Option<Payload>,
     pub(crate) kind: u8,
     pub(crate) body_len: u32,
@@ -45,7 +45,7 @@ impl Slot {
     }
 }
 
-/// A group that has a log here.
+/// A Raft group that has a log in this WAL.
 #[derive(Debug)]
 pub(crate) struct Group {
     pub(crate) group: u64,
@@ -55,29 +55,29 @@ pub(crate) struct Group {
     state: Mutex<GroupState>,
 }
 
-/// The mutable part of a [`Group`].
+/// The mutable state of a [`WalGroup`].
 #[derive(Debug, Default)]
 pub(crate) struct GroupState {
-    /// Entries from index `first`, without gaps.
+    /// The entries of the log, starting at `first_index`, without gaps.
     pub(crate) slots: VecDeque<Slot>,
     pub(crate) first: u64,
     pub(crate) purged: Option<LogPosition>,
     pub(crate) vote: Option<Vote>,
     pub(crate) committed: Option<LogPosition>,
-    /// True if `committed` is newer than the position recorded in the WAL.
+    /// Whether `committed` is newer than the commit index recorded in the WAL.
     pub(crate) hint_owed: bool,
     pub(crate) mark: Option<GroupMark>,
-    /// LSN of the group's `GroupCreate`; 0 while it is not written.
+    /// The LSN of the group's `GroupCreate` frame, or 0 until that frame is written.
     pub(crate) created_lsn: u64,
     pub(crate) deleted: bool,
     pub(crate) damaged: bool,
-    /// True if frames may be out of index order.
+    /// Whether the frames on disk may be out of index order because of relocation.
     pub(crate) scattered: bool,
-    /// Number of slots at the front without a payload in memory.
+    /// The number of leading slots whose payload is not in memory.
     pub(crate) evicted: usize,
 }
 
-/// An entry of a range: in memory, or to be read from disk.
+/// The result of looking up an entry: either its cached payload or its location on disk.
 #[derive(Debug, Clone)]
 pub(crate) enum Found {
     Memory { index: u64, term: u64, payload: Payload },
@@ -89,12 +89,12 @@ impl Group {
         Self { group, replica, topic, partition, state: Mutex::new(state) }
     }
 
-    /// The replica that this log belongs to.
+    /// Returns the replica that owns this log.
     pub(crate) fn of(&self) -> GroupReplica {
         GroupReplica { group: self.group, replica: self.replica }
     }
 
-    /// The log as a `Recovered` event for the observer.
+    /// Builds the observer's `Recovered` event for this log.
     pub(crate) fn recovered(&self) -> WalEvent {
         let state = self.lock();
         let found = |(index, slot): (u64, &Slot)| RecoveredEntry {
@@ -119,7 +119,8 @@ impl Group {
 }
 
 impl GroupState {
-    /// Index that the next entry must have; `None` if the log never had one, so that any index may come.
+    /// Returns the index that the next entry must have, or `None` if the log has never had an entry and any
+    /// index is allowed.
     pub(crate) fn next_index(&self) -> Option<u64> {
         if self.slots.is_empty() {
             self.purged.map(|purged| purged.index.saturating_add(1))
@@ -128,7 +129,7 @@ impl GroupState {
         }
     }
 
-    /// Position of the last entry, or of the last purged one.
+    /// Returns the position of the last entry, or of the last purged entry if the log is empty.
     pub(crate) fn last(&self) -> Option<LogPosition> {
         match self.slots.back() {
             Some(slot) => Some(LogPosition { term: slot.term, index: self.last_index() }),
@@ -160,7 +161,7 @@ impl GroupState {
         self.slots.get_mut(usize::try_from(index.checked_sub(self.first)?).ok()?)
     }
 
-    /// Removes entries from `from` on; returns the cached bytes freed.
+    /// Removes the entries at and after index `from`. Returns the number of cache bytes freed.
     pub(crate) fn truncate(&mut self, from: u64) -> u64 {
         let keep = memory_len(from.saturating_sub(self.first));
         let mut freed = 0;
@@ -171,7 +172,7 @@ impl GroupState {
         freed
     }
 
-    /// Removes entries up to `upto`; returns the cached bytes freed.
+    /// Removes the entries up to and including `upto`. Returns the number of cache bytes freed.
     pub(crate) fn purge(&mut self, upto: LogPosition) -> u64 {
         let mut freed = 0;
         while !self.slots.is_empty() && self.first <= upto.index {
@@ -185,16 +186,16 @@ impl GroupState {
         freed
     }
 
-    /// Removes everything; returns the cached bytes freed.
+    /// Removes all entries. Returns the number of cache bytes freed.
     pub(crate) fn clear(&mut self) -> u64 {
         self.truncate(0)
     }
 
-    /// File of the oldest frame of a live entry.
+    /// Returns the oldest WAL file that contains a live entry of this group.
     ///
-    /// Usually entries are in index order, so it is the first one's. Only relocation breaks that order: a
-    /// relocated entry may come after one that was appended meanwhile, or a crash may have interrupted the
-    /// relocation. Then every entry is checked, until they are in order again.
+    /// Frames are normally in index order, so this is the file of the first entry. Only relocation breaks
+    /// that order: a relocated entry may be written after one that was appended concurrently, or a crash may
+    /// interrupt the relocation. In that case all entries are scanned, until they are in order again.
     pub(crate) fn oldest_file(&mut self) -> Option<u64> {
         if self.scattered {
             let mut files = self.slots.iter().filter_map(|slot| slot.place).map(|place| place.file);
@@ -204,17 +205,17 @@ impl GroupState {
         self.slots.front().and_then(|slot| slot.place).map(|place| place.file)
     }
 
-    /// Sum of body lengths of all entries.
+    /// Returns the total size of all entries, including the per-entry overhead.
     pub(crate) fn live_bytes(&self) -> u64 {
         self.slots.iter().map(Slot::cost).sum()
     }
 
-    /// Cached bytes of all entries.
+    /// Returns the total size of the entries whose payload is cached in memory.
     pub(crate) fn cached_bytes(&self) -> u64 {
         self.slots.iter().map(cached_cost).sum()
     }
 
-    /// Evicts payloads of entries before `end`; returns the cached bytes freed.
+    /// Evicts the payloads of entries that are located before `end`. Returns the number of cache bytes freed.
     pub(crate) fn evict(&mut self, end: Place) -> u64 {
         assert!(self.evicted <= self.slots.len(), "the evicted count must not exceed the number of entries");
         let mut freed = 0;
@@ -229,7 +230,8 @@ impl GroupState {
         freed
     }
 
-    /// Entries of `start..end` that the log has: up to `max_bytes` of bodies, but at least one.
+    /// Looks up the entries in `start..end` that exist in the log. Stops at `max_bytes`, but returns at least
+    /// one entry if there is any.
     pub(crate) fn find(&self, start: u64, end: u64, max_bytes: u64) -> Vec<Found> {
         let mut found = Vec::new();
         let mut bytes = 0;
@@ -242,7 +244,7 @@ impl GroupState {
             found.push(match (&slot.payload, slot.place) {
                 (Some(payload), _) => Found::Memory { index, term: slot.term, payload: payload.clone() },
                 (None, Some(place)) => Found::Disk { index, slot: slot.clone(), place },
-                // A payload is evicted only after its place is known.
+                // Cannot happen: a payload is only evicted after its location is known.
                 (None, None) => break,
             });
         }
@@ -250,12 +252,12 @@ impl GroupState {
     }
 }
 
-/// Memory that evicting the payload frees. Unit: bytes.
+/// Returns the number of bytes that evicting this slot's payload would free.
 fn cached_cost(slot: &Slot) -> u64 {
     if slot.payload.is_some() { slot.cost() } else { 0 }
 }
 
-/// Kind and body of a payload, as written in a frame.
+/// Encodes a payload into the kind byte and body that are written to its frame.
 pub(crate) fn body_of(payload: &Payload) -> (u8, Bytes) {
     crate::entry::encode_payload(payload)
 }

@@ -1,4 +1,4 @@
-//! Replays the frames of one group and builds its log from them.
+//! Rebuilds the log of one Raft group from its WAL frames during recovery.
 
 use std::collections::BTreeMap;
 
@@ -9,15 +9,16 @@ use super::group::{Group, GroupState, Slot};
 use crate::checkpoint::CheckpointGroup;
 use crate::types::{LogPosition, Vote};
 
-/// One group while frames are replayed.
+/// The state of one group while its frames are being replayed.
 pub(super) struct GroupReplay {
     pub(super) base: CheckpointGroup,
     slots: BTreeMap<u64, Slot>,
-    /// Entries that were durable and cannot be read any more.
+    /// Entries that were durable but are no longer readable, as a map from index to term.
     pub(super) lost: BTreeMap<u64, u64>,
     pub(super) vote_lost: bool,
     purged: Option<LogPosition>,
-    /// How far each leader had committed entries: what the last one said may be of entries that never reached the disk.
+    /// The highest commit hint of each term. Earlier terms are kept because the latest hint may refer to
+    /// entries that never reached the disk.
     committed: BTreeMap<u64, LogPosition>,
 }
 
@@ -47,7 +48,8 @@ impl GroupReplay {
         if frame.relocated() {
             self.lost.remove(&frame.index);
         } else if !mutant::on(Mutant::TruncateNotPersisted) {
-            // An append is always at the end: any entries from this index on were truncated.
+            // Appends only happen at the end of the log, so any existing entries from this index on must have
+            // been truncated.
             self.truncate(frame.index);
         }
         self.slots.insert(frame.index, slot);
@@ -62,7 +64,8 @@ impl GroupReplay {
         }
     }
 
-    /// The log that results from the frames. `fell_back`: a newer checkpoint was damaged.
+    /// Builds the group's log from the replayed frames. `used_fallback` is `true` if a newer checkpoint was
+    /// corrupt.
     pub(super) fn finish(self, damaged: bool, fell_back: bool) -> Group {
         let purged = self.purge_point(fell_back);
         let keep_from = purged.map_or(0, |purged| purged.index.saturating_add(1));
@@ -83,8 +86,8 @@ impl GroupReplay {
         }
         let committed = self.committed.into_values();
         state.committed = committed.filter_map(|hint| confirmed(&state, hint, self.purged)).max();
-        // After a restart nobody leads on an old term (I9), so the replica's own vote counts as a candidate's
-        // again.
+        // A replica must not resume leadership in an old term after a restart (I9), so its own committed vote
+        // is downgraded to a candidate's vote.
         state.vote = self.base.vote.map(|vote| Vote {
             committed: vote.committed
                 && (vote.leader_id.voted_for != self.base.replica || mutant::on(Mutant::ResumeAsLeader)),
@@ -94,9 +97,9 @@ impl GroupReplay {
         Group::new(self.base.group, self.base.replica, self.base.topic, self.base.partition, state)
     }
 
-    /// Up to where the log counts as purged: no further than the replica's files reach according to the mark,
-    /// as long as the entries after it still exist. After a fall back to the older checkpoint, or to none,
-    /// they can be applied again.
+    /// Returns the position up to which the log is considered purged. It is capped at the replica's flush
+    /// mark, provided that the entries after the mark still exist. This allows them to be applied again after
+    /// recovery falls back to the older checkpoint, or to no checkpoint.
     fn purge_point(&self, fell_back: bool) -> Option<LogPosition> {
         let index = |position: Option<LogPosition>| position.map(|position| position.index);
         let mark = self.base.mark.map(|mark| mark.applied);
@@ -114,11 +117,11 @@ impl GroupReplay {
     }
 }
 
-/// How far `hint` proves the existing entries to be committed.
+/// Returns the position up to which `hint` proves that the recovered entries are committed.
 ///
-/// The hint may have reached the disk before the entries it refers to. The entries in their place may then be
-/// from a leader that never committed them, so only entries of the hint's own term are known to be covered.
-/// Anything that was purged was committed in any case.
+/// A commit hint may reach the disk before the entries it refers to. The entries at those indexes may then
+/// come from an earlier leader that never committed them, so the hint only covers entries of its own term.
+/// Purged entries are always known to be committed.
 fn confirmed(state: &GroupState, hint: LogPosition, purged: Option<LogPosition>) -> Option<LogPosition> {
     let last = state.last()?;
     let index = hint.index.min(last.index);

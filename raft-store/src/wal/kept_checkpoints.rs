@@ -1,4 +1,4 @@
-//! The checkpoints that are kept: the newest two, in case one is lost.
+//! Loads and tracks the retained checkpoints. The two newest are kept in case one of them is lost.
 
 use std::path::Path;
 
@@ -9,14 +9,14 @@ use super::recovered::RecoveryReport;
 use crate::checkpoint::Checkpoint;
 use crate::layout;
 
-/// The kept checkpoints, oldest first: at most two.
+/// The retained checkpoints, oldest first. There are at most two.
 #[derive(Debug, Default)]
 pub(crate) struct KeptCheckpoints {
     pub(crate) kept: Vec<Checkpoint>,
     pub(crate) next_id: u64,
 }
 
-/// The oldest file that a kept checkpoint needs.
+/// Returns the sequence number of the oldest WAL file that any retained checkpoint needs.
 pub(super) fn oldest_needed(checkpoints: &KeptCheckpoints, base: &Checkpoint) -> u64 {
     checkpoints.kept.iter().map(|checkpoint| checkpoint.floor_file).min().unwrap_or(base.floor_file)
 }
@@ -41,8 +41,8 @@ pub(super) fn load_checkpoints(
             }
         }
     }
-    // Names are sorted, so the newest come last. There are three after a crash between writing a checkpoint
-    // and removing the oldest.
+    // The listing is sorted by name, so the newest checkpoints come last. There are three if the broker
+    // crashed after writing a checkpoint but before removing the oldest one.
     let surplus = kept.kept.len().saturating_sub(2);
     for old in kept.kept.drain(..surplus) {
         disk.remove(&layout::checkpoint_file(root, old.id))?;

@@ -1,19 +1,19 @@
 //! The write-ahead log that all Raft groups of a broker share.
 //!
 //! ```text
-//! group logs ──requests──▶ Queue ──▶ WalWriter::step: encode → write → one fdatasync ──▶ callbacks, in order
-//!     ▲                                   │
-//!     └── Group: slots (term, place, payload) ◀── places
+//! group logs ──requests──▶ RequestQueue ──▶ WalWriter::step: encode → write → one fdatasync ──▶ callbacks, in order
+//!     ▲                                              │
+//!     └── WalGroup: slots (term, location, payload) ◀── frame locations
 //! ```
 //!
 //! **Invariants**
-//! - A request is completed only after the `fdatasync` of the write that holds it returned.
-//! - Requests are written in the order in which they were submitted; votes and entries share that order. Only within one write may
-//!   those of one group pass those of another.
-//! - One error of a write or an fsync ends the WAL: nothing is retried, every waiter and every later request
-//!   fails. Only a write that found no room or no descriptor waits, and everything with it: it had no effect
-//!   that anyone could know of.
-//! - A file is released only behind the older of the two kept checkpoints.
+//! - A request is completed only after the `fdatasync` of the write that contains it has returned.
+//! - Requests are written in submission order, which votes and entries share. Requests of different groups
+//!   may be reordered, but only within a single write.
+//! - Any write or fsync error is fatal to the WAL: nothing is retried, and all pending and later requests
+//!   fail. The only exception is a write that runs out of disk space or file descriptors. It has had no
+//!   observable effect, so it is retried while all other requests wait.
+//! - A file is released only when the older of the two retained checkpoints no longer needs it.
 
 mod active;
 mod budget;
@@ -69,41 +69,42 @@ use queue::{Op, Queue};
 /// Maximum number of groups listed in [`WalPressure`].
 const OLDEST_GROUPS_MAX: usize = 16;
 
-/// A group to be created.
+/// The parameters for creating the log of a Raft group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct GroupSpec {
-    /// Group.
+    /// The Raft group ID.
     pub group: u64,
-    /// Replica of the group on this broker.
+    /// The ID of the group's replica on this broker.
     pub replica: u64,
-    /// Topic; nil for the metadata group.
+    /// The topic ID, or the nil UUID for the metadata group.
     pub topic: Uuid,
-    /// Partition of the topic.
+    /// The partition index within the topic.
     pub partition: u32,
 }
 
-/// How full the WAL is, and which groups keep files from being released.
+/// Reports how full the WAL is and which groups prevent files from being released.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WalPressure {
-    /// Bytes in files that are not released.
+    /// Total bytes in WAL files that have not been released yet.
     pub outstanding: u64,
-    /// The bound on them for producers.
+    /// The limit on `outstanding` that applies to producers.
     pub max: u64,
-    /// True while no other WAL file can be created: the disk has no space beyond its reserve, or descriptors
-    /// ran out.
+    /// Whether new WAL files cannot be created, because only the reserved disk space is left or file
+    /// descriptors are exhausted.
     pub disk_full: bool,
-    /// Groups with entries in the oldest file.
+    /// The groups that have entries in the oldest WAL file.
     pub oldest_groups: Vec<u64>,
 }
 
-/// Where the body of an entry is stored durably.
+/// The on-disk location of a durable entry's body.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EntryPlace {
-    /// Number of the file; numbers are never reused.
+    /// The sequence number of the WAL file. Sequence numbers are never reused.
     pub file: u64,
-    /// Path of the file, valid as long as the WAL needs it. A second hard link keeps the file for longer.
+    /// The path of the file, valid as long as the WAL needs the file. Create a hard link to keep the file for
+    /// longer.
     pub path: PathBuf,
-    /// Offset of the body in the file, in bytes.
+    /// The byte offset of the body in the file.
     pub offset: u64,
 }
 
@@ -120,9 +121,10 @@ impl std::fmt::Debug for Wal {
 }
 
 impl Wal {
-    /// Opens the WAL of a data directory, recovers its content, and starts a new file. Blocks.
+    /// Opens the WAL of a data directory, recovers its contents and starts a new file. This call blocks.
     ///
-    /// The caller holds the directory's lock and drives the [`WalWriter`]; until it does, nothing is written.
+    /// The caller must hold the directory lock and drive the [`WalWriter`]. Nothing is written until the
+    /// writer is driven.
     ///
     /// # Errors
     /// [`WalError::Unrecoverable`] if votes would be lost, [`WalError::Config`], or [`WalError::Disk`].
@@ -158,16 +160,16 @@ impl Wal {
         Ok((Self { shared }, writer, recovery))
     }
 
-    /// Creates a group's log, durably. Does nothing if this replica already has one.
+    /// Durably creates the log of a group. Does nothing if this replica already has a log.
     ///
     /// # Errors
-    /// [`WalError::OtherReplica`], [`WalError::Damaged`], or that the WAL failed.
+    /// [`WalError::ReplicaMismatch`], [`WalError::Corrupt`], or [`WalError::Failed`] if the WAL has failed.
     pub async fn create_group(&self, spec: GroupSpec) -> Result<(), WalError> {
         let written = {
             let mut groups = self.shared.lock_groups();
             let op = match groups.get(&spec.group) {
-                // Its creation may not be durable yet, so wait for it: the answer must still be true after a
-                // power cut.
+                // The earlier creation may not be durable yet. Wait for it, so that a successful result still
+                // holds after a power failure.
                 Some(group) => check_replica(group, spec.replica).map(|_| Op::Barrier)?,
                 None => {
                     let state = GroupState::default();
@@ -177,24 +179,24 @@ impl Wal {
                     Op::Create { group }
                 }
             };
-            // Under the lock, so that creations and deletions of a group are queued in the order in which the
-            // table changed.
+            // Submit while holding the lock, so that creations and deletions of a group are queued in the
+            // same order as the changes to the group table.
             self.shared.submit(op)?
         };
         self.shared.outcome(written).await
     }
 
-    /// Deletes a group's log, durably. Does nothing if there is none. The caller removes the replica's
-    /// directory afterwards.
+    /// Durably deletes the log of a group. Does nothing if the group has no log. The caller removes the
+    /// replica's directory afterwards.
     ///
     /// # Errors
-    /// [`WalError::OtherReplica`], or that the WAL failed.
+    /// [`WalError::ReplicaMismatch`], or [`WalError::Failed`] if the WAL has failed.
     pub async fn delete_group(&self, group: u64, replica: u64) -> Result<(), WalError> {
         let written = {
             let mut groups = self.shared.lock_groups();
             let Some(found) = groups.get(&group) else { return Ok(()) };
-            // If the frame that created a group was lost, its replica is unknown, and any replica may delete
-            // it.
+            // If the frame that created the group was lost, its replica ID is unknown (0), and any replica
+            // may delete it.
             if found.replica != replica && found.replica != 0 {
                 return Err(WalError::OtherReplica { group, replica: found.replica });
             }
@@ -210,15 +212,15 @@ impl Wal {
         self.shared.outcome(written).await
     }
 
-    /// The log of a group, for openraft.
+    /// Returns the log of a group, for use as openraft's log storage.
     ///
     /// # Errors
-    /// [`WalError::UnknownGroup`], [`WalError::OtherReplica`] or [`WalError::Damaged`].
+    /// [`WalError::UnknownGroup`], [`WalError::ReplicaMismatch`] or [`WalError::Corrupt`].
     pub fn log<C: StoreConfig>(&self, group: u64, replica: u64) -> Result<GroupLog<C>, WalError> {
         self.any_log(group, replica)
     }
 
-    /// As [`Wal::log`], also for whoever does not need openraft.
+    /// Like [`Wal::log`], but does not require an openraft type configuration.
     pub(crate) fn any_log<C>(&self, group: u64, replica: u64) -> Result<GroupLog<C>, WalError> {
         let groups = self.shared.lock_groups();
         let found = groups.get(&group).ok_or(WalError::UnknownGroup { group })?;
@@ -226,19 +228,20 @@ impl Wal {
         Ok(GroupLog::new(Arc::clone(&self.shared), Arc::clone(found)))
     }
 
-    /// The log of a group as a start would find it now; `None` if it has none here.
+    /// Returns the current state of a group's log in the form that recovery reports it, or `None` if the
+    /// group has no log on this broker.
     #[must_use]
     pub fn found(&self, group: u64) -> Option<RecoveredGroup> {
         self.shared.lock_groups().get(&group).map(|group| RecoveredGroup::of(group))
     }
 
-    /// The bound on outstanding bytes.
+    /// Returns the budget that limits outstanding WAL bytes.
     #[must_use]
     pub fn budget(&self) -> &ByteBudget {
         &self.shared.budget
     }
 
-    /// How full the WAL is.
+    /// Reports how full the WAL is.
     #[must_use]
     pub fn pressure(&self) -> WalPressure {
         let oldest = self.shared.files.oldest();
@@ -256,7 +259,8 @@ impl Wal {
         }
     }
 
-    /// Where an entry's body is durable; `None` until it is, and always without fsync.
+    /// Returns the on-disk location of an entry's body. Returns `None` until the entry is durable, and always
+    /// if fsync is disabled.
     #[must_use]
     pub fn place_of(&self, group: u64, index: u64) -> Option<EntryPlace> {
         let shared = &self.shared;
@@ -269,27 +273,28 @@ impl Wal {
         })
     }
 
-    /// Waits until everything submitted before is durable.
+    /// Waits until all previously submitted requests are durable.
     ///
     /// # Errors
-    /// That the WAL failed or is closed.
+    /// Fails if the WAL has failed or is closed.
     pub async fn written(&self) -> Result<(), WalError> {
         self.shared.written().await
     }
 
-    /// Size of each file in bytes.
+    /// Returns the size of each WAL file in bytes.
     #[must_use]
     pub fn file_bytes(&self) -> u64 {
         self.shared.config.file_bytes
     }
 
-    /// Number of the oldest file that the WAL needs, or is about to release.
+    /// Returns the sequence number of the oldest WAL file that is still in use or about to be released.
     #[must_use]
     pub fn oldest_named_file(&self) -> u64 {
         self.shared.files.oldest_named().unwrap_or(0)
     }
 
-    /// Groups whose oldest entry is half as many files back as `relocate_after_files` allows.
+    /// Returns the groups whose oldest entry is at least `relocate_after_files / 2` files behind the newest
+    /// file.
     #[must_use]
     pub fn holders_of_old_files(&self) -> BTreeSet<u64> {
         let newest = self.shared.files.newest();
@@ -301,18 +306,18 @@ impl Wal {
         self.shared.lock_groups().values().filter(holds).map(|group| group.group).collect()
     }
 
-    /// Tries again to create files if the disk had no space for them at the last attempt. Checkpoints do so
-    /// too, but while no bytes are accepted there may be no reason to write one.
+    /// Retries creating spare files if the last attempt ran out of disk space. Checkpoints also retry, but
+    /// while the WAL rejects new data there may be nothing to trigger a checkpoint.
     pub fn ask_for_files(&self) {
         if self.shared.files.counts().full {
             self.shared.make_files();
         }
     }
 
-    /// Notes whether the disk is short of space. If so, ready files are removed except those needed next.
+    /// Sets whether the disk is low on space. If it is, all spare files except the minimum are removed.
     ///
     /// # Errors
-    /// The disk's; the files are removed at another attempt.
+    /// [`WalError::Disk`]. The remaining files are removed by a later call.
     pub async fn set_disk_short(&self, disk_short: bool) -> Result<(), WalError> {
         if !disk_short && !self.shared.files.is_disk_short() {
             return Ok(());
@@ -323,19 +328,20 @@ impl Wal {
         Ok(())
     }
 
-    /// The WAL's metrics.
+    /// Returns the metrics of the WAL.
     #[must_use]
     pub fn metrics(&self) -> WalMetrics {
         self.shared.metrics.clone()
     }
 
-    /// Set to the reason when the WAL fails for good; the broker must then stop.
+    /// Returns a watch channel that receives the reason when the WAL fails permanently. The broker must then
+    /// stop.
     #[must_use]
     pub fn failed(&self) -> watch::Receiver<Option<String>> {
         self.shared.failed.subscribe()
     }
 
-    /// Closes the WAL: what was submitted is still written, later requests fail.
+    /// Closes the WAL. Requests that were already submitted are still written, and later requests fail.
     pub fn close(&self) {
         self.shared.queue.close();
     }

@@ -1,8 +1,8 @@
-//! Requests on their way to the writer.
+//! The queue of requests that are waiting for the WAL writer.
 //!
-//! The queue has no bound of its own, because everything is bounded before it gets here: bytes of producers
-//! and peers by the [`ByteBudget`](super::ByteBudget), the rest by openraft, which waits for its votes and
-//! has a bounded number of appends in flight per group.
+//! The queue is unbounded because its inputs are already limited. Data from producers and peers is limited by
+//! the [`ByteBudget`](super::ByteBudget). Everything else is limited by openraft, which waits for each vote
+//! and has a bounded number of appends in flight per group.
 
 use std::collections::VecDeque;
 use std::io;
@@ -19,7 +19,7 @@ use super::group::Group;
 use crate::checkpoint::Checkpoint;
 use crate::types::{DurableToken, LogPosition, Vote};
 
-/// One thing to write, or to do between writes.
+/// An operation for the WAL writer: either a frame to write or an action to perform between writes.
 pub(crate) enum Op {
     Entry {
         group: Arc<Group>,
@@ -30,7 +30,7 @@ pub(crate) enum Op {
         body: Bytes,
         crc: u32,
         relocated: bool,
-        /// Proposed by this broker, whose consumers will read it.
+        /// Whether this broker proposed the entry, in which case its consumers are likely to read it.
         is_own: bool,
     },
     Vote {
@@ -51,9 +51,9 @@ pub(crate) enum Op {
     Delete {
         group: Arc<Group>,
     },
-    /// Completes when everything submitted before it is durable. Not written.
+    /// Completes once all previously submitted requests are durable. Writes no frame.
     Barrier,
-    /// Requests the content of a checkpoint at the current LSN. Not written.
+    /// Captures the state of all groups at the current LSN for a checkpoint. Writes no frame.
     Snapshot {
         id: u64,
         reply: oneshot::Sender<Checkpoint>,
@@ -61,7 +61,7 @@ pub(crate) enum Op {
 }
 
 impl Op {
-    /// The group that it is about.
+    /// Returns the ID of the group that the operation applies to, if any.
     pub(crate) fn group(&self) -> Option<u64> {
         match self {
             Self::Entry { group, .. }
@@ -74,13 +74,13 @@ impl Op {
         }
     }
 
-    /// False for requests that only wait for earlier writes.
+    /// Returns `false` for operations that write no frame and only wait for earlier writes.
     pub(crate) fn is_written(&self) -> bool {
         !matches!(self, Self::Barrier | Self::Snapshot { .. })
     }
 
-    /// Approximate bytes that the request takes in a write, with its header and a committed position before
-    /// it.
+    /// Estimates how many bytes the operation adds to a write, including its frame header and a preceding
+    /// commit hint.
     pub(crate) fn cost(&self) -> u64 {
         let body = match self {
             Self::Entry { body, .. } => frame::frame_len(body.len()) + FRAME_HEADER,
@@ -94,14 +94,14 @@ impl Op {
 /// Called with the result of an append.
 pub(crate) type Callback = Box<dyn FnOnce(io::Result<()>) + Send>;
 
-/// Who is notified when the request is durable.
+/// How the submitter is notified when a request is durable.
 pub(crate) enum Done {
     Nobody,
     Append { group: u64, coalesce: bool, callback: Callback, tokens: Vec<(LogPosition, Arc<DurableToken>)> },
     Signal(oneshot::Sender<Result<(), WalError>>),
 }
 
-/// A request.
+/// A queued WAL operation and its completion handler.
 pub(crate) struct Request {
     pub(crate) op: Op,
     pub(crate) done: Done,
@@ -127,7 +127,7 @@ impl Done {
 }
 
 impl WalError {
-    /// A copy of the error, for another waiter.
+    /// Creates an equivalent error for another waiter. Variants other than `Closed` become `Failed`.
     pub(crate) fn again(&self) -> Self {
         match self {
             Self::Closed => Self::Closed,
@@ -144,7 +144,7 @@ struct State {
     failed: Option<String>,
 }
 
-/// The queue.
+/// The FIFO queue of requests for the WAL writer.
 #[derive(Default)]
 pub(crate) struct Queue {
     state: Mutex<State>,
@@ -152,7 +152,7 @@ pub(crate) struct Queue {
     notify: Notify,
 }
 
-/// How a wait ended.
+/// The outcome of waiting on the request queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Waited {
     Work,
@@ -160,18 +160,18 @@ pub(crate) enum Waited {
     Closed,
 }
 
-/// A write with this many requests does not wait for more: they share its sync well enough.
+/// The group commit delay ends once this many requests are queued, because they amortize the fsync well
+/// enough.
 const GATHERED: usize = 32;
 
-/// How long to wait for more requests.
+/// How long a write waits for more requests to arrive (group commit).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Gathering {
-    /// Maximum number of checks of the queue.
+    /// Maximum number of times that the queue is polled.
     pub(crate) looks: u32,
-    /// Time between two checks.
+    /// The interval between polls.
     pub(crate) every: Duration,
-    /// True if more requests are certain to come, so that the wait continues even if none came between two
-    /// checks.
+    /// Whether to keep waiting even if no request arrived since the previous poll, because more are expected.
     pub(crate) sure: bool,
 }
 
@@ -180,10 +180,10 @@ impl Queue {
         locked(&self.state)
     }
 
-    /// Appends requests in order, all or none.
+    /// Atomically appends requests in order.
     ///
     /// # Errors
-    /// [`WalError::Failed`] or [`WalError::Closed`]; the requests are then completed with it.
+    /// [`WalError::Failed`] or [`WalError::Closed`]. All of the requests are then completed with that error.
     pub(crate) fn push(&self, requests: impl IntoIterator<Item = Request>) -> Result<(), WalError> {
         let mut state = self.lock();
         let refused = match (&state.failed, state.closed) {
@@ -208,14 +208,14 @@ impl Queue {
         Ok(())
     }
 
-    /// Takes requests from the front as long as `take` accepts them.
+    /// Removes and returns requests from the front of the queue as long as `predicate` accepts them.
     pub(crate) fn take_while(&self, mut take: impl FnMut(&Request) -> bool) -> Vec<Request> {
         let mut state = self.lock();
         let count = state.requests.iter().take_while(|request| take(request)).count();
         state.requests.drain(..count).collect()
     }
 
-    /// Blocks the thread until there is work, for at most `timeout`.
+    /// Blocks the thread until a request is queued, the queue is closed, or `timeout` elapses.
     pub(crate) fn wait(&self, timeout: Option<Duration>) -> Waited {
         let state = self.lock();
         let idle = |state: &mut State| state.requests.is_empty() && !state.closed;
@@ -229,7 +229,7 @@ impl Queue {
         Self::waited(&state)
     }
 
-    /// Blocks the thread to let more requests gather.
+    /// Blocks the thread for the group commit delay, so that more requests can accumulate.
     pub(crate) fn let_gather(&self, gathering: Gathering) {
         let mut state = self.lock();
         for _ in 0..gathering.looks {
@@ -243,7 +243,7 @@ impl Queue {
         }
     }
 
-    /// Waits for work without blocking a thread, for at most `timeout`.
+    /// Waits asynchronously until a request is queued, the queue is closed, or `timeout` elapses.
     pub(crate) async fn wait_async(&self, timeout: Option<Duration>) -> Waited {
         let work = async {
             loop {
@@ -283,7 +283,7 @@ impl Queue {
         self.notify.notify_one();
     }
 
-    /// Fails every waiting and every later request.
+    /// Fails all queued requests and all future requests with `error`.
     pub(crate) fn fail(&self, error: &WalError) {
         let requests = {
             let mut state = self.lock();

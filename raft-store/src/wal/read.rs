@@ -1,4 +1,4 @@
-//! Reads entries from memory or from the files.
+//! Reads log entries from the in-memory cache or from the WAL files.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,15 +14,16 @@ use super::shared::Shared;
 use crate::entry;
 use crate::types::{Entry, LogPosition, Payload};
 
-/// Pause before a read is repeated that failed for lack of a descriptor.
+/// Backoff before retrying a read that failed because file descriptors ran out.
 const SHORTAGE_PAUSE: Duration = Duration::from_millis(100);
 
 impl Shared {
-    /// Entries of `start..end` that the log has: up to `max_bytes`, but at least one if there is any.
+    /// Reads the entries in `start..end` that exist in the log. Stops at `max_bytes`, but returns at least
+    /// one entry if there is any.
     ///
-    /// The range is fixed in one step under the group's lock; entries that are not in memory are read
-    /// afterwards. If such an entry was purged meanwhile, it and its predecessors are left out, as if the
-    /// call had come later.
+    /// The range is resolved atomically under the group's lock, and entries that are not cached are read from
+    /// disk afterwards. If such an entry is purged in the meantime, it and all earlier entries are omitted,
+    /// as if the call had been made after the purge.
     pub(crate) async fn read(
         self: &Arc<Self>,
         group: &Arc<Group>,
@@ -37,8 +38,8 @@ impl Shared {
         loop {
             let (shared, group, found) = (Arc::clone(self), Arc::clone(group), found.clone());
             match self.io.run(move || shared.read_found(&group, found)).await {
-                // The shortage does not mean that entries are lost, but openraft would take any error as
-                // fatal to the group.
+                // Retry, because resource exhaustion does not mean that entries are lost, and openraft treats
+                // any storage error as fatal to the group.
                 Err(error) if error.is_shortage() => tokio::time::sleep(SHORTAGE_PAUSE).await,
                 other => return other,
             }
@@ -63,8 +64,8 @@ impl Shared {
         Ok(entries)
     }
 
-    /// Handles an entry that could not be read at its old place: it was purged (`None`), relocated, or it is
-    /// damaged.
+    /// Retries an entry that could not be read at its previous location. The entry was either purged (returns
+    /// `None`), relocated, or is corrupt.
     fn read_again(&self, group: &Group, index: u64, old: &Slot) -> Option<Result<Payload, WalError>> {
         let slot = group.lock().slot(index).filter(|slot| slot.ticket == old.ticket).cloned()?;
         let place = slot.place?;
@@ -73,10 +74,10 @@ impl Shared {
     }
 }
 
-/// Reads one body and checks it; `None` if it is gone or damaged.
+/// Reads and verifies the body of one entry. Returns `None` if it no longer exists or is corrupt.
 ///
 /// # Errors
-/// Only a shortage, which does not mean that the entry is bad.
+/// Fails only on resource exhaustion, which does not imply that the entry is corrupt.
 fn read_slot(files: &WalFiles, slot: &Slot, place: Place) -> Result<Option<Payload>, WalError> {
     let mut body = vec![0; memory_len(slot.body_len)];
     match files.read(place.file, place.offset + FRAME_HEADER as u64, &mut body) {

@@ -1,4 +1,4 @@
-//! Result of recovering the write-ahead log of a data directory.
+//! The result of recovering the write-ahead log of a data directory.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,60 +9,61 @@ use super::group::Group;
 use crate::checkpoint::GroupMark;
 use crate::types::{LogPosition, Vote};
 
-/// What was found.
+/// The groups found by WAL recovery, and a report of the recovery.
 #[derive(Debug, Clone, Default)]
 pub struct Recovery {
-    /// Every group that has a log here.
+    /// Every group that has a log in this WAL, by group ID.
     pub groups: BTreeMap<u64, RecoveredGroup>,
-    /// What happened on the way.
+    /// Statistics and problems that were recorded during recovery.
     pub report: RecoveryReport,
 }
 
-/// One group's log.
+/// The recovered state of one group's log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RecoveredGroup {
-    /// Group.
+    /// The Raft group ID.
     pub group: u64,
-    /// Replica; 0 if the frame that created the group was lost.
+    /// The replica ID, or 0 if the frame that created the group was lost.
     pub replica: u64,
-    /// Topic; nil for the metadata group.
+    /// The topic ID, or the nil UUID for the metadata group.
     pub topic: Uuid,
-    /// Partition of the topic.
+    /// The partition index within the topic.
     pub partition: u32,
-    /// What the replica's own files hold durably: replay starts after it.
+    /// How far the replica's own files have been flushed. Entries after this point must be applied again.
     pub mark: Option<GroupMark>,
-    /// True if the group lost durable frames: the replica must not take part again, and be replaced (I4).
+    /// Whether the group lost durable frames. If so, the replica must not rejoin the group and must be
+    /// replaced (I4).
     pub damaged: bool,
-    /// Last entry, or last purged one.
+    /// The last entry, or the last purged entry if the log is empty.
     pub last: Option<LogPosition>,
-    /// Last purged entry.
+    /// The last purged entry.
     pub purged: Option<LogPosition>,
-    /// Last entry known to be committed.
+    /// The last entry known to be committed.
     pub committed: Option<LogPosition>,
-    /// Last vote; the replica's own committed vote counts as a candidate's again (I9).
+    /// The latest vote. The replica's own committed vote is downgraded to a candidate's vote (I9).
     pub vote: Option<Vote>,
 }
 
-/// What recovery did.
+/// Statistics and problems that were recorded during WAL recovery.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct RecoveryReport {
-    /// Id of the checkpoint it started from.
+    /// The ID of the checkpoint that recovery started from.
     pub checkpoint: Option<u64>,
-    /// Checkpoint files that were damaged and set aside.
+    /// Number of checkpoint files that were corrupt and have been quarantined.
     pub damaged_checkpoints: usize,
-    /// WAL files read.
+    /// Number of WAL files read.
     pub files: usize,
-    /// Frames replayed.
+    /// Number of frames replayed.
     pub frames: u64,
-    /// Bytes read.
+    /// Number of bytes read.
     pub bytes: u64,
-    /// True if the last write was incomplete and was cut off.
+    /// Whether the last write was torn (incomplete) and has been discarded.
     pub torn_tail: bool,
-    /// Frames whose header had one flipped bit and was repaired.
+    /// Number of frames whose header had a single flipped bit and was repaired.
     pub mended_frames: u64,
-    /// LSN ranges `[from, to)` that were durable and are lost.
+    /// The LSN ranges `[from, to)` that were durable but are lost.
     pub lost: Vec<(u64, u64)>,
-    /// Groups marked as damaged.
+    /// The IDs of the groups that are marked as corrupt.
     pub damaged_groups: Vec<u64>,
 }
 
@@ -73,7 +74,7 @@ impl Recovery {
 }
 
 impl RecoveredGroup {
-    /// The log as it is now, in the form in which a start would find it.
+    /// Captures the current state of a group's log in the form that recovery reports it.
     pub(super) fn of(group: &Group) -> Self {
         let state = group.lock();
         Self {

@@ -1,18 +1,18 @@
-//! Recovers the WAL of a data directory at a start.
+//! Recovers the WAL of a data directory at startup.
 //!
-//! The newest valid checkpoint is the base; every frame of the retained files is replayed over it in LSN
-//! order. A frame that fails its check is one of two things:
+//! Recovery starts from the newest valid checkpoint and replays every frame of the retained files on top of
+//! it in LSN order. A frame that fails validation indicates one of two cases:
 //!
-//! - **A torn tail**: the last write did not reach the disk completely. It was never acknowledged; the log is
-//!   cut there.
-//! - **Damage**: a later write, or a later file, proves that the frame was on disk once. Then something may
-//!   have been lost that was acknowledged. The groups that lost it are marked as damaged and must come back
-//!   as new replicas (I4); all others continue.
+//! - **A torn tail**: the last write did not fully reach the disk. It was never acknowledged, so the log ends
+//!   there.
+//! - **Corruption**: a later write or a later file proves that the frame was once durable, so acknowledged
+//!   data may have been lost. The affected groups are marked as corrupt and must rejoin as new replicas (I4).
+//!   All other groups are unaffected.
 //!
-//! The proof is the `durable_lsn` of a later `GroupStart`, or a later file that begins with a higher LSN: a
-//! file is started only when everything before it is durable. The frame's own header says whose frame was
-//! lost, if it is valid or can be repaired; otherwise the list of groups in the next `GroupStart` does. If
-//! that is missing too, all groups are marked.
+//! The proof is either the `durable_lsn` of a later `WriteStart` frame or a later file that starts with a
+//! higher LSN, because a file is only started once everything before it is durable. If the frame's header is
+//! valid or can be repaired, it identifies the affected group. Otherwise the group list in the next
+//! `WriteStart` frame is used. If that is also missing, all groups are marked as corrupt.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -32,7 +32,7 @@ use super::replay::Replay;
 use super::scan::FileImage;
 use crate::layout;
 
-/// Where the writer continues.
+/// The files and sequence numbers with which the writer resumes after recovery.
 #[derive(Debug, Default)]
 pub(super) struct Tail {
     pub(super) files: Vec<(u64, UsedFile)>,
@@ -42,7 +42,7 @@ pub(super) struct Tail {
     pub(super) next_lsn: u64,
 }
 
-/// Everything that [`recover`] found.
+/// The internal state that [`recover`] rebuilds from disk.
 pub(super) struct Recovered {
     pub(super) groups: BTreeMap<u64, Arc<Group>>,
     pub(super) checkpoints: KeptCheckpoints,
@@ -51,14 +51,14 @@ pub(super) struct Recovered {
     pub(super) report: RecoveryReport,
 }
 
-/// Reads checkpoints and WAL files of a data directory.
+/// Loads the checkpoints of a data directory and replays its WAL files.
 pub(super) fn recover(disk: &Arc<dyn Disk>, root: &Path, config: &WalConfig) -> Result<Recovered, WalError> {
     let mut report = RecoveryReport::default();
     for directory in [layout::wal_dir(root), layout::checkpoint_dir(root)] {
         disk.create_dir_all(&directory)?;
     }
-    // Everything recovered here must survive a power cut. A killed process may have left names that it had
-    // not synced, and its successor sees them all the same.
+    // Everything recovered here must survive a power failure. A killed process may have left directory
+    // entries that are visible to this process but were never synced.
     for directory in [layout::wal_dir(root), layout::checkpoint_dir(root), root.to_path_buf()] {
         disk.sync_dir(&directory)?;
     }
@@ -105,11 +105,12 @@ pub(super) fn recover(disk: &Arc<dyn Disk>, root: &Path, config: &WalConfig) -> 
     Ok(Recovered { groups, checkpoints, tail, next_ticket, report })
 }
 
-/// Makes the last write of the newest file durable. Nothing proves that it is: its process may have been
-/// killed between the write and the fsync, or the fsync failed and left pages in the cache that count as
-/// clean. So the bytes are written again and synced, before recovery reports them as durable.
+/// Makes the last write of the newest file durable. It may not be durable yet: the previous process may have
+/// been killed between the write and the fsync, or a failed fsync may have left unwritten pages marked as
+/// clean in the page cache. The bytes are therefore rewritten and synced before recovery reports them as
+/// durable.
 ///
-/// They are overwritten with the same bytes, so the log is never worse than before.
+/// The range is overwritten with identical bytes, so this cannot corrupt the log.
 fn rewrite_last_write(disk: &dyn Disk, root: &Path, seq: u64, bytes: Range<u64>) -> Result<(), DiskError> {
     let options = OpenOptions { write: true, ..OpenOptions::default() };
     let file = disk.open(&layout::wal_file(root, seq), options)?;
@@ -131,11 +132,13 @@ fn list_files(disk: &dyn Disk, root: &Path, config: &WalConfig) -> Result<Tail, 
         } else if let Some(number) = layout::parse_recycle_name(&item.name) {
             let path = layout::wal_dir(root).join(&item.name);
             let fits = item.len == config.file_bytes && tail.ready.len() < config.pool_files;
-            // A file with a second name is part of a segment: the broker stopped while releasing it.
+            // A file with a second hard link is part of a segment. The broker stopped while it was releasing
+            // that file.
             if fits && disk.links(&path)? == 1 {
                 tail.ready.push(number);
             } else {
-                // Its size is that of another configuration, or it was only partly created.
+                // The file cannot be reused, for example because it was created with a different file size or
+                // was only partially created.
                 disk.remove(&path)?;
             }
         }

@@ -1,4 +1,4 @@
-//! Writes checkpoints, and releases the files behind them.
+//! Writes checkpoints and releases the WAL files that they no longer need.
 
 use std::sync::Arc;
 
@@ -14,29 +14,30 @@ use super::shared::Shared;
 use crate::checkpoint::{Checkpoint, GroupMark};
 use crate::layout;
 
-/// Result of a checkpoint.
+/// The result of writing a checkpoint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CheckpointReport {
-    /// Id of the checkpoint.
+    /// The ID of the checkpoint.
     pub id: u64,
-    /// LSN that the checkpoint covers.
+    /// The last LSN that the checkpoint covers.
     pub lsn: u64,
-    /// WAL files released.
+    /// Number of WAL files released.
     pub released_files: usize,
-    /// Entries written again because they kept an old file from being released.
+    /// Number of entries that were relocated because they prevented an old file from being released.
     pub relocated: u64,
 }
 
 impl Wal {
-    /// Writes a checkpoint with these marks besides those of the previous one, and releases files that
-    /// neither of the two kept checkpoints needs.
+    /// Writes a checkpoint that updates the flush marks of the previous one with `marks`, and releases the
+    /// files that neither of the two retained checkpoints needs.
     ///
-    /// The caller has fsynced what the marks refer to. Marks of groups that no longer exist are ignored.
+    /// The caller must have fsynced the data that the marks refer to. Marks of groups that no longer exist
+    /// are ignored.
     ///
     /// # Errors
-    /// That the WAL failed: a failed write of a checkpoint is as fatal as any other. After a shortage
-    /// ([`WalError::is_shortage`]) the earlier checkpoints stay valid, and the next one includes these marks
-    /// too.
+    /// Fails if the WAL has failed. An error while writing the checkpoint is fatal to the WAL, like any other
+    /// write error. Resource exhaustion ([`WalError::is_resource_exhausted`]) is not fatal: the earlier
+    /// checkpoints remain valid, and the next checkpoint also includes these marks.
     pub async fn checkpoint(&self, marks: Vec<GroupMark>) -> Result<CheckpointReport, WalError> {
         let shared = &self.shared;
         let mut kept = shared.checkpoints.lock().await;
@@ -101,7 +102,8 @@ impl Shared {
     }
 
     async fn release_files(self: &Arc<Self>, kept: &KeptCheckpoints) -> Result<usize, WalError> {
-        // If the only checkpoint were lost, there would be nothing to start from.
+        // Wait for a second checkpoint. If the only checkpoint were lost after a release, recovery would have
+        // no starting point.
         if kept.kept.len() < 2 {
             return Ok(0);
         }

@@ -1,4 +1,5 @@
-//! Writes entries again at the front that keep old files from being released.
+//! Relocation: rewrites entries that pin old WAL files into the active file, so that the old files can be
+//! released.
 
 use std::sync::Arc;
 
@@ -8,17 +9,18 @@ use super::queue::{Done, Op, Request};
 use super::shared::Shared;
 use crate::types::LogPosition;
 
-/// A group with more live bytes than this is not relocated: its entries must be applied and purged instead.
+/// A group with more live bytes than this is not relocated. Its entries must be applied and purged instead.
 const RELOCATE_BYTES_MAX: u64 = 4 << 20;
-/// Nearly empty groups are relocated after this many files, so that a busy log can use its files again soon.
-/// Two size limits apply, which are parts of a file: one for each group and one for all of them together.
+/// Nearly empty groups are relocated once they are this many files behind, so that a busy WAL can recycle its
+/// files early. The two divisors below express the size limits as fractions of a file: one per group, and one
+/// for all such groups together.
 const SOON_AFTER_FILES: u64 = 2;
 const LITTLE_OF_ONE: u64 = 1024;
 const LITTLE_OF_ALL: u64 = 64;
 
 impl Shared {
-    /// Writes the live entries of groups that keep old files from being released again at the front. They are
-    /// durable when the next submitted request is.
+    /// Rewrites the live entries of groups that pin old files into the active file, and returns the number of
+    /// entries. They are durable once the next submitted request is durable.
     pub(super) async fn relocate_stragglers(self: &Arc<Self>) -> Result<u64, WalError> {
         let (mut moved, mut unwritten) = (0, 0);
         for straggler in self.stragglers() {
@@ -32,10 +34,10 @@ impl Shared {
         Ok(moved)
     }
 
-    /// Groups that keep old files from being released and are cheap to write again. For nearly empty groups,
-    /// two files back counts as old, if they are few bytes together. In a WAL that is half full, or cannot
-    /// get more files, every file but the newest counts as old for all groups: one entry must not block a WAL
-    /// that has only a few files.
+    /// Returns the groups that pin old files and are cheap to relocate. For nearly empty groups, a file
+    /// counts as old when it is two files behind, provided that their combined size is small. If the WAL is
+    /// half full or cannot create more files, every file except the newest counts as old for all groups,
+    /// because a single entry must not block a WAL that has only a few files.
     fn stragglers(&self) -> Vec<Straggler> {
         let newest = self.files.newest();
         let half_full = self.budget.outstanding() > (self.config.outstanding_max - self.config.reserve) / 2;
@@ -54,7 +56,7 @@ impl Shared {
         held
     }
 
-    /// Submits the live entries of a group again.
+    /// Resubmits the live entries of a group to the writer. Returns the number of entries.
     async fn relocate(self: &Arc<Self>, group: &Arc<Group>) -> Result<u64, WalError> {
         let (start, end) = {
             let state = group.lock();
@@ -94,11 +96,11 @@ impl Shared {
     }
 }
 
-/// A group with entries in an older file than the newest.
+/// A group that still has entries in a file older than the newest one.
 struct Straggler {
     group: Arc<Group>,
     files_back: u64,
-    /// Size of all its entries.
+    /// The total size of the group's live entries.
     bytes: u64,
 }
 

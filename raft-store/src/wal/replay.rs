@@ -1,4 +1,4 @@
-//! Replays the frames of the write-ahead log, in order, over the newest checkpoint.
+//! Replays the frames of the write-ahead log in LSN order on top of the newest checkpoint.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use crate::checkpoint::{Checkpoint, CheckpointGroup};
 use crate::entry;
 use crate::types::LogPosition;
 
-/// Lost LSNs whose groups are not known yet.
+/// A range of lost LSNs that has not been attributed to any group yet.
 struct Gap {
     from: u64,
     to: u64,
@@ -30,12 +30,12 @@ pub(super) struct Replay {
     base_lsn: u64,
     groups: BTreeMap<u64, GroupReplay>,
     gaps: Vec<Gap>,
-    /// Groups that lost frames.
+    /// The groups that lost frames.
     damaged: BTreeSet<u64>,
     all_damaged: bool,
     cache_left: u64,
     ticket: u64,
-    /// Start of the last write in the current file; the writes before it are proven to be durable.
+    /// The offset of the last write in the current file. All earlier writes are proven to be durable.
     pub(super) last_write: u64,
     pub(super) report: RecoveryReport,
 }
@@ -57,7 +57,7 @@ impl Replay {
         }
     }
 
-    /// Determines where replay starts, and checks that the existing files reach back far enough.
+    /// Determines the LSN at which replay starts, and checks that the existing files go back far enough.
     pub(super) fn begin(
         &mut self,
         base: Option<&Checkpoint>,
@@ -77,7 +77,7 @@ impl Replay {
                 // Older files may still exist because the older checkpoint needs them.
                 self.expected = first.map_or(base.floor_lsn, |first| first.min(base.floor_lsn)).max(1);
                 if headers.is_empty() {
-                    // The checkpoint's own file is missing, and everything after it.
+                    // The WAL file that the checkpoint refers to is missing, as are all later files.
                     self.all_damaged = true;
                     self.report.lost.push((base.floor_lsn, base.lsn.saturating_add(1)));
                     self.expected = base.lsn.saturating_add(1);
@@ -87,7 +87,8 @@ impl Replay {
         }
     }
 
-    /// A file begins with the LSN `first`: any frames before it that were not seen are lost.
+    /// Advances to a file that starts at `first_lsn`. Any earlier frames that have not been seen are recorded
+    /// as lost.
     pub(super) fn jump_to(&mut self, first: u64) {
         if first > self.expected {
             self.gap(self.expected, first);
@@ -95,7 +96,8 @@ impl Replay {
         self.expected = self.expected.max(first);
     }
 
-    /// A file without a readable header is damage, because a header is durable before its file gets its name.
+    /// Handles a file without a readable header. This is always corruption, because the header is synced
+    /// before the file gets its final name.
     pub(super) fn lost_file(&mut self, next_first: Option<u64>) {
         self.all_damaged = true;
         let next = next_first.unwrap_or_else(|| self.expected.max(self.base_lsn.saturating_add(1)));
@@ -108,7 +110,7 @@ impl Replay {
         self.gaps.push(Gap { from, to });
     }
 
-    /// Replays one file; returns where its frames end.
+    /// Replays one file and returns the offset at which its frames end.
     pub(super) fn file(
         &mut self,
         image: &mut FileImage,
@@ -139,7 +141,7 @@ impl Replay {
         Ok(position.min(image.length()))
     }
 
-    /// Skips the damage at `position`; returns where to continue.
+    /// Repairs or skips the corrupt frame at `position` and returns the offset at which replay continues.
     fn damage(
         &mut self,
         image: &mut FileImage,
@@ -172,7 +174,8 @@ impl Replay {
                 Ok(at)
             }
             None => {
-                // Everything up to the next file is lost. Without a next file there is no proof of damage.
+                // All frames up to the next file are lost. If there is no next file, nothing proves that
+                // frames were lost.
                 self.gap(lsn, next_first.unwrap_or(lsn));
                 self.expected = next_first.unwrap_or(lsn);
                 Ok(image.length())
@@ -180,7 +183,7 @@ impl Replay {
         }
     }
 
-    /// Handles a frame whose body is lost.
+    /// Handles a frame that has a valid header but a corrupt body.
     fn bad_body(&mut self, frame: &FrameHeader) {
         self.report.lost.push((frame.lsn, frame.lsn + 1));
         self.expected = frame.lsn + 1;
@@ -201,12 +204,14 @@ impl Replay {
             FrameKind::GroupDelete if frame.lsn > self.base_lsn => {
                 self.groups.remove(&frame.group);
             }
-            // A `GroupStart` only loses its use as proof, a `Pad` holds nothing, and the others have no body.
+            // A `WriteStart` frame only loses its value as proof of durability, a `Pad` frame has no content,
+            // and the remaining kinds have no body.
             _ => {}
         }
     }
 
-    /// The group that the frame belongs to, if the frame still counts for it.
+    /// Returns the group that the frame belongs to, unless the group no longer exists or was created after
+    /// the frame.
     fn live(&mut self, frame: &FrameHeader) -> Option<&mut GroupReplay> {
         self.groups.get_mut(&frame.group).filter(|group| frame.lsn > group.base.created_lsn)
     }
@@ -263,7 +268,7 @@ impl Replay {
         Ok(())
     }
 
-    /// Assigns lost frames to their groups, from the list in a later `GroupStart`.
+    /// Attributes lost frames to their groups, using the group list in a later `WriteStart` frame.
     fn attribute_gaps(&mut self, lsn: u64, start: Option<&GroupStart>) {
         for gap in std::mem::take(&mut self.gaps) {
             let listed = start
@@ -339,8 +344,8 @@ impl Replay {
         }
         let mut groups = BTreeMap::new();
         for id in self.damaged.iter().filter(|id| !self.groups.contains_key(id)) {
-            // The frame that created the group was lost, and with it the replica's id. The group must not
-            // start again as if it were new.
+            // The frame that created the group was lost, so its replica ID is unknown. The group must not
+            // restart as if it were new.
             let state = GroupState { damaged: true, created_lsn: 1, ..GroupState::default() };
             groups.insert(*id, Arc::new(Group::new(*id, 0, Uuid::nil(), 0, state)));
         }
@@ -354,7 +359,7 @@ impl Replay {
     }
 }
 
-/// True if anything was written at `position`.
+/// Returns `true` if the block at `position` contains any non-zero byte.
 fn has_bytes(image: &mut FileImage, position: usize) -> Result<bool, DiskError> {
     Ok(image.bytes(position, BLOCK)?.iter().any(|byte| *byte != 0))
 }

@@ -1,4 +1,4 @@
-//! Walks the frames of one WAL file. Reads only what it needs, in large pieces.
+//! Scans the frames of one WAL file. The file is read lazily, in large chunks.
 
 use std::sync::Arc;
 
@@ -7,10 +7,10 @@ use disk::{DiskError, DiskFile, memory_len};
 
 use super::frame::{BLOCK, FRAME_HEADER, FrameHeader, FrameKind, GroupStart};
 
-/// Bytes read at a time.
+/// Number of bytes read at a time.
 const PIECE: usize = 4 << 20;
 
-/// The part of a file that was read so far.
+/// A buffered reader for the frames of a WAL file. It holds the prefix of the file that has been read so far.
 pub(crate) struct FileImage {
     file: Arc<dyn DiskFile>,
     bytes: Vec<u8>,
@@ -18,19 +18,20 @@ pub(crate) struct FileImage {
     length: usize,
 }
 
-/// Result of looking for a frame at a position.
+/// The result of decoding a frame at a file position.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Candidate {
     /// A frame with valid checksums.
     Good(FrameHeader),
-    /// A valid header with a damaged body.
+    /// A frame with a valid header but a corrupt body.
     BadBody(FrameHeader),
-    /// No valid header.
+    /// There is no valid frame header at this position.
     Bad,
 }
 
 impl FileImage {
-    /// `buffer` is reused for one file after another.
+    /// Creates a scanner for `file`. The caller passes `buffer` so that its allocation can be reused across
+    /// files.
     pub(crate) fn new(file: Arc<dyn DiskFile>, buffer: Vec<u8>) -> Result<Self, DiskError> {
         let length = memory_len(file.len()?);
         let mut bytes = buffer;
@@ -48,7 +49,7 @@ impl FileImage {
         self.length
     }
 
-    /// Up to `len` bytes from `position`; fewer at the end of the file.
+    /// Returns up to `len` bytes starting at `position`, or fewer at the end of the file.
     pub(crate) fn bytes(&mut self, position: usize, len: usize) -> Result<&[u8], DiskError> {
         let end = position.saturating_add(len).min(self.length);
         while self.filled < end {
@@ -70,7 +71,7 @@ impl FileImage {
         Ok(self.bytes.get(position..end).unwrap_or(&[]))
     }
 
-    /// The frame at `position`.
+    /// Decodes and validates the frame at `position`.
     pub(crate) fn frame(&mut self, position: usize, salt: u64) -> Result<Candidate, DiskError> {
         let Some(header) = self.bytes(position, FRAME_HEADER)?.first_chunk().copied() else {
             return Ok(Candidate::Bad);
@@ -82,8 +83,8 @@ impl FileImage {
     }
 
     fn check_body(&mut self, position: usize, header: FrameHeader) -> Result<Candidate, DiskError> {
-        // A valid header was written by us, so its length is correct; it may still reach past the end of a
-        // truncated file.
+        // The WAL wrote this header, so its length field can be trusted. The body may still extend past the
+        // end of a truncated file.
         let body = self.body(position, &header)?;
         let whole = body.len() == memory_len(header.body_len);
         let sound = crc32c::crc32c(body) == header.body_crc || mutant::on(Mutant::BadCrcAccepted);
@@ -95,10 +96,10 @@ impl FileImage {
         self.bytes(position + FRAME_HEADER, memory_len(header.body_len))
     }
 
-    /// The frame at `position`, if one flipped bit in its header explains why it is not valid.
+    /// Tries to repair the frame at `position`, assuming that a single bit of its header was flipped.
     ///
-    /// There are 384 candidates for a 32-bit checksum and a known LSN: the probability of a wrong match is
-    /// 2^-87.
+    /// Each of the 384 candidates must match a 32-bit checksum and the known LSN, so the probability of a
+    /// false match is 2^-87.
     pub(crate) fn mend(&mut self, position: usize, salt: u64, lsn: u64) -> Result<Candidate, DiskError> {
         let Some(bytes) = self.bytes(position, FRAME_HEADER)?.first_chunk::<FRAME_HEADER>().copied() else {
             return Ok(Candidate::Bad);
@@ -114,7 +115,7 @@ impl FileImage {
         Ok(Candidate::Bad)
     }
 
-    /// True if a write after `position` started when `lsn` was already durable.
+    /// Returns `true` if a write after `position` records that `lsn` was already durable when it started.
     pub(crate) fn proves_durable(&mut self, position: usize, salt: u64, lsn: u64) -> Result<bool, DiskError> {
         let mut at = (position + 1).next_multiple_of(BLOCK);
         while at + FRAME_HEADER <= self.length {
@@ -132,7 +133,7 @@ impl FileImage {
         Ok(false)
     }
 
-    /// The next frame after `position` with an LSN in `lsns`.
+    /// Finds the next frame after `position` whose LSN is in `lsns`.
     pub(crate) fn next_frame(
         &mut self,
         position: usize,

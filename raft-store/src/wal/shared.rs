@@ -1,4 +1,4 @@
-//! State that all handles of the write-ahead log share, and how requests are answered.
+//! The state shared by all handles of the write-ahead log, including request submission and failure handling.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -19,10 +19,10 @@ use super::queue::{Done, Op, Queue, Request};
 use crate::metrics::WalMetrics;
 use crate::observe::WalEvent;
 
-/// Receives the answer to a request.
+/// Receives the result of a request once it is durable or has failed.
 pub(super) type Written = oneshot::Receiver<Result<(), WalError>>;
 
-/// State that all handles share.
+/// The state shared by all WAL handles and the writer.
 pub(crate) struct Shared {
     pub(crate) root: PathBuf,
     pub(crate) disk: Arc<dyn Disk>,
@@ -44,7 +44,7 @@ impl Shared {
         locked(&self.groups)
     }
 
-    /// Sends an event to the observer.
+    /// Emits an event to the observer.
     pub(crate) fn note(&self, event: impl FnOnce() -> WalEvent) {
         self.config.observer.note(event);
     }
@@ -65,7 +65,7 @@ impl Shared {
         self.metrics.cached_bytes.set(left);
     }
 
-    /// Hands a request to the writer; it is answered when it is durable.
+    /// Queues a request for the writer. The returned receiver completes once the request is durable.
     pub(super) fn submit(&self, op: Op) -> Result<Written, WalError> {
         let (sender, receiver) = oneshot::channel();
         self.queue.push([Request { op, done: Done::Signal(sender) }])?;
@@ -81,7 +81,7 @@ impl Shared {
         self.outcome(written).await
     }
 
-    /// Why a request got no answer.
+    /// Returns the error to report for a request that was dropped without a result.
     pub(super) fn failure(&self) -> WalError {
         match &*self.failed.borrow() {
             Some(reason) => WalError::Failed { reason: reason.clone() },
@@ -89,7 +89,7 @@ impl Shared {
         }
     }
 
-    /// Ends the WAL because of an error. The first reason stays.
+    /// Permanently fails the WAL because of `error`. Only the first failure reason is kept.
     pub(crate) fn fail(&self, error: &dyn std::error::Error) -> WalError {
         let mut reason = error.to_string();
         let mut source = error.source();
@@ -110,7 +110,8 @@ impl Shared {
         failure
     }
 
-    /// Notes that a write waits because something ran out, or that it no longer does; logs only changes.
+    /// Records that a write is stalled by resource exhaustion, or that it has resumed if `cause` is `None`.
+    /// Only state changes are logged.
     pub(crate) fn note_starved(&self, by: Option<&DiskError>) {
         if !self.files.note_starved(by.is_some()) {
             return;
@@ -125,15 +126,15 @@ impl Shared {
         self.update_levels();
     }
 
-    /// Waits until all requests submitted before are durable.
+    /// Waits until all previously submitted requests are durable.
     pub(super) async fn written(&self) -> Result<(), WalError> {
         let (sender, receiver) = oneshot::channel();
         self.queue.push([Request { op: Op::Barrier, done: Done::Signal(sender) }])?;
         receiver.await.unwrap_or_else(|_| Err(self.failure()))
     }
 
-    /// Creates ready files in the background until there are enough. Each call tries once: after a failure,
-    /// the next checkpoint tries again. A failed sync ends the WAL (I3).
+    /// Creates spare files in the background until there are enough. Each call makes one attempt, and the
+    /// next checkpoint retries after a failure. A failed fsync is fatal to the WAL (I3).
     pub(crate) fn make_files(self: &Arc<Self>) {
         for _ in 0..files::READY_MIN {
             let Some(number) = self.files.want_file() else { break };
@@ -142,18 +143,18 @@ impl Shared {
                 let was_full = shared.files.counts().full;
                 match shared.files.make_file(number) {
                     Err(error) if error.is_failed_sync() => drop(shared.fail(&error)),
-                    // This is called every second, so log only the first failure.
+                    // This runs every second, so only the first failure is logged.
                     Err(error) if !was_full => tracing::warn!(%error, "failed to create spare WAL file"),
                     Err(_) | Ok(()) => {}
                 }
                 shared.update_levels();
             });
-            // The first poll hands the job over; its result is not needed.
+            // The first poll submits the job. Its result is not needed.
             let _ = made.now_or_never();
         }
     }
 
-    /// Updates the metrics and the budget's bound to match the existing files.
+    /// Updates the file metrics and the budget limit to match the existing files.
     pub(crate) fn update_levels(&self) {
         let counts = self.files.counts();
         let outstanding = self.budget.outstanding();
@@ -162,7 +163,8 @@ impl Shared {
         self.metrics.outstanding_bytes.set(outstanding);
         let most = self.config.outstanding_max - self.config.reserve;
         let limit = if counts.full {
-            // No more files can be created: only the ready ones are left, and one of them is kept for votes.
+            // No more files can be created. Only the spare files are left, and one of them is reserved for
+            // votes.
             let room = counts.ready as u64 * self.config.file_bytes;
             (outstanding + room).saturating_sub(self.config.file_bytes).min(most)
         } else {

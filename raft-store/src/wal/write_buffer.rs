@@ -1,23 +1,25 @@
-//! The frames of one write of the write-ahead log.
+//! The buffer that holds the encoded frames of one WAL write.
 
 use bytes::Bytes;
 use disk::AlignedBuf;
 
 use super::frame::{BLOCK, FRAME_HEADER, FrameHeader};
 
-/// Bodies of at least this size are mostly batches. Consumers mostly read the leader's, from the WAL's file: those go through the page
-/// cache, which accepts unaligned memory, and are not copied. For a follower a copy costs less than the pages of the cache would.
+/// Bodies of at least this size are usually record batches. Consumers usually read them from the leader's WAL
+/// file, so the leader writes them through the page cache, which accepts unaligned memory and needs no copy
+/// into this buffer. On a follower, copying them for direct I/O is cheaper than filling the page cache.
 pub(super) const LARGE: usize = 16 << 10;
-/// Fewer bytes before a body for the page cache are not worth a request to the disk of their own.
+/// Minimum number of bytes before the first page-cached body that justifies a separate direct I/O request.
 const DIRECT_MIN: usize = 64 << 10;
 
-/// Frames in file order; large bodies for the page cache are shared with the entries, everything else is copied.
+/// The frames of one write, in file order. Large bodies that go through the page cache share the entry's
+/// buffer, and everything else is copied.
 #[derive(Debug)]
 pub(super) struct WriteBuffer {
     copied: AlignedBuf,
-    /// Where in `copied` each frame begins.
+    /// The start offset of each frame in `copied`.
     frames: Vec<usize>,
-    /// Large bodies, each with the number of copied bytes before it.
+    /// The large bodies that are not copied, each with the number of copied bytes that precede it.
     large: Vec<(usize, Bytes)>,
     len: usize,
 }
@@ -27,12 +29,12 @@ impl WriteBuffer {
         Self { copied: AlignedBuf::with_capacity(capacity), frames: Vec::new(), large: Vec::new(), len: 0 }
     }
 
-    /// Bytes that the frames take in the file.
+    /// Returns the number of bytes that the frames occupy in the file.
     pub(super) fn len(&self) -> usize {
         self.len
     }
 
-    /// Releases the entries' bodies and keeps the memory for the next write.
+    /// Drops the references to entry bodies and keeps the allocation for the next write.
     pub(super) fn clear(&mut self) {
         self.copied.clear();
         self.frames.clear();
@@ -40,7 +42,8 @@ impl WriteBuffer {
         self.len = 0;
     }
 
-    /// Appends a frame, padded to a multiple of 8. With `is_cached` a large body goes through the page cache.
+    /// Appends a frame, padded to a multiple of 8 bytes. If `use_page_cache` is set, a large body is written
+    /// through the page cache.
     pub(super) fn put(&mut self, header: &[u8; FRAME_HEADER], body: Bytes, is_cached: bool) {
         assert!(
             self.len.is_multiple_of(8),
@@ -58,7 +61,8 @@ impl WriteBuffer {
         self.copied.extend_zeros(self.len - len);
     }
 
-    /// Updates the checksums of the frames when they go to another file, which has another salt.
+    /// Recomputes the header checksums when the frames are written to a different file, which has a different
+    /// salt.
     pub(super) fn seal_again(&mut self, old_salt: u64, salt: u64) {
         let copied = self.copied.as_mut_slice();
         for frame in &self.frames {
@@ -71,7 +75,8 @@ impl WriteBuffer {
         }
     }
 
-    /// The bytes at the front that go past the page cache, whole blocks in aligned memory; and the rest in pieces.
+    /// Splits the buffer into a prefix for direct I/O, which consists of whole blocks in aligned memory, and
+    /// the remaining chunks, which go through the page cache.
     pub(super) fn parts(&self) -> (&[u8], Vec<&[u8]>) {
         let copied = self.copied.as_slice();
         let Some((first, _)) = self.large.first() else { return (copied, Vec::new()) };

@@ -1,8 +1,8 @@
-//! The one writer of the WAL.
+//! The single writer of the WAL.
 //!
-//! [`WalWriter::step`] gathers the waiting requests, encodes them, writes them in one run of blocks, makes them
-//! durable with one `fdatasync` and completes them. While the device works, the next requests gather. A
-//! thread or a task drives it, see [`super::drive`].
+//! [`WalWriter::step`] takes a batch of queued requests, encodes them, writes them as one contiguous range of
+//! blocks, makes them durable with one `fdatasync`, and completes them. The next batch accumulates while the
+//! disk is busy. The writer is run by [`super::drive_in_thread`] or [`super::drive_in_task`].
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,61 +25,62 @@ use super::recovery::Tail;
 use super::shared::Shared;
 use crate::checkpoint::{Checkpoint, CheckpointGroup};
 
-/// Idle time after which the last write is marked as durable, so that later damage in it can be told from a
-/// torn write.
+/// Idle time after which a durability marker is written. The marker is an empty write that proves that the
+/// previous write was durable, so that recovery can distinguish later corruption of it from a torn write.
 pub(super) const MARK_AFTER: Duration = Duration::from_millis(5);
 
-/// Payloads are evicted in parts of a file, because recent ones still have to be applied and sent to
-/// followers.
+/// Payloads are evicted in this many steps per file, because recent entries still have to be applied and
+/// replicated to followers.
 const EVICTED_PARTS: u64 = 8;
 
 /// Whether [`WalWriter::step`] may block.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Wait {
-    /// Block the thread until there is work or a durable mark is due.
+    /// Block the thread until a request is queued or a durability marker is due.
     Block,
-    /// Do what is waiting and return.
+    /// Process the queued requests, if any, and return.
     No,
-    /// As `No`, but write a durable mark if nothing is waiting and one is owed: the caller has waited for
-    /// `MARK_AFTER`.
+    /// Like `NonBlocking`, but write a pending durability marker if the queue is empty. The caller has
+    /// already waited for `DURABILITY_MARKER_DELAY`.
     Mark,
 }
 
-/// Result of a step.
+/// The outcome of one [`WalWriter::step`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Step {
-    /// Nothing was waiting.
+    /// There was nothing to write.
     Idle,
-    /// One write went to the device.
+    /// One write was sent to the disk.
     Wrote {
-        /// Frames of groups in it.
+        /// Number of Raft group frames in the write.
         frames: usize,
-        /// Bytes with padding.
+        /// Size of the write in bytes, including padding.
         bytes: u64,
     },
-    /// Disk space or descriptors ran out: the write waits, and the next step tries again. Nothing is lost,
-    /// and nothing is acknowledged meanwhile.
+    /// Disk space or file descriptors ran out, and the next step retries the write. No data is lost, and
+    /// nothing is acknowledged in the meantime.
     Starved,
-    /// The WAL was closed and everything is written.
+    /// The WAL was closed and all requests have been written.
     Closed,
-    /// The WAL has failed; no further step does anything.
+    /// The WAL has failed, and further steps do nothing.
     Failed,
 }
 
-/// Writes the WAL. There is one, owned by whoever drives it.
+/// Writes queued requests to the WAL files. Each WAL has exactly one writer, owned by the thread or task that
+/// runs it.
 pub struct WalWriter {
     pub(super) shared: Arc<Shared>,
     random: Box<dyn FnMut() -> u64 + Send>,
     encoder: Encoder,
     active: Active,
     direct: bool,
-    /// Every frame up to here is on disk. Does not move without fsync.
+    /// All frames up to this LSN are durable. It does not advance if fsync is disabled.
     durable_lsn: u64,
     mark_owed: bool,
     gather_policy: GatherPolicy,
-    /// Entries before this place have no payload in memory.
+    /// Entries before this location have had their payloads evicted from memory.
     evicted: Place,
-    /// A write that waits for disk space or descriptors.
+    /// An encoded write that is waiting for disk space or file descriptors.
     unwritten: Option<Unwritten>,
     failed: bool,
 }
@@ -91,7 +92,8 @@ impl std::fmt::Debug for WalWriter {
 }
 
 impl WalWriter {
-    /// Continues from what recovery found and starts a new file: the old one ends after its last valid frame.
+    /// Creates the writer from the recovered state and starts a new file. The previous file ends after its
+    /// last valid frame.
     pub(super) fn start(
         shared: &Arc<Shared>,
         tail: Tail,
@@ -128,7 +130,7 @@ impl WalWriter {
         Ok(writer)
     }
 
-    /// Gathers the waiting requests, writes them, makes them durable and completes them.
+    /// Takes a batch of queued requests, writes them, makes them durable and completes them.
     pub fn step(&mut self, wait: Wait) -> Step {
         if self.failed || self.shared.failed.borrow().is_some() {
             self.failed = true;
@@ -154,7 +156,7 @@ impl WalWriter {
                 self.complete(write.requests);
                 step
             }
-            // If the WAL is being closed, do not wait for space.
+            // Do not wait for space if the WAL is being closed.
             Err(error) if error.is_shortage() && !self.shared.queue.is_closed() => {
                 self.shared.note_starved(Some(&error));
                 self.unwritten = Some(write);
@@ -171,13 +173,14 @@ impl WalWriter {
         }
     }
 
-    /// True while a durable mark is owed, to be written after `MARK_AFTER` without requests.
+    /// Returns `true` if a durability marker must be written after `DURABILITY_MARKER_DELAY` without
+    /// requests.
     #[must_use]
     pub fn mark_owed(&self) -> bool {
         self.mark_owed
     }
 
-    /// The requests of the next write; empty for a durable mark.
+    /// Returns the requests for the next write. An empty batch stands for a durability marker.
     fn gather(&mut self, wait: Wait) -> Result<Vec<Request>, Step> {
         let timeout = self.mark_owed.then_some(MARK_AFTER);
         let waited = match wait {
@@ -204,8 +207,8 @@ impl WalWriter {
         let mut after_snapshot = false;
         self.shared.queue.take_while(|request| {
             let cost = request.op.cost();
-            // A snapshot request ends the write: it must see the places of everything before it, and nothing
-            // after it.
+            // A `CaptureCheckpoint` request ends the batch. It must see the locations of all earlier entries
+            // and of no later ones.
             let take = !after_snapshot && (bytes == 0 || bytes + cost <= most);
             bytes += cost;
             after_snapshot = matches!(request.op, Op::Snapshot { .. });
@@ -213,9 +216,9 @@ impl WalWriter {
         })
     }
 
-    /// Writes the buffer. After a shortage it may be called again with the same write.
+    /// Writes the encoded buffer. After resource exhaustion, it can be called again with the same write.
     fn write(&mut self, write: &mut Unwritten) -> Result<Step, DiskError> {
-        // Everything before this write is already durable, so the next file may start now.
+        // All earlier writes are already durable, so it is safe to start the next file now.
         let salt_of_frames = self.active.salt;
         let bytes = self.encoder.buf.len() as u64;
         if self.active.position + bytes > self.active.length {
@@ -244,7 +247,7 @@ impl WalWriter {
         assert!(bytes.is_multiple_of(BLOCK as u64), "a write must consist of whole blocks");
         assert!(position + bytes <= self.active.length, "a write must not extend past the end of its file");
         let (direct, cached) = buf.parts();
-        // A sync of either descriptor is one of the whole file.
+        // An fsync on either file descriptor syncs the whole file.
         let file = if cached.is_empty() { &self.active.file } else { &self.active.cached };
         if mutant::on(Mutant::AckBeforeFsync) {
             file.sync_data()?;
@@ -255,7 +258,7 @@ impl WalWriter {
         }
         if !direct.is_empty() {
             if !cached.is_empty() {
-                // In this order the disk works on both parts at the same time.
+                // Start the writeback first, so that the disk processes both parts concurrently.
                 file.start_writeback(border, position + bytes - border)?;
             }
             self.active.file.write_at(direct, position)?;
@@ -308,7 +311,7 @@ impl WalWriter {
         Ok(())
     }
 
-    /// Records the place of each entry, in a write that begins at `base`.
+    /// Records the on-disk location of each entry of a write that starts at file offset `base`.
     fn set_places(&self, base: u64, placed: Vec<Placed>) {
         assert!(base >= BLOCK as u64, "a write must not overlap the file header block");
         self.shared.metrics.entries.inc_by(placed.len() as u64);
@@ -320,8 +323,8 @@ impl WalWriter {
         }
     }
 
-    /// Evicts the oldest payloads while they take more memory than allowed, but none of the file that is
-    /// being written.
+    /// Evicts the oldest payloads while the cache exceeds its limit. Entries in the active file are never
+    /// evicted.
     fn evict(&mut self) {
         let config = &self.shared.config;
         let oldest = Place { file: self.shared.files.oldest().unwrap_or(0), offset: 0 };
@@ -346,8 +349,8 @@ impl WalWriter {
         self.shared.metrics.cached_bytes.set(cached);
     }
 
-    /// Completes requests in the order in which they came. Of one group's appends, only the newest is
-    /// reported: openraft takes the newest completed write as a watermark.
+    /// Completes requests in submission order. For each group, only the newest coalescable append is
+    /// reported, because openraft treats it as a watermark that covers the earlier ones.
     fn complete(&self, requests: Vec<Request>) {
         if self.shared.config.fsync {
             assert_eq!(
@@ -379,13 +382,13 @@ impl WalWriter {
         }
     }
 
-    /// The content of a checkpoint at the current LSN.
+    /// Captures the state of all groups at the current LSN as a checkpoint.
     fn snapshot(&self, id: u64) -> Checkpoint {
         let mut floor_file = self.active.seq;
         let mut groups = BTreeMap::new();
         for group in self.shared.lock_groups().values() {
             let mut state = group.lock();
-            // A group whose creation is still in the queue did not exist at this LSN.
+            // A group whose creation is still queued does not exist yet at this LSN.
             if state.created_lsn == 0 {
                 continue;
             }
@@ -411,7 +414,8 @@ impl WalWriter {
     }
 }
 
-/// True for requests that only wait for earlier writes. An empty list is a durable mark, not a question.
+/// Returns `true` if all requests only wait for earlier writes. An empty batch is a durability marker and
+/// must be written, so it returns `false`.
 fn is_question(requests: &[Request]) -> bool {
     !requests.is_empty() && requests.iter().all(|request| !request.op.is_written())
 }

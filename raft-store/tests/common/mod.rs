@@ -1,4 +1,5 @@
-//! Shared by the integration tests: a type configuration, a small state machine and a WAL with its driver.
+//! Helpers for the integration tests: an openraft type configuration, a minimal state machine, and functions
+//! that open and drive a WAL.
 #![allow(
     dead_code,
     unreachable_pub,
@@ -24,7 +25,7 @@ use raft_store::{
     drive_in_thread,
 };
 
-/// The type configuration of the tests.
+/// The openraft type configuration used by the tests.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Types;
 
@@ -52,7 +53,8 @@ impl RaftTypeConfig for Types {
 
 pub type Log = GroupLog<Types>;
 
-/// A state machine that stores what it is given.
+/// A minimal state machine that only tracks the last applied log ID, the membership and the snapshot
+/// metadata.
 #[derive(Debug, Clone, Default)]
 pub struct Machine {
     pub applied: Option<LogId>,
@@ -116,7 +118,7 @@ impl RaftStateMachine<Types> for Machine {
     }
 }
 
-/// A counter that looks random enough for salts.
+/// Returns a seeded pseudo-random number generator (`SplitMix64`) that is good enough for file salts.
 pub fn salts(seed: u64) -> impl FnMut() -> u64 + Send + 'static {
     let mut state = seed;
     move || {
@@ -145,7 +147,7 @@ pub fn open(
     seed: u64,
 ) -> Result<(Wal, WalWriter, Recovery), WalError> {
     disk.create_dir_all(root)?;
-    // The root's own name must survive too, which is up to the caller.
+    // The caller of `Wal::open` is responsible for making the root's own directory entry durable.
     disk.sync_dir(root.parent().unwrap())?;
     Wal::open(disk, Io::inline(), root, config, salts(seed))
 }
@@ -166,7 +168,7 @@ pub fn entry(term: u64, index: u64, body: &[u8]) -> Entry {
     }
 }
 
-/// An entry as its leader has it.
+/// Builds an entry as its leader proposes it, with a durability token.
 pub fn own_entry(term: u64, index: u64, body: &[u8]) -> Entry {
     let data = EntryData::with_token(bytes::Bytes::copy_from_slice(body), raft_store::DurableToken::new().0);
     Entry { payload: Payload::Normal(data), ..entry(term, index, &[]) }

@@ -1,5 +1,5 @@
-//! Drives the WAL by hand, one step at a time, on the simulated disk, and compares it with a model of what
-//! must survive.
+//! A test harness that steps the WAL writer manually on the simulated disk, and compares the recovered state
+//! with a model of what must survive a crash.
 #![allow(
     dead_code,
     unreachable_pub,
@@ -30,7 +30,7 @@ use crate::common::{Log, Types, entry, open, own_entry, salts};
 pub const ROOT: &str = "/data";
 const GROUPS: u64 = 4;
 
-/// State of a group: its replica, entries, vote and purge point.
+/// The logical state of a group's log: its replica ID, entries, vote and purge position.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct State {
     pub replica: Option<u64>,
@@ -50,7 +50,7 @@ impl State {
     }
 }
 
-/// All states that a group went through, and how many of them are known to be durable.
+/// The history of states of one group, and the index of the latest state that is known to be durable.
 #[derive(Debug, Clone, Default)]
 pub struct GroupModel {
     pub states: Vec<State>,
@@ -74,7 +74,7 @@ impl GroupModel {
 
 type Receiver = <<openraft::type_config::alias::AsyncRuntimeOf<Types> as openraft::AsyncRuntime>::Oneshot as openraft::async_runtime::Oneshot>::Receiver<std::io::Result<()>>;
 
-/// A WAL that is driven by hand.
+/// A manually stepped WAL together with a model of each group's expected state.
 pub struct Sim {
     pub disk: FaultyDisk,
     pub wal: Wal,
@@ -112,7 +112,8 @@ impl Sim {
         Ok((sim, recovery))
     }
 
-    /// Polls a future and steps the writer until the future is done; `None` if the WAL has failed.
+    /// Polls a future and steps the writer until the future completes. Returns `None` if the future returns
+    /// an error.
     pub fn drive<T>(&mut self, future: impl Future<Output = Result<T, WalError>>) -> Option<T> {
         let mut future = pin!(future);
         let mut context = Context::from_waker(std::task::Waker::noop());
@@ -154,7 +155,7 @@ impl Sim {
         self.wal.log(group, self.models[&group].now().replica?).ok()
     }
 
-    /// One random operation; false when the WAL has failed.
+    /// Performs one random operation. Returns `false` if the WAL has failed.
     pub fn act(&mut self) -> bool {
         let group = self.below(GROUPS);
         let Some(log) = self.log(group) else { return self.create(group) };
@@ -218,7 +219,7 @@ impl Sim {
                 own_entry(term, index, &body)
             });
             state.entries.push((index, term, body));
-            // A long append may take several writes, and a crash may keep only the first ones.
+            // A large append may span several writes, and a crash may preserve only the first ones.
             self.models.get_mut(&group).unwrap().push(state.clone());
         }
         let at = self.models[&group].states.len() - 1;
@@ -231,7 +232,8 @@ impl Sim {
     fn vote(&mut self, group: u64, mut log: Log) -> bool {
         let mut state = self.models[&group].now().clone();
         let term = state.vote.map_or(1, |vote| vote.leader_id.term + 1);
-        // Never the replica's own vote: another test covers what happens to its committed votes.
+        // Never vote for the replica itself. Another test covers the recovery of a replica's own committed
+        // vote.
         let vote = if self.below(2) == 0 { Vote::new(term, 1) } else { Vote::new_committed(term, 2) };
         state.vote = Some(vote);
         let at = self.models.get_mut(&group).unwrap().push(state);
@@ -286,7 +288,7 @@ impl Sim {
         let done = self.drive(async move { wal.checkpoint(marks).await }).is_some();
         self.settle();
         if done {
-            // What was submitted before a checkpoint is durable after it.
+            // All requests submitted before a checkpoint are durable once it completes.
             for model in self.models.values_mut() {
                 model.acked = model.states.len() - 1;
             }
@@ -294,7 +296,7 @@ impl Sim {
         done
     }
 
-    /// The state of a group according to the WAL.
+    /// Reads the actual state of a group from the WAL.
     pub fn state_of(wal: &Wal, recovery: &Recovery, group: u64) -> State {
         let Some(recovered) = recovery.groups.get(&group) else { return State::default() };
         let mut log: Log = wal.log(group, recovered.replica).unwrap();
@@ -312,12 +314,14 @@ impl Sim {
         }
     }
 
-    /// Crashes the disk; each group must come back in its last acknowledged state or a later one.
+    /// Simulates a power failure and reopens the WAL. Each group must recover to its last acknowledged state
+    /// or a later one.
     pub fn crash(self, seed: u64) -> Self {
         self.end(seed, FaultyDisk::crash)
     }
 
-    /// Kills the process but keeps the page cache; the same must hold as after [`Sim::crash`].
+    /// Simulates killing the process, which preserves the page cache, and checks the same guarantees as
+    /// [`WalHarness::crash`].
     pub fn kill(self, seed: u64) -> Self {
         self.end(seed, FaultyDisk::kill)
     }

@@ -1,22 +1,23 @@
-//! Checks delayed records: they appear, and not before their time. That each appears once, and none that was
-//! refused, follows from the checks of all records.
+//! Checks that delayed records are delivered to their topic, and not before they are due. The general record
+//! checks already ensure that each appears only once and that rejected ones never appear.
 
 use super::evidence::{Evidence, Partition, Place, tell_value};
 use super::findings::Anomaly;
 use crate::history::{Delay, Moment, Op, Outcome};
 
-/// The clocks of brokers may differ by this much. Unit: ms.
+/// Maximum clock skew between brokers, in milliseconds.
 const CLOCKS_DIFFER_MS: u64 = 100;
-/// The same where clocks were set: a broker that restarts takes the time of those that it hears first. Jumps of more than a minute are not
-/// believed; the others are of a second, to either side. Unit: ms.
+/// Maximum clock skew in runs with injected clock jumps, in milliseconds. A restarting broker adopts the time
+/// of the first peers it hears from. Brokers ignore jumps of more than a minute, and the other jumps are one
+/// second in either direction.
 const SET_CLOCKS_DIFFER_MS: u64 = CLOCKS_DIFFER_MS + 2_000;
-/// The fault that sets them.
+/// The fault kind that makes a broker's clock jump.
 const SETS_CLOCK: &str = "clock_jump";
 
 pub(super) fn check(evidence: &Evidence<'_>) {
     let calls = evidence.history.calls.iter();
     let arrived = calls.filter(|call| matches!((&call.op, &call.outcome), (Op::Arrive(_), Outcome::Ok(_))));
-    // Retention may have removed what is not there.
+    // With retention, a missing record may have been deleted, so its absence is not checked.
     let arrived = arrived.map(|call| call.invoked).max().filter(|_| !evidence.expectations.retention);
     for (place, partition) in &evidence.partitions {
         for index in &partition.sends {
@@ -53,7 +54,8 @@ fn not_early(
     }
 }
 
-/// Checks that a record that was accepted is there after all have arrived. Only a final read can show that.
+/// Checks that an accepted delayed record is in its topic after all delayed records were delivered. This
+/// requires a final read.
 fn appeared(
     evidence: &Evidence<'_>,
     (place, partition): (&Place<'_>, &Partition<'_>),

@@ -1,4 +1,5 @@
-//! The history sorted by partition: who sent which value, and everything that was seen at an offset.
+//! The shared context of all checks: the history indexed by partition, with the sender of each value and
+//! every observation of each offset.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, HashMap};
@@ -11,7 +12,7 @@ use crate::history::{
     ReceiveAnswer, Send, value_parts,
 };
 
-/// A partition of a topic.
+/// A topic name and a partition number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Place<'h> {
     pub(super) topic: &'h str,
@@ -24,20 +25,20 @@ impl fmt::Display for Place<'_> {
     }
 }
 
-/// How a value was seen at an offset.
+/// The kind of response in which a value was observed at an offset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Source {
-    /// In the receipt of its send.
+    /// The acknowledgement of the send.
     Ack,
-    /// In the result of a poll.
+    /// A consumer's poll.
     Poll,
-    /// Among the records that a worker of a queue got.
+    /// A queue worker's receive.
     Receive,
-    /// In the final read of a replica.
+    /// The final read of a replica.
     Final,
 }
 
-/// One value seen at one offset.
+/// One observation of a value at an offset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Sighting {
     pub(super) offset: u64,
@@ -54,45 +55,46 @@ pub(super) struct Final<'h> {
     pub(super) answer: &'h FinalReadAnswer,
 }
 
-/// Everything known about one partition.
+/// The sends, observations and final reads of one partition.
 #[derive(Debug, Default)]
 pub(super) struct Partition<'h> {
-    /// Calls that sent records to it, in order.
+    /// Indexes of the calls that sent records to this partition, in order.
     pub(super) sends: Vec<usize>,
-    /// Everything that was seen, by offset, then value.
+    /// All observations, sorted by offset and then by value.
     pub(super) sightings: Vec<Sighting>,
-    /// Each value with each of its offsets, sorted and without repetitions: (value, offset).
+    /// All observed (value, offset) pairs, sorted and deduplicated.
     pub(super) offsets: Vec<(u64, u64)>,
-    /// Every offset at which a value was seen, sorted.
+    /// All offsets at which a value was observed, sorted.
     pub(super) visible: Vec<u64>,
     /// Final reads by replica.
     pub(super) finals: BTreeMap<u32, Final<'h>>,
-    /// The highest log start that any client was told.
+    /// The highest log start offset returned to any client.
     pub(super) log_start: u64,
 }
 
 impl Partition<'_> {
-    /// The first offset at which a value was seen.
+    /// Returns the lowest offset at which `value` was observed.
     pub(super) fn offset_of(&self, value: u64) -> Option<u64> {
         let at = self.offsets.partition_point(|(other, _)| *other < value);
         self.offsets.get(at).filter(|(other, _)| *other == value).map(|(_, offset)| *offset)
     }
 
-    /// The first sighting of a value at an offset.
+    /// Returns the first observation of `value` at `offset`.
     pub(super) fn sighting(&self, offset: u64, value: u64) -> Option<&Sighting> {
         let at = self.sightings.partition_point(|seen| (seen.offset, seen.value) < (offset, value));
         self.sightings.get(at).filter(|seen| (seen.offset, seen.value) == (offset, value))
     }
 }
 
-/// The whole history, sorted, and what the checks find in it.
+/// The indexed history that the checks read, and the findings that they report.
 #[derive(Debug)]
 pub(super) struct Evidence<'h> {
     pub(super) history: &'h History,
     pub(super) expectations: Expectations,
     findings: RefCell<Findings>,
     pub(super) partitions: BTreeMap<Place<'h>, Partition<'h>>,
-    /// The call that sent each value. Only for lookups, because its order is random.
+    /// Index of the call that sent each value. Use it only for lookups, because its iteration order is
+    /// random.
     senders: HashMap<u64, usize>,
     by_answer: Vec<(Moment, usize)>,
 }
@@ -118,12 +120,12 @@ impl<'h> Evidence<'h> {
         evidence
     }
 
-    /// Adds a finding. The text of the evidence is only built if it is kept.
+    /// Reports a finding. `describe` is called only if the finding's evidence is retained.
     pub(super) fn found(&self, anomaly: Anomaly, place: &impl fmt::Display, text: impl FnOnce() -> String) {
         self.findings.borrow_mut().add(anomaly, place, text);
     }
 
-    /// Adds a remark that is not a violation, but important for readers of the verdict.
+    /// Adds a note that is not a violation but matters for interpreting the result.
     pub(super) fn note(&self, text: String) {
         self.findings.borrow_mut().notes.push(text);
     }
@@ -185,8 +187,8 @@ impl<'h> Evidence<'h> {
         self.partitions.entry(Place { topic, part }).or_default()
     }
 
-    /// All calls in the order of their answers; calls without an answer by their start. For a client that
-    /// makes one call after another, this is the order in which it learned things.
+    /// Returns the indexes of all calls in order of completion. A call without a response is ordered by its
+    /// invocation. For a sequential client, this is the order in which it observed the results.
     pub(super) fn by_answer(&self) -> impl Iterator<Item = usize> + '_ {
         self.by_answer.iter().map(|(_, index)| *index)
     }
@@ -195,23 +197,23 @@ impl<'h> Evidence<'h> {
         &self.history.calls[index]
     }
 
-    /// The send at an index from [`Partition::sends`] or [`sender`](Self::sender).
+    /// Returns the send at an index taken from [`PartitionHistory::sends`] or [`sender`](Self::sender).
     pub(super) fn send(&self, index: usize) -> Option<(&'h Call, &'h Send)> {
         let call = self.call(index);
         Some((call, call.op.sent()?))
     }
 
-    /// The call that sent a value, if any.
+    /// Returns the call that sent `value`, if any.
     pub(super) fn sender(&self, value: u64) -> Option<(&'h Call, &'h Send)> {
         self.senders.get(&value).and_then(|index| self.send(*index))
     }
 
-    /// A description of a call: what, who, when.
+    /// Describes the call at `index`: its operation, worker and time.
     pub(super) fn tell(&self, index: usize) -> String {
         tell(self.history, self.call(index))
     }
 
-    /// A description of a sighting: where the value was seen.
+    /// Describes the call in which a value was observed.
     pub(super) fn tell_sighting(&self, seen: &Sighting) -> String {
         match seen.source {
             Source::Ack => format!("acknowledged in {}", self.tell(seen.call)),
@@ -229,7 +231,7 @@ fn saw(
     partition.sightings.extend(records.map(|(offset, value)| Sighting { offset, value, source, call }));
 }
 
-/// A description of a call: what, who, when, and its lines in the file.
+/// Describes a call: its operation, worker, time and line numbers in the history file.
 pub(super) fn tell(history: &History, call: &Call) -> String {
     let what = match &call.op {
         Op::Send(send) => match send.acks {
@@ -267,12 +269,12 @@ pub(super) fn tell(history: &History, call: &Call) -> String {
     )
 }
 
-/// A time as text.
+/// Formats a time in seconds with microsecond precision.
 pub(super) fn tell_time(at: Moment) -> String {
     format!("{}.{:06} s", at.t / 1_000_000_000, at.t % 1_000_000_000 / 1_000)
 }
 
-/// A value as text: its worker and its number, as in `7:981`.
+/// Formats a value as `worker:counter`, for example `7:981`.
 pub(super) fn tell_value(value: u64) -> String {
     if value == FOREIGN {
         return "<not from this workload>".to_owned();

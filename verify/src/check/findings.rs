@@ -1,14 +1,14 @@
-//! Findings: anomalies, evidence, the verdict.
+//! Anomaly types, findings with their evidence, and the result of a check.
 
 use std::collections::BTreeMap;
 use std::fmt;
 
 use serde::Serialize;
 
-/// Declares all kinds of violations: the name in reports and for scripts, and what it means.
+/// Declares the anomaly types, each with the name used in reports and scripts, and a description.
 macro_rules! anomalies {
     ($($anomaly:ident $name:literal $meaning:literal,)+) => {
-        /// All kinds of violations.
+        /// A type of guarantee violation.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
         #[serde(rename_all = "kebab-case")]
         pub enum Anomaly {
@@ -16,17 +16,17 @@ macro_rules! anomalies {
         }
 
         impl Anomaly {
-            /// All of them, in the order used in reports.
+            /// All anomalies, in report order.
             pub const ALL: &[Self] = &[$(Self::$anomaly,)+];
 
-            /// The name in reports and for scripts.
+            /// The name used in reports and scripts.
             pub const fn name(self) -> &'static str {
                 match self {
                     $(Self::$anomaly => $name,)+
                 }
             }
 
-            /// What it means, in one line.
+            /// A one-line description of the anomaly.
             pub const fn meaning(self) -> &'static str {
                 match self {
                     $(Self::$anomaly => $meaning,)+
@@ -83,9 +83,9 @@ impl fmt::Display for Anomaly {
 pub struct Finding {
     /// The kind of violation.
     pub anomaly: Anomaly,
-    /// Topic and partition as `topic/3`, or the topic alone.
+    /// Where the violation occurred: a topic and partition as `topic/3`, or only a topic.
     pub place: String,
-    /// Values, offsets, calls and times, in one line.
+    /// A one-line description of the values, offsets, calls and times involved.
     pub evidence: String,
 }
 
@@ -95,10 +95,10 @@ impl fmt::Display for Finding {
     }
 }
 
-/// Maximum number of findings of each anomaly that are kept with their evidence; others are only counted.
+/// Maximum number of findings per anomaly that are retained with their evidence. The rest are only counted.
 pub(super) const KEPT_MAX: u64 = 20;
 
-/// Collects what the checks find.
+/// Collects the findings of all checks.
 #[derive(Debug, Default)]
 pub(super) struct Findings {
     counts: BTreeMap<Anomaly, u64>,
@@ -129,16 +129,16 @@ impl Findings {
 /// Result of checking a history.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 pub struct Verdict {
-    /// How often each anomaly was found; those not found are left out.
+    /// Number of findings per anomaly. Anomalies without findings are omitted.
     pub counts: BTreeMap<Anomaly, u64>,
     /// The first 20 findings of each anomaly.
     pub findings: Vec<Finding>,
-    /// What could not be checked, and why.
+    /// Notes on what could not be checked, and why.
     pub notes: Vec<String>,
 }
 
 impl Verdict {
-    /// True if nothing is wrong.
+    /// Returns true if no violation was found.
     pub fn is_clean(&self) -> bool {
         self.counts.is_empty()
     }
@@ -148,7 +148,7 @@ impl Verdict {
         self.counts.values().sum()
     }
 
-    /// How often one anomaly was found.
+    /// Returns the number of findings of `anomaly`.
     pub fn count(&self, anomaly: Anomaly) -> u64 {
         self.counts.get(&anomaly).copied().unwrap_or(0)
     }

@@ -1,19 +1,20 @@
-//! Tracks the highest number that was known before a moment.
+//! Monotonicity checking: tracks the highest offset observed before a given point in a history.
 
 use crate::history::Moment;
 
-/// Keeps the highest number reported so far, and who reported it. Reports in other files at exactly the same
-/// time do not count yet, because their order is unknown. The moments passed to it must never go back.
+/// Tracks the highest offset observed so far and the call that observed it. Observations from other files
+/// with exactly the same timestamp do not count yet, because their relative order is unknown. Timestamps
+/// passed to this type must never decrease.
 #[derive(Debug, Default)]
 pub(super) struct Frontier {
-    /// Numbers reported before `now`.
+    /// The highest offset observed before `now`.
     settled: Option<Known>,
     now: u64,
-    /// Numbers reported at the time `now`, the highest of each file.
+    /// The highest offset observed at exactly `now`, per file.
     fresh: Vec<(u16, Known)>,
 }
 
-/// A number, and the call that reported it.
+/// An offset and the call that observed it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Known {
     pub(super) number: u64,
@@ -21,7 +22,7 @@ pub(super) struct Known {
 }
 
 impl Frontier {
-    /// Adds a number that a call reported at `at`.
+    /// Records an offset that a call observed at `at`.
     pub(super) fn tell(&mut self, at: Moment, known: Known) {
         self.advance(at.t);
         match self.fresh.iter_mut().find(|(file, _)| *file == at.file) {
@@ -30,7 +31,7 @@ impl Frontier {
         }
     }
 
-    /// The highest number that was certainly reported before `at`.
+    /// Returns the highest offset that was definitely observed before `at`.
     pub(super) fn before(&mut self, at: Moment) -> Option<Known> {
         self.advance(at.t);
         let same_file = self.fresh.iter().find(|(file, _)| *file == at.file).map(|(_, known)| *known);
@@ -50,24 +51,25 @@ impl Frontier {
     }
 }
 
-/// If two calls reported the same number, the first one is kept.
+/// Returns the observation with the higher offset, or `first` if they are equal.
 fn larger(one: Known, other: Known) -> Known {
     if other.number > one.number { other } else { one }
 }
 
-/// A reported number, or a call whose answer must not be lower than numbers reported before.
+/// An event in a monotonicity check: an offset is observed, or a call starts whose result must not be lower
+/// than any offset observed earlier.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Step {
-    /// A number is known from here on.
+    /// The offset is known from this point on.
     Told(Known),
-    /// A call begins that returns this number.
+    /// A call starts that later returns this offset.
     Asked(Known),
 }
 
-/// Goes through the steps in order of time. Returns each call whose number is lower than one reported before
-/// it began, with the highest such number.
+/// Replays the events in time order. Returns each call whose offset is lower than one observed before the
+/// call started, paired with the highest such offset.
 pub(super) fn falls_behind(mut steps: Vec<(Moment, Step)>) -> Vec<(Known, Known)> {
-    // Stable, so that steps of one line stay in order.
+    // The sort is stable, so events from the same history line keep their order.
     steps.sort_by_key(|(at, _)| *at);
     let mut frontier = Frontier::default();
     let mut behind = Vec::new();

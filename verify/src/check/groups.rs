@@ -1,5 +1,5 @@
-//! Checks consumer groups: one reader of a partition at a time, no skipped records, and committed offsets
-//! that never go back.
+//! Checks consumer groups: each partition has one owner at a time, no record is skipped, and committed
+//! offsets never decrease.
 
 use std::collections::BTreeMap;
 
@@ -7,41 +7,41 @@ use super::evidence::{Evidence, Place, Source};
 use super::findings::Anomaly;
 use crate::history::{Answer, Assign, Commit, Moment, Op, Outcome, PolledPartition};
 
-/// The time in which a member owned a partition.
+/// A period in which one member owned a partition.
 struct Turn {
     from: Option<u64>,
-    /// The call that proves it.
+    /// Index of the `Assign` call that started the ownership.
     call: usize,
 }
 
-/// An offset that certainly was committed, and the call that committed or read it.
+/// An offset that was definitely committed, and the call that committed or fetched it.
 #[derive(Clone, Copy)]
 struct Reached {
     offset: u64,
     call: usize,
-    /// Epoch of the member that committed it; `None` = it was only read.
+    /// Assignment epoch of the member that committed the offset, or `None` if the offset was only fetched.
     since: Option<u64>,
 }
 
-/// One partition of one group.
+/// The ownerships, commits and deliveries of one partition in one group.
 #[derive(Default)]
 struct Shared {
-    /// By epoch and consumer.
+    /// Ownerships, keyed by assignment epoch and consumer.
     turns: BTreeMap<(u64, u64), Turn>,
     reached: Vec<Reached>,
-    /// Offsets of records that members got; sorted at the end.
+    /// Offsets of the records delivered to members. Sorted after all calls are processed.
     given: Vec<u64>,
 }
 
 type Key<'h> = (&'h str, Place<'h>);
 
-/// Everything about groups, collected in the order of the answers.
+/// The state of all groups, built by replaying calls in order of completion.
 #[derive(Default)]
 struct Groups<'h> {
     shared: BTreeMap<Key<'h>, Shared>,
-    /// Group of each member.
+    /// The group of each consumer.
     of: BTreeMap<u64, &'h str>,
-    /// Epoch of the last ownership of each member, and whether it has ended.
+    /// For each consumer and partition: the epoch of the latest assignment, and whether it was released.
     turns: BTreeMap<(u64, Place<'h>), (u64, bool)>,
 }
 
@@ -162,7 +162,7 @@ impl<'h> Groups<'h> {
         }
     }
 
-    /// Checks that everything acknowledged before a group was drained reached one of its members.
+    /// Checks that every record acknowledged before a group was drained was delivered to one of its members.
     fn drained(&self, evidence: &Evidence<'h>) {
         for call in &evidence.history.calls {
             let (Op::Drain(drain), Outcome::Ok(_)) = (&call.op, &call.outcome) else { continue };
@@ -195,15 +195,15 @@ impl<'h> Groups<'h> {
 }
 
 impl Shared {
-    /// A later ownership by another member that had begun before `at`.
+    /// Returns an ownership by another member, in a later epoch, that started before `at`.
     fn successor(&self, evidence: &Evidence<'_>, consumer: u64, since: u64, at: Moment) -> Option<&Turn> {
         let later = self.turns.range((since.saturating_add(1), 0)..);
         let mut later = later.filter(|((_, other), _)| *other != consumer).map(|(_, turn)| turn);
         later.find(|turn| evidence.call(turn.call).completed.is_some_and(|begun| begun.before(at)))
     }
 
-    /// Checks that an owner starts at or after the offsets committed before, and that committed offsets never
-    /// go back.
+    /// Checks that a new owner starts at or after all offsets committed earlier, and that committed offsets
+    /// never decrease.
     fn never_back(&self, evidence: &Evidence<'_>, (group, place): &Key<'_>) {
         let tell = |offset: u64, call: usize, before: &Reached| {
             evidence.found(Anomaly::CommitRegress, place, || {
@@ -253,7 +253,7 @@ impl Shared {
         }
     }
 
-    /// Checks that every visible record below the committed offset reached a member.
+    /// Checks that every visible record below the committed offset was delivered to a member.
     fn nothing_passed_over(&self, evidence: &Evidence<'_>, (group, place): &Key<'_>) {
         let Some(partition) = evidence.partitions.get(place) else { return };
         let begun = self.turns.values().map(|turn| (turn.from.unwrap_or(0), turn.call));

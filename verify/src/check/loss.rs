@@ -1,4 +1,5 @@
-//! Checks that everything acknowledged or seen still exists at the end, on every replica.
+//! Checks for data loss: every record that was acknowledged or read must still exist on every replica at the
+//! end of the run.
 
 use std::fmt::Write as _;
 
@@ -24,7 +25,7 @@ pub(super) fn check(evidence: &Evidence<'_>) {
     }
 }
 
-/// Checks that each replica of a partition with sends was read at the end.
+/// Checks that every replica of a partition that was written to was read at the end of the run.
 fn replicas_read(evidence: &Evidence<'_>, place: Place<'_>, partition: &Partition<'_>) {
     let read = partition.finals.len();
     let wanted = usize::try_from(evidence.expectations.replicas).unwrap_or(usize::MAX);
@@ -36,19 +37,19 @@ fn replicas_read(evidence: &Evidence<'_>, place: Place<'_>, partition: &Partitio
     }
 }
 
-/// Content of a replica at an offset.
+/// What a replica stores at an offset, compared with the expected value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Held {
     Same,
     Other(u64),
     Nothing,
-    /// The offset is below its log start, which is allowed with retention.
+    /// The offset is below the replica's log start offset, which is allowed if retention is enabled.
     Retired,
-    /// The offset is at or above its high watermark.
+    /// The offset is at or above the replica's high watermark.
     Beyond,
 }
 
-/// One replica's final read, compared with the sightings in order.
+/// A cursor over one replica's final read, which is compared with the observations in offset order.
 struct Walk<'h> {
     replica: u32,
     read: Final<'h>,
@@ -57,7 +58,8 @@ struct Walk<'h> {
 }
 
 impl Walk<'_> {
-    /// Compares the content at `offset`; offsets must not go back.
+    /// Advances to `offset` and compares the record there with `value`. Offsets must not decrease between
+    /// calls.
     fn look(&mut self, offset: u64, value: u64, retention: bool) {
         let answer = self.read.answer;
         let rest: &[FinalRecord] = answer.recs.get(self.next..).unwrap_or_default();
@@ -73,7 +75,7 @@ impl Walk<'_> {
     }
 }
 
-/// Checks that every record that was acknowledged with an offset, or seen by a consumer, is in every final
+/// Checks that every record that was acknowledged with an offset, or read by a consumer, is in every final
 /// read.
 fn stored(evidence: &Evidence<'_>, (place, partition): (Place<'_>, &Partition<'_>)) {
     let mut walks: Vec<Walk<'_>> = partition
@@ -86,8 +88,8 @@ fn stored(evidence: &Evidence<'_>, (place, partition): (Place<'_>, &Partition<'_
         for walk in &mut walks {
             walk.look(seen.offset, seen.value, evidence.expectations.retention);
         }
-        // If another value is at an offset that a consumer saw, the offset is inconsistent; if the record was
-        // acknowledged, it is also lost.
+        // A different value at an offset that a consumer read is reported as an inconsistent offset. It also
+        // counts as data loss only if the record was acknowledged.
         let promised = seen.source == Source::Ack;
         let lost = |walk: &Walk<'_>| match walk.held {
             Held::Nothing => true,

@@ -6,15 +6,16 @@ use super::evidence::{Evidence, Place};
 use super::findings::Anomaly;
 use crate::history::{Answer, Op, Outcome, TopicView};
 
-/// The first reported value, and the call that reported it.
+/// Topic metadata observed so far. Each value is paired with the index of the call that reported it.
 #[derive(Default)]
 struct Known<'h> {
-    /// Topic to id.
+    /// Topic ID by topic name.
     ids: BTreeMap<&'h str, (&'h str, usize)>,
-    /// Id to topic.
+    /// Topic name by topic ID.
     owners: BTreeMap<&'h str, (&'h str, usize)>,
-    /// Number of partitions: the same for everyone if topics do not grow, otherwise by the broker that was
-    /// asked (0: not checked).
+    /// Partition count by topic and broker. If topics cannot grow, all brokers must agree and share the
+    /// broker key 0. Otherwise the count is tracked per queried broker, and requests to an unspecified broker
+    /// are not checked.
     counts: BTreeMap<(&'h str, u32), (usize, usize)>,
     leaders: BTreeMap<(Place<'h>, u32), (u32, usize)>,
 }
@@ -64,8 +65,8 @@ impl<'h> Known<'h> {
         }
     }
 
-    /// If topics do not grow, any other number is wrong; if they do, the number reported by one broker must
-    /// never decrease.
+    /// Checks the partition count. If topics cannot grow, it must never change. Otherwise the count reported
+    /// by any one broker must never decrease.
     fn partitions(&mut self, evidence: &Evidence<'h>, (call, view, broker): (usize, &'h TopicView, u32)) {
         let topic: &str = &view.topic;
         let now = view.parts.len();

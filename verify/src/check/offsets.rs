@@ -1,4 +1,4 @@
-//! Checks that each offset has one value and each value one offset.
+//! Checks that each offset has only one value and that each value has only one offset.
 
 use super::evidence::{Evidence, Partition, Place, tell_value};
 use super::findings::Anomaly;
@@ -31,8 +31,8 @@ fn inconsistent_offsets(evidence: &Evidence<'_>, place: Place<'_>, partition: &P
     }
 }
 
-/// The client library may write a record of a non-idempotent producer twice when it retries, which is not
-/// visible from outside.
+/// Checks that no record from an idempotent producer is stored twice. Other producers are exempt, because the
+/// client library may write a duplicate when it retries and the history does not show those retries.
 fn duplicates(evidence: &Evidence<'_>, place: Place<'_>, partition: &Partition<'_>) {
     for group in partition.offsets.chunk_by(|a, b| a.0 == b.0).filter(|group| group.len() > 1) {
         let (Some(&(value, first)), Some(&(_, second))) = (group.first(), group.get(1)) else { continue };

@@ -14,8 +14,8 @@ pub(super) fn check(evidence: &Evidence<'_>) {
     }
 }
 
-/// A record that was sent after another one was acknowledged has a higher offset, whoever sent it: offsets
-/// are assigned when entries are applied, and the later record did not exist yet.
+/// Checks that a record sent after another one was acknowledged has a higher offset, regardless of the
+/// producer. Offsets are assigned when entries are applied, and the later record did not exist at that time.
 fn real_time(evidence: &Evidence<'_>, place: Place<'_>, partition: &Partition<'_>) {
     let mut steps = Vec::new();
     for index in &partition.sends {
@@ -42,18 +42,18 @@ fn real_time(evidence: &Evidence<'_>, place: Place<'_>, partition: &Partition<'_
     }
 }
 
-/// The lowest offset at which any value of a send was seen.
+/// Returns the lowest offset at which any value of `send` was observed.
 fn lowest(partition: &Partition<'_>, send: &Send) -> Option<u64> {
     send.vals.iter().filter_map(|value| partition.offset_of(*value)).min()
 }
 
-/// Records of an idempotent producer are in the order in which it got them. A record with an unknown outcome
-/// may have been given up by the producer and written late, after its successors, so only acknowledged
-/// records are compared.
+/// Checks that the records of an idempotent producer are stored in send order. The producer may have
+/// abandoned a record with an unknown outcome, which can then be written after its successors, so later
+/// records are compared only with acknowledged ones.
 fn producers(evidence: &Evidence<'_>, place: Place<'_>, partition: &Partition<'_>) {
     let mut by_producer: BTreeMap<u64, Vec<(u64, usize)>> = BTreeMap::new();
     for index in &partition.sends {
-        // Delayed records keep no order.
+        // Delayed records have no ordering guarantee.
         if let Op::Send(send) = &evidence.call(*index).op
             && send.idem
         {
@@ -69,7 +69,7 @@ fn producers(evidence: &Evidence<'_>, place: Place<'_>, partition: &Partition<'_
             let mut own: Option<(u64, u64)> = None;
             for value in &send.vals {
                 let Some(offset) = partition.offset_of(*value) else { continue };
-                // Records of one send are always in order, because they are written as a whole.
+                // The records of one send must always be in order, because they are written atomically.
                 if let Some((earlier, at)) = own.max(last)
                     && offset <= earlier
                 {

@@ -1,4 +1,4 @@
-//! Checks that each consumer gets every record once and in order.
+//! Checks that each consumer receives every record exactly once and in order.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +6,7 @@ use super::evidence::{Evidence, Partition, Place, tell_value};
 use super::findings::Anomaly;
 use crate::history::{Answer, Op, Outcome, PolledPartition, SeekTo};
 
-/// The next expected offset of each consumer in each partition. If it is missing, any offset is accepted.
+/// The next expected offset for each consumer and partition. If there is no entry, any offset is accepted.
 type Positions<'h> = BTreeMap<(u64, Place<'h>), u64>;
 
 pub(super) fn check(evidence: &Evidence<'_>) {
@@ -21,13 +21,13 @@ pub(super) fn check(evidence: &Evidence<'_>) {
             (Op::Seek(seek), Outcome::Ok(_)) => {
                 let key = (seek.consumer, Place { topic: &seek.topic, part: seek.part });
                 match seek.to {
-                    // Missing offsets below the log start are fine if retention is allowed.
+                    // If retention is enabled, skipped offsets below the log start offset are not reported.
                     SeekTo::Earliest => positions.insert(key, 0),
                     SeekTo::Offset(offset) => positions.insert(key, offset),
                     SeekTo::Latest => positions.remove(&key),
                 };
             }
-            // The consumer's position is unknown.
+            // The seek did not succeed, so the consumer's position is unknown.
             (Op::Seek(seek), _) => {
                 positions.remove(&(seek.consumer, Place { topic: &seek.topic, part: seek.part }));
             }
@@ -42,7 +42,7 @@ pub(super) fn check(evidence: &Evidence<'_>) {
                     }
                 }
             }
-            // An unknown poll may have returned records.
+            // A poll with an unknown outcome may have advanced the consumer's positions.
             (Op::Poll(poll), Outcome::Info(_)) => {
                 positions.retain(|(consumer, _), _| *consumer != poll.consumer)
             }
@@ -51,7 +51,7 @@ pub(super) fn check(evidence: &Evidence<'_>) {
     }
 }
 
-/// One partition of one poll.
+/// Checks the records that one poll returned for one partition.
 struct Judge<'a, 'h> {
     evidence: &'a Evidence<'h>,
     place: Place<'h>,
@@ -60,7 +60,7 @@ struct Judge<'a, 'h> {
 }
 
 impl Judge<'_, '_> {
-    /// Returns the next expected offset, if known.
+    /// Checks the polled records and returns the next expected offset, if it is known.
     fn records(&self, part: &PolledPartition, due: Option<u64>) -> Option<u64> {
         let mut due = due;
         for (offset, value) in &part.recs {
@@ -83,7 +83,7 @@ impl Judge<'_, '_> {
         due
     }
 
-    /// Checks that no visible record is in `[due, came)`.
+    /// Checks that there is no visible record in the skipped range `[expected, actual)`.
     fn gap(&self, due: u64, came: u64) {
         let from = if self.evidence.expectations.retention { due.max(self.partition.log_start) } else { due };
         if from >= came {

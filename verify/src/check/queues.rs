@@ -1,5 +1,5 @@
-//! Checks queues: no record comes again after its confirmed end, none is dropped, records of one key keep
-//! their order, and a record that is given up becomes one dead letter.
+//! Checks queues: no record is redelivered after a confirmed acknowledgement or rejection, no record is
+//! dropped, records with the same key are delivered in order, and no record is dead-lettered twice.
 
 use std::collections::BTreeMap;
 
@@ -7,38 +7,39 @@ use super::evidence::{Evidence, Place, Source, tell_value};
 use super::findings::Anomaly;
 use crate::history::{Answer, Letter, Moment, Op, OpenQueue, Outcome, ReceiveAnswer, Settle, Word};
 
-/// A call and the moment that counts.
+/// The relevant time of a call (its invocation or its completion), and the call's index.
 type At = (Moment, usize);
 
-/// What a queue did with one record.
+/// The deliveries and settlements of one record in one queue.
 #[derive(Default)]
 struct Course<'h> {
     key: Option<&'h str>,
-    /// The first answer that brought it to a worker.
+    /// Completion of the first receive that delivered the record.
     came: Option<At>,
-    /// The first record of its key in that answer, if its worker works on them one after the other.
+    /// Offset of the first record with the same key in that response, if the worker processes them in order.
+    /// Otherwise the record's own offset.
     came_behind: u64,
-    /// All calls that brought it.
+    /// Indexes of all calls that delivered the record.
     calls: Vec<usize>,
-    /// The last call that brought it, by its begin.
+    /// Invocation of the last receive that delivered the record.
     came_again: Option<At>,
-    /// The first confirmed end.
+    /// Completion of the first confirmed acknowledgement or rejection.
     ended: Option<At>,
-    /// The first word that may have ended it, by its begin.
+    /// Invocation of the first acknowledgement or rejection that may have taken effect.
     may_end: Option<At>,
-    /// True if a worker may have said that it is done.
+    /// True if a worker's acknowledgement may have taken effect.
     is_done: bool,
     letters: Vec<&'h Letter>,
 }
 
-/// One queue.
+/// The settings and record histories of one queue.
 #[derive(Default)]
 struct Queue<'h> {
     settings: Option<&'h OpenQueue>,
-    /// The call that read its dead letters.
+    /// Index of the call that listed the queue's dead letters.
     letters_read: Option<usize>,
     records: BTreeMap<(Place<'h>, u64), Course<'h>>,
-    /// The calls after which it had no open record.
+    /// Indexes of the calls that drained the queue, leaving no unsettled records.
     emptied: Vec<usize>,
 }
 
@@ -83,7 +84,7 @@ fn gather<'h>(evidence: &Evidence<'h>) -> BTreeMap<&'h str, Queue<'h>> {
             }
             (Op::Letters(letters), Outcome::Ok(Answer::Letters(answer))) => {
                 let queue = queues.entry(&letters.queue).or_default();
-                // A later list has the letters of an earlier one as well.
+                // A later listing includes all dead letters of an earlier one.
                 queue.records.values_mut().for_each(|course| course.letters.clear());
                 queue.letters_read = Some(index);
                 for letter in &answer.letters {
@@ -141,14 +142,15 @@ impl<'h> Queue<'h> {
         }
     }
 
-    /// True if it is known which records were given up.
+    /// Returns true if the set of dead-lettered records is known.
     fn knows_letters(&self) -> bool {
         self.letters_read.is_some() || self.settings.is_some_and(|settings| settings.letters.is_none())
     }
 
-    /// Checks that a worker got a record only after all earlier ones of its key had ended, or together with them.
+    /// Checks that a record was delivered only after all earlier records with the same key were settled, or
+    /// in the same batch as those records.
     fn keeps_keys_in_order(&self, evidence: &Evidence<'_>, name: &str) {
-        // What retention removed has no end that a client hears of.
+        // Records deleted by retention are never settled by a client.
         let has_ends = self.knows_letters() && !evidence.expectations.retention;
         let mut keys: BTreeMap<(Place<'_>, &str), Vec<(u64, &Course<'_>)>> = BTreeMap::new();
         for ((place, offset), course) in &self.records {
@@ -157,7 +159,8 @@ impl<'h> Queue<'h> {
             }
         }
         for ((place, key), records) in keys {
-            // For each record: of it and all before it, those that came last and ended last.
+            // For each record: the latest delivery and the latest settlement among that record and all
+            // earlier ones.
             let mut until: Vec<Before> = Vec::with_capacity(records.len());
             for (offset, course) in &records {
                 let all_before = until.last().copied().unwrap_or_default();
@@ -185,8 +188,8 @@ impl<'h> Queue<'h> {
         }
     }
 
-    /// Checks that everything that was there when the queue had no open record had been done, or is a dead
-    /// letter.
+    /// Checks that every record that existed when the queue was drained was either acknowledged or
+    /// dead-lettered.
     fn drops_nothing(&self, evidence: &Evidence<'_>, name: &str) {
         let Some(settings) = self.settings.filter(|_| self.knows_letters()) else { return };
         for emptied in &self.emptied {
@@ -226,7 +229,8 @@ impl<'h> Queue<'h> {
     }
 }
 
-/// What came last, and what ended last, of some records of a key.
+/// The latest delivery and the latest settlement, each with its offset, among a set of earlier records with
+/// the same key.
 #[derive(Clone, Copy, Default)]
 struct Before {
     came: Option<(At, u64)>,
@@ -234,10 +238,10 @@ struct Before {
 }
 
 impl Before {
-    /// Adds a record.
+    /// Returns the set extended by one record.
     fn and(mut self, offset: u64, course: &Course<'_>, has_ends: bool) -> Self {
         self.came = self.came.max(course.came_again.map(|at| (at, offset)));
-        // A record that was given up may have ended at any time.
+        // A dead-lettered record may have been settled at any time.
         if course.letters.is_empty() && has_ends {
             let is_later = |known: (Option<At>, u64)| match (known.0, course.may_end) {
                 (None, _) => false,
@@ -251,7 +255,8 @@ impl Before {
         self
     }
 
-    /// How a record came before one of these had ended.
+    /// Describes the violation if the given record was delivered before one of these predecessors was
+    /// settled.
     fn overtaken_by(&self, course: &Course<'_>, evidence: &Evidence<'_>) -> Option<String> {
         let (first, call) = course.came?;
         let call = || evidence.tell(call);
@@ -272,10 +277,11 @@ impl Before {
         ))
     }
 
-    /// How one of these came again although a record behind it had come for the last time: its effect would be the last one.
+    /// Describes the violation if one of these predecessors was redelivered after the last delivery of the
+    /// given, later record. The predecessor's effect would then be applied last.
     fn outlives(&self, course: &Course<'_>, evidence: &Evidence<'_>) -> Option<String> {
         let ((again, other), earlier) = self.came?;
-        // Who asks first may wait longest.
+        // Compare completion times, because the receive that started first may complete last.
         let answers = course.calls.iter().filter_map(|call| Some((evidence.call(*call).completed?, *call)));
         let (answered, last) = answers.max()?;
         let is_over = course.letters.is_empty() && answered.before(again);

@@ -1,4 +1,5 @@
-//! Checks offsets over time: linearizable ends must be current, and no client may see an offset go back.
+//! Checks offsets in real-time order: a linearizable end offset must not be stale, and no client may observe
+//! an offset decrease.
 
 use std::collections::BTreeMap;
 
@@ -9,11 +10,11 @@ use crate::history::{Answer, Call, Moment, OffsetKind, Op, Outcome};
 
 type Steps = Vec<(Moment, Step)>;
 
-/// A client that reads an offset of a partition.
+/// Identifies one client's view of the log start offset or high watermark of one partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct BoundReader<'h> {
     place: Place<'h>,
-    /// Which offset: log start or high watermark.
+    /// The name of the offset: log start or high watermark.
     bound: &'static str,
     client: Client,
 }
@@ -26,9 +27,9 @@ enum Client {
 
 #[derive(Default)]
 struct Timeline<'h> {
-    /// Known ends of each partition, and all linearizable queries for them.
+    /// For each partition: the observed end offsets and all linearizable end offset queries.
     ends: BTreeMap<Place<'h>, Steps>,
-    /// The offsets that each client was told.
+    /// The offsets returned to each client.
     readers: BTreeMap<BoundReader<'h>, Steps>,
 }
 
@@ -105,7 +106,8 @@ impl<'h> Timeline<'h> {
                     }
                     OffsetKind::End => {
                         self.end_known(place, at, known);
-                        // A query that is not linearizable may be answered by any replica with what it knows.
+                        // Any replica may serve a non-linearizable query from its local state, which can be
+                        // stale.
                         if ask.linearizable {
                             self.ends.entry(place).or_default().push((call.invoked, Step::Asked(known)));
                             self.told(

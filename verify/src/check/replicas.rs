@@ -1,4 +1,4 @@
-//! Checks that all replicas are equal, and that each log has no holes.
+//! Checks that all replicas of a partition are identical and that no log has offset gaps.
 
 use super::evidence::{Evidence, Final, Place, tell_value};
 use super::findings::Anomaly;
@@ -33,7 +33,7 @@ fn in_order(evidence: &Evidence<'_>, place: Place<'_>, (_, read): (u32, Final<'_
     }
 }
 
-/// Reports the first hole of a replica and counts the offsets in all of them.
+/// Checks a replica for offset gaps. Reports the first gap and the total number of missing offsets.
 fn without_holes(evidence: &Evidence<'_>, place: Place<'_>, (replica, read): (u32, Final<'_>)) {
     let answer = read.answer;
     let mut expected = answer.start;
@@ -59,7 +59,7 @@ fn without_holes(evidence: &Evidence<'_>, place: Place<'_>, (replica, read): (u3
     }
 }
 
-/// Compares two replicas where both have committed records.
+/// Compares two replicas over the offset range that both have committed.
 fn same(evidence: &Evidence<'_>, place: Place<'_>, pair: [(u32, Final<'_>); 2]) {
     let [(one, a), (other, b)] = pair;
     let from = a.answer.start.max(b.answer.start);
@@ -90,7 +90,7 @@ fn same(evidence: &Evidence<'_>, place: Place<'_>, pair: [(u32, Final<'_>); 2]) 
     });
 }
 
-/// Unknown epochs and checksums prove nothing.
+/// Returns true if both records exist and match. An unknown (zero) epoch or checksum matches any value.
 fn agree(one: Option<&FinalRecord>, other: Option<&FinalRecord>) -> bool {
     let (Some(one), Some(other)) = (one, other) else { return false };
     let equal = |a: u32, b: u32| a == b || a == 0 || b == 0;

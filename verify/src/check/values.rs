@@ -1,4 +1,4 @@
-//! Checks that every value that was seen had been sent, and that its send did not definitely fail.
+//! Checks that every value that was read had been sent, and that its send did not definitely fail.
 
 use super::evidence::{Evidence, Partition, Place, Source, tell_value};
 use super::findings::Anomaly;
@@ -12,7 +12,7 @@ pub(super) fn check(evidence: &Evidence<'_>) {
 
 fn check_partition(evidence: &Evidence<'_>, place: Place<'_>, partition: &Partition<'_>) {
     for group in partition.sightings.chunk_by(|a, b| (a.offset, a.value) == (b.offset, b.value)) {
-        // A receipt does not count as a sighting, because it only repeats the sender's own value.
+        // Acknowledgements are skipped because they only repeat the sender's own value.
         let Some(seen) = group.iter().find(|seen| seen.source != Source::Ack) else { continue };
         let told = || {
             let value = tell_value(seen.value);

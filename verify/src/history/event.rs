@@ -1,4 +1,4 @@
-//! The lines of a history: calls, their outcomes, faults.
+//! The events of a history: calls, their outcomes, and injected faults.
 
 use std::fmt;
 use std::sync::Arc;
@@ -8,11 +8,11 @@ use serde::{Deserialize, Serialize};
 use super::group::{Assign, Commit, Committed, CommittedAnswer, Drain, Release};
 use super::queue::{Arrive, Empty, Letters, LettersAnswer, OpenQueue, Receive, ReceiveAnswer, Settle};
 
-/// Version of the format that this code writes and reads. Increased when the meaning of a line changes, or
-/// when a new kind of line must not be ignored by older code.
+/// The history format version that this code reads and writes. Increment it when the meaning of an event
+/// changes, or when older code must not ignore a new event type.
 pub const VERSION: u32 = 1;
 
-/// A call in a history file; counts from 1 in the order of the `invoke` lines.
+/// Identifies a call within one history file. IDs start at 1 and follow the order of the `invoke` events.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct CallId(pub u64);
@@ -23,81 +23,81 @@ impl fmt::Display for CallId {
     }
 }
 
-/// One line of a history. The module's documentation shows the format of each.
+/// One line of a history. The module documentation shows the format of each event type.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Event {
-    /// When. Unit: ns since the harness began.
+    /// Time of the event, in nanoseconds since the harness started.
     pub t: u64,
-    /// The worker; 0 for the harness itself.
+    /// The worker number, or 0 for the harness itself.
     pub w: u32,
-    /// Kind and content.
+    /// The event type and its payload.
     #[serde(flatten)]
     pub kind: EventKind,
 }
 
-/// Kind and content of a line.
+/// The type and payload of an event.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(tag = "e", rename_all = "snake_case")]
 pub enum EventKind {
     /// The first line of a recording.
     Begin {
-        /// Version of the format, [`VERSION`].
+        /// The format version; see [`VERSION`].
         version: u32,
     },
-    /// Assumptions for the checks; at most once.
+    /// The assumptions of the checks. Appears at most once.
     Expect(Expectations),
-    /// A call begins.
+    /// A call started.
     Invoke {
-        /// The call.
+        /// The call ID.
         id: CallId,
         /// The request.
         #[serde(flatten)]
         op: Op,
     },
-    /// The call happened.
+    /// The call succeeded.
     Ok {
-        /// The call.
+        /// The call ID.
         id: CallId,
-        /// The answer.
+        /// The response.
         #[serde(flatten)]
         answer: Answer,
     },
-    /// The call certainly did not happen.
+    /// The call definitely had no effect.
     Fail {
-        /// The call.
+        /// The call ID.
         id: CallId,
         /// Name of the error.
         err: String,
     },
-    /// It is unknown whether the call happened: a timeout, a lost connection.
+    /// The outcome of the call is unknown, for example after a timeout or a lost connection.
     Info {
-        /// The call.
+        /// The call ID.
         id: CallId,
         /// Name of the error.
         err: String,
     },
     /// A fault was injected into the cluster.
     Fault(Fault),
-    /// The recording was finished properly.
+    /// The recording finished cleanly.
     End {
-        /// Lines before this one.
+        /// Number of lines before this one.
         events: u64,
     },
 }
 
-/// Assumptions about a run, given by whoever started it.
+/// Assumptions about a run, provided by the harness or user that started it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Expectations {
-    /// True if records may be deleted from the start of a log during the run. Default false: a record missing
-    /// below the log start is then lost.
+    /// True if retention may delete records from the start of a log during the run. Defaults to false, in
+    /// which case a record missing below the log start offset counts as lost.
     pub retention: bool,
-    /// Number of replicas of each partition that must have been read at the end; 0 if no final read is
-    /// required, in which case some violations stay undetected. Default 0.
+    /// Number of replicas of each partition that must be read at the end of the run. The default, 0, requires
+    /// no final read, so some violations may go undetected.
     pub replicas: u32,
-    /// True if every offset holds a record of the workload. Default true.
+    /// True if every offset must hold a record of the workload. Defaults to true.
     pub dense: bool,
-    /// True if partitions may be added to topics during the run. Default false.
+    /// True if partitions may be added to topics during the run. Defaults to false.
     pub grows: bool,
 }
 
@@ -107,12 +107,13 @@ impl Default for Expectations {
     }
 }
 
-/// Reads what a line says of its kind.
+/// Deserializes the fields of `T` from a JSON line.
 pub(super) fn read<'a, T: Deserialize<'a>>(line: &'a [u8]) -> Result<T, String> {
     serde_json::from_slice(line).map_err(|error| error.to_string())
 }
 
-/// Declares all kinds of calls: the request, which is a type of the same name, and the answer if it says anything.
+/// Declares the call types. Each has a request type with the same name as its variant and, if the response
+/// carries data, a response type.
 macro_rules! calls {
     ($($(#[$doc:meta])+ $name:ident $(-> $answer:ident)?,)+) => {
         /// A request to the cluster.
@@ -122,14 +123,14 @@ macro_rules! calls {
             $($(#[$doc])+ $name($name),)+
         }
 
-        /// The answer to a call; of the same kind as its [`Op`].
+        /// The response to a call. Its variant matches that of the call's [`Op`].
         #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
         #[serde(tag = "op", rename_all = "snake_case")]
         pub enum Answer {
             $($(#[$doc])+ $name $(($answer))?,)+
         }
 
-        /// The kinds of calls.
+        /// The type of a call, without its payload.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
         #[serde(rename_all = "snake_case")]
         pub(super) enum OpName {
@@ -153,14 +154,14 @@ macro_rules! calls {
         }
 
         impl OpName {
-            /// Reads the request of a line.
+            /// Parses the request from a history line.
             pub(super) fn op(self, line: &[u8]) -> Result<Op, String> {
                 Ok(match self {
                     $(Self::$name => Op::$name(read(line)?),)+
                 })
             }
 
-            /// Reads the answer of a line.
+            /// Parses the response from a history line.
             pub(super) fn answer(self, line: &[u8]) -> Result<Answer, String> {
                 Ok(match self {
                     $(Self::$name => Answer::$name $((read::<$answer>(line)?))?,)+
@@ -171,53 +172,53 @@ macro_rules! calls {
 }
 
 calls! {
-    /// Records are written to one partition, and acknowledged at the level asked for.
+    /// Produces records to one partition at the requested `acks` level.
     Send -> SendAnswer,
-    /// A consumer polls for records; perhaps none arrive.
+    /// A consumer polls for records. The result may be empty.
     Poll -> PollAnswer,
-    /// A consumer's position is set.
+    /// Sets a consumer's position.
     Seek,
-    /// Asks where a partition begins or ends.
+    /// Queries the start or end offset of a partition.
     ListOffsets -> ListOffsetsAnswer,
-    /// Asks one broker for topics, partitions and leaders.
+    /// Queries one broker for topics, partitions and leaders.
     Metadata -> MetadataAnswer,
-    /// Reads one replica of a partition completely, at the end of a run.
+    /// Reads one replica of a partition in full at the end of a run.
     FinalRead -> FinalReadAnswer,
-    /// A member of a group gets a partition.
+    /// A partition is assigned to a group member.
     Assign,
-    /// A member does not own a partition any more.
+    /// A group member releases a partition.
     Release,
-    /// A member commits offsets; the answer stands for all of them.
+    /// A group member commits offsets. The outcome applies to all of them.
     Commit,
-    /// Asks for a committed offset.
+    /// Fetches a committed offset.
     Committed -> CommittedAnswer,
-    /// A group reads everything to the end, and commits it.
+    /// A group consumes and commits all remaining records.
     Drain,
-    /// A queue is created.
+    /// Creates a queue.
     OpenQueue,
-    /// A worker asks a queue for records; perhaps none arrive.
+    /// A worker receives records from a queue. The result may be empty.
     Receive -> ReceiveAnswer,
-    /// A worker says what became of records.
+    /// A worker settles records that it received.
     Settle,
-    /// A queue has no open record: everything is done or given up.
+    /// Drains a queue until every record is acknowledged or dead-lettered.
     Empty,
-    /// The dead letters of a queue are read.
+    /// Lists the dead letters of a queue.
     Letters -> LettersAnswer,
-    /// A record is written that appears later; the answer says that it waits.
+    /// Produces a delayed record. Success means that the record is scheduled.
     Delay,
-    /// No record waits for its time: all have appeared.
+    /// Waits until all delayed records have been delivered to their topics.
     Arrive,
 }
 
-/// Guarantee of an acknowledgement.
+/// The `acks` level of a send, which determines its durability guarantee.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum AckLevel {
-    /// None: the record may be lost.
+    /// No guarantee: the record may be lost.
     None,
-    /// On the leader's own disk: lost if that leader fails. The receipt has no offset.
+    /// The record is on the leader's disk and is lost if that leader fails. The receipt has no offset.
     Leader,
-    /// Committed: it stays at the offset of the receipt.
+    /// The record is committed and remains at the offset in the receipt.
     All,
 }
 
@@ -231,39 +232,40 @@ impl From<client::Acks> for AckLevel {
     }
 }
 
-/// A send of one record or of one batch that is written as a whole.
+/// A send of one record, or of one batch that is written atomically.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Send {
     /// Topic.
     pub topic: Arc<str>,
     /// Partition.
     pub part: u32,
-    /// The producer, by a number that is unique in the run; not the broker's producer id.
+    /// A producer number that is unique within the run. This is not the producer ID assigned by the broker.
     pub producer: u64,
-    /// True if the producer is idempotent: its records must not be written twice, and must stay in order.
+    /// True if the producer is idempotent, so its records must not be duplicated or reordered.
     pub idem: bool,
-    /// The requested level of acknowledgement.
+    /// The requested `acks` level.
     pub acks: AckLevel,
-    /// Position among the sends of this producer, in the order in which it got them. Counts from 0, gaps are
-    /// allowed.
+    /// Sequence number of this send within its producer, in submission order. Starts at 0 and may have gaps.
     pub seq: u64,
-    /// The values, in order. Never sent before; a retry by the client library is part of the same call.
+    /// The record values, in order. Each value is sent only once; retries by the client library are part of
+    /// the same call.
     pub vals: Vec<u64>,
 }
 
-/// The receipt of a send.
+/// The acknowledgement (receipt) of a send.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SendAnswer {
-    /// The offset of each value; empty if the receipt has none (`acks` of `leader` or `none`).
+    /// The offset of each value. Empty if `acks` is `leader` or `none`.
     #[serde(default)]
     pub off: Vec<u64>,
-    /// Epoch of the leader that accepted it; 0 if unknown.
+    /// Epoch of the leader that accepted the records, or 0 if unknown.
     #[serde(default)]
     pub epoch: u32,
     /// Raft index of the entry; 0 if unknown.
     #[serde(default)]
     pub index: u64,
-    /// True if an earlier attempt of the same call had written it.
+    /// True if the broker deduplicated the records because an earlier attempt of the same call had written
+    /// them.
     #[serde(default)]
     pub dup: bool,
 }
@@ -271,19 +273,18 @@ pub struct SendAnswer {
 /// A poll by a consumer.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Poll {
-    /// The consumer, by a number that is unique in the run. A consumer that is created again has a new
-    /// number.
+    /// A consumer number that is unique within the run. A recreated consumer gets a new number.
     pub consumer: u64,
 }
 
 /// Result of a poll.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PollAnswer {
-    /// Records by partition; partitions without any may be left out.
+    /// The records, grouped by partition. Partitions without records may be omitted.
     pub parts: Vec<PolledPartition>,
 }
 
-/// One partition's records of a poll, in the order returned.
+/// The records that a poll returned for one partition, in the order returned.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PolledPartition {
     /// Topic.
@@ -292,18 +293,18 @@ pub struct PolledPartition {
     pub part: u32,
     /// Offset and value of each record.
     pub recs: Vec<(u64, u64)>,
-    /// High watermark in the answer, if any.
+    /// The high watermark in the response, if present.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hw: Option<u64>,
-    /// Log start in the answer, if any.
+    /// The log start offset in the response, if present.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub start: Option<u64>,
 }
 
-/// A consumer's position in one partition is set: after its assignment, or to read again.
+/// Sets a consumer's position in one partition, either after assignment or to reread records.
 ///
-/// Without a seek, the first record of a consumer may have any offset; with one, missing records before it
-/// are detected.
+/// Without a seek, a consumer's first record may have any offset. After a seek, the checker can detect
+/// records skipped before the first one returned.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Seek {
     /// The consumer.
@@ -316,43 +317,43 @@ pub struct Seek {
     pub to: SeekTo,
 }
 
-/// Position of a seek: `"earliest"`, `"latest"` or an offset.
+/// The target of a seek: `"earliest"`, `"latest"` or an offset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum SeekTo {
-    /// At the log start.
+    /// The log start offset.
     Earliest,
-    /// Unknown: the current end, or a position by time.
+    /// An offset that the checker does not know: the current end, or an offset looked up by timestamp.
     Latest,
-    /// At this offset.
+    /// A specific offset.
     #[serde(untagged)]
     Offset(u64),
 }
 
-/// A query for the beginning or end of a partition.
+/// A query for the start or end offset of a partition.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListOffsets {
     /// Topic.
     pub topic: Arc<str>,
     /// Partition.
     pub part: u32,
-    /// Beginning or end.
+    /// Which offset is requested.
     pub what: OffsetKind,
-    /// True if the answer must include every record acknowledged before the call.
+    /// True if the result must reflect every record acknowledged before the call.
     pub linearizable: bool,
 }
 
-/// Beginning or end of a partition.
+/// Selects the start or end offset of a partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum OffsetKind {
-    /// The log start: the oldest offset that is kept.
+    /// The log start offset: the oldest retained offset.
     Start,
     /// The high watermark: the offset after the newest committed record.
     End,
 }
 
-/// Answer to a query for the beginning or end of a partition.
+/// The response to a query for the start or end offset of a partition.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListOffsetsAnswer {
     /// The offset.
@@ -362,7 +363,7 @@ pub struct ListOffsetsAnswer {
 /// A query for the cluster's metadata.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Metadata {
-    /// The broker that was asked; 0 if any may answer.
+    /// ID of the queried broker, or 0 if any broker may respond.
     #[serde(default)]
     pub broker: u32,
 }
@@ -370,33 +371,33 @@ pub struct Metadata {
 /// Metadata from one broker.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MetadataAnswer {
-    /// The topics of the workload; topics that the broker does not know yet are left out.
+    /// The workload's topics. Topics that the broker does not know yet are omitted.
     pub topics: Vec<TopicView>,
 }
 
 /// Metadata of one topic.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TopicView {
-    /// Name.
+    /// The topic name.
     pub topic: Arc<str>,
-    /// Its id, as the broker writes it.
+    /// The topic ID, as formatted by the broker.
     pub id: String,
-    /// Its partitions, from 0.
+    /// The partitions, indexed by partition number.
     pub parts: Vec<PartitionLeader>,
 }
 
 /// Leader of a partition.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PartitionLeader {
-    /// The leader; `None` if none is known.
+    /// Broker ID of the leader, or `None` if unknown.
     pub leader: Option<u32>,
-    /// Its epoch; 0 if none is known.
+    /// The leader epoch, or 0 if unknown.
     pub epoch: u32,
 }
 
-/// Content of one partition on one replica, from its log start to its high watermark.
+/// A read of one replica of a partition, from its log start offset to its high watermark.
 ///
-/// Read after all faults are healed and the replicas have caught up; one call reads everything.
+/// It runs after all faults are healed and the replicas have caught up. A single call reads the entire log.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FinalRead {
     /// Topic.
@@ -407,18 +408,18 @@ pub struct FinalRead {
     pub replica: u32,
 }
 
-/// The content of a partition.
+/// The contents of one replica of a partition.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FinalReadAnswer {
     /// Log start of the replica.
     pub start: u64,
     /// High watermark of the replica.
     pub hw: u64,
-    /// Every record of `[start, hw)`.
+    /// All records in `[start, hw)`.
     pub recs: Vec<FinalRecord>,
 }
 
-/// One stored record; written as `[offset, value, leader epoch, checksum]`.
+/// A stored record, serialized as `[offset, value, leader epoch, checksum]`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(into = "(u64, u64, u32, u32)")]
 pub struct FinalRecord {
@@ -426,9 +427,9 @@ pub struct FinalRecord {
     pub off: u64,
     /// Value.
     pub val: u64,
-    /// Leader epoch stored with it; 0 if not known.
+    /// The leader epoch stored with the record, or 0 if unknown.
     pub epoch: u32,
-    /// Checksum over its stored bytes, or its batch's; 0 if not known.
+    /// Checksum of the stored record or of its batch, or 0 if unknown.
     pub sum: u32,
 }
 
@@ -438,16 +439,17 @@ impl From<FinalRecord> for (u64, u64, u32, u32) {
     }
 }
 
-/// A fault in the cluster or its environment, or the end of one (`kind` then says so, as in `heal`).
+/// A fault injected into the cluster or its environment, or the end of such a fault (for example, when `kind`
+/// is `heal`).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Fault {
-    /// Kind of fault, from a small set of words.
+    /// The fault type, such as `kill`.
     pub kind: String,
-    /// The target.
+    /// The target of the fault, such as `broker 2`.
     pub target: String,
-    /// Whether it took effect.
+    /// Whether the fault took effect.
     pub outcome: FaultOutcome,
-    /// Further details for people; may be empty.
+    /// Human-readable details. May be empty.
     #[serde(default)]
     pub detail: String,
 }
@@ -456,16 +458,16 @@ pub struct Fault {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum FaultOutcome {
-    /// It certainly did.
+    /// The fault definitely took effect.
     Installed,
-    /// It was not tried, because there was no target.
+    /// The fault was not attempted because there was no target.
     Skipped,
-    /// It was tried with an unknown result.
+    /// The fault was attempted, but the result is unknown.
     Indeterminate,
 }
 
 impl FaultOutcome {
-    /// The word in the history.
+    /// The name used in the history.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Installed => "installed",
@@ -476,7 +478,7 @@ impl FaultOutcome {
 }
 
 impl Op {
-    /// The records that it writes, at once or later; `None` for other calls.
+    /// Returns the send of an immediate or delayed write, or `None` for other calls.
     #[must_use]
     pub const fn sent(&self) -> Option<&Send> {
         match self {
@@ -487,12 +489,12 @@ impl Op {
     }
 }
 
-/// A record is sent that is to appear in its topic later. Its receipt has no offset.
+/// A send of a delayed record, which appears in its topic later. Its receipt has no offset.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Delay {
-    /// The record. It keeps no order with others.
+    /// The record. It has no ordering guarantee relative to other records.
     #[serde(flatten)]
     pub send: Send,
-    /// How much later. Unit: ms.
+    /// The delay in milliseconds.
     pub delay_ms: u64,
 }

@@ -1,17 +1,18 @@
-//! Finds the history files in the paths that a user gives.
+//! Resolves user-supplied paths to history files.
 
 use std::path::{Path, PathBuf};
 
 use super::merge::HistoryError;
 
-/// Extension of histories in a directory.
+/// File extension that identifies history files in a directory.
 const ENDING: &str = "jsonl";
 
-/// The histories of one run: the named files, and the `.jsonl` files of named directories, by name.
-/// Subdirectories are ignored, because they belong to other runs.
+/// Returns the history files of one run. A file path is used as is, and a directory is expanded to its
+/// `.jsonl` files, sorted by name. Subdirectories are ignored because they belong to other runs.
 ///
 /// # Errors
-/// [`HistoryError::Io`] if a directory cannot be read, [`HistoryError::NoneThere`] if it contains no history.
+/// Returns [`HistoryError::Io`] if a directory cannot be read, and [`HistoryError::NoHistoryFiles`] if it
+/// contains no history file.
 pub fn files_of<P: AsRef<Path>>(paths: &[P]) -> Result<Vec<PathBuf>, HistoryError> {
     let mut files = Vec::new();
     for path in paths {

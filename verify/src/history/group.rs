@@ -1,16 +1,16 @@
-//! Lines about consumer groups: assignments, commits, and committed offsets.
+//! History events for consumer groups: assignments, offset commits and offset fetches.
 
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-/// A member of a group gets a partition.
+/// A partition is assigned to a group member.
 ///
-/// Until its [`Release`], its polls may return records of it. A member that is created again has a new
-/// consumer number.
+/// The member's polls may return records from the partition until the matching [`Release`]. A recreated
+/// member has a new consumer number.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Assign {
-    /// The consumer, as in its polls.
+    /// The consumer number, as used in the member's polls.
     pub consumer: u64,
     /// The group.
     pub group: Arc<str>,
@@ -18,15 +18,16 @@ pub struct Assign {
     pub topic: Arc<str>,
     /// Partition.
     pub part: u32,
-    /// Epoch of the group at which it got the partition: no other member may have the same one.
+    /// The group epoch in which the partition was assigned. No other member may own the partition in the same
+    /// epoch.
     pub since: u64,
-    /// The committed offset at which it starts; missing if nothing was committed, so that it starts at the
-    /// log start.
+    /// The committed offset at which the member starts. `None` if no offset was committed, in which case it
+    /// starts at the log start offset.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub from: Option<u64>,
 }
 
-/// A member does not own a partition any more.
+/// A group member releases a partition.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Release {
     /// The consumer.
@@ -50,18 +51,18 @@ pub struct Commit {
     pub parts: Vec<CommitPart>,
 }
 
-/// One partition of a commit.
+/// The offset committed for one partition.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CommitPart {
     /// Topic.
     pub topic: Arc<str>,
     /// Partition.
     pub part: u32,
-    /// The next record to read.
+    /// Offset of the next record to read.
     pub off: u64,
 }
 
-/// A query for the committed offset of one partition. The answer must include every commit acknowledged
+/// A query for the committed offset of one partition. The response must reflect every commit acknowledged
 /// before the call.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Committed {
@@ -73,20 +74,20 @@ pub struct Committed {
     pub part: u32,
 }
 
-/// A committed offset.
+/// The response to a committed offset query.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CommittedAnswer {
-    /// Missing if nothing is committed.
+    /// The committed offset, or `None` if there is none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub off: Option<u64>,
 }
 
-/// A last member of a group reads until everything is read and committed; the outcome is `ok` if it
-/// succeeded.
+/// A final group member consumes and commits all remaining records. The outcome is `ok` if it reached the end
+/// of every partition.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Drain {
     /// The group.
     pub group: Arc<str>,
-    /// Its topics.
+    /// The topics that the group consumes.
     pub topics: Vec<Arc<str>>,
 }

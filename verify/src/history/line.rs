@@ -4,8 +4,8 @@ use serde::Deserialize;
 
 use super::event::{CallId, Event, EventKind, OpName, read};
 
-/// The part of a line that determines how to read the rest. Parsed first, because serde's own flattening
-/// would buffer every line.
+/// The common fields of a line, which determine how to parse the rest. They are parsed first because
+/// `#[serde(flatten)]` would buffer every line.
 #[derive(Deserialize)]
 struct Head {
     t: u64,
@@ -46,10 +46,10 @@ struct End {
 }
 
 impl Event {
-    /// Parses one line.
+    /// Parses one line of a history.
     ///
     /// # Errors
-    /// A description of what is wrong.
+    /// Returns a description of the problem if the line is not a valid event.
     pub fn parse(line: &[u8]) -> Result<Self, String> {
         let head: Head = read(line)?;
         let id = || head.id.ok_or_else(|| "call event is missing \"id\"".to_owned());

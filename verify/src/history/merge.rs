@@ -5,20 +5,20 @@ use std::path::Path;
 
 use super::event::{Answer, CallId, Event, EventKind, Expectations, Fault, Op, VERSION};
 
-/// A position in a history: time and line.
+/// The position of an event in a history: its time, file and line.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Moment {
-    /// Unit: ns since the harness began.
+    /// Nanoseconds since the harness started.
     pub t: u64,
     /// The file, as an index in [`History::files`].
     pub file: u16,
-    /// The line of that file, from 1.
+    /// The line number in that file, starting at 1.
     pub line: u32,
 }
 
 impl Moment {
-    /// True if this certainly happened first: earlier in the same file, or at an earlier time in another one.
-    /// Two events of different files at the same time have no order.
+    /// Returns true if this event definitely happened before `other`: on an earlier line of the same file, or
+    /// at an earlier time in a different file. Events with the same time in different files are unordered.
     pub fn before(self, other: Self) -> bool {
         if self.file == other.file { self.line < other.line } else { self.t < other.t }
     }
@@ -27,58 +27,58 @@ impl Moment {
 /// Outcome of a call.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Outcome {
-    /// It happened.
+    /// The call succeeded.
     Ok(Answer),
-    /// It certainly did not happen; the name of the error.
+    /// The call definitely had no effect. Holds the error name.
     Fail(String),
-    /// Unknown; the name of the error, empty if there was no outcome at all.
+    /// The outcome is unknown. Holds the error name, which is empty if no outcome was recorded.
     Info(String),
 }
 
 /// A call and its outcome.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Call {
-    /// Its id in its file.
+    /// The call's ID within its file.
     pub id: CallId,
-    /// The worker that made it.
+    /// The worker that made the call.
     pub worker: u32,
     /// The request.
     pub op: Op,
-    /// When it began.
+    /// When the call started.
     pub invoked: Moment,
-    /// When its outcome came; `None` if it never did.
+    /// When the outcome was recorded, or `None` if the call never completed.
     pub completed: Option<Moment>,
-    /// What became of it.
+    /// The outcome of the call.
     pub outcome: Outcome,
 }
 
-/// A fault and its time.
+/// An injected fault and the time at which it was recorded.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Installed {
-    /// When.
+    /// When the fault was recorded.
     pub at: Moment,
-    /// What.
+    /// The fault.
     pub fault: Fault,
 }
 
-/// All calls of a run's clients with their answers.
+/// All client calls of a run, with their outcomes.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct History {
-    /// The calls, by their start.
+    /// The calls, sorted by invocation time.
     pub calls: Vec<Call>,
-    /// The faults, by time.
+    /// The faults, sorted by time.
     pub faults: Vec<Installed>,
     /// The expectations, if the recording has any.
     pub expectations: Option<Expectations>,
-    /// Names of the files it was read from.
+    /// Names of the files that the history was read from.
     pub files: Vec<String>,
-    /// Lines read.
+    /// Number of lines read.
     pub events: u64,
-    /// Time of the last line. Unit: ns since the harness began.
+    /// Time of the last event, in nanoseconds since the harness started.
     pub end: u64,
 }
 
-/// Why a history cannot be judged.
+/// An error that prevents a history from being recorded, loaded or checked.
 #[derive(Debug, thiserror::Error)]
 pub enum HistoryError {
     /// A file cannot be read or created.
@@ -86,36 +86,36 @@ pub enum HistoryError {
     Io {
         /// The file.
         path: String,
-        /// Why.
+        /// The underlying I/O error.
         #[source]
         source: std::io::Error,
     },
     /// The recording is incomplete because it could not be written.
     #[error("failed to write the history; free up disk space or choose another location, then run again")]
     Write {
-        /// Why.
+        /// The underlying I/O error.
         #[source]
         source: std::io::Error,
     },
-    /// A line is damaged or does not match the lines before it.
+    /// A line is malformed or inconsistent with the preceding lines.
     #[error("{path}:{line}: {problem}; {advice}")]
     Damaged {
         /// The file.
         path: String,
-        /// The line, from 1.
+        /// The line number, starting at 1.
         line: u32,
-        /// What is wrong.
+        /// A description of the problem.
         problem: String,
-        /// What to do.
+        /// A hint on how to fix the problem.
         advice: &'static str,
     },
-    /// A directory without histories.
+    /// A directory contains no history files.
     #[error("{path}: no .jsonl file found; pass the directory of one run, or its history files")]
     NoneThere {
         /// The directory.
         path: String,
     },
-    /// There is nothing in it.
+    /// A history file is empty.
     #[error(
         "{path}: the file is empty; expected one JSON event per line, as written by the simulator, the \
              chaos harness and `altair-cli verify`"
@@ -131,7 +131,7 @@ pub enum HistoryError {
     TooLarge {
         /// The file.
         path: String,
-        /// The bound.
+        /// The limit that was exceeded.
         limit: &'static str,
     },
 }
@@ -152,7 +152,7 @@ impl History {
     /// Reads the files of one run and merges them by time.
     ///
     /// # Errors
-    /// The first invalid file or line, with advice.
+    /// Returns an error, with a hint, for the first invalid file or line.
     pub fn read<P: AsRef<Path>>(paths: &[P]) -> Result<Self, HistoryError> {
         let mut history = Self::default();
         for path in paths {
@@ -164,20 +164,20 @@ impl History {
         history.complete()
     }
 
-    /// Reads the lines of one file from memory.
+    /// Parses the contents of one history file from memory.
     ///
     /// # Errors
-    /// As [`read`](Self::read); `name` is used as the file's name.
+    /// Same as [`read`](Self::read). `name` is used as the file name.
     pub fn from_bytes(name: &str, bytes: &[u8]) -> Result<Self, HistoryError> {
         let mut history = Self::default();
         history.add(name, parse_lines(name, bytes))?;
         history.complete()
     }
 
-    /// Uses the events of several recorders directly, without files.
+    /// Builds a history directly from the events of several recorders, without files.
     ///
     /// # Errors
-    /// As [`read`](Self::read); the n-th event of a recorder counts as its line n.
+    /// Same as [`read`](Self::read). A recorder's n-th event is reported as line n.
     pub fn from_events(recorders: Vec<(String, Vec<Event>)>) -> Result<Self, HistoryError> {
         let mut history = Self::default();
         for (name, events) in recorders {
@@ -186,7 +186,7 @@ impl History {
         history.complete()
     }
 
-    /// The name of a call for people: its id, with the file's name if there are several.
+    /// Returns the display name of a call: its ID, prefixed with the file name if there are several files.
     pub fn call_name(&self, call: &Call) -> String {
         match self.files.get(usize::from(call.invoked.file)) {
             Some(file) if self.files.len() > 1 => format!("{file}{}", call.id),
@@ -216,7 +216,7 @@ impl History {
         Ok(())
     }
 
-    /// Sorts the content of all files, and refuses values that were sent twice.
+    /// Sorts the calls and faults of all files, and rejects values that were sent twice.
     fn complete(mut self) -> Result<Self, HistoryError> {
         self.calls.sort_by_key(|call| call.invoked);
         self.faults.sort_by_key(|fault| fault.at);
@@ -242,7 +242,7 @@ impl History {
     }
 }
 
-/// The events of a file. Its last line must be complete.
+/// Parses the events of one file. The last line must end with a newline.
 fn parse_lines<'a>(path: &'a str, bytes: &'a [u8]) -> impl Iterator<Item = Result<Event, HistoryError>> + 'a {
     let cut = !bytes.is_empty() && bytes.last() != Some(&b'\n');
     let body = bytes.strip_suffix(b"\n").unwrap_or(bytes);
@@ -261,12 +261,12 @@ fn parse_lines<'a>(path: &'a str, bytes: &'a [u8]) -> impl Iterator<Item = Resul
     })
 }
 
-/// Matches the outcomes of one file with its calls.
+/// Loads the events of one file into a history and matches each outcome with its call.
 #[derive(Default)]
 struct Joiner<'a> {
     path: &'a str,
     file: u16,
-    /// Index of this file's first call in the history: call n is at `first + n - 1`.
+    /// Index of this file's first call in the history. Call n is at `first_call + n - 1`.
     first: usize,
     lines: u64,
     last: u64,
@@ -383,7 +383,7 @@ impl Joiner<'_> {
     }
 }
 
-/// Why an outcome does not match its call.
+/// Describes the mismatch if an outcome does not fit its request.
 fn misfit(op: &Op, outcome: &Outcome) -> Option<String> {
     let Outcome::Ok(answer) = outcome else { return None };
     if op.name() != answer.name() {

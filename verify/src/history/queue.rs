@@ -1,41 +1,42 @@
-//! Lines about queues: what workers get and say, what is given up, and records that appear later.
+//! History events for queues: receives, settlements, dead letters and delayed records.
 
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-/// What a queue promises; noted when it is created.
+/// The creation of a queue, with the settings that determine its guarantees.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OpenQueue {
-    /// The group.
+    /// The queue name.
     pub queue: Arc<str>,
-    /// Its topics, which it reads from the beginning.
+    /// The topics that the queue consumes from the beginning.
     pub topics: Vec<Arc<str>>,
-    /// True if records of one key come one after the other.
+    /// True if records with the same key are delivered in order (FIFO per key).
     pub keyed: bool,
-    /// Topic for records that are given up; missing if none ever is.
+    /// The dead letter topic, or `None` if records are never dead-lettered.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub letters: Option<Arc<str>>,
 }
 
-/// A worker asks for records.
+/// A worker's request to receive records from a queue.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Receive {
     /// The queue.
     pub queue: Arc<str>,
-    /// True if it works on records of a key one after the other, and may get several of them.
+    /// True if the worker processes records with the same key in order, so it may receive several of them at
+    /// once.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub in_order: bool,
 }
 
-/// Records that a worker got.
+/// The records that a worker received.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReceiveAnswer {
-    /// By partition.
+    /// The records, grouped by partition.
     pub parts: Vec<ReceivedPartition>,
 }
 
-/// Records of one partition.
+/// The records received from one partition.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReceivedPartition {
     /// Topic.
@@ -46,7 +47,7 @@ pub struct ReceivedPartition {
     pub recs: Vec<Received>,
 }
 
-/// One record with its attempt; written as `[offset, value, attempt, key]`.
+/// A received record with its delivery attempt, serialized as `[offset, value, attempt, key]`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(into = "(u64, u64, u32, Option<Arc<str>>)")]
 pub struct Received {
@@ -54,9 +55,9 @@ pub struct Received {
     pub off: u64,
     /// Value.
     pub val: u64,
-    /// Which attempt this is, from 1.
+    /// The delivery attempt, starting at 1.
     pub attempt: u32,
-    /// Its key.
+    /// The record key.
     pub key: Option<Arc<str>>,
 }
 
@@ -66,22 +67,22 @@ impl From<Received> for (u64, u64, u32, Option<Arc<str>>) {
     }
 }
 
-/// What a worker says of records.
+/// How a worker settles records.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Word {
-    /// They are done, for good.
+    /// Acknowledge: the records were processed and must not be redelivered.
     Done,
-    /// They will never succeed.
+    /// Reject: the records can never be processed and must not be retried.
     Reject,
-    /// They failed and come again.
+    /// Negatively acknowledge (nack): processing failed, and the records are redelivered.
     Fail,
-    /// Another worker shall have them.
+    /// Release: the records are returned to the queue for another worker.
     GiveBack,
 }
 
 impl Word {
-    /// The word as people read it.
+    /// The name of the action in reports.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -92,14 +93,14 @@ impl Word {
         }
     }
 
-    /// True if the records do not come again.
+    /// Returns true if the records must not be redelivered after this action.
     #[must_use]
     pub const fn is_end(self) -> bool {
         matches!(self, Self::Done | Self::Reject)
     }
 }
 
-/// A worker says what became of records that it got together, all of one partition.
+/// A worker settles a range of records that it received together from one partition.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Settle {
     /// The queue.
@@ -110,48 +111,48 @@ pub struct Settle {
     pub part: u32,
     /// Offset of the first record.
     pub off: u64,
-    /// Offset of the last one.
+    /// Offset of the last record (inclusive).
     pub last: u64,
-    /// What became of them.
+    /// How the records are settled.
     pub word: Word,
 }
 
-/// Asks until a queue has no open record; the outcome is `ok` if it came to that.
+/// Drains a queue until it has no unsettled records. The outcome is `ok` if the queue became empty.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Empty {
     /// The queue.
     pub queue: Arc<str>,
 }
 
-/// Reads all dead letters of a queue, after it was emptied.
+/// Lists all dead letters of a queue after it was drained.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Letters {
     /// The queue.
     pub queue: Arc<str>,
 }
 
-/// The dead letters.
+/// The dead letters of a queue.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LettersAnswer {
-    /// In any order.
+    /// The dead letters, in no particular order.
     pub letters: Vec<Letter>,
 }
 
-/// A dead letter.
+/// A dead-lettered record.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Letter {
-    /// Topic that the record is from.
+    /// The record's original topic.
     pub topic: Arc<str>,
-    /// Partition that it is from.
+    /// The record's original partition.
     pub part: u32,
-    /// Its offset there.
+    /// The record's original offset.
     pub off: u64,
-    /// Its value.
+    /// The record's value.
     pub val: u64,
-    /// Why it was given up.
+    /// Why the record was dead-lettered.
     pub reason: Arc<str>,
 }
 
-/// Asks until no record waits for its time; the outcome is `ok` if it came to that.
+/// Waits until no delayed records are pending. The outcome is `ok` if all of them were delivered.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Arrive {}

@@ -1,4 +1,4 @@
-//! Records a history while it happens.
+//! The recorder, which writes history events while a workload runs.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -9,14 +9,14 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use super::event::{Answer, CallId, Event, EventKind, Expectations, Fault, FaultOutcome, Op, VERSION};
 use super::merge::{History, HistoryError};
 
-/// Returns the time. Unit: ns since the harness began; one clock for all recorders of a run.
+/// Returns the time in nanoseconds since the harness started. All recorders of a run share one clock.
 pub type Clock = Arc<dyn Fn() -> u64 + std::marker::Send + Sync>;
 
-/// Records the calls of any number of workers. Cheap to clone; all clones write to the same place.
+/// Records the calls of any number of workers. Cloning is cheap, and all clones write to the same sink.
 ///
-/// Lines are in the order in which the methods were called, and ids increase in it, so a single-threaded run
-/// with the same calls gives the same history. An [`invoke`](Self::invoke) after the return of an
-/// [`ok`](Self::ok) is also after it in the history, whatever the clock's resolution.
+/// Events are written, and call IDs assigned, in the order of the method calls, so a single-threaded run with
+/// the same calls produces the same history. An [`invoke`](Self::invoke) made after an [`ok`](Self::ok) has
+/// returned also follows it in the history, regardless of the clock's resolution.
 #[derive(Clone)]
 pub struct Recorder {
     clock: Clock,
@@ -26,7 +26,7 @@ pub struct Recorder {
 struct State {
     sink: Sink,
     calls: u64,
-    /// Calls without an outcome, with their workers.
+    /// The worker of each call that has no outcome yet.
     open: BTreeMap<CallId, u32>,
     events: u64,
     last: u64,
@@ -46,15 +46,15 @@ impl fmt::Debug for Recorder {
 }
 
 impl Recorder {
-    /// Keeps the history in memory; [`history`](Self::history) returns it.
+    /// Creates a recorder that keeps the history in memory. Retrieve it with [`history`](Self::history).
     pub fn memory(clock: Clock) -> Self {
         Self::new(clock, Sink::Memory(Vec::new()))
     }
 
-    /// Writes the history to a new file.
+    /// Creates a recorder that writes the history to a new file.
     ///
     /// # Errors
-    /// [`HistoryError::Io`] if the file cannot be created.
+    /// Returns [`HistoryError::Io`] if the file cannot be created.
     #[expect(
         clippy::disallowed_types,
         reason = "a history file belongs to the user who runs the check and is not broker data"
@@ -65,7 +65,7 @@ impl Recorder {
         Ok(Self::writer(clock, Box::new(file)))
     }
 
-    /// Writes the history to any writer, through a buffer.
+    /// Creates a recorder that writes the history to `writer` through a buffer.
     pub fn writer(clock: Clock, writer: Box<dyn Write + std::marker::Send>) -> Self {
         Self::new(clock, Sink::Writer(Box::new(BufWriter::with_capacity(BUFFER_BYTES, writer))))
     }
@@ -85,18 +85,18 @@ impl Recorder {
         recorder
     }
 
-    /// Records the expectations. To be called once, by one recorder of a run; a history with two of them is
-    /// refused.
+    /// Records the expectations. Call this only once per run, on one recorder: a history with two `expect`
+    /// events is rejected.
     pub fn expect(&self, expectations: Expectations) {
         self.write(&mut self.lock(), 0, EventKind::Expect(expectations));
     }
 
-    /// The current time, as recorded in the lines. Unit: ns.
+    /// Returns the current time of the history's clock, in nanoseconds.
     pub fn now(&self) -> u64 {
         (self.clock)()
     }
 
-    /// A worker begins a call. Record this before anything is sent.
+    /// Records the start of a call by `worker`. Call this before sending the request.
     pub fn invoke(&self, worker: u32, op: Op) -> CallId {
         let mut state = self.lock();
         state.calls += 1;
@@ -106,22 +106,22 @@ impl Recorder {
         id
     }
 
-    /// The call happened. Record this after the answer arrived.
+    /// Records that the call succeeded. Call this after the response has arrived.
     pub fn ok(&self, id: CallId, answer: Answer) {
         self.resolve(id, EventKind::Ok { id, answer });
     }
 
-    /// The call certainly did not happen; `err` is the reason.
+    /// Records that the call definitely had no effect. `err` is the reason.
     pub fn fail(&self, id: CallId, err: impl fmt::Display) {
         self.resolve(id, EventKind::Fail { id, err: err.to_string() });
     }
 
-    /// It is unknown whether the call happened.
+    /// Records that the outcome of the call is unknown.
     pub fn info(&self, id: CallId, err: impl fmt::Display) {
         self.resolve(id, EventKind::Info { id, err: err.to_string() });
     }
 
-    /// Records a fault: its kind, target and outcome, and further details for people.
+    /// Records an injected fault with its type, target, outcome and human-readable details.
     pub fn fault(
         &self,
         kind: impl Into<String>,
@@ -133,16 +133,17 @@ impl Recorder {
         self.write(&mut self.lock(), 0, EventKind::Fault(fault));
     }
 
-    /// Lines recorded so far.
+    /// Returns the number of events recorded so far.
     pub fn events(&self) -> u64 {
         self.lock().events
     }
 
-    /// Ends the recording: writes the last line and the buffer. Later calls are ignored, so that calls in
-    /// progress stay unknown. A second call does nothing.
+    /// Finishes the recording: writes the `end` event and flushes the buffer. Later events are ignored, so
+    /// calls still in flight keep an unknown outcome. Calling this again has no effect.
     ///
     /// # Errors
-    /// [`HistoryError::Write`] if any line of this recording could not be written: the history is incomplete.
+    /// Returns [`HistoryError::Write`] if any event could not be written, which leaves the history
+    /// incomplete.
     pub fn finish(&self) -> Result<(), HistoryError> {
         let mut state = self.lock();
         if !state.finished {
@@ -161,17 +162,18 @@ impl Recorder {
         }
     }
 
-    /// Finishes the recording and returns the history in memory.
+    /// Finishes the recording and returns the in-memory history.
     ///
     /// # Errors
-    /// What [`History::from_events`] refuses: a call with two outcomes, an outcome of another kind, a value
-    /// sent twice.
+    /// Fails if [`History::from_events`] rejects the events: a call has two outcomes, a response does not
+    /// match its request, or a value was sent twice.
     pub fn history(&self) -> Result<History, HistoryError> {
         self.finish()?;
         History::from_events(vec![("memory".to_owned(), self.take_events())])
     }
 
-    /// The events in memory; none if they were written elsewhere. The next call returns only later ones.
+    /// Removes and returns the events buffered in memory. Returns nothing if the recorder writes to a file or
+    /// writer.
     pub fn take_events(&self) -> Vec<Event> {
         match &mut self.lock().sink {
             Sink::Memory(events) => std::mem::take(events),
@@ -179,8 +181,8 @@ impl Recorder {
         }
     }
 
-    /// A second outcome is written too, so that the reader of the history refuses it: it is a bug of the
-    /// harness.
+    /// Records the outcome of a call. A duplicate outcome indicates a bug in the harness, and is written
+    /// anyway so that loading the history fails.
     fn resolve(&self, id: CallId, kind: EventKind) {
         let mut state = self.lock();
         let worker = state.open.remove(&id).unwrap_or(0);
@@ -191,8 +193,8 @@ impl Recorder {
         if state.finished {
             return;
         }
-        // The clock is read under the lock and never goes back in a file, so that the order of lines is the
-        // order of time.
+        // The clock is read under the lock and clamped so that it never decreases within a file. This keeps
+        // the lines in time order.
         state.last = state.last.max((self.clock)());
         let event = Event { t: state.last, w: worker, kind };
         state.events += 1;
@@ -214,5 +216,5 @@ impl Recorder {
     }
 }
 
-/// Buffer between the recorder and its file: some thousand lines per write.
+/// Size of the recorder's write buffer, which holds a few thousand lines.
 const BUFFER_BYTES: usize = 256 << 10;

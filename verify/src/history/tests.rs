@@ -6,7 +6,7 @@ use super::*;
 /// The first line of every history.
 const BEGIN: &str = "{\"t\":0,\"w\":0,\"e\":\"begin\",\"version\":1}\n";
 
-/// A clock that advances by 10 ns at each reading.
+/// Returns a clock that advances by 10 ns each time it is read.
 fn ticking() -> Clock {
     let now = AtomicU64::new(0);
     Arc::new(move || now.fetch_add(10, Ordering::Relaxed))
@@ -21,7 +21,7 @@ fn receipt(off: Vec<u64>) -> Answer {
     Answer::Send(SendAnswer { off, epoch: 9, index: 40, dup: false })
 }
 
-/// Records every kind of line once.
+/// Records every event type at least once.
 fn record_all(recorder: &Recorder) {
     let id = recorder.invoke(7, send(vec![value(7, 0), value(7, 1)]));
     recorder.ok(id, receipt(vec![5, 6]));
@@ -161,7 +161,7 @@ fn the_lines_shown_in_the_doc_are_what_is_read() {
     let history = History::from_bytes("doc", lines.as_bytes()).unwrap();
     assert_eq!((history.calls.len(), history.faults.len(), history.end), (7, 1, 999));
     assert_eq!(history.expectations, Some(Expectations { replicas: 3, ..Expectations::default() }));
-    // Written again, they give the same bytes.
+    // Serializing the parsed events reproduces the same bytes.
     for line in lines.lines() {
         let event = Event::parse(line.as_bytes()).unwrap();
         assert_eq!(serde_json::to_string(&event).unwrap(), line);

@@ -1,4 +1,4 @@
-//! Counts the content of a history.
+//! Operation and fault counts of a history.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -7,14 +7,14 @@ use serde::Serialize;
 
 use crate::history::{AckLevel, Answer, Call, FaultOutcome, History, Op, Outcome};
 
-/// Calls by their outcome.
+/// Call counts by outcome.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
 pub struct Calls {
-    /// Answered.
+    /// Calls that succeeded.
     pub ok: u64,
-    /// Certainly without an effect.
+    /// Calls that definitely had no effect.
     pub failed: u64,
-    /// With an unknown outcome.
+    /// Calls with an unknown outcome.
     pub unknown: u64,
 }
 
@@ -28,20 +28,20 @@ impl Calls {
     }
 }
 
-/// Records sent with one level of acknowledgement.
+/// Counts of the records sent at one `acks` level.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
 pub struct SentRecords {
-    /// Passed to a producer.
+    /// Records passed to a producer.
     pub sent: u64,
-    /// With a receipt.
+    /// Records that were acknowledged.
     pub acked: u64,
-    /// Certainly not written.
+    /// Records that were definitely not written.
     pub failed: u64,
-    /// With an unknown outcome.
+    /// Records with an unknown outcome.
     pub unknown: u64,
 }
 
-/// Records sent, by the level of acknowledgement.
+/// Counts of sent records, by `acks` level.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
 pub struct Sends {
     /// `acks=all`.
@@ -53,7 +53,7 @@ pub struct Sends {
 }
 
 impl Sends {
-    /// Records with a receipt of any level.
+    /// Returns the number of acknowledged records across all `acks` levels.
     #[must_use]
     pub const fn acked(&self) -> u64 {
         self.all.acked + self.leader.acked + self.none.acked
@@ -68,49 +68,49 @@ impl Sends {
     }
 }
 
-/// Reads.
+/// Counts of read operations.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
 pub struct Reads {
-    /// Polls of consumers.
+    /// Consumer polls.
     pub polls: Calls,
-    /// Records that they returned.
+    /// Records returned by polls.
     pub records: u64,
-    /// Seeks of consumers.
+    /// Consumer seeks.
     pub seeks: u64,
-    /// Final reads of replicas; a failed one that was repeated counts twice.
+    /// Final reads of replicas. Each attempt of a retried read is counted.
     pub final_reads: Calls,
-    /// Records that they returned, counted once for each replica.
+    /// Records returned by final reads, counted once per replica.
     pub final_records: u64,
 }
 
-/// Operations of members of consumer groups.
+/// Counts of consumer group operations.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
 pub struct GroupCounts {
-    /// Partitions that members got.
+    /// Partition assignments to members.
     pub assigned: u64,
-    /// Commits.
+    /// Offset commits.
     pub commits: Calls,
-    /// Groups that read everything to the end.
+    /// Groups that consumed all records.
     pub drained: u64,
 }
 
-/// Operations of workers of queues.
+/// Counts of queue operations.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
 pub struct QueueCounts {
-    /// Records that workers got, repetitions included.
+    /// Records delivered to workers, including redeliveries.
     pub received: u64,
-    /// What they said of records, one by one or in ranges.
+    /// Settlements, each covering one record or a range of records.
     pub settled: Calls,
     /// Dead letters.
     pub letters: u64,
-    /// Queues that came to have no open record.
+    /// Queues that were fully drained.
     pub emptied: u64,
-    /// Records that were written to appear later.
+    /// Sends of delayed records.
     pub delayed: Calls,
 }
 
 impl QueueCounts {
-    /// True if nothing was done with queues or delayed records.
+    /// Returns true if the history has no operations on queues or delayed records.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
@@ -132,31 +132,31 @@ impl QueueCounts {
     }
 }
 
-/// Faults of one kind, by outcome.
+/// Counts of the faults of one type, by outcome.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
 pub struct FaultCounts {
-    /// They took effect.
+    /// Faults that took effect.
     pub installed: u64,
-    /// There was no target.
+    /// Faults that were skipped because there was no target.
     pub skipped: u64,
-    /// It is unknown whether they took effect.
+    /// Faults that may or may not have taken effect.
     pub indeterminate: u64,
 }
 
-/// What clients did, and what happened to the cluster.
+/// Counts of all client operations and injected faults in a history.
 #[derive(Debug, Clone, Default, PartialEq, Serialize)]
 pub struct Counts {
-    /// Records passed to producers, by the level of acknowledgement.
+    /// Records passed to producers, by `acks` level.
     pub sends: Sends,
-    /// Reads.
+    /// Polls, seeks and final reads.
     pub reads: Reads,
     /// Queries for offsets.
     pub list_offsets: Calls,
     /// Queries for metadata.
     pub metadata: Calls,
-    /// Operations of members of consumer groups.
+    /// Consumer group operations.
     pub groups: GroupCounts,
-    /// Operations of workers of queues; left out if there were none.
+    /// Queue operations. Omitted from the JSON if there were none.
     #[serde(skip_serializing_if = "QueueCounts::is_empty")]
     pub queues: QueueCounts,
     /// Faults by kind.

@@ -1,4 +1,5 @@
-//! Finds the times in which partitions accepted no write although one was waiting.
+//! Finds write availability gaps: periods in which a partition acknowledged no write although one was
+//! pending.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -7,58 +8,59 @@ use serde::Serialize;
 
 use crate::history::{AckLevel, History, Moment, Op, Outcome};
 
-/// Minimum length of a time without an acknowledgement that counts as unavailability. Unit: ms. Longer than
-/// the delay of a single write on a slow disk or a busy machine, shorter than what users notice.
+/// Minimum length of a gap that counts as an unavailability window, in milliseconds. It is longer than the
+/// latency of a single write on a slow disk or a busy machine, and shorter than an outage that users would
+/// notice.
 pub const WINDOW_MIN_MS: u64 = 500;
 
-/// Maximum number of partitions with their longest gap in a report.
+/// Maximum number of partitions whose longest gap is listed in a report.
 const KEPT_PARTITIONS: usize = 20;
 
-/// Times in which a partition acknowledged no `acks=all` record although one was waiting.
+/// Statistics of the periods in which a partition acknowledged no `acks=all` record although one was pending.
 ///
-/// A gap begins with the waiting send, or with the previous ack if a send was already waiting then, and ends
-/// with the next ack; failed sends do not end it. Without a later ack it ends with the last outcome of a
-/// send.
+/// A gap starts when a send is invoked, or at the previous acknowledgement if a send was already pending
+/// then. It ends at the next acknowledgement; failed sends do not end it. If no acknowledgement follows, it
+/// ends at the last send outcome.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 pub struct Gaps {
-    /// Gaps of at least [`WINDOW_MIN_MS`], over all partitions.
+    /// Number of unavailability windows (gaps of at least [`WINDOW_MIN_MS`]) across all partitions.
     pub windows: u64,
-    /// Median length of these windows. Unit: ms; 0 without windows.
+    /// Median window length in milliseconds, or 0 if there are no windows.
     pub p50_ms: u64,
-    /// 90th percentile of these lengths. Unit: ms.
+    /// 90th percentile of the window lengths, in milliseconds.
     pub p90_ms: u64,
-    /// 99th percentile of these lengths. Unit: ms.
+    /// 99th percentile of the window lengths, in milliseconds.
     pub p99_ms: u64,
-    /// Length of the longest gap, even if it is not a window. Unit: ms.
+    /// Length of the longest gap in milliseconds, even if it is too short to count as a window.
     pub longest_ms: u64,
     /// The longest gap of each partition, longest first; at most 20.
     pub partitions: Vec<Gap>,
 }
 
-/// A gap of one partition.
+/// A period in which one partition acknowledged no write although one was pending.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Gap {
     /// Topic and partition as `topic/3`.
     pub place: String,
-    /// Its length. Unit: ms.
+    /// Length of the gap in milliseconds.
     pub ms: u64,
-    /// When it began. Unit: ms since the harness began.
+    /// Start of the gap, in milliseconds since the harness started.
     pub from_ms: u64,
-    /// False if no ack ended it.
+    /// True if an acknowledgement ended the gap.
     pub ended: bool,
 }
 
-/// An event of a send.
+/// An event in the lifecycle of a send.
 #[derive(Clone, Copy)]
 enum Step {
     Began,
     Acked,
-    /// It failed, or its outcome is unknown.
+    /// The send failed, or its outcome is unknown.
     GivenUp,
 }
 
 impl Gap {
-    /// All gaps of at least [`WINDOW_MIN_MS`], by partition and time.
+    /// Returns all gaps of at least [`WINDOW_MIN_MS`], ordered by partition and time.
     #[must_use]
     pub fn windows(history: &History) -> Vec<Self> {
         let all = steps(history).into_iter().flat_map(|(place, steps)| gaps(&place, steps));
@@ -72,11 +74,11 @@ impl Gaps {
     pub fn of(history: &History) -> Self {
         let mut windows: Vec<u64> = Gap::windows(history).iter().map(|gap| gap.ms).collect();
         windows.sort_unstable();
-        // Of equal ones the first.
+        // Among gaps of equal length, pick the first.
         let longest = |gaps: Vec<Gap>| gaps.into_iter().rev().max_by_key(|gap| gap.ms);
         let mut partitions: Vec<Gap> =
             steps(history).into_iter().filter_map(|(place, steps)| longest(gaps(&place, steps))).collect();
-        // Stable, so that equal gaps stay in the order of their partitions.
+        // The sort is stable, so gaps of equal length stay in partition order.
         partitions.sort_by_key(|gap| std::cmp::Reverse(gap.ms));
         partitions.truncate(KEPT_PARTITIONS);
         Self {
@@ -93,7 +95,7 @@ impl Gaps {
 type Place = (Arc<str>, u32);
 type Steps = Vec<(Moment, Step)>;
 
-/// The events of `acks=all` sends in each partition, in order of time.
+/// Returns the events of the `acks=all` sends of each partition, in time order.
 fn steps(history: &History) -> BTreeMap<Place, Steps> {
     let mut places: BTreeMap<Place, Steps> = BTreeMap::new();
     for call in &history.calls {
@@ -142,7 +144,7 @@ fn gaps((topic, part): &Place, steps: Steps) -> Vec<Gap> {
     gaps
 }
 
-/// The given percentile of a sorted list; 0 for an empty one.
+/// Returns the given percentile of a sorted slice, or 0 if the slice is empty.
 #[must_use]
 pub fn percentile(sorted: &[u64], percent: usize) -> u64 {
     let rank = (sorted.len() * percent).div_ceil(100);

@@ -7,7 +7,7 @@ use crate::history::{
     PolledPartition, Recorder, Send, SendAnswer, value,
 };
 
-/// A recorder with a clock that the test controls. Unit: ms.
+/// A recorder with a manual clock that the test sets in milliseconds.
 struct Tape {
     recorder: Recorder,
     now: Arc<AtomicU64>,
@@ -27,7 +27,7 @@ impl Tape {
         &self.recorder
     }
 
-    /// The `n`-th send of worker 7, of one record with the value 7:n.
+    /// Records the start of worker 7's next send. The n-th send has one record with the value 7:n.
     fn send(&self, ms: u64, part: u32, acks: AckLevel) -> CallId {
         let n = self.sent.fetch_add(1, Ordering::Relaxed);
         let (topic, vals) = ("t".into(), vec![value(7, n)]);
@@ -52,8 +52,8 @@ impl Tape {
     }
 }
 
-/// Three acknowledged records, with a broker killed between the first and the second; `lost` of them are
-/// missing at the end.
+/// Builds the report of a run with three acknowledged records, in which a broker is killed between the first
+/// and the second. The last `lost` records are missing from the final reads.
 fn run(lost: usize) -> Report {
     let tape = Tape::new();
     let first = tape.send(100, 0, AckLevel::All);
@@ -138,7 +138,7 @@ fn the_json_is_one_line_with_the_figures_that_scripts_want() {
 #[test]
 fn a_gap_begins_with_the_send_that_waits_and_ends_with_the_next_ack() {
     let tape = Tape::new();
-    // Nobody waits from 10 to 5,000, so this is not a gap.
+    // No send is pending from 10 ms to 5,000 ms, so that period is not a gap.
     let first = tape.send(0, 0, AckLevel::All);
     tape.ack(10, first, 0);
     let second = tape.send(5_000, 0, AckLevel::All);
@@ -148,12 +148,12 @@ fn a_gap_begins_with_the_send_that_waits_and_ends_with_the_next_ack() {
     tape.at(6_300).fail(failed, "NotLeader");
     let third = tape.send(6_900, 0, AckLevel::All);
     tape.ack(7_000, third, 2);
-    // In another partition acks follow each other while something waits; a send that is never acked counts
-    // until its outcome.
+    // In partition 1, a second send is still pending after the first ack. It is never acknowledged, so its
+    // gap lasts until its outcome.
     let (early, late) = (tape.send(8_000, 1, AckLevel::All), tape.send(8_000, 1, AckLevel::All));
     tape.ack(8_600, early, 0);
     tape.at(9_400).info(late, "RequestTimedOut");
-    // With acks=leader or acks=none there is no guarantee.
+    // Sends with acks=leader or acks=none carry no guarantee and are ignored.
     let weak = tape.send(0, 2, AckLevel::Leader);
     tape.at(60_000).info(weak, "RequestTimedOut");
     let gaps = tape.report(&Expectations::default()).without_ack;

@@ -1,4 +1,4 @@
-//! The report as text for people.
+//! Formats a report as human-readable text.
 
 use std::fmt;
 
@@ -6,11 +6,12 @@ use super::counts::{Calls, FaultCounts, QueueCounts, SentRecords};
 use super::{Gap, Report, WINDOW_MIN_MS};
 use crate::check::{Anomaly, Finding};
 
-/// Maximum number of findings of one kind in the text; the JSON line has more.
+/// Maximum number of findings shown per anomaly in the text report. The JSON report includes more.
 const SHOWN_OF_A_KIND: usize = 3;
-/// With more kinds of findings than this, only one of each is shown, so that the text fits on one screen.
+/// If there are more anomaly types than this, only one finding of each is shown so that the report fits on
+/// one screen.
 const KINDS_IN_FULL: usize = 4;
-/// Maximum number of partitions with their longest gap in the text.
+/// Maximum number of partitions whose longest gap is shown in the text report.
 const SHOWN_GAPS: usize = 3;
 
 impl fmt::Display for Report {
@@ -76,7 +77,7 @@ impl Report {
         writeln!(f, "verdict      VIOLATED, {} findings: {}", number(self.violations), kinds.join(", "))
     }
 
-    /// The statement behind a clean verdict, limited to what was checked.
+    /// Describes what a clean result establishes, limited to what was actually checked.
     fn promise(&self) -> String {
         match self.expectations.replicas {
             0 => "no client observed a violation of the cluster's guarantees".to_owned(),
@@ -159,7 +160,7 @@ fn told(calls: Calls) -> String {
     format!("{} ok, {} failed, {} unknown", number(calls.ok), number(calls.failed), number(calls.unknown))
 }
 
-/// `3 (and 1 skipped)`.
+/// Formats fault counts, for example `3 (and 1 skipped)`.
 fn told_faults(counts: &FaultCounts) -> String {
     let mut besides = Vec::new();
     for (count, what) in [(counts.skipped, "skipped"), (counts.indeterminate, "indeterminate")] {
@@ -178,12 +179,12 @@ fn told_gap(gap: &Gap) -> String {
     format!("{}: {}, starting at {}{end}", gap.place, seconds(gap.ms), seconds(gap.from_ms))
 }
 
-/// `1.2 s`.
+/// Formats milliseconds as seconds, for example `1.2 s`.
 fn seconds(ms: u64) -> String {
     format!("{}.{} s", ms / 1_000, ms % 1_000 / 100)
 }
 
-/// `1,234,567`.
+/// Formats a number with thousands separators, for example `1,234,567`.
 fn number(n: u64) -> String {
     let digits = n.to_string();
     let mut text = String::new();

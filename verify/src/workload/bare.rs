@@ -1,7 +1,8 @@
-//! A writer without the SDK's producer: its result for a batch is one broker's answer to one request.
+//! The raw writer, which bypasses the SDK's producer so that the outcome of each batch is one broker's
+//! response to a single request.
 //!
-//! The SDK retries failures and never lets a batch overtake another. So it hides how a broker answers a
-//! single attempt, and how it handles missing sequences. Other clients and networks do not behave so well.
+//! The SDK retries failures and never reorders batches, which hides how a broker responds to a single attempt
+//! and how it handles sequence gaps. Other clients and real networks do expose these cases.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,35 +20,36 @@ use super::value;
 use super::worker::{Place, Worker};
 use crate::history::{AckLevel, Answer, CallId, Op, Send, SendAnswer, value as value_of};
 
-/// Error name for batches that were not sent.
+/// Error name recorded for a batch that was never sent.
 const NOT_SENT: &str = "not_sent";
 
-/// Answers to a batch in the right order which mean that the broker does not know the producer (any more).
+/// Error codes that, in response to an in-order batch, mean that the broker does not know the producer or no
+/// longer accepts it.
 const DEAD: [ErrorCode; 3] =
     [ErrorCode::OutOfOrderSequence, ErrorCode::ProducerFenced, ErrorCode::UnknownProducer];
 
-/// An idempotent producer of one partition.
+/// The state of the idempotent producer that writes to one partition.
 #[derive(Debug, Clone, Copy)]
 struct Lane {
     id: ProducerId,
     epoch: u16,
-    /// Number of the producer in the history.
+    /// The producer's number in the history.
     session: u64,
-    /// Sequence of the next batch; each has one record.
+    /// Sequence number of the next batch. Each batch has one record.
     next: u32,
 }
 
-/// A batch with its sequence.
+/// A single-record batch with its sequence number.
 struct Batch {
     call: CallId,
     value: u64,
     sequence: u32,
 }
 
-/// Result of one request.
+/// The outcome of one produce request.
 enum Outcome {
     Written(SendAnswer),
-    /// Certainly not written.
+    /// The batch was definitely not written.
     Refused(String),
     Unknown(String),
 }
@@ -55,9 +57,9 @@ enum Outcome {
 pub(super) struct Bare {
     worker: Worker,
     spec: BareSpec,
-    /// By partition.
+    /// The current producer of each partition.
     lanes: BTreeMap<Place, Lane>,
-    /// Address of the last known leader.
+    /// Address of the last known leader of each partition.
     leaders: BTreeMap<Place, String>,
     sessions: u32,
     values: u64,
@@ -86,12 +88,12 @@ impl Bare {
         }
     }
 
-    /// Sends one batch, or two in the wrong order.
+    /// Sends one batch, or two batches out of order.
     async fn turn(&mut self, client: &Client, place: &Place) -> Result<(), ClientError> {
         let leader = self.leader(client, place).await?;
         let lane = self.lane(client, place, &leader).await?;
-        // The first batch of a producer cannot be overtaken, because the broker would not know the producer
-        // of the second.
+        // A producer's first batch is never reordered, because the broker would not yet know the producer
+        // when the second batch arrives.
         let overtakes = lane.next > 0 && self.worker.choices.below(u64::from(self.spec.overtake_every)) == 0;
         let first = self.begin(place, lane, 0);
         if !overtakes {
@@ -104,7 +106,7 @@ impl Bare {
             unknown @ Outcome::Unknown(_) => {
                 self.end(place, &second, unknown);
                 self.end(place, &first, Outcome::Refused(NOT_SENT.to_owned()));
-                // The next batch may still arrive before it.
+                // The next batch could still arrive before this one, so start a new producer.
                 self.lanes.remove(place);
                 return Ok(());
             }
@@ -121,7 +123,7 @@ impl Bare {
         Ok(())
     }
 
-    /// The leader according to one broker.
+    /// Returns the address of the partition's leader, from the cache or from one broker's metadata.
     async fn leader(&mut self, client: &Client, place: &Place) -> Result<String, ClientError> {
         if let Some(known) = self.leaders.get(place) {
             return Ok(known.clone());
@@ -154,7 +156,7 @@ impl Bare {
         Ok(lane)
     }
 
-    /// Records the start of a send, as the `nth` batch from now on.
+    /// Records the start of a send whose sequence number is `nth` after the producer's next one.
     fn begin(&mut self, place: &Place, lane: Lane, nth: u32) -> Batch {
         let (number, sequence) = (self.worker.number, lane.next + nth);
         let value = value_of(number, self.values);
@@ -173,7 +175,7 @@ impl Bare {
         Batch { call, value, sequence }
     }
 
-    /// One request.
+    /// Sends the batch in a single produce request, without retries.
     async fn send(&mut self, client: &Client, place: &Place, lane: Lane, batch: &Batch) -> Outcome {
         let mut builder = RecordBatchBuilder::new(Compression::None);
         let now_ms = self.worker.config.clock.now_ms();
@@ -199,7 +201,7 @@ impl Bare {
         outcome
     }
 
-    /// Records the result of a batch.
+    /// Records the outcome of a batch and updates the producer state.
     fn end(&mut self, place: &Place, batch: &Batch, outcome: Outcome) {
         let Worker { recorder, .. } = &self.worker;
         match outcome {
@@ -221,7 +223,8 @@ impl Bare {
             Outcome::Unknown(error) => {
                 recorder.info(batch.call, error);
                 self.worker.count(|worker| worker.unknown += 1);
-                // Its sequence may or may not be used, so the next batch needs a new producer.
+                // The sequence number may or may not have been consumed, so the next batch needs a new
+                // producer.
                 self.lanes.remove(place);
             }
         }

@@ -1,33 +1,34 @@
-//! Random choices of one worker, derived from the workload's seed.
+//! The random number generator of one worker, derived from the workload's seed.
 
 use std::time::Duration;
 
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
-/// Each worker has its own sequence, so that adding or removing another worker does not change it.
+/// A per-worker random number generator. Each worker has its own sequence, so adding or removing other
+/// workers does not affect it.
 #[derive(Debug)]
 pub(super) struct Choices(StdRng);
 
 impl Choices {
     pub(super) fn new(seed: u64, worker: u32) -> Self {
-        // An odd multiplier spreads neighbouring workers over all seeds.
+        // Multiplying by a large odd constant spreads consecutive worker numbers across the seed space.
         let spread = u64::from(worker).wrapping_add(1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
         Self(StdRng::seed_from_u64(seed ^ spread))
     }
 
-    /// A number in `0..bound`; 0 for an empty range.
+    /// Returns a random number in `0..bound`, or 0 if `bound` is 0.
     pub(super) fn below(&mut self, bound: u64) -> u64 {
         if bound == 0 { 0 } else { self.0.random_range(0..bound) }
     }
 
-    /// A random element; `None` if the list is empty.
+    /// Returns a random element, or `None` if the list is empty.
     pub(super) fn one_of<'a, T>(&mut self, list: &'a [T]) -> Option<&'a T> {
         let at = self.below(list.len() as u64);
         list.get(usize::try_from(at).unwrap_or(0))
     }
 
-    /// A random time between 0.5 and 1.5 times `mean`.
+    /// Returns a random duration between 0.5 and 1.5 times `mean`.
     pub(super) fn around(&mut self, mean: Duration) -> Duration {
         let mean_us = u64::try_from(mean.as_micros()).unwrap_or(u64::MAX / 2);
         Duration::from_micros(mean_us / 2 + self.below(mean_us + 1))

@@ -1,4 +1,4 @@
-//! Reads the whole content of every partition from every replica at the end of a run.
+//! The final read, which reads every replica of every partition in full at the end of a run.
 
 use std::fmt;
 use std::time::Duration;
@@ -16,28 +16,30 @@ use super::spec::TopicTarget;
 use super::worker::Place;
 use crate::history::{Answer, FinalRead, Op, Recorder};
 
-/// Pause between two checks of replicas that have not caught up.
+/// Interval between checks of replicas that have not caught up, and between read attempts.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
-/// Maximum number of concurrent reads: enough to keep three brokers busy, few enough to fit into memory.
+/// Maximum number of concurrent reads: enough to keep three brokers busy, but few enough to fit in memory.
 const READS_MAX: usize = 3;
 
 /// Options of the final read.
 #[derive(Debug, Clone)]
 pub struct FinalReadSpec {
-    /// How the cluster is reached.
+    /// Client configuration for connecting to the cluster.
     pub client: ClientConfig,
     /// The topics of the workload.
     pub topics: Vec<TopicTarget>,
-    /// Worker number for the calls in the history; the workload must not use it.
+    /// Worker number under which the calls are recorded. The workload must not use it.
     pub worker: u32,
-    /// Time for all replicas to reach the leader's end, from the beginning of the read.
+    /// Time allowed for all replicas to reach the leader's end offset, measured from the start of the final
+    /// read.
     pub catch_up: Duration,
-    /// Time for reading one replica, failed attempts included.
+    /// Time allowed for reading one replica, including retries.
     pub read: Duration,
 }
 
 impl FinalReadSpec {
-    /// 30 s to catch up and 60 s for each replica, with the highest worker number.
+    /// Creates a spec with a 30 s catch-up timeout, a 60 s read timeout per replica, and the highest worker
+    /// number.
     pub fn new(client: ClientConfig, topics: Vec<TopicTarget>) -> Self {
         Self {
             client,
@@ -49,19 +51,19 @@ impl FinalReadSpec {
     }
 }
 
-/// A replica that did not catch up, or could not be read.
+/// A replica that did not catch up or could not be read.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Trouble {
     /// Topic.
     pub topic: String,
     /// Partition.
     pub partition: u32,
-    /// The broker; `None` if the whole partition is affected, for example without a leader.
+    /// The broker ID, or `None` if the whole partition is affected, for example because it has no leader.
     pub broker: Option<u32>,
-    /// True if the cluster reported the broker as in sync. Then this is a violation, and not just a replica
-    /// that is known to be behind.
+    /// True if the cluster reported the replica as in sync. In that case the problem is a violation rather
+    /// than a replica that is known to be lagging.
     pub in_sync: bool,
-    /// What is wrong.
+    /// A description of the problem.
     pub what: String,
 }
 
@@ -76,30 +78,34 @@ impl fmt::Display for Trouble {
     }
 }
 
-/// Result of the final read. The content is in the history.
+/// Summary of the final read. The records themselves are in the history.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct FinalReads {
-    /// Replicas that were read.
+    /// Number of replicas that were read.
     pub replicas: u32,
-    /// Records in them, counted once for each replica.
+    /// Number of records read, counted once per replica.
     pub records: u64,
-    /// Replicas that were not read, or not up to the leader's end. Empty if everything is fine.
+    /// Replicas that were not read, or were not read up to the leader's end offset. Empty if there were no
+    /// problems.
     pub troubles: Vec<Trouble>,
 }
 
-/// Waits until the replicas of every partition have reached the end that the leader proves by a quorum. Then
-/// reads each replica, from its log start to its high watermark, from the broker that has it. Replicas that
-/// lag or do not answer in time are reported. A replica that lags although the cluster reports it as in sync
-/// is read all the same. A replica that is known to be behind is not read, nor is a partition whose leader
-/// proves no end, because their content is not final.
+/// Waits until the replicas of every partition have reached the leader's linearizable (quorum-confirmed) end
+/// offset, then reads each replica from its log start offset to its high watermark, directly from the broker
+/// that hosts it.
 ///
-/// Call it when faults are healed and the workload has ended: while records are written, ends keep changing.
+/// Replicas that lag or do not respond in time are reported as problems. A lagging replica is still read if
+/// the cluster reports it as in sync. A lagging replica outside the ISR is not read, and neither is a
+/// partition whose leader cannot confirm its end offset, because their contents are not final.
+///
+/// Call this after all faults are healed and the workload has stopped, because end offsets keep moving while
+/// records are written.
 ///
 /// # Errors
-/// If no broker returns the replicas within `catch_up`.
+/// Fails if no broker returns the replica metadata within `catch_up_timeout`.
 ///
 /// # Cancel safety
-/// Dropping it leaves calls without an outcome in the history, which means unknown.
+/// Dropping the future leaves calls without an outcome in the history, which counts as unknown.
 pub async fn final_read(spec: &FinalReadSpec, recorder: &Recorder) -> Result<FinalReads, ClientError> {
     let client = Client::start(spec.client.clone())?;
     let places = Place::all(&spec.topics);
@@ -123,7 +129,7 @@ pub async fn final_read(spec: &FinalReadSpec, recorder: &Recorder) -> Result<Fin
                 reads.records += records;
             }
             Err(trouble) => {
-                // This reason is more specific than the lag reported before, so it replaces it.
+                // This reason is more specific than the lag reported earlier, so it replaces that entry.
                 reads.troubles.retain(|known| {
                     (&known.topic, known.partition, known.broker)
                         != (&trouble.topic, trouble.partition, trouble.broker)
@@ -141,13 +147,14 @@ struct Replica<'a> {
     broker: u32,
     in_sync: bool,
     pinned: PinnedBroker,
-    /// The end of the partition that its leader proved.
+    /// The partition's end offset, as confirmed by its leader.
     end: u64,
 }
 
 type Found<'a> = (Vec<Replica<'a>>, Vec<Trouble>);
 
-/// The replicas that can be read, and those that are not at their leader's end.
+/// Returns the replicas that can be read, and the problems of those that have not reached their leader's end
+/// offset.
 async fn look<'a>(
     client: &Client,
     spec: &FinalReadSpec,
@@ -202,7 +209,7 @@ async fn look_at<'a>(client: &Client, cluster: &pb::GetMetadataResponse, place: 
     (replicas, troubles)
 }
 
-/// Reads one replica into the history; returns the number of its records.
+/// Reads one replica into the history and returns its record count.
 async fn read_one(spec: &FinalReadSpec, recorder: &Recorder, replica: Replica<'_>) -> Result<u64, Trouble> {
     let Replica { place, broker, in_sync, pinned, end } = replica;
     let in_trouble = |what: String| trouble(place, Some((broker, in_sync)), &what);
@@ -211,8 +218,9 @@ async fn read_one(spec: &FinalReadSpec, recorder: &Recorder, replica: Replica<'_
         let op = FinalRead { topic: place.topic.clone(), part: place.part, replica: broker };
         let call = recorder.invoke(spec.worker, Op::FinalRead(op));
         let error = match tokio::time::timeout_at(deadline, replica::content(&pinned, place)).await {
-            // It had reached the end a moment ago, so a new replica has replaced it, perhaps because this
-            // very read found damage. If it stays behind, its content is accepted in the end.
+            // The replica had reached the end offset a moment ago, so it must have been replaced by a new
+            // one, perhaps because this read detected corruption. Retry, and accept its contents if it still
+            // lags at the deadline.
             Ok(Ok(content)) if content.hw < end && Instant::now() + LOOK_EVERY < deadline => {
                 let what = format!(
                     "the replica's high watermark dropped to {}, but the leader's is {end}",
@@ -239,8 +247,8 @@ async fn read_one(spec: &FinalReadSpec, recorder: &Recorder, replica: Replica<'_
     }
 }
 
-/// Errors that may be gone at the next attempt: of connections, of replicas that are being moved, of a log
-/// start that changed.
+/// Returns true for errors that a retry may resolve: connection failures, replicas being reassigned, or a
+/// changed log start offset.
 fn may_pass(error: &ApiError) -> bool {
     error.code.retriable() || error.code == ErrorCode::OffsetOutOfRange
 }

@@ -1,5 +1,4 @@
-//! Members of a consumer group, which read, commit, leave and join again; and a last member, which reads the
-//! rest.
+//! Consumer group members that consume, commit, leave and rejoin, and the final member that drains the group.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -21,11 +20,11 @@ use crate::history::{
     Recorder, Release,
 };
 
-/// Pause after a failed poll, so that a permanent error does not fill the history.
+/// Backoff after a failed poll, so that a permanent error does not flood the history.
 const ERROR_PAUSE: Duration = Duration::from_millis(200);
-/// One in this many commits is read back right after it was answered.
+/// One in this many commits is fetched back immediately after it completes.
 const ASKS_EVERY: u64 = 4;
-/// Time for leaving the group at the end.
+/// Timeout for closing the consumer and leaving the group.
 const GOODBYE: Duration = Duration::from_secs(5);
 
 pub(super) struct Member {
@@ -34,10 +33,10 @@ pub(super) struct Member {
     group: Arc<str>,
     /// Number of consumers created so far.
     consumers: u32,
-    /// Partitions of the present consumer with their epochs.
+    /// The partitions that the current consumer owns, with their assignment epochs.
     owned: BTreeMap<TopicPartition, u64>,
-    /// Partitions that were assigned since the last check. A partition may be revoked and given back with the
-    /// same epoch within one poll: then it starts again at its committed offset.
+    /// Partitions assigned since the last check. A partition can be revoked and reassigned in the same epoch
+    /// during one poll, in which case it restarts at its committed offset.
     begun: Arc<Mutex<Vec<TopicPartition>>>,
 }
 
@@ -59,16 +58,16 @@ impl Member {
         }
     }
 
-    /// Joins with a new consumer, beside a client that asks for committed offsets.
+    /// Creates a new group consumer, and a separate client for fetching committed offsets.
     fn join(&mut self) -> Result<(Client, GroupConsumer), ClientError> {
         self.consumers += 1;
         (self.owned, self.begun) = Default::default();
-        // A new client needs another seed, or its member id would be that of the previous one.
+        // Each new client needs a different seed, or it would reuse the previous client's member ID.
         let random_seed = self.worker.config.random_seed.map(|seed| seed ^ u64::from(self.consumers) << 40);
         let config = ClientConfig { random_seed, ..self.worker.config.clone() };
         let group = GroupConfig {
             session_timeout_ms: self.spec.session_timeout_ms,
-            // Commits are recorded as calls in the history.
+            // Commit manually, so that each commit is recorded as a call in the history.
             guarantee: Guarantee::Manual,
             consumer: ConsumerConfig { offset_reset: OffsetReset::Earliest, ..ConsumerConfig::default() },
             ..GroupConfig::new(self.spec.group.clone())
@@ -86,7 +85,7 @@ impl Member {
         Ok((asking, consumer))
     }
 
-    /// Reads and commits until the stop, or until it is time to restart.
+    /// Consumes and commits until `stop` is cancelled or the member is due to restart.
     async fn live(&mut self, asking: &Client, mut consumer: GroupConsumer, stop: &CancellationToken) {
         let every = self.spec.restart_every;
         let ends = (!every.is_zero()).then(|| Instant::now() + self.worker.choices.around(every));
@@ -118,7 +117,7 @@ impl Member {
                 }
             }
         }
-        // Half of the members do not leave the group properly.
+        // Half of the members exit without leaving the group, as if they had crashed.
         if self.worker.choices.below(2) == 0 {
             self.lets_go();
             let _ = tokio::time::timeout(GOODBYE, consumer.close()).await;
@@ -133,7 +132,8 @@ impl Member {
         self.worker.begin(Op::Poll(Poll { consumer: self.consumer() }))
     }
 
-    /// Records changes of the assignment during a poll, before the records that the poll returned.
+    /// Records the assignment changes that happened during a poll. They must precede the poll's records in
+    /// the history.
     fn owns(&mut self, consumer: &GroupConsumer) {
         let now = consumer.owned();
         let begun = std::mem::take(&mut *self.begun.lock().unwrap_or_else(PoisonError::into_inner));
@@ -160,7 +160,7 @@ impl Member {
         }
     }
 
-    /// The consumer closes and owns nothing any more.
+    /// Records the release of all partitions before the consumer closes.
     fn lets_go(&mut self) {
         let all: Vec<TopicPartition> = self.owned.keys().cloned().collect();
         all.iter().for_each(|at| self.release(at));
@@ -173,7 +173,7 @@ impl Member {
         self.worker.did(Op::Release(Release { consumer, group, topic, part }), Answer::Release);
     }
 
-    /// Records what a poll brought, and commits it; one of the partitions.
+    /// Records the result of a poll and commits its offsets. Returns one of the committed partitions, if any.
     async fn take(
         &self,
         call: CallId,
@@ -194,7 +194,8 @@ impl Member {
         self.commit(committer, ends).await
     }
 
-    /// Commits offsets and waits for the outcome; the first partition.
+    /// Commits offsets and waits for the outcome. Returns the first partition, or `None` if there is nothing
+    /// to commit.
     async fn commit(&self, committer: Committer, parts: Vec<CommitPart>) -> Option<TopicPartition> {
         let offsets = parts.iter().map(|end| OffsetCommit {
             at: TopicPartition { topic: end.topic.to_string(), partition: end.part.into() },
@@ -214,7 +215,7 @@ impl Member {
         Some(first)
     }
 
-    /// Reads a committed offset and records the answer.
+    /// Fetches a committed offset and records the response.
     async fn committed(&self, client: &Client, at: &TopicPartition) -> Option<u64> {
         let (topic, part) = (at.topic.as_str().into(), at.partition.0);
         let call =
@@ -238,7 +239,7 @@ impl Member {
         None
     }
 
-    /// Reads and commits everything that is there now.
+    /// Consumes and commits all records up to the current end offsets.
     async fn read_out(&mut self) -> Result<(), ClientError> {
         let (client, mut consumer) = self.join()?;
         let places: Vec<TopicPartition> = self.worker.places.iter().map(Place::at).collect();
@@ -252,7 +253,7 @@ impl Member {
                 Ok(records) => drop(self.take(call, &records, (consumer.committer(), true)).await),
                 Err(error) => self.worker.recorder.fail(call, error.code().name()),
             }
-            // Offsets that were committed before count as well: there may be nothing left to read.
+            // Offsets committed earlier count too, because there may be nothing left to read.
             for (at, end) in left.clone() {
                 if self.committed(&client, &at).await.is_some_and(|offset| offset >= end) {
                     left.remove(&at);
@@ -264,21 +265,22 @@ impl Member {
     }
 }
 
-/// Why a group could not be drained.
+/// A consumer group or queue could not be drained.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("failed to drain group {group:?}: {why}")]
 pub struct NotDrained {
-    /// The group.
+    /// The name of the group or queue.
     pub group: String,
-    /// What is missing.
+    /// Why it was not drained.
     pub why: String,
 }
 
-/// Joins a group after all its members have left, reads everything to the end, commits it, and records the
-/// success.
+/// Joins a group after all its members have left, consumes and commits all remaining records, and records the
+/// outcome.
 ///
 /// # Errors
-/// What was missing at the end of the time: the cluster does not make progress as it should.
+/// Fails if a client error occurs, or if the group is not drained before the timeout, which means that the
+/// cluster is not making progress.
 pub async fn drain(spec: &DrainSpec, recorder: &Recorder) -> Result<(), NotDrained> {
     let worker = Worker::last(spec.worker, &spec.client, recorder, &spec.topics);
     let mut last = Member::new(worker, MemberSpec { group: spec.group.clone(), ..MemberSpec::default() });

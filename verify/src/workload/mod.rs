@@ -1,9 +1,9 @@
-//! Real SDK clients at work, every call and its outcome written into a history.
+//! A workload of real SDK clients that records every call and its outcome in a history.
 //!
-//! Writers send unique values, readers poll and seek, observers ask for offsets and metadata, members of
-//! consumer groups share the reading and commit, bare writers do without the SDK's producer, workers of queues
-//! take records and say what became of them; none of them ends because of an error. What they choose comes from one seed and all time from `tokio::time`, so a
-//! workload runs in a simulation as it does against real brokers.
+//! Writers send unique values, readers poll and seek, observers query offsets and metadata, consumer group
+//! members consume and commit, raw writers bypass the SDK's producer, and queue workers receive and settle
+//! records. No worker stops because of an error. All random choices derive from one seed and all timing uses
+//! `tokio::time`, so a workload behaves the same in a simulation as against real brokers.
 //!
 //! ```no_run
 //! # async fn example(recorder: verify::history::Recorder) -> Result<(), Box<dyn std::error::Error>> {
@@ -74,27 +74,27 @@ pub struct Workload {
 }
 
 impl Workload {
-    /// Checks the specification; starts nothing.
+    /// Validates the spec and creates the workload without starting it.
     ///
     /// # Errors
-    /// Everything that cannot work.
+    /// Returns an error that lists every invalid option.
     pub fn new(spec: WorkloadSpec, recorder: Recorder) -> Result<Self, SpecError> {
         spec.validate()?;
         let progress = ProgressWatch::new(&spec);
         Ok(Self { spec, recorder, progress })
     }
 
-    /// A handle to the counters, usable at any time.
+    /// Returns a handle to the progress counters, which can be read at any time.
     pub fn progress(&self) -> ProgressWatch {
         self.progress.clone()
     }
 
-    /// Runs until `stop`, then waits at most `settle` for the outcomes of earlier sends; the rest is recorded
-    /// as unknown. Returns the final counters.
+    /// Runs until `stop` is cancelled, then waits up to the spec's `shutdown_timeout` for in-flight sends.
+    /// Sends that are still pending are recorded with an unknown outcome. Returns the final counters.
     ///
     /// # Cancel safety
-    /// Dropping it ends all workers at once; their calls in progress have no outcome in the history, which
-    /// means unknown.
+    /// Dropping the future stops all workers immediately. Their in-flight calls have no outcome in the
+    /// history, which counts as unknown.
     pub async fn run(self, stop: CancellationToken) -> Progress {
         let Self { spec, recorder, progress } = self;
         let places: Arc<[Place]> = Place::all(&spec.topics).into();
@@ -133,7 +133,7 @@ impl Workload {
             if let Err(error) = ended
                 && let Ok(panic) = error.try_into_panic()
             {
-                // A panic of a worker must not look like a finished run.
+                // Propagate the panic so that a crashed worker is not mistaken for a completed run.
                 std::panic::resume_unwind(panic);
             }
         }

@@ -1,4 +1,4 @@
-//! Queries the offsets and leaders of partitions.
+//! The observer: a worker that queries partition offsets and leaders.
 
 use std::sync::Arc;
 
@@ -47,7 +47,7 @@ impl Observer {
 
     async fn bound(&self, consumer: &Consumer, place: &Place, what: OffsetKind, stop: &CancellationToken) {
         let at = [place.at()];
-        // The SDK uses a read index for the end, but only asks the leader for the start.
+        // The SDK uses a read index for the end offset, but only asks the leader for the start offset.
         let linearizable = what == OffsetKind::End;
         let (topic, part) = (Arc::clone(&place.topic), place.part);
         let op = Op::ListOffsets(ListOffsets { topic, part, what, linearizable });
@@ -65,7 +65,7 @@ impl Observer {
         }
     }
 
-    /// Asks a random broker for its metadata.
+    /// Queries a random broker for its metadata.
     async fn metadata(&mut self, client: &Client, stop: &CancellationToken) {
         let brokers = client.brokers();
         let broker = self.worker.choices.one_of(&brokers);
@@ -86,7 +86,8 @@ impl Observer {
         }
     }
 
-    /// Returns the answer, or records the failure and returns `None`.
+    /// Awaits `request` and returns its response. If it fails or `stop` is cancelled, records the failure and
+    /// returns `None`.
     async fn until<T>(
         &self,
         stop: &CancellationToken,
@@ -110,7 +111,8 @@ impl Observer {
     }
 }
 
-/// A topic from a broker's answer. Partitions are placed by their number, up to the first missing one.
+/// Converts topic metadata to its history form. Partitions are sorted by number and truncated at the first
+/// missing one.
 fn view(topic: pb::TopicInfo) -> TopicView {
     let mut partitions = topic.partitions;
     partitions.sort_by_key(|partition| partition.partition);

@@ -1,4 +1,4 @@
-//! Progress of the workers, to decide whether a cluster makes progress.
+//! Per-worker and per-partition counters, used to decide whether a cluster is making progress.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -15,53 +15,53 @@ pub enum Role {
     Reader,
     /// Queries offsets and metadata.
     Observer,
-    /// Is a member of a consumer group.
+    /// Consumes as a member of a consumer group.
     Member,
-    /// Works on the records of a queue.
+    /// Receives and settles records from a queue.
     QueueWorker,
 }
 
-/// Counters of one worker. They only grow.
+/// The counters of one worker. They never decrease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct WorkerProgress {
-    /// Its number.
+    /// The worker number.
     pub worker: u32,
-    /// What it does.
+    /// The worker's role.
     pub role: Role,
     /// Records passed to the SDK.
     pub sent: u64,
-    /// Records with a receipt of any level.
+    /// Records acknowledged at any `acks` level.
     pub acked: u64,
-    /// Records that were certainly not written.
+    /// Records that were definitely not written.
     pub failed: u64,
     /// Records with an unknown outcome.
     pub unknown: u64,
     /// Records read.
     pub read: u64,
-    /// Successful queries: offsets, metadata, and polls without an error (for a group member: only while it
-    /// was one).
+    /// Successful offset queries, metadata queries and polls. A group member's polls count only while it is
+    /// in the group.
     pub answers: u64,
-    /// Queries and polls that ended with an error.
+    /// Queries and polls that failed.
     pub errors: u64,
 }
 
-/// Counters of one partition over all workers. They only grow.
+/// The counters of one partition, across all workers. They never decrease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct PartitionProgress {
-    /// Receipts with `acks=all`.
+    /// Records acknowledged with `acks=all`.
     pub acked: u64,
     /// Records read.
     pub read: u64,
-    /// Offset after the highest one in a receipt or a read.
+    /// One past the highest offset that was acknowledged or read.
     pub end: u64,
 }
 
-/// The counters at one moment.
+/// A snapshot of all counters.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Progress {
-    /// One for each worker, by number.
+    /// The counters of each worker, ordered by worker number.
     pub workers: Vec<WorkerProgress>,
-    /// One for each partition of the workload's topics.
+    /// The counters of each partition of the workload's topics.
     pub partitions: BTreeMap<(String, u32), PartitionProgress>,
 }
 
@@ -71,8 +71,8 @@ impl Progress {
         self.workers.iter().map(counter).sum()
     }
 
-    /// Workers without useful results since `earlier`: writers without an ack, readers and members without a
-    /// successful poll, observers without an answer.
+    /// Returns the workers that made no progress since `earlier`: writers without an acknowledgement, and
+    /// other workers without a successful poll or query.
     #[must_use]
     pub fn idle_workers(&self, earlier: &Self) -> Vec<WorkerProgress> {
         let done = |worker: &WorkerProgress| match worker.role {
@@ -89,7 +89,7 @@ impl Progress {
             .collect()
     }
 
-    /// Partitions without a new ack since `earlier`.
+    /// Returns the partitions that have had no acknowledgement since `earlier`.
     #[must_use]
     pub fn idle_partitions(&self, earlier: &Self) -> Vec<(String, u32)> {
         let idle = |(at, now): (&(String, u32), &PartitionProgress)| {
@@ -100,7 +100,7 @@ impl Progress {
     }
 }
 
-/// A cheap handle to the counters of a running workload.
+/// A cheaply cloneable handle to the counters of a running workload.
 #[derive(Debug, Clone, Default)]
 pub struct ProgressWatch {
     first_worker: u32,
@@ -133,13 +133,13 @@ impl ProgressWatch {
         Self { first_worker: spec.first_worker, now: Arc::new(Mutex::new(now)) }
     }
 
-    /// The counters now.
+    /// Returns a snapshot of the current counters.
     #[must_use]
     pub fn snapshot(&self) -> Progress {
         self.lock().clone()
     }
 
-    /// Changes the counters of one worker.
+    /// Updates the counters of one worker.
     pub(super) fn of(&self, worker: u32, change: impl FnOnce(&mut WorkerProgress)) {
         let at = worker.saturating_sub(self.first_worker) as usize;
         if let Some(counters) = self.lock().workers.get_mut(at) {
@@ -147,7 +147,7 @@ impl ProgressWatch {
         }
     }
 
-    /// Changes the counters of one partition.
+    /// Updates the counters of one partition.
     pub(super) fn at(&self, topic: &str, partition: u32, change: impl FnOnce(&mut PartitionProgress)) {
         if let Some(counters) = self.lock().partitions.get_mut(&(topic.to_owned(), partition)) {
             change(counters);

@@ -1,4 +1,4 @@
-//! The begin and the end of a queue's run: it is created, and after the workload somebody does what is left.
+//! Queue setup and teardown: creates a queue before the workload and drains it afterwards.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,21 +15,23 @@ use super::value;
 use super::worker::Worker;
 use crate::history::{Answer, Arrive, Empty, Letter, Letters, LettersAnswer, Op, OpenQueue, Recorder};
 
-/// Pause between two looks.
+/// Interval between retries and status checks.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
-/// Records that the last worker takes at a time.
+/// Maximum number of records per request while draining.
 const BATCH: u32 = 1_000;
-/// The longest wait of its calls.
+/// Long-poll timeout of each receive while draining.
 const WAIT: Duration = Duration::from_millis(200);
-/// Workers that hang up at the end, how long they would have waited, and how long the broker has to notice.
+/// Parameters of the final check for abandoned receives: how many are abandoned, their long-poll timeout, and
+/// the delay after which each is cancelled. The broker gets the same delay to notice the cancellations.
 const GONE: usize = 3;
 const GONE_WAIT: Duration = Duration::from_secs(20);
 const GONE_AFTER: Duration = Duration::from_millis(500);
 
-/// Creates a queue over topics, with the topic for its dead letters. Goes on until the cluster has done it.
+/// Creates a queue over `topics`, together with its dead letter topic. Retries transient errors until the
+/// cluster has created both.
 ///
 /// # Errors
-/// What will not pass.
+/// Returns the first permanent error.
 pub async fn open_queue(
     client: &Client,
     queue: &QueueSpec,
@@ -77,7 +79,7 @@ async fn make(client: &Client, queue: &QueueSpec, topics: &[TopicTarget]) -> Res
     until_made(ErrorCode::GroupModeDiffers, || queues.create_queue(new.clone())).await
 }
 
-/// Repeats a call until it succeeds, or an earlier attempt turns out to have.
+/// Retries `call` until it succeeds or fails with `exists`, which means that an earlier attempt succeeded.
 async fn until_made<T, F>(exists: ErrorCode, call: impl Fn() -> F) -> Result<(), ClientError>
 where
     F: Future<Output = Result<T, ClientError>>,
@@ -95,11 +97,12 @@ where
     }
 }
 
-/// Waits until no record waits for its time, does everything that a queue still has, and reads its dead
-/// letters, all into the history.
+/// Waits until all delayed records are delivered, acknowledges all records left in the queue, and reads its
+/// dead letters. All steps are recorded in the history.
 ///
 /// # Errors
-/// What was missing at the end of the time: the queue does not hand out what it has.
+/// Fails if a step does not finish before the timeout, which means that the queue is not delivering its
+/// records, or if the final check for abandoned receives fails.
 pub async fn empty(spec: &EmptySpec, recorder: &Recorder) -> Result<(), NotDrained> {
     let worker = Worker::last(spec.worker, &spec.client, recorder, &[]);
     let ended = async {
@@ -117,7 +120,7 @@ pub async fn empty(spec: &EmptySpec, recorder: &Recorder) -> Result<(), NotDrain
     ended.await.map_err(|why| NotDrained { group, why })
 }
 
-/// Waits until all delayed records have appeared.
+/// Waits until all delayed records have been delivered to their topics.
 async fn arrive(worker: &Worker, client: &Client, deadline: Instant) -> Result<(), String> {
     let mut waiting = "no broker reported the number of pending delayed records".to_owned();
     loop {
@@ -126,7 +129,7 @@ async fn arrive(worker: &Worker, client: &Client, deadline: Instant) -> Result<(
             Ok(Ok(answer)) if answer.waiting == 0 => break,
             Ok(Ok(answer)) => waiting = format!("{} delayed records are still pending", answer.waiting),
             Ok(Err(error)) => waiting = error.to_string(),
-            // What was said before says more.
+            // On timeout, keep the previous status, which is more informative.
             Err(_) => {}
         }
         if Instant::now() >= deadline {
@@ -138,7 +141,7 @@ async fn arrive(worker: &Worker, client: &Client, deadline: Instant) -> Result<(
     Ok(())
 }
 
-/// Does what is left.
+/// Receives and acknowledges records until the queue has no unsettled records.
 async fn do_rest(
     worker: &Worker,
     client: &Client,
@@ -171,7 +174,7 @@ async fn do_rest(
     Ok(())
 }
 
-/// Reads the dead letters.
+/// Reads the queue's dead letters into the history, retrying until the deadline.
 async fn letters(
     worker: &Worker,
     client: &Client,
@@ -197,12 +200,13 @@ async fn letters(
     }
 }
 
-/// Checks that workers who hung up while they waited get nothing: the last record of each partition comes again, and has to come to
-/// somebody who is there. The history is over by then.
+/// Checks that no records are leased to workers that disconnected during a long poll. The queue is rewound to
+/// redeliver the last record of each partition, and those records must go to a connected worker on their
+/// first attempt. These calls are not recorded in the history.
 async fn forgets_who_is_gone(client: &Client, queue: &QueueSpec) -> Result<(), String> {
     for _ in 0..GONE {
         match timeout(GONE_AFTER, receive(client, &queue.name, BATCH, GONE_WAIT)).await {
-            // That was the wait.
+            // The timeout cancelled the long poll, as intended.
             Err(_) => {}
             Ok(Ok(records)) => return Err(format!("received {} records from an empty queue", records.len())),
             Ok(Err(error)) => return Err(format!("long poll on the empty queue failed: {error}")),
@@ -226,7 +230,7 @@ async fn forgets_who_is_gone(client: &Client, queue: &QueueSpec) -> Result<(), S
     }
 }
 
-/// Number of records that a queue has not done, by the word of all leaders.
+/// Returns the number of unsettled records in a queue, as reported by all partition leaders.
 async fn open(client: &Client, queue: &str) -> Result<u64, String> {
     let request = pb::DescribeQueueRequest { name: queue.to_owned() };
     let queue = client.queues().describe_queue(request).await.map_err(|error| error.to_string())?;
@@ -258,7 +262,8 @@ async fn all_letters(client: &Client, topic: &str) -> Result<Vec<Letter>, Client
     }
 }
 
-/// A dead letter in the form of the history. One that does not say where it is from is from nowhere.
+/// Converts a dead letter to its history form. If its origin cannot be parsed, the topic is empty and the
+/// partition and offset are 0.
 fn letter(letter: pb::DeadLetter) -> Letter {
     let place = letter.origin.rsplit_once('@').and_then(|(of, offset)| {
         let (topic, part) = of.rsplit_once('/')?;

@@ -1,4 +1,4 @@
-//! A worker of a queue: gets records, and says what became of each; sometimes late, sometimes not at all.
+//! The queue worker, which receives and settles records. It sometimes settles them late or not at all.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -15,17 +15,19 @@ use super::value;
 use super::worker::{STOPPED, Worker};
 use crate::history::{Answer, CallId, Op, Receive, ReceiveAnswer, Received, ReceivedPartition, Settle, Word};
 
-/// Pause after a failed call, so that a permanent error does not fill the history.
+/// Backoff after a failed call, so that a permanent error does not flood the history.
 const ERROR_PAUSE: Duration = Duration::from_millis(200);
-/// One in this many records never succeeds, whoever has it, in a queue that gives records up.
+/// If the queue has a dead letter topic, one in this many records is a poison record that fails on every
+/// worker.
 const POISONED: u64 = 31;
-/// The same for those that a worker rejects.
+/// If the queue has a dead letter topic, one in this many records is rejected by every worker.
 const REJECTED: u64 = 37;
-/// One in this many answers finds a worker that dies, or that is slower than its leases.
+/// For one in this many received batches the worker simulates a crash, and equally often it stalls for about
+/// the lease duration.
 const LATE_ONE_IN: u64 = 25;
-/// One in this many calls is given up by its worker before the answer comes.
+/// One in this many receives is cancelled after a random delay if no response has arrived by then.
 const HANGS_UP_ONE_IN: u64 = 25;
-/// Error in the history for such calls.
+/// Error name recorded for a cancelled receive.
 const HUNG_UP: &str = "hung_up";
 
 pub(super) struct QueueWorker {
@@ -34,7 +36,7 @@ pub(super) struct QueueWorker {
     queue: Arc<str>,
 }
 
-/// A record with its lease.
+/// A received record and its lease.
 pub(super) struct Leased {
     topic: Arc<str>,
     part: u32,
@@ -43,7 +45,7 @@ pub(super) struct Leased {
 }
 
 impl Leased {
-    /// How often the record was given to a worker.
+    /// Returns how many times the record has been delivered.
     pub(super) fn attempt(&self) -> u32 {
         self.record.attempt
     }
@@ -96,13 +98,14 @@ impl QueueWorker {
     async fn work(&mut self, client: &Client, records: Vec<Leased>, stop: &CancellationToken) {
         let lease = Duration::from_millis(u64::from(self.spec.queue.lease_ms));
         match self.worker.choices.below(LATE_ONE_IN) {
-            // It dies: its records come again when their leases end.
+            // Simulate a crash: the records are redelivered when their leases expire.
             0 => return,
-            // Another worker may have them by now.
+            // Stall, so that the records may be redelivered to another worker in the meantime.
             1 => pause(self.worker.choices.around(lease), stop).await,
             _ => pause(self.worker.choices.around(self.spec.work), stop).await,
         }
-        // A record that is not over holds up those of its key behind it.
+        // In a keyed queue, a record that is not acknowledged or rejected blocks later records with the same
+        // key.
         let mut held_up = BTreeSet::new();
         let said: Vec<(Leased, Outcome)> = records
             .into_iter()
@@ -122,7 +125,7 @@ impl QueueWorker {
         settle(client, &self.worker, &self.queue, said).await;
     }
 
-    /// What becomes of a record; `None` if the worker forgets it.
+    /// Chooses how to settle a record. `None` means that the worker never settles it.
     fn outcome(&mut self, value: u64) -> Option<Outcome> {
         if self.spec.queue.letters.is_some() {
             if value.is_multiple_of(POISONED) {
@@ -137,19 +140,19 @@ impl QueueWorker {
             0 => None,
             1 => Some(Outcome::ReleaseAfterMs(0)),
             2 => Some(Outcome::ReleaseAfterMs(choices.below(500))),
-            // What fails again and again is given up, which is no fault.
+            // A record that fails repeatedly is dead-lettered, which is not a violation.
             3 => Some(Outcome::Failed("bad luck".to_owned())),
             _ => Some(Outcome::Done(true)),
         }
     }
 }
 
-/// Records the begin of a request for records.
+/// Records the start of a receive.
 pub(super) fn begin(worker: &Worker, queue: &Arc<str>) -> CallId {
     worker.begin(Op::Receive(Receive { queue: Arc::clone(queue), in_order: true }))
 }
 
-/// Records what a worker got.
+/// Records the result of a successful receive.
 pub(super) fn end(worker: &Worker, call: CallId, records: &[Leased]) {
     let mut parts: Vec<ReceivedPartition> = Vec::new();
     for Leased { topic, part, record, .. } in records {
@@ -170,7 +173,7 @@ pub(super) fn end(worker: &Worker, call: CallId, records: &[Leased]) {
     });
 }
 
-/// Asks a queue for records.
+/// Receives up to `max_records` records from a queue.
 pub(super) async fn receive(
     client: &Client,
     queue: &str,
@@ -203,7 +206,7 @@ impl From<pb::LeasedRecord> for Leased {
     }
 }
 
-/// Tells the queue what became of records, neighbours as a range.
+/// Settles records and records the outcomes. Adjacent records with the same outcome are settled as one range.
 pub(super) async fn settle(client: &Client, worker: &Worker, queue: &Arc<str>, said: Vec<(Leased, Outcome)>) {
     let ranges = ranges(said);
     if ranges.is_empty() {
@@ -236,19 +239,20 @@ pub(super) async fn settle(client: &Client, worker: &Worker, queue: &Arc<str>, s
     }
 }
 
-/// Records that stand side by side, came together, and have the same outcome.
+/// Records with consecutive offsets that were received together and have the same outcome.
 struct Range {
     topic: Arc<str>,
     part: u32,
     off: u64,
     last: u64,
-    /// The lease of the first one.
+    /// The lease of the first record.
     first: String,
     outcome: Outcome,
 }
 
 impl Range {
-    /// The text of the lease: `orders/3@4711-4790:1f00000002` for several records.
+    /// Returns the lease string for the range, for example `orders/3@4711-4790:1f00000002` for several
+    /// records.
     fn lease(&self) -> String {
         match self.first.rsplit_once(':') {
             Some((place, number)) if self.last > self.off => format!("{place}-{}:{number}", self.last),

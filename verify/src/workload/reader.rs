@@ -1,4 +1,4 @@
-//! Polls, seeks now and then, and records the results.
+//! The reader: a worker that polls, occasionally seeks, and records the results.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,19 +14,19 @@ use super::value;
 use super::worker::{Place, STOPPED, Worker};
 use crate::history::{Answer, Op, Poll, PollAnswer, PolledPartition, Seek, SeekTo};
 
-/// Pause after a failed poll or assignment, so that a permanent error does not fill the history.
+/// Backoff after a failed poll or assignment, so that a permanent error does not flood the history.
 const ERROR_PAUSE: Duration = Duration::from_millis(200);
-/// Maximum distance of a seek backwards: problems are most likely among recent records.
+/// Maximum number of records to seek backwards. Bugs are most likely to affect recent records.
 const SEEK_BACK_MAX: u64 = 1_000;
 
-/// What a reader has read of one partition.
+/// The range of offsets that a reader has read from one partition.
 #[derive(Debug, Clone, Copy)]
 struct Seen {
-    /// The lowest offset; a log may begin anywhere.
+    /// The lowest offset read. A log may start at any offset.
     first: u64,
-    /// Offset after the highest one.
+    /// One past the highest offset read.
     end: u64,
-    /// Timestamp of any record.
+    /// Timestamp of one of the records read, used as a seek target.
     timestamp_ms: i64,
 }
 
@@ -44,7 +44,7 @@ impl Reader {
     }
 
     pub(super) async fn run(mut self, stop: CancellationToken) {
-        // Stops between two polls or during one: dropping a poll loses nothing.
+        // The reader can stop between polls or during one, because dropping a poll loses no records.
         while !stop.is_cancelled() {
             let assigned = tokio::select! {
                 biased;
@@ -65,8 +65,8 @@ impl Reader {
     /// Creates a consumer that starts at the beginning of every partition.
     async fn assign(&mut self) -> Result<Consumer, ClientError> {
         let client = Client::start(self.worker.config.clone())?;
-        // An automatic reset would skip records silently; with `Error` it becomes a seek that the history
-        // shows.
+        // An automatic offset reset would skip records silently. With `Error`, the reset is an explicit seek
+        // that appears in the history.
         let config = ConsumerConfig { offset_reset: OffsetReset::Error, ..ConsumerConfig::default() };
         let mut consumer = client.consumer(config)?;
         let all = self.worker.places.iter().map(|place| (&*place.topic, place.part));
@@ -78,7 +78,7 @@ impl Reader {
         Ok(consumer)
     }
 
-    /// Reads until the stop, or until the consumer should be replaced.
+    /// Polls until `stop` is cancelled or the consumer must be replaced.
     async fn read(&mut self, mut consumer: Consumer, stop: &CancellationToken) {
         let mut seek_at = self.next_seek();
         loop {
@@ -140,7 +140,7 @@ impl Reader {
         PollAnswer { parts }
     }
 
-    /// Continues after an error. It does not name the partition, so all positions are set again.
+    /// Recovers from a poll error. The error does not identify the partition, so every position is set again.
     fn go_on(&mut self, consumer: &mut Consumer, error: &ClientError) {
         let gone = error.code() == ErrorCode::OffsetOutOfRange;
         let positions = consumer.positions();
@@ -202,7 +202,7 @@ impl Reader {
     }
 }
 
-/// Records in the form of the history, by partition.
+/// Converts consumed records to their history form, grouped by partition.
 pub(super) fn polled_parts(records: &[ConsumedRecord]) -> Vec<PolledPartition> {
     let mut parts: Vec<PolledPartition> = Vec::new();
     for record in records {
@@ -223,7 +223,7 @@ pub(super) fn polled_parts(records: &[ConsumedRecord]) -> Vec<PolledPartition> {
     parts
 }
 
-/// Sleeps, but returns early at the stop.
+/// Sleeps for `duration`, or until `stop` is cancelled.
 pub(super) async fn pause(time: Duration, stop: &CancellationToken) {
     tokio::select! {
         biased;

@@ -1,4 +1,4 @@
-//! Reads one replica of one partition completely from its broker.
+//! Reads one replica of a partition in full from the broker that hosts it.
 
 use client::PinnedBroker;
 use wire::api_error::ApiError;
@@ -11,10 +11,10 @@ use super::value;
 use super::worker::Place;
 use crate::history::{FinalReadAnswer, FinalRecord};
 
-/// Maximum size of one fetch. Unit: bytes.
+/// Maximum size of one fetch, in bytes.
 const PAGE_BYTES: u32 = 4 << 20;
 
-/// The high watermark or log start of this broker's own replica.
+/// Returns the high watermark or log start offset of the broker's local replica.
 pub(super) async fn bound(
     broker: &PinnedBroker,
     place: &Place,
@@ -32,11 +32,11 @@ pub(super) async fn bound(
     }
 }
 
-/// Everything from the log start to the high watermark of this replica at the beginning of the call.
+/// Reads all records from the replica's log start offset to its high watermark as of the start of the call.
 ///
 /// # Errors
-/// The broker's; `corrupt_batch` if a batch fails its checksum; `internal` if a page has nothing below the
-/// watermark.
+/// Returns the broker's error, `corrupt_batch` if a batch fails its checksum, or `internal` if a fetch below
+/// the high watermark returns no data.
 pub(super) async fn content(broker: &PinnedBroker, place: &Place) -> Result<FinalReadAnswer, ApiError> {
     let earliest = pb::partition_offset_query::At::Earliest(true);
     let start = bound(broker, place, earliest, false).await?;
@@ -44,7 +44,7 @@ pub(super) async fn content(broker: &PinnedBroker, place: &Place) -> Result<Fina
     let mut from = start;
     loop {
         let page = page(broker, place, from).await?;
-        // The first page determines the end, which would otherwise keep moving.
+        // The first page fixes the end offset, which could otherwise keep advancing.
         if from == start {
             read.hw = page.high_watermark;
         }
@@ -88,7 +88,8 @@ async fn page(broker: &PinnedBroker, place: &Place, offset: u64) -> Result<pb::P
     }
 }
 
-/// Adds the records of a page from `from` up to the watermark; returns the offset after them.
+/// Appends the records of a page that lie between `from` and the high watermark. Returns the offset after the
+/// page's last batch.
 fn take(read: &mut FinalReadAnswer, from: u64, batches: bytes::Bytes) -> Result<u64, ApiError> {
     let mut next = from;
     for batch in split_batches(batches) {

@@ -1,4 +1,4 @@
-//! Options of a workload: writers, readers, topics, rates.
+//! Workload configuration: writers, readers, topics and rates.
 
 use std::fmt;
 use std::ops::RangeInclusive;
@@ -9,68 +9,70 @@ use client::{ClientConfig, ProducerConfig};
 
 use super::value;
 
-/// Client configuration by worker number. Each worker has its own client, and so its own connections.
+/// Returns the client configuration for a worker number. Each worker has its own client and therefore its own
+/// connections.
 pub type Clients = Arc<dyn Fn(u32) -> ClientConfig + Send + Sync>;
 
-/// Worker numbers must be below this: a value has 24 bits for its worker, and the last number is reserved for
-/// the foreign value.
+/// Exclusive upper bound on worker numbers. A value has 24 bits for the worker, and the highest number is
+/// reserved for the foreign value.
 const WORKERS_END: u32 = (1 << 24) - 1;
 
-/// An existing topic.
+/// An existing topic that the workload uses.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct TopicTarget {
-    /// Its name.
+    /// The topic name.
     pub name: String,
-    /// Its number of partitions, at least 1.
+    /// The number of partitions, at least 1.
     pub partitions: u32,
 }
 
 impl TopicTarget {
-    /// A topic by name and number of partitions.
+    /// Creates a target from a topic name and its partition count.
     pub fn new(name: impl Into<String>, partitions: u32) -> Self {
         Self { name: name.into(), partitions }
     }
 }
 
-/// Who chooses the partition of a record.
+/// How a writer chooses the partition of each record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Placement {
-    /// The writer, in turn.
+    /// The writer cycles through the partitions.
     RoundRobin,
-    /// The writer, at random.
+    /// The writer picks a random partition.
     Random,
-    /// The SDK, by the hash of one of this many random keys. At least 1.
+    /// The SDK hashes a key, chosen at random from this many keys. Must be at least 1.
     Keyed(u32),
-    /// The writer, always this partition of the first topic. Its window only has records of this partition,
-    /// so its acks show when the partition accepts writes.
+    /// The writer always uses this partition of the first topic. All its in-flight records belong to that
+    /// partition, so its acknowledgements show when the partition accepts writes.
     Pinned(u32),
 }
 
-/// One writer.
+/// Configuration of one writer.
 #[derive(Debug, Clone)]
 pub struct WriterSpec {
-    /// Settings of its producer: acks, batching, timeouts. The partitioner must be the default one.
+    /// Producer settings such as acks, batching and timeouts. The partitioner must be the default one.
     pub producer: ProducerConfig,
-    /// Who chooses partitions.
+    /// How partitions are chosen.
     pub placement: Placement,
-    /// Records in flight. Range 1..=10_000.
+    /// Maximum number of records in flight. Range 1..=10_000.
     pub window: u32,
-    /// Time between two sends; zero: as fast as the window allows.
+    /// Interval between sends. Zero sends as fast as `max_in_flight` allows.
     pub pace: Duration,
-    /// Size of a value: the 16 digits of its number, and padding. Unit: bytes. Range 16..=1 MiB.
+    /// Size of each record value in bytes: 16 hex digits plus padding. Range 16..=1 MiB.
     pub value_bytes: u32,
-    /// Number of records after which the writer drops its client and continues with a new one, as an
-    /// application that restarts does; records in flight then have an unknown outcome. `None`: never.
+    /// Number of records after which the writer replaces its client, simulating an application restart.
+    /// Records in flight at that point may have an unknown outcome. `None` disables restarts.
     pub restart_after: Option<u32>,
-    /// Longest time after which a record appears in its topic; each has a time of its own. Zero: at once.
+    /// Maximum delivery delay. Each record gets its own random delay. Zero sends records without a delay.
     pub delay: Duration,
 }
 
 impl Default for WriterSpec {
-    /// An idempotent producer with acks=all, eight records in flight, 100 per second, round robin.
+    /// An idempotent producer with acks=all, eight records in flight, 100 records per second and round-robin
+    /// partitioning.
     fn default() -> Self {
         Self {
-            // Short, so that even a run of a few seconds has records with an unknown outcome.
+            // Short timeouts, so that even a brief run has records with an unknown outcome.
             producer: ProducerConfig {
                 delivery_timeout_ms: 20_000,
                 max_block_ms: 20_000,
@@ -86,12 +88,12 @@ impl Default for WriterSpec {
     }
 }
 
-/// One reader: a consumer of all partitions.
+/// Configuration of one reader, which consumes all partitions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ReaderSpec {
-    /// Longest wait of one poll.
+    /// Maximum time that one poll waits.
     pub poll: Duration,
-    /// Mean time between two seeks; zero: no seeks, it reads from the start.
+    /// Mean interval between seeks. Zero disables seeks, so the reader reads sequentially from the start.
     pub seek_every: Duration,
 }
 
@@ -101,10 +103,10 @@ impl Default for ReaderSpec {
     }
 }
 
-/// One observer: it queries the ends of partitions and metadata.
+/// Configuration of one observer, which queries partition offsets and metadata.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ObserverSpec {
-    /// Time between two queries.
+    /// Interval between queries.
     pub pace: Duration,
 }
 
@@ -114,17 +116,18 @@ impl Default for ObserverSpec {
     }
 }
 
-/// One member of a consumer group that reads all topics. It commits its records after each poll.
+/// Configuration of one consumer group member. It consumes all topics and commits after each poll.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MemberSpec {
     /// The group.
     pub group: String,
-    /// Longest wait of one poll.
+    /// Maximum time that one poll waits.
     pub poll: Duration,
-    /// Time without heartbeats after which the group gives its partitions to others. Range 1_000..=1_800_000.
+    /// Time without heartbeats after which the group reassigns the member's partitions. Range
+    /// 1_000..=1_800_000.
     pub session_timeout_ms: u32,
-    /// Mean time after which it ends and is replaced; every other time it does not leave the group properly.
-    /// Zero: never.
+    /// Mean time after which the member exits and is replaced. Half of the time it exits without leaving the
+    /// group. Zero disables restarts.
     pub restart_every: Duration,
 }
 
@@ -139,16 +142,18 @@ impl Default for MemberSpec {
     }
 }
 
-/// One writer without the SDK's producer: each batch is one request to one broker, sent once, with a short
-/// timeout. It has an idempotent producer for each partition, and now and then sends two batches in the wrong
-/// order, as a network may: the later one must be refused until the earlier one has arrived.
+/// Configuration of one raw writer, which bypasses the SDK's producer and sends each batch once, as one
+/// request to one broker, with a short timeout.
+///
+/// It uses one idempotent producer per partition and occasionally sends two batches out of order, as a
+/// network might. The broker must reject the later batch until the earlier one has arrived.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct BareSpec {
-    /// Time between two batches.
+    /// Interval between batches.
     pub pace: Duration,
-    /// Timeout of a batch; after that its outcome is unknown. Unit: ms. At least 1.
+    /// Request timeout in milliseconds, after which the batch's outcome is unknown. At least 1.
     pub timeout_ms: u32,
-    /// Sends two batches in the wrong order once in this many times. At least 1.
+    /// One in this many sends is a pair of batches sent out of order. At least 1.
     pub overtake_every: u32,
 }
 
@@ -158,27 +163,28 @@ impl Default for BareSpec {
     }
 }
 
-/// A queue over all topics of the workload.
+/// Configuration of a queue that consumes all topics of the workload.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct QueueSpec {
-    /// The group.
+    /// The queue name.
     pub name: String,
-    /// True if records of one key come one after the other.
+    /// True if records with the same key are delivered in order (FIFO per key).
     pub keyed: bool,
-    /// Topic for records that are given up; `None`: none are.
+    /// The dead letter topic, or `None` to disable dead-lettering.
     pub letters: Option<String>,
-    /// A record that failed this often is given up, if there is a topic for it.
+    /// Number of failed attempts after which a record is dead-lettered, if there is a dead letter topic.
     pub max_attempts: u32,
-    /// Replicas of that topic.
+    /// Replication factor of the dead letter topic.
     pub replicas: u32,
-    /// How long a worker has for a record. Range 1_000..=43_200_000.
+    /// Lease duration (visibility timeout) in milliseconds. Range 1_000..=43_200_000.
     pub lease_ms: u32,
-    /// The pause after the first failure of a record, and the longest.
+    /// The retry backoff, from the initial delay after a record's first failure to the maximum delay.
     pub backoff: RangeInclusive<Duration>,
 }
 
 impl QueueSpec {
-    /// A queue with short leases and pauses, so that records come again within a run of a few seconds.
+    /// Creates a spec with a short lease and backoff, so that records are redelivered even in a run of a few
+    /// seconds.
     pub fn new(name: impl Into<String>) -> Self {
         Self {
             name: name.into(),
@@ -192,42 +198,42 @@ impl QueueSpec {
     }
 }
 
-/// One worker of a queue. Some of its records it forgets, gives back or fails; now and then it is slower than
-/// its leases.
+/// Configuration of one queue worker. It abandons, releases or nacks some of its records, and occasionally
+/// outlasts its leases.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct QueueWorkerSpec {
-    /// The queue, which exists.
+    /// The queue, which must already exist.
     pub queue: QueueSpec,
-    /// Most records at a time. Range 1..=10_000.
+    /// Maximum number of records per receive. Range 1..=10_000.
     pub batch: u32,
-    /// Mean time that it works on them.
+    /// Mean time spent processing a batch.
     pub work: Duration,
-    /// Longest wait for records.
+    /// Maximum time that one receive waits for records.
     pub wait: Duration,
 }
 
 impl QueueWorkerSpec {
-    /// Up to 20 records at a time, for some 30 ms.
+    /// Creates a spec that receives up to 20 records at a time and processes them for about 30 ms.
     #[must_use]
     pub const fn new(queue: QueueSpec) -> Self {
         Self { queue, batch: 20, work: Duration::from_millis(30), wait: Duration::from_millis(300) }
     }
 }
 
-/// Options of the last worker of a queue, see [`empty`](super::empty).
+/// Options for draining a queue after the workload. See [`drain_queue`](super::drain_queue).
 #[derive(Debug, Clone)]
 pub struct EmptySpec {
     /// Client configuration.
     pub client: ClientConfig,
     /// Worker number, which must be unique in the history.
     pub worker: u32,
-    /// The queue; `None`: there are only delayed records to wait for.
+    /// The queue, or `None` to only wait for delayed records.
     pub queue: Option<QueueSpec>,
-    /// Time for everything, including the end of leases of workers that are gone.
+    /// Overall timeout, including the time for the leases of stopped workers to expire.
     pub patience: Duration,
 }
 
-/// Options of the last member of a group, see [`drain`](super::drain).
+/// Options for draining a consumer group after the workload. See [`drain_group`](super::drain_group).
 #[derive(Debug, Clone)]
 pub struct DrainSpec {
     /// Client configuration.
@@ -236,19 +242,20 @@ pub struct DrainSpec {
     pub worker: u32,
     /// The group.
     pub group: String,
-    /// Its topics.
+    /// The topics that the group consumes.
     pub topics: Vec<TopicTarget>,
-    /// Time for everything, including the end of sessions of failed members.
+    /// Overall timeout, including the time for the sessions of crashed members to expire.
     pub patience: Duration,
 }
 
-/// A workload. Workers are numbered from `first_worker`: writers, then readers, observers, members, bare
-/// writers, and workers of queues.
+/// Configuration of a workload. Workers are numbered from `first_worker` in this order: writers, readers,
+/// observers, group members, raw writers, queue workers.
 #[derive(Clone)]
 pub struct WorkloadSpec {
-    /// Seed of all choices of the workload. The clients have their own seeds in their configuration.
+    /// Seed for all random choices of the workload. The clients have separate seeds in their configuration.
     pub seed: u64,
-    /// Number of the first worker. Two workloads in one history, or on one topic, need different numbers.
+    /// Number of the first worker. Workloads that share a history or a topic must use disjoint worker
+    /// numbers.
     pub first_worker: u32,
     /// Client configuration of each worker.
     pub clients: Clients,
@@ -260,13 +267,14 @@ pub struct WorkloadSpec {
     pub readers: Vec<ReaderSpec>,
     /// The observers.
     pub observers: Vec<ObserverSpec>,
-    /// The members of consumer groups.
+    /// The consumer group members.
     pub members: Vec<MemberSpec>,
-    /// The writers without the SDK's producer.
+    /// The raw writers, which bypass the SDK's producer.
     pub bare: Vec<BareSpec>,
-    /// The workers of queues.
+    /// The queue workers.
     pub queue_workers: Vec<QueueWorkerSpec>,
-    /// Time after the stop to wait for the outcomes of earlier sends; the rest is unknown.
+    /// How long to wait for in-flight sends after the workload is stopped. Sends still pending after that
+    /// have an unknown outcome.
     pub settle: Duration,
 }
 
@@ -288,7 +296,7 @@ impl fmt::Debug for WorkloadSpec {
 }
 
 impl WorkloadSpec {
-    /// Two writers, one reader from the start, one that seeks, one observer.
+    /// Creates a workload with two writers, one sequential reader, one seeking reader and one observer.
     pub fn new(seed: u64, clients: Clients, topics: Vec<TopicTarget>) -> Self {
         Self {
             seed,
@@ -316,10 +324,10 @@ impl WorkloadSpec {
         u32::try_from(writers + self.readers.len() + self.observers.len() + groups).unwrap_or(u32::MAX)
     }
 
-    /// Finds all invalid options.
+    /// Validates all options.
     ///
     /// # Errors
-    /// All problems in one sentence.
+    /// Returns one error that lists every problem.
     pub fn validate(&self) -> Result<(), SpecError> {
         let mut wrong = Vec::new();
         let mut check = |holds: bool, what: &str| {
@@ -392,7 +400,7 @@ impl WorkloadSpec {
     }
 }
 
-/// An invalid workload.
+/// An invalid workload configuration.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct SpecError(String);

@@ -1,5 +1,5 @@
-//! Workloads without a cluster: every call has an outcome, no worker ends early, and the same seed gives the
-//! same history.
+//! Tests of workloads without a cluster: every call gets an outcome, no worker exits early, and the same seed
+//! produces the same history.
 
 use std::io;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 use super::*;
 use crate::history::{History, Op, Outcome};
 
-/// A network without any listener.
+/// A connector that refuses every connection.
 #[derive(Debug)]
 struct Nobody;
 

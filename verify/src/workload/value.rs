@@ -1,14 +1,14 @@
-//! Values as stored in records: their unique number in hex, and padding.
+//! Encodes record values as a unique number in hex, followed by padding.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::history::FOREIGN;
 
-/// Digits of the number. Unit: bytes.
+/// Number of hex digits in an encoded value, at one byte each.
 pub(super) const DIGITS: u32 = 16;
 const PADDING: u8 = b'.';
 
-/// The bytes of a value, `size` of them but at least its digits.
+/// Encodes `value` and pads it to `size` bytes. The result is never shorter than the digits.
 pub fn encode(value: u64, size: u32) -> Bytes {
     let size = size.max(DIGITS) as usize;
     let mut bytes = BytesMut::with_capacity(size);
@@ -17,8 +17,8 @@ pub fn encode(value: u64, size: u32) -> Bytes {
     bytes.freeze()
 }
 
-/// The value of a record, or [`FOREIGN`] for any content that [`encode`] does not produce: a changed byte in
-/// the padding is as wrong as one in the digits.
+/// Decodes a record's value. Returns [`FOREIGN`] for any payload that [`encode`] cannot produce, so a
+/// corrupted padding byte is detected just like a corrupted digit.
 pub fn decode(bytes: Option<&[u8]>) -> u64 {
     let Some((digits, padding)) = bytes.and_then(|bytes| bytes.split_at_checked(DIGITS as usize)) else {
         return FOREIGN;

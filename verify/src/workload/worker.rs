@@ -1,4 +1,4 @@
-//! State that all workers of a workload have, whatever their role.
+//! State shared by all worker roles of a workload.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use super::progress::{ProgressWatch, WorkerProgress};
 use super::spec::TopicTarget;
 use crate::history::{Answer, CallId, Op, Recorder};
 
-/// A partition of the workload.
+/// A partition that the workload uses.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Place {
     pub(super) topic: Arc<str>,
@@ -19,7 +19,7 @@ pub(super) struct Place {
 }
 
 impl Place {
-    /// As the SDK names it.
+    /// Converts the partition to the SDK's type.
     pub(super) fn at(&self) -> TopicPartition {
         TopicPartition { topic: self.topic.to_string(), partition: self.part.into() }
     }
@@ -33,7 +33,7 @@ impl Place {
     }
 }
 
-/// State of every worker.
+/// The state that every worker has, regardless of its role.
 #[derive(Debug)]
 pub(super) struct Worker {
     pub(super) number: u32,
@@ -45,7 +45,7 @@ pub(super) struct Worker {
 }
 
 impl Worker {
-    /// A worker that does what is left after the workload.
+    /// Creates a worker that drains a group or queue after the workload has stopped.
     pub(super) fn last(
         number: u32,
         config: &ClientConfig,
@@ -62,18 +62,18 @@ impl Worker {
         }
     }
 
-    /// Records the begin of a call.
+    /// Records the start of a call.
     pub(super) fn begin(&self, op: Op) -> CallId {
         self.recorder.invoke(self.number, op)
     }
 
-    /// Records a call that is over at once.
+    /// Records a call that succeeds immediately.
     pub(super) fn did(&self, op: Op, answer: Answer) {
         let call = self.begin(op);
         self.recorder.ok(call, answer);
     }
 
-    /// Changes its counters.
+    /// Updates this worker's progress counters.
     pub(super) fn count(&self, change: impl FnOnce(&mut WorkerProgress)) {
         self.progress.of(self.number, change);
     }
@@ -85,12 +85,12 @@ impl Worker {
         topics
     }
 
-    /// Number of the worker's `n`-th producer or consumer; unique in the run.
+    /// Returns the ID of this worker's `n`-th producer or consumer, which is unique within the run.
     pub(super) fn session(&self, n: u32) -> u64 {
         u64::from(self.number) << 32 | u64::from(n)
     }
 
-    /// Records a call that ended with an error.
+    /// Records a call that returned an error.
     pub(super) fn note_error(&self, call: CallId, error: &ClientError) {
         match error {
             ClientError::Unknown(_) => self.recorder.info(call, error.code().name()),
@@ -100,5 +100,5 @@ impl Worker {
     }
 }
 
-/// Error in the history for calls that were in progress when the workload ended.
+/// Error name recorded for calls that were in flight when the workload stopped.
 pub(super) const STOPPED: &str = "workload_stopped";

@@ -1,4 +1,4 @@
-//! Sends unique values and records their outcomes.
+//! The writer: a worker that sends unique values and records the outcome of each send.
 
 use std::time::Duration;
 
@@ -16,19 +16,19 @@ use super::value;
 use super::worker::{Place, STOPPED, Worker};
 use crate::history::{AckLevel, Answer, CallId, Delay, Op, Send, SendAnswer, value as value_of};
 
-/// Pause after the SDK refused to create a producer, which only happens with an invalid configuration.
+/// Backoff after the SDK fails to create a producer, which happens only with an invalid configuration.
 const REFUSED_PAUSE: Duration = Duration::from_secs(1);
-/// Time that a producer has to finish its records in flight when it is closed properly.
+/// Time allowed for a producer to flush its in-flight records during a graceful close.
 const CLOSE_WITHIN: Duration = Duration::from_secs(2);
 
-/// A record in flight.
+/// An in-flight record.
 #[derive(Debug)]
 struct Sent {
     call: CallId,
     place: Place,
 }
 
-/// A record with its outcome.
+/// A sent record and its outcome.
 struct Landed {
     sent: Sent,
     outcome: Result<RecordMetadata, DeliveryError>,
@@ -44,7 +44,7 @@ pub(super) struct Writer {
     /// Number of records passed to the current producer.
     seq: u64,
     open: FuturesUnordered<BoxFuture<'static, Landed>>,
-    /// Calls in `open`, kept for those that never get an outcome.
+    /// The calls in `in_flight`, tracked so that those that never complete can be recorded as unknown.
     under_way: std::collections::BTreeSet<CallId>,
 }
 
@@ -69,7 +69,7 @@ impl Writer {
                         continue;
                     };
                     let goes_on = self.send(&at_work, &stop).await;
-                    // Do not make up for a delay: the time in which the cluster was not available is gone.
+                    // Do not burst to catch up on sends that were missed while the cluster was unavailable.
                     next = (next + self.spec.pace).max(Instant::now());
                     if !goes_on || self.is_restart_due() {
                         drop(at_work);
@@ -81,7 +81,7 @@ impl Writer {
         self.settle(Instant::now() + settle).await;
     }
 
-    /// The current producer; creates one with a new client if there is none.
+    /// Returns the current producer, creating one with a new client if there is none.
     fn producer(&mut self, current: &mut Option<Producer>) -> Option<Producer> {
         if current.is_none() {
             let made = Client::start(self.worker.config.clone())
@@ -100,7 +100,7 @@ impl Writer {
         current.clone()
     }
 
-    /// Sends one record; false if the producer should be replaced.
+    /// Sends one record. Returns false if the producer must be replaced.
     async fn send(&mut self, producer: &Producer, stop: &CancellationToken) -> bool {
         let number = self.worker.number;
         let value = value_of(number, self.values);
@@ -147,7 +147,7 @@ impl Writer {
                 self.note_failed(call, error.into_api().code);
                 !finished
             }
-            // The SDK guarantees that the record of a dropped call was not accepted.
+            // The SDK guarantees that a record is not accepted if its `send` future is dropped.
             None => {
                 self.worker.recorder.fail(call, STOPPED);
                 self.worker.count(|worker| worker.failed += 1);
@@ -156,7 +156,7 @@ impl Writer {
         }
     }
 
-    /// The next record and its partition.
+    /// Builds the next record and returns it with its partition.
     fn record(&mut self, value: u64) -> (Place, ProducerRecord) {
         let places = std::sync::Arc::clone(&self.worker.places);
         let turn = usize::try_from(self.values).unwrap_or(0) % places.len().max(1);
@@ -174,7 +174,7 @@ impl Writer {
                 record.key(key)
             }
             Placement::Pinned(part) => {
-                // The partitions of the first topic come first, by number.
+                // The partitions of the first topic are at the start of the list, in order.
                 place = usize::try_from(part).ok().and_then(|at| places.get(at)).unwrap_or(&place).clone();
                 ProducerRecord { topic: place.topic.clone(), ..record }.partition(place.part)
             }
@@ -237,13 +237,13 @@ impl Writer {
         self.spec.restart_after.is_some_and(|after| self.seq >= u64::from(after))
     }
 
-    /// Ends a producer, either properly or as a crash would. Records in flight get their outcome on their
-    /// own.
+    /// Shuts down a producer, either gracefully or as if it had crashed. In-flight records still receive
+    /// their outcomes through their delivery futures.
     async fn retire(&mut self, producer: Option<Producer>, stop: &CancellationToken) {
         let Some(producer) = producer else { return };
         if self.worker.choices.below(2) == 0 {
             let close = async {
-                // Each record's delivery has its outcome.
+                // The result is ignored because each record's delivery future reports its own outcome.
                 let _ignored = tokio::time::timeout(CLOSE_WITHIN, producer.close()).await;
             };
             tokio::pin!(close);
@@ -258,7 +258,7 @@ impl Writer {
         }
     }
 
-    /// Waits for records in flight; those without an outcome at the deadline stay unknown.
+    /// Waits for in-flight records. Those still pending at the deadline are recorded as unknown.
     async fn settle(&mut self, deadline: Instant) {
         while !self.open.is_empty() {
             match tokio::time::timeout_at(deadline, self.open.next()).await {

@@ -1,10 +1,9 @@
-//! Generates histories of a correct cluster: a model of the cluster, with everything that may happen to its
-//! clients.
+//! Generates valid histories from a model of a correct cluster and of everything its clients may experience.
 //!
-//! There are writers of every kind (idempotent or not, each level of acknowledgement), several sends in
-//! flight, requests and answers that get lost, records written late, retries that write twice if that is
-//! allowed, consumers that seek, retention, changes of leaders, topics that grow, a consumer group, queues,
-//! delayed records, and several recorders with one clock. The seed decides the history.
+//! The model covers idempotent and non-idempotent writers at every `acks` level, several sends in flight,
+//! lost requests and responses, late writes, duplicates from retries where they are allowed, seeks,
+//! retention, leader changes, added partitions, a consumer group, queues, delayed records, and several
+//! recorders that share one clock. The history is determined by the seed.
 
 mod groups;
 mod model;
@@ -18,7 +17,7 @@ use verify::history::*;
 
 use self::model::{Queue, Schedule};
 
-/// Splitmix64: the same seed always gives the same numbers.
+/// A deterministic SplitMix64 random number generator.
 pub(super) struct Rng(pub(super) u64);
 
 impl Rng {
@@ -30,7 +29,7 @@ impl Rng {
         mixed ^ (mixed >> 31)
     }
 
-    /// A number below `bound`, or 0.
+    /// Returns a random number below `bound`, or 0 if `bound` is 0.
     pub(super) fn below(&mut self, bound: u64) -> u64 {
         self.next() % bound.max(1)
     }
@@ -46,20 +45,20 @@ impl Rng {
 
 pub(super) const REPLICAS: u32 = 3;
 
-/// An offset as an index in the model's log, which begins at 0.
+/// Converts an offset to an index into the model's log, which starts at offset 0.
 fn place(offset: u64) -> usize {
     usize::try_from(offset).unwrap()
 }
 
-/// A member.
+/// A consumer group member.
 struct Member {
     worker: u32,
     consumer: u64,
-    /// Next offset of each partition that it has.
+    /// The next offset of each partition that the member owns.
     at: BTreeMap<usize, u64>,
 }
 
-/// One group that reads everything.
+/// A consumer group that consumes all partitions.
 struct Group {
     name: Arc<str>,
     epoch: u64,
@@ -84,7 +83,7 @@ impl Stored {
 struct Partition {
     log: Vec<Stored>,
     start: u64,
-    /// Leader of each epoch, from 1.
+    /// The leader of each epoch, starting at epoch 1.
     leaders: Vec<u32>,
 }
 
@@ -107,7 +106,7 @@ struct Pending {
     at: usize,
     vals: Vec<u64>,
     fate: Fate,
-    /// True if the caller has its outcome.
+    /// True if the caller has received an outcome.
     told: bool,
 }
 
@@ -123,12 +122,12 @@ struct Writer {
 struct Reader {
     worker: u32,
     consumer: u64,
-    /// Next offset and high watermark by partition.
+    /// The next offset and the high watermark of each partition.
     at: BTreeMap<usize, (u64, u64)>,
     polling: Option<CallId>,
 }
 
-/// A query without an answer so far.
+/// An offset query that is awaiting its response.
 struct Asked {
     call: CallId,
     worker: u32,
@@ -151,11 +150,11 @@ pub(super) struct World {
     next_producer: u64,
     retention: bool,
     grows: bool,
-    /// Number of partitions in the last metadata of each broker.
+    /// The number of partitions in each broker's last metadata response.
     known: BTreeMap<u32, usize>,
 }
 
-/// A history of about `steps` steps, and its expectations.
+/// Generates a history of about `steps` steps, with its expectations.
 pub(super) fn history(seed: u64, steps: u64) -> (History, Expectations) {
     let mut world = World::new(seed);
     let (mut group, mut queues, mut schedule) = (world.group(), world.queues(), Schedule::default());
@@ -239,7 +238,8 @@ impl World {
         &self.recorders[worker as usize % self.recorders.len()]
     }
 
-    /// Half of all steps take no time, because clocks have a limited resolution.
+    /// Advances the clock by a random amount. Half of the steps take no time, to model limited clock
+    /// resolution.
     fn nap(&mut self) {
         let nap = if self.rng.chance(50) { 0 } else { self.rng.below(2_000_000) };
         self.now.fetch_add(nap, Ordering::Relaxed);
@@ -282,7 +282,7 @@ impl World {
         self.pending.push(Pending { call, writer, at, vals, fate: Fate::Waiting, told: false });
     }
 
-    /// A waiting record is written, or never will be.
+    /// Either writes a pending send to the log or drops it permanently.
     fn apply(&mut self) {
         if self.pending.is_empty() {
             return;
@@ -295,7 +295,8 @@ impl World {
         if self.pending[index].fate != Fate::Waiting {
             return;
         }
-        // Records of an idempotent producer wait for earlier ones, unless the producer gave those up.
+        // Records of an idempotent producer wait for earlier ones, unless the producer has stopped waiting
+        // for those.
         let overtakes = self.writers[writer].idem
             && self.pending[..index].iter().any(|other| {
                 (other.writer, other.at, other.fate, other.told) == (writer, at, Fate::Waiting, false)
@@ -307,7 +308,7 @@ impl World {
             self.pending[index].fate = Fate::Never;
         } else {
             let offset = self.append(index);
-            // An unnecessary retry.
+            // Model a spurious retry that writes a duplicate.
             if !self.writers[writer].idem && self.rng.chance(5) {
                 self.append(index);
             }
@@ -328,7 +329,7 @@ impl World {
         offset
     }
 
-    /// A caller gets its outcome, or stops waiting.
+    /// Completes a pending send with a response or a timeout.
     fn tell(&mut self) {
         if self.pending.is_empty() {
             return;
@@ -351,7 +352,7 @@ impl World {
             _ if lost_answer => recorder.info(pending.call, "RequestTimedOut"),
             (Fate::Applied(offset), AckLevel::All) => recorder.ok(pending.call, receipt(Some(offset))),
             (Fate::Waiting, AckLevel::All) => return,
-            // On the leader's disk, from where it may still be lost.
+            // The record is on the leader's disk but may still be lost.
             (_, AckLevel::Leader) => recorder.ok(pending.call, receipt(None)),
             (Fate::Never, AckLevel::All) => recorder.fail(pending.call, "NotEnoughReplicas"),
         }
@@ -390,7 +391,7 @@ impl World {
         }
     }
 
-    /// The records of one partition for a consumer; they may lag, but never go back.
+    /// Returns a consumer's next records from one partition. The results may lag, but never move backwards.
     fn take(&mut self, reader: usize, at: usize) -> PolledPartition {
         let partition = &self.partitions[at];
         let (next, watermark) =
@@ -451,8 +452,8 @@ impl World {
             (OffsetKind::End, true) => asked.floor + self.rng.below(span + 1),
             (OffsetKind::End, false) => self.rng.below(partition.end() + 1),
         };
-        // Two calls of one worker may be answered in any order; the model answers them in order, but never
-        // with less.
+        // Two calls of one worker may complete in any order. The model completes them in order, and never
+        // returns a lower offset for the later one.
         let off =
             if asked.linearizable && asked.what == OffsetKind::End { off.max(partition.end()) } else { off };
         let lost_answer = self.rng.chance(10);
@@ -483,7 +484,7 @@ impl World {
         }
     }
 
-    /// A broker returns its metadata, which may be old.
+    /// A broker returns its metadata, which may be stale.
     fn metadata(&mut self) {
         let broker = u32::try_from(self.rng.below(4)).unwrap();
         let mut known = self.known.get(&broker).copied().unwrap_or(0);
@@ -504,8 +505,7 @@ impl World {
                 _ => topics.push(TopicView { id: format!("id-{topic}"), topic, parts: vec![view] }),
             }
         }
-        // A broker that does not know all of a topic's partitions does not know the topic yet, unless the
-        // topic grew.
+        // Unless topics can grow, a broker knows either all partitions of a topic or not the topic at all.
         if !self.grows && self.rng.chance(10) {
             topics.pop();
         }
@@ -521,11 +521,11 @@ impl World {
         self.recorder(0).fault(kind, "broker 2", outcome, "");
     }
 
-    /// A client ends and a new one replaces it.
+    /// Replaces a client with a new one.
     fn restart(&mut self) {
         if self.rng.chance(50) {
             let index = self.rng.index(self.writers.len());
-            // The outcome of its calls in flight stays unknown, and their records may still be written.
+            // A writer is replaced only if it has no pending sends, whose records could still be written.
             let left: Vec<usize> =
                 (0..self.pending.len()).filter(|at| self.pending[*at].writer == index).collect();
             if left.is_empty() {
@@ -540,7 +540,7 @@ impl World {
         }
     }
 
-    /// Completes everything that waits, and reads every replica.
+    /// Completes pending work and reads every replica.
     fn finish(
         mut self,
         mut group: Group,
@@ -571,7 +571,7 @@ impl World {
                 let call = recorder.invoke(worker, op);
                 self.now.fetch_add(1_000, Ordering::Relaxed);
                 let partition = &self.partitions[at];
-                // Replicas remove old records at different times.
+                // Replicas apply retention at different times.
                 let start = partition.start - if self.rng.chance(30) { partition.start / 2 } else { 0 };
                 let recs = (start..)
                     .zip(&partition.log[place(start)..])

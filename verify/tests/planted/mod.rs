@@ -1,4 +1,4 @@
-//! Histories of a correct cluster, and the same histories broken in one way: what a judge is tested with.
+//! Test fixtures for the checker: valid histories, and the same histories with one anomaly injected.
 
 #![expect(clippy::unwrap_used, reason = "bugs in test fixtures must panic")]
 
@@ -11,17 +11,19 @@ use verify::history::History;
 use self::generate::Rng;
 use self::mutate::{MUTATORS, Plant};
 
-/// A history without violations, of about `steps` steps, and its expectations. The seed decides the history.
+/// Generates a valid history of about `steps` steps, with its expectations. The history is determined by
+/// `seed`.
 pub(crate) fn clean(seed: u64, steps: u64) -> (History, Expectations) {
     generate::history(seed, steps)
 }
 
-/// All ways to break a history: a description, and the anomaly that must be found.
+/// Returns the description of every mutator and the anomaly that the checker must report for it.
 pub(crate) fn ways() -> Vec<(&'static str, Anomaly)> {
     MUTATORS.iter().map(|(name, anomaly, _)| (*name, *anomaly)).collect()
 }
 
-/// The history of [`clean`] broken in one of the [`ways`], by its index; `None` if this history is not suitable.
+/// Generates the same history as [`clean`] and applies the mutator at the given index of [`mutators`].
+/// Returns `None` if the history is not suitable for that mutator.
 pub(crate) fn broken(way: usize, seed: u64, steps: u64) -> Option<(History, Expectations)> {
     let (mut history, expectations) = clean(seed, steps);
     let mut rng = Rng(seed);

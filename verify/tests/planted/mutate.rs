@@ -1,4 +1,4 @@
-//! Breaks a correct history in one way at a time, to test that the checks detect it.
+//! Mutators, each of which injects one anomaly into a valid history to test that the checker detects it.
 
 mod groups;
 mod plant;
@@ -13,10 +13,10 @@ use self::plant::At;
 
 pub(super) use self::plant::Plant;
 
-/// Breaks the history; returns false if it is not suitable.
+/// Injects an anomaly into the history. Returns false if the history is not suitable.
 type Mutator = fn(&mut Plant<'_>) -> bool;
 
-/// Each mutator with its description and the anomaly that must be found.
+/// Each mutator with its description and the anomaly that the checker must report.
 pub(super) const MUTATORS: &[(&str, Anomaly, Mutator)] = &[
     ("a poll returns the wrong value", Anomaly::InconsistentOffset, other_value_polled),
     ("an acknowledgement has another record's offset", Anomaly::InconsistentOffset, other_offset_acked),
@@ -111,11 +111,12 @@ fn swapped_on_replica(plant: &mut Plant<'_>) -> bool {
     let last = recs.len() - 1;
     let (a, b) = (recs[last - 1].val, recs[last].val);
     (recs[last - 1].val, recs[last].val) = (b, a);
-    // A producer that is not idempotent may have written one value twice.
+    // A non-idempotent producer may have written the same value twice, in which case the swap changes
+    // nothing.
     a != b
 }
 
-/// Changes one field of a record that is known on all replicas.
+/// Modifies one replica's copy of a record whose epoch and checksum are known on all replicas.
 fn change_known(plant: &mut Plant<'_>, change: fn(&mut FinalRecord)) -> bool {
     let Some(reads) = plant.logs(1) else { return false };
     for back in 1..=5 {
@@ -312,7 +313,8 @@ fn polled_twice(plant: &mut Plant<'_>) -> bool {
     true
 }
 
-/// Consecutive polls of one partition by one consumer, without a seek or an unknown poll between them.
+/// Returns pairs of consecutive polls of one partition by one consumer, with no seek or indeterminate poll
+/// between them.
 fn neighbours(plant: &Plant<'_>) -> Vec<((usize, usize), (usize, usize))> {
     let mut last: BTreeMap<(u64, At), (usize, usize)> = BTreeMap::new();
     let mut found = Vec::new();
@@ -355,7 +357,8 @@ fn final_out_of_order(plant: &mut Plant<'_>) -> bool {
     true
 }
 
-/// True if the checks must detect that a record at this offset is missing.
+/// Returns true if the checker must report the polled record when it is skipped, because retention cannot
+/// explain its absence.
 fn is_owed(plant: &mut Plant<'_>, call: usize, part: usize, record: usize) -> bool {
     let polled = plant.poll(call, part);
     let (offset, _) = polled.recs[record];
@@ -383,7 +386,7 @@ fn seek_skips(plant: &mut Plant<'_>) -> bool {
     let (offset, _) = polled.recs.remove(record);
     let poll = &plant.history.calls[call];
     let Op::Poll(Poll { consumer }) = poll.op else { return false };
-    // A seek to the record just before the poll that skips it.
+    // Insert a seek to the record immediately before the poll that skips it.
     let seek = Seek { consumer, topic, part: number, to: SeekTo::Offset(offset) };
     let outcome = Outcome::Ok(Answer::Seek);
     let seek = Call { op: Op::Seek(seek), outcome, ..poll.clone() };
@@ -412,7 +415,7 @@ fn producer_swapped(plant: &mut Plant<'_>) -> bool {
     true
 }
 
-/// Linearizable queries for the end of a partition.
+/// Returns the successful linearizable end offset queries.
 fn ends(plant: &Plant<'_>) -> Vec<(usize, At)> {
     let is_end = |(index, call): (usize, &Call)| match (&call.op, &call.outcome) {
         (Op::ListOffsets(ask), Outcome::Ok(_)) if ask.what == OffsetKind::End && ask.linearizable => {
@@ -472,7 +475,8 @@ fn watermark_goes_back(plant: &mut Plant<'_>) -> bool {
 }
 
 fn log_start_goes_back(plant: &mut Plant<'_>) -> bool {
-    // Not every history removes old records. If this one does not, report a removal first, and then none.
+    // Not every history has retention, so raise the log start offset in the earlier poll instead of lowering
+    // it in the later one.
     let mut pairs = neighbours(plant);
     pairs.retain(|(one, other)| {
         plant.poll(one.0, one.1).start.is_some() && plant.poll(other.0, other.1).start.is_some()
@@ -498,7 +502,7 @@ fn hole(plant: &mut Plant<'_>) -> bool {
     true
 }
 
-/// Topics in metadata answers: (call, index in the answer).
+/// Returns every topic in a metadata response, as (call index, topic index).
 fn views(plant: &Plant<'_>) -> Vec<(usize, usize)> {
     let mut found = Vec::new();
     for (index, call) in plant.history.calls.iter().enumerate() {
@@ -509,7 +513,7 @@ fn views(plant: &Plant<'_>) -> Vec<(usize, usize)> {
     found
 }
 
-/// Repeats a topic's metadata at the end, with a change.
+/// Appends a modified copy of a topic's metadata response to the end of the history.
 fn told_again(plant: &mut Plant<'_>, change: impl Fn(&mut TopicView) -> bool) -> bool {
     let views = views(plant);
     let fitting: Vec<_> = views
@@ -547,7 +551,8 @@ fn shared_topic_id(plant: &mut Plant<'_>) -> bool {
 }
 
 fn topic_shrinks(plant: &mut Plant<'_>) -> bool {
-    // If topics grow, any broker may still be behind, so only the one that reported more is checked.
+    // If topics can grow, any broker may have stale metadata, so counts are compared only per broker.
+    // Attribute all requests to one broker.
     let grows = plant.expectations.grows;
     if grows
         && views(plant)

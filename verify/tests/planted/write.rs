@@ -1,11 +1,11 @@
-//! Writes a history from memory to files from which it could have been read.
+//! Writes an in-memory history to files in the recorder's format.
 
 use std::path::Path;
 
 use verify::history::{CallId, Event, EventKind, History, Moment, Outcome, VERSION};
 
-/// Writes one file for each of the history's files into a directory, as their recorders would have. Calls get new
-/// numbers, so that a changed history is a whole one.
+/// Writes each of the history's files to `dir`, as their recorders would have. Calls are renumbered so that a
+/// mutated history still has consecutive IDs.
 pub(crate) fn write(history: &History, dir: &Path) -> std::io::Result<()> {
     for (file, name) in (0_u16..).zip(&history.files) {
         let name = Path::new(name).file_name().unwrap_or_else(|| "history.jsonl".as_ref());
@@ -16,7 +16,7 @@ pub(crate) fn write(history: &History, dir: &Path) -> std::io::Result<()> {
 }
 
 fn events(history: &History, file: u16) -> Vec<Event> {
-    // Each with its time, and its position among those at the same time.
+    // Each event with its time, and a tie-breaker for events with the same time.
     let mut placed: Vec<(Moment, u64, u32, EventKind)> = Vec::new();
     let mut calls: Vec<_> = history.calls.iter().filter(|call| call.invoked.file == file).collect();
     calls.sort_by_key(|call| call.invoked);
@@ -33,7 +33,7 @@ fn events(history: &History, file: u16) -> Vec<Event> {
     }
     let faults = history.faults.iter().filter(|fault| fault.at.file == file);
     placed.extend(faults.map(|fault| (fault.at, 0, 0, EventKind::Fault(fault.fault.clone()))));
-    // Stable, so that an outcome never precedes its call, even in a changed history.
+    // The sort is stable, so an outcome never precedes its invocation, even in a mutated history.
     placed.sort_by_key(|(at, turn, ..)| (*at, *turn));
     let begin = EventKind::Begin { version: VERSION };
     let expect = history.expectations.filter(|_| file == 0).map(EventKind::Expect);

@@ -1,4 +1,5 @@
-//! Brokers that are there and do not do well: disks, clocks, certificates, ways to the others, the share of the work.
+//! Rules for brokers that are up but unhealthy: disk space and latency, network latency, clock skew,
+//! certificates and load imbalance.
 
 use std::collections::BTreeSet;
 
@@ -8,22 +9,23 @@ use crate::facts::{Broker, Disk, Facts, Presence, Syncs};
 use crate::words::{clock_text, counted, duration_text, percent, size_text, time_text as time, word};
 use crate::{Cause, Certainty, Code, Weight};
 
-/// A sync that takes as long is slow if the other brokers' take a fifth of it. Unit: µs.
+/// A mean fsync latency of at least this many microseconds is slow if it is also `SLOWNESS_FACTOR` times that
+/// of the other brokers.
 const SLOW_SYNC_US: u64 = 30_000;
-/// A sync that takes as long is slow whatever the others do.
+/// A mean fsync latency of at least this many microseconds is slow regardless of the other brokers.
 const SLOWEST_SYNC_US: u64 = 250_000;
-/// How much slower than the others something has to be.
+/// How many times slower than the other brokers a broker must be to count as slow.
 const TIMES_SLOWER: u64 = 5;
-/// A round trip that takes as long makes a leader far away. Unit: µs.
+/// A round-trip time of at least this many microseconds counts as high network latency.
 const FAR_US: u64 = 25_000;
-/// Bytes a minute from which on it matters who takes them.
+/// Load imbalance is reported only if the cluster receives at least this many bytes per minute.
 const BUSY_BYTES: u64 = 60 << 20;
-/// Part of all bytes that makes a broker too busy. Unit: percent.
+/// A broker is overloaded if it receives at least this percentage of all produced bytes.
 const BUSY_SHARE: u64 = 85;
-/// A certificate that ends as soon threatens. Unit: ms.
+/// A certificate that expires within this many milliseconds is reported as a risk.
 const ENDS_SOON_MS: i64 = 7 * 86_400_000;
 
-/// One broker, with what its being down does.
+/// Diagnoses one broker. If it is down, this includes the effects of the outage.
 pub(super) fn one(facts: &Facts, id: u32) -> Found {
     let Some(broker) = facts.brokers.get(&id) else { return Found::default() };
     let found = some(facts, &BTreeSet::from([id]));
@@ -66,7 +68,7 @@ fn refuses(id: u32, broker: &Broker) -> Option<Cause> {
         (Some(_), Some(disk)) if is_full => {
             let room = format!("{} of {}", size_text(disk.free), size_text(disk.total));
             let text = format!("broker {id} is rejecting writes with only {room} free{}", filled_by(disk));
-            // Its leaderships go to others, where there are any.
+            // If the broker no longer leads any partition, other brokers accept the writes.
             let weight = if broker.leaders == Some(0) { Weight::Slows } else { Weight::Stops };
             Some(Cause::new(Code::DiskFull, text).weighs(weight).next(largest(disk)))
         }
@@ -84,7 +86,7 @@ fn refuses(id: u32, broker: &Broker) -> Option<Cause> {
     }
 }
 
-/// Who has most of a disk.
+/// Describes the largest users of the disk, as a suffix for the cause's text.
 fn filled_by(disk: &Disk) -> String {
     let used = disk.total.saturating_sub(disk.free);
     let ours = disk.all_topics.saturating_add(disk.deleted).saturating_add(disk.log);
@@ -106,7 +108,7 @@ fn largest(disk: &Disk) -> String {
     }
 }
 
-/// The middle of the other brokers' numbers.
+/// Returns the median of a metric over all brokers other than `id`.
 fn others<T: Ord + Copy>(facts: &Facts, id: u32, number: impl Fn(&Broker) -> Option<T>) -> Option<T> {
     let of_others = facts.brokers.iter().filter(|(other, _)| **other != id);
     let mut numbers: Vec<T> = of_others.filter_map(|(_, broker)| number(broker)).collect();
@@ -140,7 +142,8 @@ fn quick_disks(facts: &Facts, ids: &BTreeSet<u32>) -> Option<String> {
     (slowest < SLOW_SYNC_US).then(|| format!("slow disks (the slowest fsync took {})", time(slowest)))
 }
 
-/// The way to those that a leader waits for: a majority with itself.
+/// Detects a leader with a high round-trip time to its nearest peer. Every write waits at least that long for
+/// a majority.
 fn far_away(facts: &Facts, id: u32, broker: &Broker) -> Option<Cause> {
     if broker.leaders.is_none_or(|leaders| leaders == 0) {
         return None;
@@ -149,7 +152,7 @@ fn far_away(facts: &Facts, id: u32, broker: &Broker) -> Option<Cause> {
     if way < FAR_US {
         return None;
     }
-    // Where all are as slow, it is not the way.
+    // If the other brokers have similar latency, this broker's location is not the cause.
     let others = others(facts, id, nearest).filter(|others| *others < way / TIMES_SLOWER)?;
     let leads = counted(broker.leaders.unwrap_or(0), "partition");
     let text = format!(

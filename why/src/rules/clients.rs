@@ -1,4 +1,4 @@
-//! What clients were refused, again and again.
+//! Rules for clients whose requests are repeatedly rejected or throttled.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,27 +6,27 @@ use crate::facts::{Facts, Trouble};
 use crate::words::{clock_text, counted, word};
 use crate::{Cause, Code};
 
-/// Refusals that count: once may be a mistake that was mended.
+/// Minimum number of rejections to report. A single one may be a mistake that has since been fixed.
 const TIMES_MIN: u64 = 3;
-/// Refusals that are over for so long are no trouble any more. Unit: ms.
+/// Rejections are no longer reported once the latest one is older than this, in milliseconds.
 const OVER_AFTER_MS: i64 = 120_000;
 
-/// Everybody's.
+/// Returns the causes for the rejections of all clients.
 pub(super) fn all(facts: &Facts) -> Vec<Cause> {
     causes(facts, |_| true)
 }
 
-/// Those that are about topics or groups of these names.
+/// Returns the causes for rejections that concern the named topics or groups.
 pub(super) fn about(facts: &Facts, kind: &str, names: &BTreeSet<&str>) -> Vec<Cause> {
     causes(facts, |trouble| trouble.kind == kind && names.contains(trouble.about.as_str()))
 }
 
-/// Those of clients by what they call themselves, whatever they are about.
+/// Returns the causes for the rejections of the given client ids, on any resource.
 pub(super) fn of(facts: &Facts, clients: &BTreeSet<&str>) -> Vec<Cause> {
     causes(facts, |trouble| clients.contains(trouble.client.as_str()))
 }
 
-/// One cause for each, although several brokers may have refused the same.
+/// Returns one cause per distinct rejection, merging the reports of different brokers.
 fn causes(facts: &Facts, is_meant: impl Fn(&Trouble) -> bool) -> Vec<Cause> {
     let mut all: BTreeMap<[&str; 6], Trouble> = BTreeMap::new();
     for trouble in facts.troubles.iter().filter(|trouble| is_meant(trouble)) {

@@ -4,7 +4,7 @@ use crate::facts::{Facts, RejectedRecords};
 use crate::words::{counted, word};
 use crate::{Cause, Code};
 
-/// The cause for one topic, if it has such records.
+/// Returns the cause for a topic that rejects overdue delayed records, if there are any.
 pub(super) fn of_topic(facts: &Facts, topic: &str) -> Option<Cause> {
     let RejectedRecords { count, due_ms, error } = facts.rejected_delayed.get(topic)?;
     let text = format!("{topic} rejects at least {}: {error}", counted(*count, "overdue delayed record"));

@@ -1,15 +1,15 @@
-//! What a rule finds.
+//! The unranked output of the diagnostic rules.
 
 use crate::Cause;
 
-/// What the rules say of a thing.
+/// The findings of the rules about one subject.
 #[derive(Debug, Default)]
 pub(crate) struct Found {
-    /// What is the case, in whole sentences.
+    /// A summary of the situation, in complete sentences.
     pub(crate) lines: Vec<String>,
-    /// In no order.
+    /// The causes, not yet ranked.
     pub(crate) causes: Vec<Cause>,
-    /// What it is not, with numbers.
+    /// Causes that were ruled out, with the supporting measurements.
     pub(crate) ruled_out: Vec<String>,
 }
 

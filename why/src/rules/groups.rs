@@ -1,4 +1,4 @@
-//! Consumer groups that are behind.
+//! Rules for lagging consumer groups.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,14 +9,15 @@ use crate::facts::{Facts, Group, Move, Reading, topic_of};
 use crate::words::{count_text, counted, duration_text, rate_text, word};
 use crate::{Cause, Certainty, Code, Weight};
 
-/// Changes of members that are looked at. Unit: ms.
+/// Only membership changes within this window are considered, in milliseconds.
 const MOVES_MS: i64 = 600_000;
-/// With fewer of them, rebalances are ruled out.
+/// Rebalances are ruled out as a cause if the window has fewer membership changes than this.
 const MOVES_MAX: usize = 4;
 /// How long a loss of records remains a cause. An older one is only mentioned.
 const LOSS_RECENT_MS: i64 = 3_600_000;
 
-/// A group; it is late once its oldest unread record waits for so long.
+/// Diagnoses a group. A partition is lagging once its oldest unconsumed record is at least `lag_threshold_ms`
+/// old.
 pub(super) fn one(facts: &Facts, name: &str, late_ms: u64) -> Found {
     let Some(group) = facts.groups.get(name) else { return Found::default() };
     let mut found = Found { lines: vec![state(group)], ..Found::default() };
@@ -29,7 +30,7 @@ pub(super) fn one(facts: &Facts, name: &str, late_ms: u64) -> Found {
     let clients: BTreeSet<&str> = group.members.iter().map(|(client, _)| client.as_str()).collect();
     let refused = refusals(facts, name, group, &clients);
     if late.is_empty() {
-        // Whoever cannot even join has no lag yet.
+        // A client that is not even allowed to join has no lag yet, so report missing permissions anyway.
         found.causes.extend(refused.into_iter().filter(|cause| cause.code == Code::MissingRight.name()));
         return found;
     }
@@ -63,7 +64,7 @@ pub(super) fn one(facts: &Facts, name: &str, late_ms: u64) -> Found {
     found
 }
 
-/// Where it stands, in one sentence.
+/// Summarizes the group's lag and its trend in one sentence.
 fn state(group: &Group) -> String {
     let lag: u64 = group.partitions.values().map(|reading| reading.lag).sum();
     let oldest = group.partitions.values().map(|reading| reading.lag_ms).max().unwrap_or(0);
@@ -80,7 +81,7 @@ fn state(group: &Group) -> String {
         return "The group has no lag.".to_owned();
     }
     let (written, read) = (minute(&group.written).unwrap_or(0), minute(&group.read).unwrap_or(0));
-    // What came in one go, and is over, is no trend.
+    // A burst that has already ended is not a trend.
     let comes = group.written.iter().rev().take(2).any(|count| *count > 0);
     let trend = match read.checked_sub(written) {
         None if !comes => String::new(),
@@ -117,7 +118,7 @@ fn removed(facts: &Facts, name: &str, group: &Group) -> Found {
     let effects =
         vec!["the records are lost, and the group resumes at the earliest available offset".to_owned()];
     let next = format!("altair-cli topic describe {}", word(topic));
-    // A group that has committed past every gap works again, but its retention may still be too short.
+    // A group that has committed past every gap is working again, but the retention may still be too short.
     let has_resumed =
         group.partitions.values().all(|reading| reading.removed == 0 || reading.removed_ms.is_some());
     let weight = if has_resumed { Weight::Threatens } else { Weight::Stops };
@@ -127,12 +128,13 @@ fn removed(facts: &Facts, name: &str, group: &Group) -> Found {
     }
 }
 
-/// What its members, or others by its name, were refused.
+/// Returns the causes for rejected requests that concern the group or its members.
 fn refusals(facts: &Facts, name: &str, group: &Group, clients: &BTreeSet<&str>) -> Vec<Cause> {
     let mut causes = clients::about(facts, "group", &BTreeSet::from([name]));
     let topics: BTreeSet<&str> = group.partitions.keys().map(|at| topic_of(at)).collect();
     let of_members = clients::of(facts, clients);
-    // A member may be refused elsewhere, too: only what is about these topics concerns the group.
+    // A member may also be rejected on other resources. Only quotas and rejections on the group's topics are
+    // relevant.
     let about_topics = clients::about(facts, "topic", &topics);
     causes.extend(
         of_members
@@ -182,7 +184,7 @@ fn steady(facts: &Facts, group: &Group) -> Option<String> {
     (moves < MOVES_MAX).then(|| format!("rebalances ({moves} in the last 10 minutes)"))
 }
 
-/// Each late partition gives its lag to one cause.
+/// Attributes the lag of each lagging partition to one cause, and merges the partitions that share a cause.
 fn blamed(facts: &Facts, name: &str, group: &Group, late: &[(&String, &Reading)]) -> Vec<Cause> {
     let all: u64 = late.iter().map(|(_, reading)| reading.lag).sum();
     let mut by_code: BTreeMap<Code, (u64, u64, Blame)> = BTreeMap::new();

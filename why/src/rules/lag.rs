@@ -1,26 +1,26 @@
-//! Why one partition of a group is behind: each late partition gives its lag to one cause.
+//! Rules that attribute a group's lag in one partition to a single cause.
 
 use super::writes::HOT;
 use crate::facts::{Facts, Partition, Reader, Reading};
 use crate::words::{count_text, percent, rate_text};
 use crate::{Certainty, Code};
 
-/// Commits that are older than this stand still. Unit: ms.
+/// Commits count as stalled if the latest one is older than this, in milliseconds.
 const COMMITS_STILL_MS: i64 = 30_000;
-/// Whoever reads asks again within this time. Unit: ms.
+/// A consumer counts as active if it has fetched within this many milliseconds.
 const ASKS_EVERY_MS: i64 = 5_000;
-/// How often somebody begins again at the same record before that is taken for its fault.
+/// Number of restarts at the same offset after which that record is considered a poison record.
 const AGAIN: u64 = 3;
-/// Part of its time from which on a consumer that works on records is what is slow. Unit: percent.
+/// A consumer that spends at least this percentage of its time processing records is the proven bottleneck.
 const BUSY: u64 = 50;
-/// Whoever did not come again for so long is gone. Unit: ms.
+/// A consumer that has not fetched for this many milliseconds is considered gone.
 const COMES_AGAIN_MS: i64 = 60_000;
-/// Steps of 10 s that are compared with those before.
+/// Number of recent 10-second steps that are compared with the earlier ones.
 const RECENT: usize = 6;
-/// How many times more records than before make a burst.
+/// The factor by which the produce rate must increase to count as a burst.
 const BURST: u64 = 3;
 
-/// A cause with what it rests on.
+/// The cause to which a partition's lag is attributed, with a description of the evidence.
 pub(super) struct Blame {
     pub(super) code: Code,
     pub(super) certainty: Certainty,
@@ -31,7 +31,7 @@ fn blame(code: Code, certainty: Certainty, text: String) -> Option<Blame> {
     Some(Blame { code, certainty, text })
 }
 
-/// A late partition of a group, with those beside it.
+/// A partition in which a group is lagging, with the context that the rules need.
 pub(super) struct Late<'a> {
     pub(super) facts: &'a Facts,
     pub(super) name: &'a str,
@@ -40,7 +40,8 @@ pub(super) struct Late<'a> {
 }
 
 impl Late<'_> {
-    /// The first cause that fits, from what stops a partition to what slows it.
+    /// Returns the cause from the first rule that matches. Rules for stalled consumption come before rules
+    /// for slow consumption.
     pub(super) fn cause(&self) -> Blame {
         let rules = [Self::poison, Self::unread, Self::uncommitted, Self::hot_key, Self::burst, Self::apart];
         rules.iter().find_map(|rule| rule(self)).unwrap_or_else(|| self.slow())
@@ -50,7 +51,7 @@ impl Late<'_> {
         self.facts.partitions.get(self.name)
     }
 
-    /// Who reads it for the group: known by what the member calls itself.
+    /// Returns the client that fetches this partition for the group, matched by the owner's client id.
     fn reader(&self) -> Option<&Reader> {
         let owner = self.reading.owner.as_deref()?;
         let readers = self.partition()?.readers.iter();
@@ -58,7 +59,7 @@ impl Late<'_> {
     }
 
     fn unread(&self) -> Option<Blame> {
-        // Whoever reads and commits without being a member is there, too.
+        // A client that fetches and commits without joining the group also counts as a consumer.
         let is_recent = |ms: i64, within: i64| self.facts.time_ms - ms < within;
         let reads = self
             .partition()
@@ -76,7 +77,7 @@ impl Late<'_> {
 
     fn poison(&self) -> Option<Blame> {
         let committed = self.reading.committed.unwrap_or(0);
-        // Whoever dies of a record may be no member now, but comes again.
+        // A consumer that crashes on a record may not be a member right now, so include recent members.
         let is_of_group = |client: &str| {
             let members = self.group.members.iter().map(|(member, _)| member);
             members.chain(self.group.moves.iter().map(|one| &one.client)).any(|known| known == client)
@@ -112,7 +113,7 @@ impl Late<'_> {
                 reader.client, self.name
             ),
         };
-        // It may keep its offsets somewhere else.
+        // Only likely, because the consumer may store its offsets elsewhere.
         blame(Code::NeverCommits, Certainty::Likely, text)
     }
 
@@ -134,7 +135,8 @@ impl Late<'_> {
     fn burst(&self) -> Option<Blame> {
         let (before, now) = split(&self.group.written)?;
         let (read_before, read_now) = split(&self.group.read)?;
-        // A consumer that had nothing to do before reads more now, not less.
+        // If consumption has slowed down, the burst is not the cause: a previously idle consumer would
+        // consume more, not less.
         if now < before.saturating_mul(BURST) || before == 0 || read_now * 5 < read_before * 4 {
             return None;
         }
@@ -142,7 +144,7 @@ impl Late<'_> {
         blame(Code::Burst, Certainty::Likely, text)
     }
 
-    /// It alone is late, although its records are like the others'.
+    /// Detects a partition that lags far more than the group's other partitions.
     fn apart(&self) -> Option<Blame> {
         let others: Vec<&Reading> = self
             .group
@@ -189,7 +191,7 @@ impl Late<'_> {
     }
 }
 
-/// Counts of the last minute, and of a minute before that.
+/// Returns the per-minute rate before the last minute, and the count of the last minute.
 fn split(steps: &[u64]) -> Option<(u64, u64)> {
     let (before, now) = steps.split_at_checked(steps.len().checked_sub(RECENT)?)?;
     let sum: u64 = before.iter().sum();
@@ -203,7 +205,7 @@ pub(super) fn minute(steps: &[u64]) -> Option<u64> {
     last.iter().sum::<u64>().saturating_mul(6).checked_div(count)
 }
 
-/// How much of one number another is, for texts.
+/// Returns `part` as a percentage of `total`, but at least 1.
 pub(super) fn share(part: u64, whole: u64) -> u64 {
     percent(part, whole.max(1)).max(1)
 }

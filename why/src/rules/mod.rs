@@ -1,4 +1,5 @@
-//! The rules, a file for each kind of thing. Each finds causes in the facts, whatever else is wrong; nothing here puts them in order.
+//! The diagnostic rules, with one file per kind of subject. Each rule finds causes in the facts independently
+//! of the others. Ranking happens later.
 
 mod brokers;
 mod clients;
@@ -18,9 +19,10 @@ use crate::{Cause, Code, Kind, Subject, Weight};
 
 pub(crate) use found::Found;
 
-/// Age of the oldest unread record from which on somebody who asks about a group has a reason to. Unit: ms.
+/// When a specific subject is diagnosed, it counts as lagging once its oldest unconsumed record is this old,
+/// in milliseconds.
 const ASKED_LATE_MS: u64 = 10_000;
-/// The same for those who look at the whole cluster.
+/// The lag threshold when the whole cluster is diagnosed, in milliseconds.
 const LATE_MS: u64 = 60_000;
 
 pub(crate) fn found(facts: &Facts, subject: &Subject) -> Found {
@@ -44,7 +46,7 @@ pub(crate) fn found(facts: &Facts, subject: &Subject) -> Found {
     }
 }
 
-/// Things of a kind that the facts know.
+/// Returns the names of all subjects of the given kind that appear in the facts.
 pub(crate) fn names(facts: &Facts, kind: Kind) -> Vec<String> {
     match kind {
         Kind::Cluster => vec![String::new()],
@@ -66,7 +68,7 @@ pub(crate) fn names(facts: &Facts, kind: Kind) -> Vec<String> {
 
 fn cluster(facts: &Facts) -> Found {
     let mut found = outage::all(facts).with(brokers::all(facts)).with(writes::all(facts));
-    // What stops one group does not stop the cluster.
+    // A cause that stops one group or queue only counts as slowing the cluster.
     let of_one = |thing: String, one: Found| {
         // An outage is reported once for the whole cluster.
         let first =
@@ -94,7 +96,8 @@ fn cluster(facts: &Facts) -> Found {
     found
 }
 
-/// A rejection stops the client that gets it, not the cluster or topic that others use.
+/// Downgrades a rejection: it stops only the client that receives it, not the cluster or topic that others
+/// use.
 fn confine_to_client(cause: Cause) -> Cause {
     if cause.weight != Weight::Stops {
         return cause;
@@ -102,7 +105,7 @@ fn confine_to_client(cause: Cause) -> Cause {
     cause.weighs(Weight::Threatens).effects(vec!["only this client is affected".to_owned()])
 }
 
-/// A topic, or some of its partitions.
+/// Diagnoses a topic, or some of its partitions.
 fn topic(facts: &Facts, name: &str, partitions: &BTreeSet<&str>) -> Found {
     let mut found = outage::of(facts, partitions).with(writes::of(facts, partitions));
     let rejections = clients::about(facts, "topic", &BTreeSet::from([name])).into_iter();
@@ -117,7 +120,7 @@ fn topic(facts: &Facts, name: &str, partitions: &BTreeSet<&str>) -> Found {
         ASKED_LATE_MS,
         Weight::Slows,
     ));
-    // A broker matters to whoever has a leader or a replica there.
+    // Include the problems of every broker that leads or hosts one of these partitions.
     let carriers: BTreeSet<u32> = partitions
         .iter()
         .filter_map(|name| facts.partitions.get(*name))

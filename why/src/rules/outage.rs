@@ -1,4 +1,5 @@
-//! Brokers that are down, and what that does to partitions: one cause, however much follows from it.
+//! Rules for brokers that are down and the effect on partitions. An outage is reported as one cause, however
+//! many effects it has.
 
 use std::collections::BTreeSet;
 
@@ -7,7 +8,7 @@ use crate::facts::{Facts, Partition, Presence, Standing};
 use crate::words::{brokers_are, clock_text, counted, listed};
 use crate::{Cause, Certainty, Code, Weight};
 
-/// The whole cluster.
+/// Diagnoses an outage across the whole cluster.
 pub(super) fn all(facts: &Facts) -> Found {
     let count = |standing| facts.standings.get(&standing).copied().unwrap_or(0);
     let down: Vec<u32> = facts.down().into_iter().collect();
@@ -18,7 +19,7 @@ pub(super) fn all(facts: &Facts) -> Found {
     found(facts, &down, &hit)
 }
 
-/// Some partitions.
+/// Diagnoses an outage as far as it affects the given partitions.
 pub(super) fn of(facts: &Facts, partitions: &BTreeSet<&str>) -> Found {
     let all: Vec<&Partition> = partitions.iter().filter_map(|name| facts.partitions.get(*name)).collect();
     let count = |standings: &[Standing]| {
@@ -33,12 +34,12 @@ pub(super) fn of(facts: &Facts, partitions: &BTreeSet<&str>) -> Found {
     found(facts, &down, &hit)
 }
 
-/// The outage that stops a group or queue which reads these partitions. An unknown
-/// lag always yields a cause, so that it is never reported as healthy.
+/// Returns the outage that stops a group or queue that consumes these partitions. An unknown lag always
+/// yields a cause, so that it is never reported as healthy.
 pub(super) fn for_reader(facts: &Facts, partitions: &BTreeSet<&str>, is_unknown: bool) -> Option<Cause> {
     let outage = of(facts, partitions).causes.into_iter().find(|cause| cause.weight == Weight::Stops);
     match (outage, is_unknown) {
-        // Too few replicas in sync stop producers, not readers.
+        // Having too few in-sync replicas stops producers, but not consumers.
         (Some(cause), false) if cause.code == Code::TooFewInSync.name() && facts.undecided.is_none() => None,
         (None, true) => {
             let cause =
@@ -49,13 +50,13 @@ pub(super) fn for_reader(facts: &Facts, partitions: &BTreeSet<&str>, is_unknown:
     }
 }
 
-/// True for the causes that [`for_reader`] returns.
+/// Returns true for the causes that [`consumer_cause`] returns.
 pub(super) fn is_outage(cause: &Cause) -> bool {
     let codes = [Code::NoMajority, Code::TooFewInSync, Code::NoQuorum, Code::LagUnknown];
     codes.iter().any(|code| code.name() == cause.code)
 }
 
-/// True if a partition has no leader or no majority.
+/// Returns true if a partition has no leader or no majority.
 pub(super) fn is_unavailable(facts: &Facts, partition: &str) -> bool {
     let standing = facts.partitions.get(partition).map(|one| one.standing);
     matches!(standing, Some(Standing::NoMajority | Standing::Leaderless))
@@ -66,11 +67,11 @@ fn found(facts: &Facts, down: &[u32], hit: &Hit) -> Found {
     Found { lines: told(facts, down, hit), causes: vec![cause], ..Found::default() }
 }
 
-/// What an outage does.
+/// The number of partitions that an outage affects.
 struct Hit {
     /// Partitions without a leader or a majority.
     stopped: u64,
-    /// Those that refuse writes for want of replicas in sync.
+    /// Partitions that reject writes because too few replicas are in sync.
     too_few: u64,
 }
 
@@ -116,7 +117,8 @@ fn take_no_writes(partitions: u64) -> String {
     format!("{} {verb} writes", counted(partitions, "partition"))
 }
 
-/// An outage in four lines: cause, effect, what may still fail, what comes next.
+/// Summarizes an outage in up to four lines: the cause, the effect, the remaining fault tolerance and the
+/// next step.
 fn told(facts: &Facts, down: &[u32], hit: &Hit) -> Vec<String> {
     let since = down.iter().filter_map(|id| facts.brokers.get(id)?.since_ms).max();
     let since = since.map(|ms| format!(" (since {})", clock_text(ms))).unwrap_or_default();
@@ -142,7 +144,7 @@ fn told(facts: &Facts, down: &[u32], hit: &Hit) -> Vec<String> {
     });
     let alive = || facts.brokers.values().filter(|broker| broker.presence != Presence::Down);
     let most = alive().filter_map(|broker| broker.carries_alone).max();
-    // Where something stands still already, nobody asks for what else may fail.
+    // Report the remaining fault tolerance only if nothing is unavailable yet.
     if let Some(most) = most.filter(|_| stopped == 0 && facts.undecided.is_none()) {
         lines.push(match most {
             0 => "The cluster can tolerate one more broker failure.".to_owned(),

@@ -1,4 +1,4 @@
-//! Queues whose records wait, and endpoints that do not take them.
+//! Rules for queues with a growing backlog and for failing webhook endpoints.
 
 use std::collections::BTreeSet;
 
@@ -8,10 +8,10 @@ use crate::facts::{Endpoint, Facts, Queue};
 use crate::words::{clock_text, counted, duration_text, percent, word};
 use crate::{Cause, Certainty, Code, Weight};
 
-/// Part of the requests to an endpoint that fail before it counts as not taking them. Unit: percent.
+/// An endpoint counts as failing once this percentage of its requests has failed.
 const FAILING: u64 = 50;
 
-/// A queue; it is late once its oldest open record waits for so long.
+/// Diagnoses a queue. It is lagging once its oldest unacknowledged record is at least `lag_threshold_ms` old.
 pub(super) fn one(facts: &Facts, name: &str, late_ms: u64) -> Found {
     let Some(queue) = facts.queues.get(name) else { return Found::default() };
     let is_late = queue.open > 0 && queue.oldest_ms >= late_ms;
@@ -84,14 +84,15 @@ pub(super) fn one(facts: &Facts, name: &str, late_ms: u64) -> Found {
     found
 }
 
-/// The backlog, and the outages and transactions that keep records from the queue.
+/// Summarizes the backlog, and finds the outages and open transactions that keep records from reaching the
+/// queue.
 fn of_partitions(facts: &Facts, queue: &Queue, late_ms: u64, is_late: bool) -> Found {
     let partitions = queue.topics.iter().flat_map(|topic| facts.of_topic(topic));
     let partitions: BTreeSet<&str> = partitions.map(|(name, _)| name.as_str()).collect();
     let blockers = transactions::blockers(facts, partitions.iter().copied());
     let mut lines = vec![state(queue, !blockers.is_empty())];
     lines.extend(blockers.first().map(|blocker| format!("Not included in the backlog: {}.", blocker.text())));
-    // With an old backlog, the workers have not reached the transaction yet.
+    // If the backlog is old, the workers have not reached the transaction yet, so it is only a risk.
     let weight = if is_late { Weight::Threatens } else { Weight::Stops };
     let mut causes = transactions::causes(facts, partitions.iter().copied(), late_ms, weight);
     // A queue keeps its state in the partitions, so it works without a metadata quorum.

@@ -1,4 +1,5 @@
-//! Open transactions. Readers of committed records cannot pass the first record of one until it ends.
+//! Rules for open transactions. A `read_committed` consumer cannot read past the first record of a
+//! transaction until that transaction ends.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +10,7 @@ use crate::{Cause, Code, Weight};
 /// How much older than its transaction a record may appear: the producer sets its timestamp before the transaction opens.
 const TIMESTAMP_SLACK_MS: u64 = 2_000;
 
-/// A transaction with the partitions that it blocks.
+/// An open transaction and the partitions that it blocks.
 pub(super) struct Blocker<'a> {
     transaction: &'a Transaction,
     partitions: Vec<&'a str>,
@@ -18,7 +19,7 @@ pub(super) struct Blocker<'a> {
 }
 
 impl Blocker<'_> {
-    /// The transaction, its age and the records that it blocks, in one clause.
+    /// Describes the transaction, its age and the records that it blocks in one clause.
     pub(super) fn text(&self) -> String {
         let name = match self.transaction.id.as_str() {
             "" => "a transaction".to_owned(),
@@ -52,7 +53,7 @@ fn age_ms(facts: &Facts, transaction: &Transaction) -> u64 {
     u64::try_from(facts.time_ms.saturating_sub(transaction.since_ms)).unwrap_or(0)
 }
 
-/// The transactions that block these partitions, oldest first.
+/// Returns the transactions that block these partitions, oldest first.
 pub(super) fn blockers<'a>(
     facts: &'a Facts,
     partitions: impl IntoIterator<Item = &'a str>,
@@ -71,7 +72,7 @@ pub(super) fn blockers<'a>(
     by_number.into_values().collect()
 }
 
-/// One cause for each transaction that has blocked one of these partitions for at least `min_age_ms`.
+/// Returns one cause for each transaction that has blocked one of these partitions for at least `min_age_ms`.
 pub(super) fn causes<'a>(
     facts: &'a Facts,
     partitions: impl IntoIterator<Item = &'a str>,
@@ -82,13 +83,15 @@ pub(super) fn causes<'a>(
     old.map(|blocker| blocker.cause(weight)).collect()
 }
 
-/// The open transaction of a partition, unless the group has committed past it and so reads uncommitted records.
+/// Returns the partition's open transaction, unless the group has committed past its start and therefore
+/// reads uncommitted records.
 pub(super) fn ahead_of<'a>(facts: &'a Facts, partition: &str, reading: &Reading) -> Option<&'a Transaction> {
     let transaction = facts.partitions.get(partition)?.transaction.as_ref()?;
     (reading.committed.unwrap_or(0) <= transaction.first).then_some(transaction)
 }
 
-/// True if an open transaction accounts for the group's lag in a partition: no older record is unread.
+/// Returns true if an open transaction accounts for the group's lag in a partition, because no older record
+/// is unconsumed.
 pub(super) fn explains_lag(facts: &Facts, partition: &str, reading: &Reading) -> bool {
     ahead_of(facts, partition, reading).is_some_and(|transaction| {
         reading.committed.unwrap_or(0) == transaction.first

@@ -1,4 +1,4 @@
-//! Writes and reads of partitions that take long, by where the time goes.
+//! Rules for slow produce and fetch requests: small batches, cold reads and hot keys.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,13 +7,13 @@ use crate::facts::{Facts, Partition, Writes, topic_of};
 use crate::words::{count_text, percent, rate_text, time_text as time, word};
 use crate::{Cause, Certainty, Code};
 
-/// Batches a minute from which on it matters how large they are.
+/// Small batches are reported only if a topic receives at least this many batches per minute.
 const MANY_BATCHES: u64 = 6_000;
-/// Reads a minute that had to wait for the disk.
+/// Cold reads are reported only if at least this many reads per minute wait for the disk.
 const MANY_COLD: u64 = 60;
-/// Part of the records with one key that makes it hot. Unit: percent.
+/// A key is hot if at least this percentage of the records has it.
 pub(super) const HOT: u64 = 50;
-/// Records a minute from which on a hot key matters to a topic.
+/// A hot key is reported only if the partition receives at least this many records per minute.
 const MANY_RECORDS: u64 = 6_000;
 
 pub(super) fn all(facts: &Facts) -> Found {
@@ -25,7 +25,7 @@ pub(super) fn led_by(facts: &Facts, broker: u32) -> Found {
     of(facts, &led.map(|(name, _)| name.as_str()).collect())
 }
 
-/// What slows some partitions down, one cause for each topic.
+/// Finds what slows down the given partitions. Batching and cold reads are reported once per topic.
 pub(super) fn of(facts: &Facts, partitions: &BTreeSet<&str>) -> Found {
     let mut topics: BTreeMap<&str, Vec<(&str, &Partition)>> = BTreeMap::new();
     for name in partitions {

@@ -1,4 +1,4 @@
-//! The rows.
+//! The table of all error codes, from which `docs/errors.md` is generated.
 
 /// gRPC status numbers, as in <https://grpc.github.io/grpc/core/md_doc_statuscodes.html>.
 mod grpc {
@@ -18,15 +18,16 @@ mod grpc {
     pub(super) const UNAUTHENTICATED: i32 = 16;
 }
 
-/// One row: variant, code, name, the three foreign numbers, whether a retry may help, whether it certainly had no
-/// effect, then title, cause and next step, in words for every client, and the command of `altair-cli` that helps, if there is one.
+/// Defines `ErrorCode`. Each entry gives the variant, code and name; the gRPC, HTTP and Kafka codes; whether
+/// a retry may succeed; whether the request is guaranteed to have had no effect; the title, cause and next
+/// step, which must not be specific to any client; and optionally a helpful `altair-cli` command.
 macro_rules! errors {
     (@command) => { None };
     (@command $command:literal) => { Some($command) };
     ($($variant:ident: $code:literal, $name:literal, $grpc:ident, http $http:literal, kafka $kafka:literal,
        retriable $retriable:literal, definite $definite:literal,
        $title:literal, $cause:literal, $next:literal $(, run $command:literal)?;)+) => {
-        /// What went wrong, as every interface names it.
+        /// Identifies an error. The codes are the same in every interface.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
         #[non_exhaustive]
         pub enum ErrorCode {
@@ -34,7 +35,7 @@ macro_rules! errors {
         }
 
         impl ErrorCode {
-            /// All rows, by number.
+            /// All error codes, in numerical order.
             pub const ALL: &[Self] = &[$(Self::$variant,)+];
 
             /// Stable code, for example `ALT-2107`.
@@ -49,7 +50,7 @@ macro_rules! errors {
                 match self { $(Self::$variant => $name,)+ }
             }
 
-            /// Number of the gRPC status.
+            /// The numeric gRPC status code.
             #[must_use]
             pub const fn grpc_code(self) -> i32 {
                 match self { $(Self::$variant => grpc::$grpc,)+ }
@@ -67,37 +68,39 @@ macro_rules! errors {
                 match self { $(Self::$variant => $kafka,)+ }
             }
 
-            /// True if the same request may succeed later or elsewhere.
+            /// Returns true if the same request may succeed later or on another broker.
             #[must_use]
             pub const fn retriable(self) -> bool {
                 match self { $(Self::$variant => $retriable,)+ }
             }
 
-            /// True if the request certainly had no effect; false if it may have had one.
+            /// Returns true if the request is guaranteed to have had no effect, and false if it may have
+            /// taken effect.
             #[must_use]
             pub const fn definite(self) -> bool {
                 match self { $(Self::$variant => $definite,)+ }
             }
 
-            /// What happened, in a few words.
+            /// A short summary of the error.
             #[must_use]
             pub const fn title(self) -> &'static str {
                 match self { $(Self::$variant => $title,)+ }
             }
 
-            /// Why it happens.
+            /// An explanation of what causes the error.
             #[must_use]
             pub const fn cause(self) -> &'static str {
                 match self { $(Self::$variant => $cause,)+ }
             }
 
-            /// What to do next, where the error itself has no better hint.
+            /// The default advice for fixing the error, used when an error has no hint of its own.
             #[must_use]
             pub const fn next_step(self) -> &'static str {
                 match self { $(Self::$variant => $next,)+ }
             }
 
-            /// The command of `altair-cli` that shows more, or takes the next step; in it `<topic>` and `<group>` stand for names.
+            /// An `altair-cli` command that helps to diagnose or fix the error. `<topic>` and `<group>` are
+            /// placeholders for names.
             #[must_use]
             pub const fn command(self) -> Option<&'static str> {
                 match self { $(Self::$variant => errors!(@command $($command)?),)+ }

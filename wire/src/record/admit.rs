@@ -1,4 +1,4 @@
-//! What a broker asks of a batch from outside: that every reader can read it.
+//! Admission checks for batches from clients. A broker accepts only batches that every consumer can decode.
 
 use bytes::Bytes;
 
@@ -11,30 +11,33 @@ use super::validate::{check_envelope, check_possible_count};
 use super::walk::walk;
 use crate::limits::INFLATED_BYTES_MAX;
 
-/// Checks one batch as [`validate_batch`](super::validate_batch) does, and inflates it the way readers do: what passes here,
-/// [`decode_records`](super::decode_records) takes with the default limits.
+/// Validates one batch like [`validate_batch`](super::validate_batch), and also decompresses it as a consumer
+/// would. [`decode_records`](super::decode_records) with the default limits can decode every batch that
+/// passes.
 ///
-/// The largest timestamp of the header is a summary that some encoders leave at 0 or −1. It is made true, as Kafka's broker
-/// does; the batch is copied for that, and only for that.
+/// Some encoders leave the header's max timestamp at 0 or −1. Like Kafka, this function corrects it, which is
+/// the only case in which the batch is copied.
 ///
-/// Costs one pass over the records; a compressed batch is inflated for it, to at most 16 MiB and at most
+/// The cost is one pass over the records. A compressed batch is decompressed to at most 16 MiB, and at most
 /// [`inflate_limit`](super::inflate_limit).
 ///
 /// # Errors
-/// The first thing found wrong.
+/// The first validation failure.
 pub fn admit_batch(batch: Bytes) -> Result<(BatchHeader, Bytes), RecordError> {
     admit_batch_within(batch, &mut { INFLATED_BYTES_MAX })
 }
 
-/// [`admit_batch`] for one of several batches that together may inflate to `left` bytes; takes from it what this one did.
+/// Like [`admit_batch`], for one of several batches that share a decompression budget. Subtracts the
+/// decompressed size of this batch from `budget`.
 ///
 /// # Errors
-/// The first thing found wrong; [`RecordError::InflatedTooLarge`] also if not enough is left.
+/// The first validation failure, including [`RecordError::InflatedTooLarge`] if the budget is exceeded.
 pub fn admit_batch_within(batch: Bytes, left: &mut usize) -> Result<(BatchHeader, Bytes), RecordError> {
     admit_split((BatchHeader::parse(&batch)?, batch), left)
 }
 
-/// [`admit_batch_within`] for a batch with its own header, as [`split_batches`](super::split_batches) returns them.
+/// Like [`admit_batch_within`], for a batch whose header is already parsed, as returned by
+/// [`split_batches`](super::split_batches).
 ///
 /// # Errors
 /// As [`admit_batch_within`].
@@ -58,7 +61,8 @@ pub fn admit_split(
             newest(&header, &records)?
         }
     };
-    // With append time the header's is the time of every record, and there is no other to hold against it.
+    // With log append time, the header's timestamp applies to every record, so there is nothing to compare it
+    // with.
     if header.has_append_time() || newest == header.max_timestamp {
         return Ok((header, batch));
     }
@@ -68,7 +72,7 @@ pub fn admit_split(
     Ok((BatchHeader::parse(&corrected)?, corrected.into()))
 }
 
-/// The largest timestamp of the records, each of which is looked at.
+/// Validates every record and returns the largest timestamp.
 fn newest(header: &BatchHeader, records: &[u8]) -> Result<i64, RecordError> {
     let mut newest = i64::MIN;
     walk(header, records, |record| {

@@ -1,4 +1,4 @@
-//! Encoding: records into one batch.
+//! Encodes records into a record batch.
 
 use bytes::{BufMut, Bytes};
 
@@ -25,7 +25,7 @@ use crate::limits::INFLATED_BYTES_MAX;
 pub struct RecordBatchBuilder {
     compression: Compression,
     producer: Option<(ProducerId, u16, u32)>,
-    /// Room for the header, and the records; empty without records.
+    /// Space reserved for the header, followed by the encoded records. Empty until the first record is added.
     batch: Vec<u8>,
     count: usize,
     base_timestamp: i64,
@@ -33,27 +33,29 @@ pub struct RecordBatchBuilder {
 }
 
 impl RecordBatchBuilder {
-    /// An empty batch.
+    /// Creates a builder for an empty batch.
     #[must_use]
     pub fn new(compression: Compression) -> Self {
         Self { compression, producer: None, batch: Vec::new(), count: 0, base_timestamp: 0, max_timestamp: 0 }
     }
 
-    /// Marks the batch as written by an idempotent producer; `base_sequence` (at most 2³¹ − 1) is the first record's.
+    /// Marks the batch as written by an idempotent producer. `base_sequence` is the sequence number of the
+    /// first record, at most 2³¹ − 1.
     #[must_use]
     pub fn producer(mut self, id: ProducerId, epoch: u16, base_sequence: u32) -> Self {
         self.producer = Some((id, epoch, base_sequence));
         self
     }
 
-    /// Takes memory for a batch of so many bytes at once, so that a large one does not move while it grows.
+    /// Reserves capacity for a batch of `bytes` bytes, to avoid reallocating as it grows.
     #[must_use]
     pub fn room_for(mut self, bytes: usize) -> Self {
         self.batch.reserve(bytes);
         self
     }
 
-    /// Adds a record; `timestamp_ms` is since the Unix epoch. A header without a value has [`null`](fn@super::null).
+    /// Appends a record. `timestamp_ms` is Unix time in milliseconds. Use [`null`](fn@super::null) for a null
+    /// header value.
     pub fn push(
         &mut self,
         timestamp_ms: i64,
@@ -67,7 +69,8 @@ impl RecordBatchBuilder {
             self.max_timestamp = timestamp_ms;
         }
         self.max_timestamp = self.max_timestamp.max(timestamp_ms);
-        // Wrapping: two timestamps may lie 2⁶⁴ ms apart, and the decoder adds the delta the same way.
+        // The difference between two timestamps can overflow, so it wraps. The decoder adds the delta with
+        // wrapping too.
         let delta = timestamp_ms.wrapping_sub(self.base_timestamp);
         let body = 1
             + varint::len(delta)
@@ -97,7 +100,7 @@ impl RecordBatchBuilder {
         self.count += 1;
     }
 
-    /// Records so far.
+    /// The number of records added so far.
     #[must_use]
     pub fn record_count(&self) -> usize {
         self.count
@@ -109,7 +112,8 @@ impl RecordBatchBuilder {
         self.count == 0
     }
 
-    /// Bytes of the batch if nothing could be compressed: an upper bound but for a few bytes of codec framing.
+    /// The uncompressed size of the batch in bytes. This is an upper bound on the encoded size, except for a
+    /// few bytes of codec framing.
     #[must_use]
     pub fn estimated_bytes(&self) -> usize {
         self.batch.len().max(BATCH_HEADER_LEN)
@@ -117,8 +121,8 @@ impl RecordBatchBuilder {
 
     /// Encodes the batch, with base offset 0 and leader epoch −1.
     ///
-    /// Records that compression does not make smaller, or makes so small that a reader would take them for a
-    /// decompression bomb ([`inflate_limit`]), are stored uncompressed.
+    /// The records are stored uncompressed if compression does not reduce their size, or if the ratio is so
+    /// high that a consumer would reject the batch as a decompression bomb ([`inflate_limit`]).
     ///
     /// # Errors
     /// [`RecordError::Empty`], [`RecordError::TooLarge`], [`RecordError::Deflate`].
@@ -128,7 +132,8 @@ impl RecordBatchBuilder {
         Ok(batch.into())
     }
 
-    /// As [`build`](Self::build) for whoever still changes the header: the checksum is missing until [`seal`] writes it.
+    /// Like [`build`](Self::build), but without the checksum, for callers that still modify the header. Call
+    /// [`seal`] afterwards to write it.
     ///
     /// # Errors
     /// As [`build`](Self::build).
@@ -173,7 +178,8 @@ impl RecordBatchBuilder {
         Ok(self.batch)
     }
 
-    /// Compresses the records in their place, if that makes them smaller.
+    /// Compresses the records in place if that reduces their size within the allowed ratio. Returns the codec
+    /// actually used.
     fn compress(&mut self) -> Result<Compression, RecordError> {
         let records = &self.batch[BATCH_HEADER_LEN..];
         if self.compression == Compression::None {
@@ -189,7 +195,7 @@ impl RecordBatchBuilder {
     }
 }
 
-/// Lengths of things in memory fit in 63 bits.
+/// Converts a length to `i64`. In-memory lengths always fit in 63 bits.
 fn signed(n: usize) -> i64 {
     i64::try_from(n).unwrap_or(i64::MAX)
 }

@@ -1,19 +1,21 @@
-//! CRC-32C of bytes that contain a batch. The batch says its own, so its records are not read once more.
+//! Computes the CRC-32C of data that contains a batch by reusing the batch's own checksum, so that its
+//! records are not read again.
 
 use super::BATCH_HEADER_LEN;
 use super::header::{CRC_AT, CRC_START};
 
-/// The polynomial of CRC-32C; as in the checksum itself, the highest bit stands for x⁰.
+/// The CRC-32C polynomial in reflected form: the highest bit is the coefficient of x⁰.
 const POLYNOMIAL: u32 = 0x82f6_3b78;
 /// x to the power of 2⁰, 2¹, 2² and so on, modulo the polynomial.
 const POWERS: [u32; 64] = powers();
-/// Fewer bytes are read faster than their length is turned into a power of x.
+/// Below this size, checksumming the bytes directly is faster than combining checksums.
 const FEW: usize = 4 << 10;
 
-/// The checksum of what had the checksum `before`, followed by a batch: its header and its records.
+/// Extends the checksum `prefix_crc` with a batch, given as its header and its records.
 ///
-/// The batch is one that [`super::validate_batch`] passed. If its bytes changed since, the result does not fit them: such
-/// damage is found by whoever reads them, and not covered up by a checksum made too late.
+/// The batch must have passed [`super::validate_batch`]. For large batches the stored CRC is reused, so if
+/// the bytes were corrupted after validation, the result does not match them. A later reader then detects the
+/// corruption, which a newly computed checksum would hide.
 #[must_use]
 pub fn append_checksum(before: u32, header: &[u8; BATCH_HEADER_LEN], records: &[u8]) -> u32 {
     if records.len() < FEW {
@@ -26,7 +28,8 @@ pub fn append_checksum(before: u32, header: &[u8; BATCH_HEADER_LEN], records: &[
     shift(before, covered) ^ u32::from_be_bytes(own)
 }
 
-/// What a checksum contributes to that of `bytes` more bytes: each of them multiplies it by x⁸.
+/// Returns the contribution of `checksum` to the checksum of data that is `bytes` bytes longer. Each
+/// additional byte multiplies it by x⁸.
 fn shift(mut checksum: u32, bytes: u64) -> u32 {
     let mut exponent = bytes * 8;
     while exponent != 0 {
@@ -36,7 +39,7 @@ fn shift(mut checksum: u32, bytes: u64) -> u32 {
     checksum
 }
 
-/// The product of two polynomials, modulo that of the checksum.
+/// Multiplies two polynomials modulo the CRC polynomial.
 const fn multiply(mut a: u32, mut b: u32) -> u32 {
     let mut product = 0;
     while a != 0 {

@@ -1,4 +1,4 @@
-//! The five codecs, with inflation bounded in bytes and in ratio.
+//! Compression codecs for record batches. Decompression is bounded in both size and ratio.
 
 use std::io::{self, Read, Write};
 
@@ -6,19 +6,21 @@ use super::compression::Compression;
 use super::error::RecordError;
 use crate::limits::{INFLATE_FLOOR_BYTES, INFLATE_RATIO_MAX};
 
-/// A zstd frame that wants a larger window is refused: the window is memory that a sender chooses.
+/// Maximum zstd window size, as a power of two. Larger windows are rejected, because the sender would
+/// otherwise control the decoder's memory use.
 const ZSTD_WINDOW_LOG_MAX: u32 = 23;
 const ZSTD_LEVEL: i32 = 3;
-/// First bytes of xerial's framing; then version and least compatible version, 4 bytes each.
+/// The magic bytes of the xerial snappy framing. They are followed by the version and the minimum compatible
+/// version, 4 bytes each.
 const XERIAL_MAGIC: &[u8; 8] = b"\x82SNAPPY\0";
 const XERIAL_HEADER_LEN: usize = 16;
-/// Bytes of one block before compression; the Java library's default.
+/// The uncompressed size of one xerial block, the default of the Java library.
 const XERIAL_BLOCK: usize = 32 << 10;
-/// A snappy element of 3 bytes makes 64 at most, so no honest block inflates further than this.
+/// A 3-byte snappy element expands to at most 64 bytes, so no valid block exceeds this compression ratio.
 const SNAPPY_RATIO_MAX: usize = 22;
 
-/// Most bytes that `compressed_len` bytes may inflate to: `max`, and beyond [`INFLATE_FLOOR_BYTES`] no more than
-/// [`INFLATE_RATIO_MAX`] a byte.
+/// The maximum allowed decompressed size of `compressed_len` bytes: [`INFLATE_RATIO_MAX`] times that length
+/// or [`INFLATE_FLOOR_BYTES`], whichever is larger, capped at `max`.
 #[must_use]
 pub fn inflate_limit(compressed_len: usize, max: usize) -> usize {
     max.min(INFLATE_FLOOR_BYTES.max(compressed_len.saturating_mul(INFLATE_RATIO_MAX)))
@@ -42,7 +44,7 @@ fn gzip(raw: &[u8]) -> io::Result<Vec<u8>> {
 }
 
 fn lz4(raw: &[u8]) -> io::Result<Vec<u8>> {
-    // Independent 64 KiB blocks: what Kafka's own reader takes.
+    // Use independent 64 KiB blocks, which Kafka's decoder accepts.
     let info = lz4_flex::frame::FrameInfo::new()
         .block_size(lz4_flex::frame::BlockSize::Max64KB)
         .block_mode(lz4_flex::frame::BlockMode::Independent);
@@ -66,7 +68,7 @@ fn xerial(raw: &[u8]) -> io::Result<Vec<u8>> {
     Ok(out)
 }
 
-/// Inflates a block to at most [`inflate_limit`] bytes.
+/// Decompresses a block to at most [`inflate_limit`] bytes.
 pub(crate) fn inflate(compression: Compression, block: &[u8], max: usize) -> Result<Vec<u8>, RecordError> {
     let limit = inflate_limit(block.len(), max);
     let inflated = inflate_within(compression, block, limit)?;
@@ -90,10 +92,11 @@ fn inflate_within(compression: Compression, block: &[u8], limit: usize) -> Resul
     }
 }
 
-/// Reads to the end. The output grows by what is there, not by what is declared.
+/// Reads a decoder to the end, up to `limit` bytes. The buffer grows with the actual output rather than with
+/// a declared size.
 fn drain(compression: Compression, from: impl Read, limit: usize) -> Result<Vec<u8>, RecordError> {
     let mut out = Vec::new();
-    // One byte more tells a block of exactly the limit from a longer one.
+    // Read one extra byte to distinguish output of exactly `limit` bytes from longer output.
     let read = from.take(limit as u64 + 1).read_to_end(&mut out);
     let read = read.map_err(|source| RecordError::Inflate { compression, source })?;
     if read > limit { Err(RecordError::InflatedTooLarge { limit }) } else { Ok(out) }
@@ -120,7 +123,8 @@ fn snappy(block: &[u8], limit: usize) -> Result<Vec<u8>, RecordError> {
     Ok(out)
 }
 
-/// Appends one raw snappy block, whose declared length is believed only as far as its bytes can make it true.
+/// Decompresses one raw snappy block into `out`. The declared length is checked against the maximum possible
+/// ratio before memory is allocated.
 fn snappy_block(block: &[u8], limit: usize, out: &mut Vec<u8>) -> Result<(), RecordError> {
     let failed = |e: snap::Error| RecordError::Inflate {
         compression: Compression::Snappy,

@@ -1,17 +1,17 @@
-//! The names and numbers of the codecs.
+//! Compression types and their names and protocol IDs.
 
 use std::fmt;
 use std::str::FromStr;
 
-/// How the records of a batch are compressed. The numbers are Kafka's.
+/// The compression codec of a record batch. The IDs are the same as in Kafka.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub enum Compression {
-    /// Not at all.
+    /// No compression.
     #[default]
     None,
-    /// RFC 1952, level 6.
+    /// Gzip (RFC 1952), level 6.
     Gzip,
-    /// Snappy in xerial framing as Java clients write it; raw snappy is read too.
+    /// Snappy with xerial framing, as written by Java clients. Raw snappy can also be read.
     Snappy,
     /// LZ4 frame.
     Lz4,
@@ -20,10 +20,10 @@ pub enum Compression {
 }
 
 impl Compression {
-    /// All of them, in the order of their numbers.
+    /// All codecs, ordered by ID.
     pub const ALL: [Self; 5] = [Self::None, Self::Gzip, Self::Snappy, Self::Lz4, Self::Zstd];
 
-    /// The number in a batch's attributes.
+    /// The codec ID stored in a batch's attributes.
     #[must_use]
     pub const fn id(self) -> u8 {
         match self {
@@ -35,7 +35,7 @@ impl Compression {
         }
     }
 
-    /// The other way round.
+    /// Returns the codec with this ID, if there is one.
     #[must_use]
     pub const fn from_id(id: u8) -> Option<Self> {
         match id {
@@ -48,7 +48,7 @@ impl Compression {
         }
     }
 
-    /// The name users write.
+    /// The codec name used in configuration.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -67,7 +67,7 @@ impl fmt::Display for Compression {
     }
 }
 
-/// A word that names no codec.
+/// The error returned when parsing an unknown codec name.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("unknown compression {0:?}: must be none, gzip, snappy, lz4 or zstd")]
 pub struct UnknownCompressionName(String);

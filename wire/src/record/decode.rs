@@ -1,4 +1,4 @@
-//! Decoding: one batch into its records.
+//! Decodes a record batch into its records.
 
 use bytes::Bytes;
 
@@ -12,31 +12,34 @@ use super::walk::{RecordView, next_header, walk};
 use super::{BATCH_HEADER_LEN, RECORD_LEN_MIN};
 use crate::ids::Offset;
 
-/// A record as read back. The byte strings share one buffer.
+/// A decoded record. Its key, value and header values share one buffer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OwnedRecord {
-    /// Position in the partition.
+    /// The record's offset in its partition.
     pub offset: Offset,
-    /// Milliseconds since the Unix epoch: the record's own, or of its append.
+    /// Unix time in milliseconds: the record's create time, or the batch's log append time.
     pub timestamp_ms: i64,
-    /// Absent = null key.
+    /// The key; `None` if it is null.
     pub key: Option<Bytes>,
-    /// Absent = null value.
+    /// The value; `None` if it is null.
     pub value: Option<Bytes>,
-    /// In the order written; a header without a value has [`null`](fn@super::null).
+    /// The headers, in the order they were written. A null header value is represented by
+    /// [`null`](fn@super::null).
     pub headers: Vec<(String, Bytes)>,
 }
 
-/// Checks and decodes exactly one batch.
+/// Validates and decodes exactly one batch.
 ///
 /// # Errors
-/// As [`validate_batch`](super::validate_batch), and if the records do not inflate within `max_inflated` bytes (the ratio is bounded too, see
-/// [`super::inflate_limit`]) or do not agree with the header.
+/// The errors of [`validate_batch`](super::validate_batch). Also fails if the records do not match the
+/// header, or if they decompress to more than `max_inflated` bytes or exceed the ratio limit (see
+/// [`super::inflate_limit`]).
 pub fn decode_records(batch: &[u8], max_inflated: usize) -> Result<Vec<OwnedRecord>, RecordError> {
     decode_batch(batch, max_inflated, true).map(|(_, records)| records)
 }
 
-/// [`decode_records`] with the header. Without `check_crc` the checksum is not looked at.
+/// Like [`decode_records`], but also returns the header. The checksum is verified only if `check_crc` is
+/// true.
 ///
 /// # Errors
 /// As [`decode_records`].
@@ -56,7 +59,7 @@ pub fn decode_batch(
         }
     };
     let count = usize::try_from(header.record_count).unwrap_or(0);
-    // The count is the sender's word: reserve no more than the bytes that are there can hold.
+    // The record count is untrusted, so reserve no more records than the data can hold.
     let mut out = Vec::with_capacity(count.min(records.len() / RECORD_LEN_MIN));
     walk(&header, &records, |view| {
         out.push(owned(&header, &records, &view)?);
@@ -67,7 +70,8 @@ pub fn decode_batch(
 
 fn owned(header: &BatchHeader, all: &Bytes, view: &RecordView<'_>) -> Result<OwnedRecord, RecordError> {
     let (count, mut cursor) = view.headers;
-    // Each header takes at least two bytes, which parse_record has seen.
+    // The count is safe to allocate: `parse_record` has verified every header, and each takes at least two
+    // bytes.
     let mut headers = Vec::with_capacity(count);
     for _ in 0..count {
         let (key, value) = next_header(&mut cursor)?;

@@ -1,68 +1,69 @@
-//! What can be wrong with a record batch.
+//! Errors from encoding, validating and decoding record batches.
 
 use super::compression::Compression;
 
-/// Why bytes are not a record batch, or records cannot become one.
+/// An error from encoding, validating or decoding a record batch.
 #[derive(Debug, thiserror::Error)]
 pub enum RecordError {
-    /// The bytes end before the batch does.
+    /// The data ends before the end of the batch.
     #[error("record batch is truncated: expected {needed} bytes, found {have}")]
     Truncated {
-        /// Bytes that the batch needs, as far as is known.
+        /// The number of bytes required, as far as it is known.
         needed: usize,
-        /// Bytes that are there.
+        /// The number of bytes available.
         have: usize,
     },
     /// There are bytes after the batch.
     #[error("record batch has {extra} trailing bytes")]
     Trailing {
-        /// How many.
+        /// The number of trailing bytes.
         extra: usize,
     },
-    /// Not format version 2.
+    /// The format version (magic byte) is not 2.
     #[error("record batch has format version {0}, only 2 is supported")]
     Magic(i8),
-    /// The checksum does not match: the bytes were damaged.
+    /// The checksum does not match, so the batch is corrupt.
     #[error("record batch checksum mismatch: stored {stored:#010x}, computed {computed:#010x}")]
     Crc {
-        /// In the header.
+        /// The checksum stored in the header.
         stored: u32,
-        /// Over the bytes.
+        /// The checksum computed from the data.
         computed: u32,
     },
-    /// Compression type 5, 6 or 7.
+    /// The compression ID is undefined (5, 6 or 7).
     #[error("record batch has unknown compression {0}")]
     UnknownCompression(u8),
-    /// Transactional and control batches, and bits without a meaning.
+    /// The attributes have undefined bits set, or a client sent a control batch or a transactional batch
+    /// without a producer.
     #[error("record batch has unsupported attributes {0:#06x}")]
     UnsupportedAttributes(i16),
     /// The declared number of records does not agree with the rest of the batch.
     #[error("record batch declares {declared} records, {reason}")]
     Count {
-        /// Record count of the header.
+        /// The record count declared in the header.
         declared: i32,
-        /// What it disagrees with.
+        /// A description of the inconsistency.
         reason: &'static str,
     },
-    /// A field holds what it cannot hold.
+    /// A field has an invalid value.
     #[error("record batch is malformed: {0}")]
     Malformed(&'static str),
-    /// The compressed block does not inflate.
+    /// The records cannot be decompressed.
     #[error("failed to decompress record batch with {compression}")]
     Inflate {
-        /// As declared.
+        /// The codec declared in the header.
         compression: Compression,
-        /// From the codec.
+        /// The codec's error.
         #[source]
         source: std::io::Error,
     },
-    /// The block inflates to more than allowed; see [`inflate_limit`](super::inflate_limit).
+    /// The decompressed size exceeds the limit; see [`inflate_limit`](super::inflate_limit).
     #[error("record batch decompresses to more than {limit} bytes")]
     InflatedTooLarge {
-        /// In bytes.
+        /// The limit in bytes.
         limit: usize,
     },
-    /// A batch without records was asked for.
+    /// The caller tried to build a batch with no records.
     #[error("a record batch needs at least one record")]
     Empty,
     /// The records do not fit in one batch (2³¹ − 1 bytes or records).
@@ -71,9 +72,9 @@ pub enum RecordError {
     /// The block could not be compressed.
     #[error("failed to compress record batch with {compression}")]
     Deflate {
-        /// As asked for.
+        /// The requested codec.
         compression: Compression,
-        /// From the codec.
+        /// The codec's error.
         #[source]
         source: std::io::Error,
     },

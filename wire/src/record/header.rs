@@ -1,4 +1,5 @@
-//! The fixed part of a batch: parse, check, stamp, split. Nothing here inflates or copies.
+//! Parses, validates and updates the fixed-size header of a record batch, and splits concatenated batches.
+//! Records are never decompressed here.
 
 use bytes::Bytes;
 
@@ -7,17 +8,17 @@ use super::error::RecordError;
 use super::{BATCH_HEADER_LEN, MAGIC};
 use crate::ids::{LeaderEpoch, Offset, ProducerId};
 
-/// Bytes before the part that the batch length counts.
+/// The number of leading bytes (base offset and batch length) that the batch length does not include.
 pub(super) const LENGTH_PREFIX: usize = 12;
-/// Where the checksum stands.
+/// The byte position of the checksum.
 pub(super) const CRC_AT: usize = 17;
-/// Where the checksummed part begins.
+/// The byte position at which the checksummed data starts.
 pub(super) const CRC_START: usize = 21;
-/// Where the largest timestamp stands.
+/// The byte position of the max timestamp.
 pub(super) const MAX_TIMESTAMP_AT: usize = 35;
-/// Where the producer's id stands; its epoch and the first sequence follow.
+/// The byte position of the producer ID, which is followed by the producer epoch and the base sequence.
 pub(super) const PRODUCER_AT: usize = 43;
-/// Where the record count stands.
+/// The byte position of the record count.
 pub(super) const COUNT_AT: usize = 57;
 const _: () = assert!(CRC_START == CRC_AT + 4, "the checksummed data must start directly after the checksum");
 pub(super) const ATTRIBUTE_COMPRESSION: i16 = 0b111;
@@ -27,47 +28,48 @@ pub(super) const ATTRIBUTE_CONTROL: i16 = 1 << 5;
 pub(super) const ATTRIBUTES_KNOWN: i16 =
     ATTRIBUTE_COMPRESSION | ATTRIBUTE_APPEND_TIME | ATTRIBUTE_TRANSACTIONAL | ATTRIBUTE_CONTROL;
 
-/// The fixed part of a batch, field by field as in the layout of [`crate::record`].
+/// The fixed-size header of a record batch. See [`crate::record`] for the layout.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct BatchHeader {
     /// Offset of the first record.
     pub base_offset: u64,
-    /// Bytes after this field; not negative.
+    /// The number of bytes after this field; never negative.
     pub batch_length: i32,
-    /// Epoch under which it was appended; −1 before that.
+    /// The leader epoch in which the batch was appended; −1 before it is appended.
     pub leader_epoch: i32,
     /// Always [`MAGIC`].
     pub magic: i8,
-    /// CRC-32C over all that follows it.
+    /// The CRC-32C of all bytes after this field.
     pub crc: u32,
     /// Compression and flags.
     pub attributes: i16,
-    /// Of the last record. Covers more than the records if the log was compacted.
+    /// The offset delta of the last record. In a compacted log, the offset range can be larger than the
+    /// record count.
     pub last_offset_delta: i32,
-    /// Timestamp of the first record, ms.
+    /// The timestamp of the first record, in milliseconds.
     pub base_timestamp: i64,
-    /// Largest timestamp, ms.
+    /// The largest record timestamp, in milliseconds.
     pub max_timestamp: i64,
-    /// −1 = not idempotent.
+    /// The producer ID; −1 if the producer is not idempotent.
     pub producer_id: i64,
-    /// −1 = not idempotent.
+    /// The producer epoch; −1 if the producer is not idempotent.
     pub producer_epoch: i16,
-    /// Of the first record; −1 = not idempotent.
+    /// The sequence number of the first record; −1 if the producer is not idempotent.
     pub base_sequence: i32,
-    /// 0 only in a [`filler`](fn@super::filler).
+    /// The number of records; 0 only in a [`filler`](fn@super::filler) batch.
     pub record_count: i32,
 }
 
-/// Who wrote a batch and where it stands in that producer's sequence for the partition.
+/// The idempotent producer of a batch, and the batch's sequence numbers in the partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ProducerStamp {
-    /// Given by the metadata group.
+    /// The producer ID, assigned by the metadata group.
     pub id: ProducerId,
-    /// Raised to fence an older incarnation of the same producer.
+    /// The producer epoch, which is incremented to fence older instances of the same producer.
     pub epoch: u16,
     /// Sequence of the first record, at most 2³¹ − 1.
     pub first_sequence: u32,
-    /// Sequence of the last record; after 2³¹ − 1 comes 0.
+    /// The sequence number of the last record. Sequence numbers wrap to 0 after 2³¹ − 1.
     pub last_sequence: u32,
 }
 
@@ -75,7 +77,8 @@ pub struct ProducerStamp {
 /// such a producer is not a version: it is 0, or one of the values below.
 #[doc(hidden)]
 impl ProducerStamp {
-    /// Ids from here on belong to idempotency keys. The ids of real producers count up from 1 and never get this far.
+    /// Producer IDs from this value up are derived from idempotency keys. IDs of real producers count up from
+    /// 1 and never reach it.
     pub const FIRST_KEY_ID: u64 = 1 << 62;
     /// The broker wrote the batch for itself: a routed record, a delayed record or a dead letter.
     pub const INTERNAL_KEY_EPOCH: u16 = 1;
@@ -84,13 +87,14 @@ impl ProducerStamp {
 }
 
 impl BatchHeader {
-    /// Reads the header at the front of `bytes`, which may go on beyond the batch or end before it.
+    /// Parses the header at the start of `bytes`, which may be longer or shorter than the batch.
     ///
-    /// Checks what the header alone can show (magic, that length and counts are possible and agree), neither the
-    /// checksum nor the records.
+    /// Validates only the header: the magic byte, and that the length and counts are plausible and
+    /// consistent. The checksum and the records are not checked.
     ///
     /// # Errors
-    /// [`RecordError::Truncated`] if fewer than [`BATCH_HEADER_LEN`] bytes are there, otherwise what is wrong.
+    /// [`RecordError::Truncated`] if there are fewer than [`BATCH_HEADER_LEN`] bytes, or the error for an
+    /// invalid field.
     pub fn parse(bytes: &[u8]) -> Result<Self, RecordError> {
         let fixed: &[u8; BATCH_HEADER_LEN] = bytes
             .first_chunk()
@@ -135,7 +139,7 @@ impl BatchHeader {
                 reason: "but its last offset delta does not allow that count",
             });
         }
-        // Offsets are signed in the format, and the one after the last must be expressible too.
+        // Offsets are signed in the format, and the offset after the last record must also be representable.
         if self.base_offset >= i64::MAX.cast_unsigned() - u64::from(self.last_offset_delta.cast_unsigned()) {
             return Err(RecordError::Malformed("the base offset is out of range"));
         }
@@ -166,7 +170,7 @@ impl BatchHeader {
         Offset(self.last_offset().0 + 1)
     }
 
-    /// True if records are missing between its first offset and its last one.
+    /// Returns true if some offsets in the batch's range have no record.
     #[must_use]
     pub fn has_gaps(&self) -> bool {
         self.record_count <= self.last_offset_delta
@@ -181,32 +185,34 @@ impl BatchHeader {
         Compression::from_id(id).ok_or(RecordError::UnknownCompression(id))
     }
 
-    /// True if every record has the time of its append ([`Self::max_timestamp`]) instead of its own.
+    /// Returns true if the batch uses log append time: every record has the timestamp [`Self::max_timestamp`]
+    /// instead of its own.
     #[must_use]
     pub fn has_append_time(&self) -> bool {
         self.attributes & ATTRIBUTE_APPEND_TIME != 0
     }
 
-    /// True if it belongs to a transaction of its producer.
+    /// Returns true if the batch is part of a transaction.
     #[must_use]
     pub fn is_transactional(&self) -> bool {
         self.attributes & ATTRIBUTE_TRANSACTIONAL != 0
     }
 
-    /// True for a [`marker`](super::marker()), which a broker wrote.
+    /// Returns true for a control batch, which is a transaction [`marker`](super::marker()) written by a
+    /// broker.
     #[must_use]
     pub fn is_control(&self) -> bool {
         self.attributes & ATTRIBUTE_CONTROL != 0
     }
 
-    /// The idempotent producer that wrote it, if one did.
+    /// The idempotent producer of the batch, if it has one.
     #[must_use]
     pub fn producer(&self) -> Option<ProducerStamp> {
         let id = u64::try_from(self.producer_id).ok()?;
         let epoch = u16::try_from(self.producer_epoch).ok()?;
         let first_sequence = u32::try_from(self.base_sequence).ok()?;
         let last = u64::from(first_sequence) + u64::from(self.last_offset_delta.cast_unsigned());
-        // Sequences have 31 bits: after i32::MAX comes 0 (KIP-98).
+        // Sequence numbers have 31 bits and wrap to 0 after `i32::MAX` (KIP-98).
         let last_sequence = u32::try_from(last & u64::from(i32::MAX.cast_unsigned())).ok()?;
         Some(ProducerStamp { id: ProducerId(id), epoch, first_sequence, last_sequence })
     }
@@ -218,23 +224,25 @@ fn field<const N: usize>(fixed: &[u8; BATCH_HEADER_LEN], at: usize) -> [u8; N] {
     out
 }
 
-/// How many records a batch says that it has, for one whose header was checked before; 0 if it is no batch.
+/// Reads the record count from an already validated header. Returns 0 if `batch` is shorter than a header.
 #[must_use]
 pub fn records_in(batch: &[u8]) -> u32 {
     batch.first_chunk().map_or(0, |fixed| u32::from_be_bytes(field(fixed, COUNT_AT)))
 }
 
-/// True if a batch whose header was checked before is neither part of a transaction nor a marker.
+/// Returns true if a batch with an already validated header is neither transactional nor a control batch.
 #[must_use]
 pub fn is_outside_transactions(batch: &[u8]) -> bool {
     let attributes = batch.first_chunk().map(|fixed| i16::from_be_bytes(field(fixed, CRC_START)));
     attributes.is_some_and(|attributes| attributes & (ATTRIBUTE_TRANSACTIONAL | ATTRIBUTE_CONTROL) == 0)
 }
 
-/// Writes where a batch stands in its partition. Both fields lie outside the checksum, which stays valid.
+/// Writes the base offset and leader epoch into a batch. The checksum covers neither field, so it stays
+/// valid.
 ///
 /// # Panics
-/// If `batch` is shorter than a header: the caller stamps only what [`validate_batch`](super::validate_batch) passed.
+/// If `batch` is shorter than a header. Callers must pass only batches that passed
+/// [`validate_batch`](super::validate_batch).
 pub fn stamp(batch: &mut [u8], base_offset: Offset, epoch: LeaderEpoch) {
     assert!(batch.len() >= BATCH_HEADER_LEN, "the batch must have a complete header");
     assert!(base_offset.0 <= i64::MAX.cast_unsigned(), "the base offset must fit in 63 bits");
@@ -243,19 +251,20 @@ pub fn stamp(batch: &mut [u8], base_offset: Offset, epoch: LeaderEpoch) {
     batch[12..16].copy_from_slice(&epoch.0.to_be_bytes());
 }
 
-/// Gives every record of a batch the time of its append, and seals the batch.
+/// Switches a batch to log append time with the given timestamp, and updates its checksum.
 ///
 /// # Panics
 /// If `batch` is shorter than a header.
 pub fn set_append_time(batch: &mut [u8], time_ms: i64) {
     assert!(batch.len() >= BATCH_HEADER_LEN, "the batch must have a complete header");
-    // The attributes are the first that the checksum covers.
+    // The attributes are the first field after the checksum.
     batch[CRC_START + 1] |= ATTRIBUTE_APPEND_TIME.to_be_bytes()[1];
     batch[MAX_TIMESTAMP_AT..MAX_TIMESTAMP_AT + 8].copy_from_slice(&time_ms.to_be_bytes());
     seal(batch);
 }
 
-/// Writes into a batch which idempotent producer it is from, and its new checksum. `first_sequence` has 31 bits.
+/// Writes the producer ID, epoch and base sequence into a batch, and updates its checksum. `first_sequence`
+/// must fit in 31 bits.
 ///
 /// # Panics
 /// If `batch` is shorter than a header.
@@ -267,7 +276,7 @@ pub fn set_producer(batch: &mut [u8], id: ProducerId, epoch: u16, first_sequence
     seal(batch);
 }
 
-/// As [`set_producer`], for a batch of a transaction.
+/// Like [`set_producer`], but also marks the batch as transactional.
 ///
 /// # Panics
 /// If `batch` is shorter than a header.
@@ -277,7 +286,8 @@ pub fn set_transaction(batch: &mut [u8], id: ProducerId, epoch: u16, first_seque
     set_producer(batch, id, epoch, first_sequence);
 }
 
-/// A committed batch of a transaction as one that was in none, for readers who need not know.
+/// Returns a copy of a committed batch with the transactional flag cleared, for consumers that do not handle
+/// transactions.
 #[must_use]
 pub fn settled(batch: &[u8]) -> Bytes {
     let mut batch = batch.to_vec();
@@ -298,14 +308,14 @@ pub fn seal(batch: &mut [u8]) {
     batch[CRC_AT..CRC_START].copy_from_slice(&crc.to_be_bytes());
 }
 
-/// Cuts concatenated batches into single ones, without a copy. Checks headers and lengths, not checksums
-/// ([`validate_batch`](super::validate_batch) does). After the first error the iterator ends.
+/// Splits concatenated batches without copying. Validates headers and lengths but not checksums (use
+/// [`validate_batch`](super::validate_batch) for that). The iterator ends after the first error.
 #[must_use]
 pub fn split_batches(bytes: Bytes) -> BatchIter {
     BatchIter { rest: bytes }
 }
 
-/// Made by [`split_batches`].
+/// An iterator over concatenated batches, created by [`split_batches`].
 #[derive(Debug, Clone)]
 pub struct BatchIter {
     rest: Bytes,

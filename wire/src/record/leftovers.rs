@@ -1,16 +1,17 @@
-//! Batches of clients that leave an epoch or a number where there is no producer.
+//! Normalizes batches from clients that set a producer epoch or base sequence without a producer ID.
 
 use bytes::{Bytes, BytesMut};
 
 use super::header::{CRC_AT, CRC_START, LENGTH_PREFIX, PRODUCER_AT};
 use super::{BATCH_HEADER_LEN, seal};
 
-/// Where a batch says that it has no producer, the producer's id, epoch and first number are all −1.
+/// The encoded producer ID, epoch and base sequence of a batch without a producer: all −1.
 const ABSENT: [u8; 14] = [0xff; 14];
 const PRODUCER_END: usize = PRODUCER_AT + ABSENT.len();
 
-/// The same batches, with epoch and first number absent where there is no producer id: some clients send 0 there, and mean nothing by it. Bytes
-/// that are no whole batches, or not what their checksum says, stay as they are.
+/// Resets the producer epoch and base sequence to −1 in batches that have no producer ID, because some
+/// clients send a meaningless 0 there. Incomplete batches and batches with an invalid checksum are left
+/// unchanged.
 #[must_use]
 pub fn without_leftovers(batches: Bytes) -> Bytes {
     let leaves: Vec<(usize, usize)> =
@@ -26,7 +27,7 @@ pub fn without_leftovers(batches: Bytes) -> Bytes {
     mended.freeze()
 }
 
-/// Beginning and end of each batch.
+/// Yields the start and end position of each complete batch.
 fn whole(batches: &[u8]) -> impl Iterator<Item = (usize, usize)> + '_ {
     let mut at = 0;
     std::iter::from_fn(move || {

@@ -1,4 +1,4 @@
-//! Ends of transactions, as they stand in a partition.
+//! Transaction markers: the control batches that record a commit or abort in a partition.
 
 use bytes::Bytes;
 
@@ -10,7 +10,7 @@ use super::header::{ATTRIBUTE_CONTROL, ATTRIBUTE_TRANSACTIONAL, CRC_START, set_p
 use crate::ids::ProducerId;
 use crate::limits::INFLATED_BYTES_MAX;
 
-/// Name of the record header that holds a [`CommitStamp`]. Kafka's clients ignore the headers of a marker.
+/// The name of the record header that holds a [`CommitStamp`]. Kafka clients ignore the headers of a marker.
 const STAMP_HEADER: &str = "txn";
 
 /// Identifies a committed transaction. It is the same in the markers of all its partitions.
@@ -31,10 +31,11 @@ pub enum Marker {
     Commit(Option<CommitStamp>),
 }
 
-/// The end of a producer's transaction in a partition, as Kafka's clients read it: a record of the broker, behind those that it is about.
+/// Builds a Kafka-compatible commit or abort marker. The broker appends it to a partition after the records
+/// of the producer's transaction.
 ///
 /// # Errors
-/// Never in practice: it has a few bytes.
+/// Never fails in practice, because a marker is only a few bytes long.
 pub fn marker(id: ProducerId, epoch: u16, is_commit: bool, time_ms: i64) -> Result<Bytes, RecordError> {
     build((id, epoch), is_commit, time_ms, &[])
 }
@@ -77,7 +78,8 @@ fn build(
     time_ms: i64,
     headers: &[(&str, &[u8])],
 ) -> Result<Bytes, RecordError> {
-    // Both begin with a version, 0. Behind it stand the kind, and the epoch of a coordinator.
+    // The key and the value both start with version 0. It is followed by the marker type in the key, and by
+    // the coordinator epoch in the value.
     let (key, value) = ([0, 0, 0, u8::from(is_commit)], [0; 6]);
     let mut builder = RecordBatchBuilder::new(Compression::None);
     builder.push(time_ms, Some(&key), Some(&value), headers);

@@ -1,20 +1,20 @@
-//! Header values that are null, which is not the same as empty.
+//! Represents null header values, which are distinct from empty ones.
 //!
-//! Everywhere in the programs the value of a header is `Bytes`. Null is the empty value at one address: whoever does not ask reads it
-//! as empty, and all who hand on what they got hand on a null.
+//! Header values are always `Bytes`. Null is an empty slice at one specific address. Code that does not call
+//! [`is_null`] sees an empty value, and code that passes the value on preserves the null.
 
 use bytes::Bytes;
 
-/// Null stands between the two, where no other value begins or ends.
+/// Null is the empty slice between these two bytes, an address at which no other value can start or end.
 static AROUND: [u8; 2] = [0; 2];
 
-/// The value of a header that has none.
+/// Returns the null header value.
 #[must_use]
 pub fn null() -> Bytes {
     Bytes::from_static(null_slice())
 }
 
-/// True for the value of a header that has none; false for an empty one.
+/// Returns true for a null header value, and false for any other value, including an empty one.
 #[must_use]
 pub fn is_null(value: &[u8]) -> bool {
     value.is_empty() && std::ptr::eq(value.as_ptr(), null_slice().as_ptr())
@@ -39,7 +39,7 @@ impl crate::pb::Record {
         self
     }
 
-    /// Takes the headers out.
+    /// Removes and returns the headers, restoring null values.
     #[must_use]
     pub fn take_headers(&mut self) -> Vec<(String, Bytes)> {
         let mut headers: Vec<(String, Bytes)> =

@@ -1,4 +1,4 @@
-//! Batches that are built read back the same; batches that lie are refused.
+//! Tests that record batches round-trip and that corrupt batches are rejected.
 
 use bytes::Bytes;
 

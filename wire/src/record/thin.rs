@@ -1,4 +1,5 @@
-//! What compaction and readers' filters make of batches: records go, and those that stay keep their offsets.
+//! Removes records from batches, for compaction and consumer filters. The remaining records keep their
+//! offsets.
 
 use std::borrow::Cow;
 use std::ops::Range;
@@ -17,34 +18,34 @@ use super::{BATCH_HEADER_LEN, MAGIC};
 use crate::ids::{LeaderEpoch, Offset};
 use crate::limits::INFLATED_BYTES_MAX;
 
-/// Where the number of the last record stands.
+/// The byte position of the last offset delta in the header.
 const LAST_DELTA_AT: usize = CRC_START + 2;
 
-/// What decides whether a record stays.
+/// The fields of a record that compaction and filters use to decide whether to keep it.
 #[derive(Debug, Clone, Copy)]
 pub struct KeyOf<'a> {
-    /// Its offset.
+    /// The record's offset.
     pub offset: Offset,
-    /// Its key, if it has one.
+    /// The record's key, if any.
     pub key: Option<&'a [u8]>,
-    /// It has no value: its key is deleted.
+    /// True if the value is null, which marks the key as deleted.
     pub is_tombstone: bool,
-    /// How many headers it has, and their bytes.
+    /// The header count and the encoded headers.
     headers: (usize, Cursor<'a>),
 }
 
 impl<'a> KeyOf<'a> {
-    /// Its headers in their order.
+    /// Iterates over the record's headers in order.
     pub fn headers(&self) -> impl Iterator<Item = (&'a str, &'a [u8])> {
         let (count, mut cursor) = self.headers;
         (0..count).map_while(move |_| next_header(&mut cursor).ok())
     }
 }
 
-/// Visits the records of a batch that was checked, in their order.
+/// Visits the records of a validated batch in order.
 ///
 /// # Errors
-/// If it does not inflate to what its header declares.
+/// If the records cannot be decompressed or do not match the header.
 pub fn keys(batch: &[u8], mut visit: impl FnMut(KeyOf<'_>)) -> Result<(), RecordError> {
     let header = BatchHeader::parse(batch)?;
     let records = section(&header, batch)?;
@@ -56,7 +57,8 @@ pub fn keys(batch: &[u8], mut visit: impl FnMut(KeyOf<'_>)) -> Result<(), Record
     })
 }
 
-/// A batch that was checked, with only the records that `keeps` wants; `None` if that is none. It ends with the last of them.
+/// Rebuilds a validated batch with only the records for which `should_keep` returns true. The new batch ends
+/// at the last retained record. Returns `None` if no record is retained.
 ///
 /// # Errors
 /// As [`keys`]; [`RecordError::Deflate`].
@@ -96,20 +98,21 @@ pub fn thinned(batch: &[u8], mut keeps: impl FnMut(Offset) -> bool) -> Result<Op
     finish(out).map(Some)
 }
 
-/// A batch without records in place of what a reader does not get, so that it goes on behind that. Of very many offsets it covers the
-/// last.
+/// Builds an empty batch that replaces records withheld from a consumer, so that the consumer advances past
+/// them. For a range of more than 2³¹ offsets, it covers only the last 2³¹.
 ///
 /// # Panics
-/// If `offsets` are none.
+/// If `offsets` is empty.
 #[must_use]
 pub fn passed_over(offsets: Range<u64>, epoch: LeaderEpoch) -> Bytes {
     filler(offsets.start.max(offsets.end.saturating_sub(1 << 31))..offsets.end, epoch)
 }
 
-/// A batch without records, for at most 2³¹ offsets that a log has no more: so each batch begins where the one before ends.
+/// Builds an empty batch that covers up to 2³¹ offsets removed from a log, so that each batch starts where
+/// the previous one ends.
 ///
 /// # Panics
-/// If `offsets` are none, or too many.
+/// If `offsets` is empty or has more than 2³¹ offsets.
 #[must_use]
 pub fn filler(offsets: Range<u64>, epoch: LeaderEpoch) -> Bytes {
     let last_delta = i32::try_from(offsets.end - offsets.start - 1);
@@ -117,7 +120,7 @@ pub fn filler(offsets: Range<u64>, epoch: LeaderEpoch) -> Bytes {
     let mut out = vec![0; BATCH_HEADER_LEN];
     out[16] = MAGIC.cast_unsigned();
     out[LAST_DELTA_AT..LAST_DELTA_AT + 4].copy_from_slice(&last_delta.unwrap_or_default().to_be_bytes());
-    // It has the time of no record, and is no producer's.
+    // A filler has no meaningful timestamp and no producer.
     out[MAX_TIMESTAMP_AT..MAX_TIMESTAMP_AT + 8].copy_from_slice(&i64::MIN.to_be_bytes());
     out[MAX_TIMESTAMP_AT + 8..COUNT_AT].fill(0xff);
     stamp(&mut out, Offset(offsets.start), epoch);
@@ -126,7 +129,8 @@ pub fn filler(offsets: Range<u64>, epoch: LeaderEpoch) -> Bytes {
     filler
 }
 
-/// The records of a batch in batches without gaps, for clients that know no other.
+/// Splits a batch into batches with consecutive offsets, for clients that cannot handle offset gaps within a
+/// batch.
 ///
 /// # Errors
 /// As [`decode_records`].
@@ -160,7 +164,7 @@ fn section<'a>(header: &BatchHeader, batch: &'a [u8]) -> Result<Cow<'a, [u8]>, R
     })
 }
 
-/// Writes length and checksum.
+/// Writes the batch length and the checksum.
 fn finish(mut batch: Vec<u8>) -> Result<Bytes, RecordError> {
     let length = i32::try_from(batch.len() - 12).map_err(|_| RecordError::TooLarge)?;
     batch[8..12].copy_from_slice(&length.to_be_bytes());
@@ -175,7 +179,7 @@ mod tests {
 
     const EPOCH: LeaderEpoch = LeaderEpoch(3);
 
-    /// Ten records from offset 100 on.
+    /// Builds a batch of ten records starting at offset 100.
     fn batch(compression: Compression) -> Bytes {
         let mut builder = RecordBatchBuilder::new(compression);
         for n in 0_u8..10 {

@@ -1,4 +1,4 @@
-//! What can be checked of a batch without inflating it.
+//! Record batch validation that does not require decompression.
 
 use super::codec::inflate_limit;
 use super::compression::Compression;
@@ -8,13 +8,14 @@ use super::walk::walk;
 use super::{BATCH_HEADER_LEN, RECORD_LEN_MIN};
 use crate::limits::INFLATED_BYTES_MAX;
 
-/// Checks one batch from outside: exactly `bytes`, nothing before or after it.
+/// Validates an untrusted batch. `bytes` must contain exactly one batch.
 ///
-/// Magic, length, CRC-32C, attributes, and that the declared record count is true (uncompressed: every record is
-/// walked) or at least possible (compressed: nothing is inflated; [`admit_batch`](super::admit_batch) does).
+/// Checks the magic byte, length, CRC-32C, attributes and record count. For an uncompressed batch, every
+/// record is parsed. For a compressed batch, the count is only checked for plausibility;
+/// [`admit_batch`](super::admit_batch) also decompresses it.
 ///
 /// # Errors
-/// The first thing found wrong.
+/// The first validation failure.
 pub fn validate_batch(bytes: &[u8]) -> Result<BatchHeader, RecordError> {
     let header = BatchHeader::parse(bytes)?;
     check_envelope(&header, bytes, true)?;
@@ -27,7 +28,7 @@ pub fn validate_batch(bytes: &[u8]) -> Result<BatchHeader, RecordError> {
     Ok(header)
 }
 
-/// Checks everything of a batch with this header but its records.
+/// Validates the length, checksum and attributes of a batch, but not its records.
 pub(super) fn check_envelope(header: &BatchHeader, bytes: &[u8], check_crc: bool) -> Result<(), RecordError> {
     let total = header.total_len();
     if bytes.len() < total {
@@ -46,7 +47,7 @@ pub(super) fn check_envelope(header: &BatchHeader, bytes: &[u8], check_crc: bool
     Ok(())
 }
 
-/// Checks that so many compressed bytes may inflate to the declared number of records.
+/// Checks that `compressed_len` bytes could decompress to the declared number of records.
 pub(super) fn check_possible_count(header: &BatchHeader, compressed: usize) -> Result<(), RecordError> {
     let declared = header.record_count;
     let fit = inflate_limit(compressed, INFLATED_BYTES_MAX) / RECORD_LEN_MIN;

@@ -1,8 +1,8 @@
-//! Zigzag base-128 integers and a cursor that never reads past its bytes.
+//! Zigzag varint encoding and a bounds-checked read cursor.
 
 use super::error::RecordError;
 
-/// Appends a zigzag varlong; a varint is the same for every value that fits in 32 bits.
+/// Appends a zigzag varlong. The varint encoding is identical for values that fit in 32 bits.
 pub(crate) fn put(out: &mut Vec<u8>, value: i64) {
     let mut rest = zigzag(value);
     while rest >= 0x80 {
@@ -26,7 +26,7 @@ fn low_seven(value: u64) -> u8 {
     value.to_le_bytes()[0] & 0x7f
 }
 
-/// Reads from the front of a slice.
+/// A bounds-checked reader that consumes a slice from the front.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Cursor<'a> {
     rest: &'a [u8],
@@ -57,9 +57,9 @@ impl<'a> Cursor<'a> {
         Ok(first)
     }
 
-    /// A varlong of at most ten bytes.
+    /// Reads a varlong of at most ten bytes.
     pub(crate) fn varlong(&mut self) -> Result<i64, RecordError> {
-        // Nearly all numbers of a record have one byte.
+        // Fast path: nearly all integers in a record fit in one byte.
         if let Some((&byte, tail)) = self.rest.split_first()
             && byte < 0x80
         {
@@ -82,13 +82,13 @@ impl<'a> Cursor<'a> {
         Err(RecordError::Malformed("a variable-length integer exceeds 64 bits"))
     }
 
-    /// A varint: a varlong that fits in 32 bits.
+    /// Reads a varint, which is a varlong that fits in 32 bits.
     pub(crate) fn varint(&mut self) -> Result<i32, RecordError> {
         i32::try_from(self.varlong()?)
             .map_err(|_| RecordError::Malformed("a variable-length integer exceeds 32 bits"))
     }
 
-    /// A byte string after its varint length; −1 is null.
+    /// Reads a byte string prefixed with its varint length. A length of −1 means null.
     pub(crate) fn nullable_bytes(&mut self) -> Result<Option<&'a [u8]>, RecordError> {
         match self.varint()? {
             -1 => Ok(None),

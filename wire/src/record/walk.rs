@@ -1,4 +1,4 @@
-//! Goes through the records of an inflated batch, without a copy.
+//! Zero-copy iteration over the records of a decompressed batch.
 
 use super::RECORD_LEN_MIN;
 use super::error::RecordError;
@@ -6,27 +6,28 @@ use super::header::BatchHeader;
 use super::null::null_slice;
 use super::varint::Cursor;
 
-/// A record still inside its batch.
+/// A borrowed view of a record inside its batch.
 pub(crate) struct RecordView<'a> {
-    /// All of it, with its length in front.
+    /// The complete encoded record, including its length prefix.
     pub(super) bytes: &'a [u8],
     timestamp_delta: i64,
     pub(super) offset_delta: i32,
     pub(super) key: Option<&'a [u8]>,
     pub(super) value: Option<&'a [u8]>,
-    /// Header count and the headers' bytes, already checked.
+    /// The header count and the encoded headers, which are already validated.
     pub(super) headers: (usize, Cursor<'a>),
 }
 
 impl RecordView<'_> {
-    /// The record's own time; `header` is that of its batch.
+    /// The record's create time. `header` must be the header of its batch.
     pub(crate) fn timestamp_ms(&self, header: &BatchHeader) -> i64 {
-        // Wrapping, as the builder subtracts.
+        // Wrapping addition matches the wrapping subtraction in the builder.
         header.base_timestamp.wrapping_add(self.timestamp_delta)
     }
 }
 
-/// Visits every record of an inflated record section and checks that exactly the declared ones are there.
+/// Visits every record of a decompressed record section, and checks that it contains exactly the declared
+/// number of records.
 pub(crate) fn walk<'a>(
     header: &BatchHeader,
     records: &'a [u8],
@@ -42,7 +43,8 @@ pub(crate) fn walk<'a>(
     for _ in 0..declared {
         let begin = records.len() - cursor.remaining();
         let mut view = parse_record(&mut cursor)?;
-        // Without gaps in the batch, this leaves each record one number.
+        // Offset deltas must strictly increase up to the last offset delta. In a batch without gaps, this
+        // forces them to be consecutive.
         if !(least..=header.last_offset_delta).contains(&view.offset_delta) {
             return Err(RecordError::Malformed(
                 "offset deltas are not increasing or exceed the last offset delta",

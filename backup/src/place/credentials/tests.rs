@@ -1,4 +1,4 @@
-//! Whoever lends credentials here is a socket of the test on loopback.
+//! Tests of the credential provider. All credential endpoints are mock servers on loopback.
 
 use super::super::mock::serve;
 use super::*;

@@ -1,4 +1,4 @@
-//! What every request passes before anything is done.
+//! Request admission: the checks that every request must pass before it runs.
 
 use std::future::{Future, ready};
 
@@ -13,12 +13,13 @@ use crate::access::trail::AuditNote;
 use crate::{Operation, Principal, RequestContext};
 
 impl Access {
-    /// What holds for all requests, whatever they ask for; every one passes here before anything is done. `names` are the things
-    /// that it is about: one that finds them only later asks [`Access::may`] for each, and names none here.
+    /// Runs the checks common to all requests: deadline, readiness, authorization and request quota. `names`
+    /// are the resources that the request accesses. A request that discovers its resources later passes no
+    /// names and calls [`Access::authorize`] for each.
     ///
     /// # Errors
-    /// `Timeout` if its deadline has passed, `NotReady` until the broker has joined its cluster; `LoginRequired`, `LoginExpired` or
-    /// `Denied`; `QuotaExceeded`.
+    /// `Timeout` if the deadline has passed; `NotReady` until the broker has joined its cluster;
+    /// `LoginRequired`, `LoginExpired` or `Denied`; `QuotaExceeded`.
     pub(crate) fn admit(
         &self,
         context: &RequestContext,
@@ -53,7 +54,8 @@ impl Access {
         Ok(self.pass(context, operation, names))
     }
 
-    /// Does the work of a request that is admitted.
+    /// Runs `work` if the request was admitted, and audits it if required. Otherwise returns the admission
+    /// error.
     pub(crate) fn serve<'a, T: Send + 'a>(
         &'a self,
         admitted: Result<AuditNote, ApiError>,

@@ -1,5 +1,7 @@
-//! Notes changes for the audit trail: a change is answered once the trail has it, or after [`WRITTEN_WITHIN`] if it cannot be written just
-//! now; it is written as soon as it can be, if need be by the next start of the broker.
+//! Records changes, logins and denials in the audit log.
+//!
+//! The response to a change is held until its audit entry is written, for at most [`AUDIT_WRITE_TIMEOUT`].
+//! After that, the entry is written as soon as possible, if necessary after the next broker start.
 
 use std::time::Duration;
 
@@ -15,11 +17,11 @@ use crate::access::Access;
 use crate::access::trail::{Actor, AuditNote, Entry, Note, Outcome};
 use crate::{Operation, Principal, RequestContext};
 
-/// A change is not held back for longer by a trail that cannot be written.
+/// Maximum time that a response waits for its audit entry to be written.
 const WRITTEN_WITHIN: Duration = Duration::from_secs(2);
 
 impl AuditNote {
-    /// Names the things that a change is about, where they are not those that the right is about.
+    /// Sets the resource names to audit, for changes where they differ from the names that were authorized.
     pub(crate) fn about(mut self, api: &Access, names: impl IntoIterator<Item = String>) -> Self {
         if let Some(note) = &mut self.0 {
             note.names = names.into_iter().collect();
@@ -29,7 +31,8 @@ impl AuditNote {
     }
 }
 
-/// A change that goes on; if nobody waits for its end, that is not known.
+/// Guards a change in progress. If the request is cancelled, dropping the guard audits the outcome as
+/// unknown.
 struct Begun<'a> {
     api: &'a Access,
     note: Option<Box<Note>>,
@@ -45,7 +48,7 @@ impl Drop for Begun<'_> {
 }
 
 impl Access {
-    /// Notes what is going to be changed.
+    /// Captures the state before a change. Returns an empty ticket if the request is not audited.
     pub(crate) fn pass(&self, context: &RequestContext, operation: Operation, names: &[&str]) -> AuditNote {
         if !operation.is_change() || !self.is_secured() || context.principal == Principal::Broker {
             return AuditNote(None);
@@ -55,7 +58,7 @@ impl Access {
         AuditNote(Some(Box::new(Note { actor: Actor::of(context), operation, names, before })))
     }
 
-    /// Does the work of a change, and answers once the trail has it.
+    /// Runs a change, then waits for its audit entry to be written before returning the result.
     pub(crate) async fn followed<T>(
         &self,
         AuditNote(note): AuditNote,
@@ -71,7 +74,7 @@ impl Access {
         };
         let changes_state = note.operation.changes_state();
         let entry = self.entry(*note, outcome, error);
-        // A rehearsal, or what was so before.
+        // Nothing changed (a dry run or a no-op), so there is nothing to audit.
         if outcome == Outcome::Done && changes_state && entry.before == entry.after {
             return answer;
         }
@@ -97,7 +100,7 @@ impl Access {
         }
     }
 
-    /// Remembers that a client was refused something, for whoever asks why it does not work.
+    /// Records a rejected request so that `explain` can report it.
     pub(crate) fn note_trouble(
         &self,
         context: &RequestContext,
@@ -107,7 +110,7 @@ impl Access {
         self.troubles.note(self.now_ms(), context, about, error);
     }
 
-    /// Notes that somebody was not allowed to do something.
+    /// Records an authorization failure in the audit log and for `explain`.
     pub(crate) fn note_refusal(
         &self,
         context: &RequestContext,
@@ -122,7 +125,7 @@ impl Access {
         self.trail.add_once(entry);
     }
 
-    /// Notes a login, or that there was none.
+    /// Records a successful or failed login in the audit log.
     pub(crate) fn note_login(&self, actor: Actor, refused: Option<&ApiError>) {
         self.trail.add_once(Entry {
             time_ms: self.now_ms(),
@@ -138,7 +141,8 @@ impl Access {
         });
     }
 
-    /// What there is under these names, without secrets; null where nothing is shown.
+    /// The current state of the named resources, without secrets. Null for resources whose state is not
+    /// audited.
     fn states(&self, operation: Operation, names: &[String]) -> Value {
         let states: Vec<Value> = match operation.resource() {
             ResourceKind::Topic => names.iter().map(|name| self.topic_state(name)).collect(),
@@ -179,9 +183,9 @@ impl Access {
         let image = self.parts().metadata.image();
         let Some(queue) = image.queues.get(&GroupId(name.to_owned())) else { return Value::Null };
         let mut settings = serde_json::to_value(&queue.settings).unwrap_or_default();
-        // Changes of what is not shown show up in it.
+        // The version reveals changes to the fields that are redacted below.
         settings["version"] = json!(queue.version);
-        // What signs requests and goes along with them is known to the endpoint and the owner.
+        // Redact the signing secrets and custom headers, which only the endpoint and the owner may know.
         if let Some(push) = settings.get_mut("push").and_then(Value::as_object_mut) {
             push.remove("secrets");
             push.remove("headers");

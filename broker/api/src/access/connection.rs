@@ -1,5 +1,5 @@
-//! Who is at the other end of each connection. Those who have not logged in are few for each address, and a connection ends with the
-//! login that was used on it.
+//! Tracks the authenticated user of each connection. Limits unauthenticated connections per address, enforces
+//! connection quotas, and closes connections whose credentials are no longer valid.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -14,7 +14,7 @@ use wire::api_error::ApiError;
 use crate::access::context::Login;
 use crate::access::usage::exceeded;
 
-/// What somebody is told to wait who has too many connections.
+/// Retry delay reported to a client that exceeds its connection quota.
 const AGAIN_AFTER: std::time::Duration = std::time::Duration::from_secs(1);
 
 type Counts<K> = Arc<Mutex<BTreeMap<K, u32>>>;
@@ -23,7 +23,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// One of a number of places, given back when it is dropped.
+/// One of a limited number of connection slots for a key. Released on drop.
 struct Place<K: Ord> {
     counts: Counts<K>,
     key: K,
@@ -52,10 +52,10 @@ impl<K: Ord> Drop for Place<K> {
     }
 }
 
-/// Connections that are open, by who uses them.
+/// Registry of open connections, with counts per address, user and client ID.
 #[derive(Default)]
 pub(crate) struct OpenConnections {
-    /// Proxies that are believed in whom they speak for.
+    /// Proxies whose `X-Forwarded-For` header is trusted.
     proxies: Vec<Hosts>,
     strangers: Counts<IpAddr>,
     named: Counts<(QuotaKind, String)>,
@@ -69,7 +69,7 @@ impl fmt::Debug for OpenConnections {
     }
 }
 
-/// The other end of one connection.
+/// The authentication state of one client connection.
 pub struct Connection {
     number: u64,
     all: Arc<OpenConnections>,
@@ -80,12 +80,12 @@ pub struct Connection {
 #[derive(Default)]
 struct Seat {
     login: Option<Arc<Login>>,
-    /// It did not hold at the last look.
+    /// True if the credentials were invalid at the previous check.
     has_ended: bool,
-    /// The next request says anew who it is from.
+    /// True while the connection is idle and the next request will carry its own credentials.
     is_resting: bool,
     client: String,
-    /// Held until somebody has logged in.
+    /// Held until the client has authenticated.
     stranger: Option<Place<IpAddr>>,
     user_place: Option<Place<(QuotaKind, String)>>,
     client_place: Option<Place<(QuotaKind, String)>>,
@@ -104,7 +104,8 @@ impl Drop for Connection {
 }
 
 impl OpenConnections {
-    /// Nobody yet. `proxies` are addresses and networks, as the settings name them.
+    /// Creates an empty registry. `proxies` lists the addresses and networks of trusted proxies, as
+    /// configured.
     pub(crate) fn behind(proxies: &[String]) -> Self {
         let proxies = proxies.iter().filter_map(|text| Hosts::parse(text).ok()).collect();
         Self { proxies, ..Self::default() }
@@ -114,7 +115,8 @@ impl OpenConnections {
         self.proxies.iter().any(|proxies| proxies.hold(Some(address)))
     }
 
-    /// A new connection; `None` if its address has `strangers_max` already on which nobody has logged in.
+    /// Registers a new connection. Returns `None` if `address` already has `max_unauthenticated`
+    /// unauthenticated connections.
     pub(crate) fn enter(
         self: &Arc<Self>,
         address: IpAddr,
@@ -134,13 +136,14 @@ impl OpenConnections {
         Some(connection)
     }
 
-    /// Ends the connections whose last login does not hold any more.
+    /// Closes connections whose most recent credentials fail `is_valid` in two consecutive calls.
     pub(crate) fn check(&self, holds: impl Fn(&Login) -> bool) {
         let open: Vec<Arc<Connection>> = lock(&self.open).values().filter_map(Weak::upgrade).collect();
         for connection in open {
             let mut seat = lock(&connection.seat);
             let has_ended = !seat.is_resting && seat.login.as_ref().is_some_and(|login| !holds(login));
-            // The answer to whoever changed an own password may be on its way.
+            // Wait for a second check: the response to a user who just changed their own password may still
+            // be in flight.
             if std::mem::replace(&mut seat.has_ended, has_ended) && has_ended {
                 connection.ended.cancel();
             }
@@ -149,8 +152,9 @@ impl OpenConnections {
 }
 
 impl Connection {
-    /// Where a request comes from: the end of the connection, or behind a trusted proxy who that names in `X-Forwarded-For`. Each
-    /// proxy adds its own client at the end, and what stands before may be anybody's invention.
+    /// The client's address: the TCP peer or, if that is a trusted proxy, the address it reports in
+    /// `X-Forwarded-For`. Each proxy appends its own client, so the header is read from the right. Entries
+    /// before the first untrusted address may be forged.
     #[must_use]
     pub fn client(&self, from: IpAddr, forwarded_for: &str) -> IpAddr {
         let mut client = from;
@@ -165,19 +169,20 @@ impl Connection {
         client
     }
 
-    /// Cancelled when the connection has to end, since its login has.
+    /// A token that is cancelled when the connection must close because its credentials are no longer valid.
     #[must_use]
     pub fn ended(&self) -> CancellationToken {
         self.ended.clone()
     }
 
-    /// Nobody uses the connection until the next request, which says who it is from: it does not end with the last login. Closed while
-    /// nothing is said, it could be sent a request at that moment.
+    /// Marks the connection as idle until the next request, which carries its own credentials. An idle
+    /// connection stays open when its last credentials expire, because closing it could race with a new
+    /// request.
     pub fn rest(&self) {
         lock(&self.seat).is_resting = true;
     }
 
-    /// Notes who uses the connection now. True if it is somebody else than before.
+    /// Records the user and client ID that are using the connection. Returns true if the user has changed.
     ///
     /// # Errors
     /// `QuotaExceeded` if the user or the client has too many connections.

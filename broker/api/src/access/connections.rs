@@ -1,4 +1,4 @@
-//! How many clients are connected, over all doors and from each address, and what one of them has in progress.
+//! Limits on client connections (in total and per address) and on in-flight requests and bytes.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr};
@@ -14,13 +14,13 @@ use wire::error_code::ErrorCode;
 use crate::access::connection::{Connection, OpenConnections};
 use crate::metrics::{ALL_CONNECTIONS, ApiMetrics, CONNECTIONS_BEFORE_LOGIN, CONNECTIONS_PER_ADDRESS};
 
-/// What a client is told to wait after a refusal.
+/// Retry delay reported to a rejected client.
 const RETRY_AFTER_MS: u32 = 100;
-/// Most bytes that the requests of all connections may have in progress; with less than 4 GiB of memory, an eighth of that. It is
-/// twice what may wait to be written.
+/// Maximum in-flight request bytes across all connections. With less than 4 GiB of memory, the limit is an
+/// eighth of the memory instead. This is twice the amount that may be queued for writing.
 const ALL_BYTES_MAX: usize = 512 << 20;
 
-/// The bound on open connections, shared by the doors; cheap to clone.
+/// Enforces the connection limits. Shared by all frontends and cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Connections {
     places: Arc<Semaphore>,
@@ -28,19 +28,19 @@ pub struct Connections {
     metrics: ApiMetrics,
     requests_per_connection: usize,
     bytes_per_connection: u64,
-    /// Bytes in progress on all connections.
+    /// In-flight bytes across all connections.
     bytes: Arc<Bytes>,
     open: Arc<OpenConnections>,
-    /// Connections of one address on which nobody has logged in; `None` where nobody has to.
+    /// Maximum number of unauthenticated connections per address, or `None` if security is disabled.
     strangers_max: Option<u32>,
 }
 
-/// Bytes in progress, and how many there may be.
+/// A count of in-flight bytes with an upper limit.
 #[derive(Debug)]
 struct Bytes {
     taken: AtomicU64,
     most: u64,
-    /// The right to go over the bound, which one request has at a time.
+    /// A single permit that lets one request at a time exceed the limit.
     beyond: Arc<Semaphore>,
 }
 
@@ -49,7 +49,7 @@ impl Bytes {
         Arc::new(Self { taken: AtomicU64::new(0), most, beyond: Arc::new(Semaphore::new(1)) })
     }
 
-    /// Counts bytes, unless they are too many.
+    /// Reserves `bytes`. Returns false and reserves nothing if that would exceed the limit.
     fn add(&self, bytes: u64) -> bool {
         let sum = |taken: u64| taken.checked_add(bytes).filter(|sum| *sum <= self.most);
         self.taken.fetch_update(Ordering::Relaxed, Ordering::Relaxed, sum).is_ok()
@@ -61,10 +61,11 @@ impl Bytes {
 }
 
 impl Connections {
-    /// Bounds from the `limits` section. Strangers have one of their own where a login is needed.
+    /// Creates a limiter from the `limits` section. If security is enabled, unauthenticated connections have
+    /// an additional limit.
     pub fn new(limits: &LimitsConfig, security: &SecurityConfig, metrics: ApiMetrics) -> Self {
         let count = |number: u32| usize::try_from(number).unwrap_or(usize::MAX).min(Semaphore::MAX_PERMITS);
-        // Files need descriptors, too.
+        // Leave half of the file descriptors for files.
         let half = usize::try_from(open_files_max() / 2).unwrap_or(usize::MAX);
         let places = count(limits.connections).min(half);
         let per_address = match limits.connections_per_address {
@@ -78,7 +79,7 @@ impl Connections {
             metrics,
             requests_per_connection: count(limits.in_flight_requests),
             bytes_per_connection: limits.in_flight_bytes,
-            // One connection may always use all that is its own.
+            // The total limit is never lower than the per-connection limit.
             bytes: Bytes::new(
                 u64::try_from(memory_limit().part(8, ALL_BYTES_MAX))
                     .unwrap_or(u64::MAX)
@@ -89,15 +90,15 @@ impl Connections {
         }
     }
 
-    /// Who is at the other ends.
+    /// The registry of open connections and their users.
     pub(crate) fn open(&self) -> &OpenConnections {
         &self.open
     }
 
-    /// A place for one more connection of the client at `from`.
+    /// Admits a new connection from the client at `from`.
     ///
     /// # Errors
-    /// `Overloaded` when all places are taken, or all that one address may have: the caller closes the connection.
+    /// `Overloaded` if the total or a per-address limit is reached. The caller must close the connection.
     pub fn admit(&self, from: IpAddr) -> Result<Admission, ApiError> {
         self.metrics.connections.inc();
         let refused = |limit: &'static str, message: String| {
@@ -107,7 +108,8 @@ impl Connections {
                 .reason(format!("limits.{limit} limits the number of open connections"))
                 .retry_after_ms(RETRY_AFTER_MS)
         };
-        // Behind a proxy are many clients, and each of its connections may be another's.
+        // Trusted proxies are exempt from per-address limits, because each of their connections may belong to
+        // a different client.
         let is_proxy = self.open.is_proxy(from);
         let Some(address) = self.addresses.clone().enter(from, is_proxy) else {
             return Err(refused(CONNECTIONS_PER_ADDRESS, format!("too many connections from {from}")));
@@ -136,24 +138,24 @@ impl Connections {
         })
     }
 
-    /// How many connections are open, and how many may be.
+    /// Returns the number of open connections and the limit.
     pub(crate) fn taken(&self) -> (u64, u64) {
         let open = u64::try_from(self.metrics.active_connections.get()).unwrap_or_default();
         let free = u64::try_from(self.places.available_permits()).unwrap_or(u64::MAX);
         (open, open.saturating_add(free))
     }
 
-    /// Counts accepts that fail.
+    /// The counter that the accept loop increments when an accept fails.
     pub(crate) fn errors(&self) -> prometheus_client::metrics::counter::Counter {
         self.metrics.connection_errors.clone()
     }
 }
 
-/// Open connections of each client address.
+/// Counts open connections per client address.
 #[derive(Debug)]
 struct Addresses {
     most: usize,
-    /// As long as the connections that are open: an address without any has no entry.
+    /// Addresses without connections are removed, so the map is bounded by the number of open connections.
     open: Mutex<BTreeMap<IpAddr, usize>>,
 }
 
@@ -175,7 +177,7 @@ impl Addresses {
     }
 }
 
-/// One connection of an address; dropping it makes room for another.
+/// Counts one connection against its address's limit. Released on drop.
 #[derive(Debug)]
 struct AddressPlace {
     addresses: Arc<Addresses>,
@@ -194,7 +196,8 @@ impl Drop for AddressPlace {
     }
 }
 
-/// Whoever has one IPv6 address has the 2^64 of its network, so the network is what counts.
+/// The address that per-address limits apply to. IPv6 addresses are grouped by /64 network, because a client
+/// typically controls a whole /64.
 pub(crate) fn counted_as(from: IpAddr) -> IpAddr {
     match from.to_canonical() {
         IpAddr::V6(address) => IpAddr::V6(Ipv6Addr::from_bits(address.to_bits() >> 64 << 64)),
@@ -202,7 +205,7 @@ pub(crate) fn counted_as(from: IpAddr) -> IpAddr {
     }
 }
 
-/// One open connection; dropping it makes room for another.
+/// The permit for one open connection. Dropping it frees capacity for another connection.
 #[derive(Debug)]
 pub struct Admission {
     _place: OwnedSemaphorePermit,
@@ -213,17 +216,17 @@ pub struct Admission {
 }
 
 impl Admission {
-    /// Who is at the other end.
+    /// The connection's authentication state.
     pub fn connection(&self) -> &Arc<Connection> {
         &self.connection
     }
 
-    /// What this connection has in progress.
+    /// The limiter for this connection's in-flight requests and bytes.
     pub fn in_flight(&self) -> InFlight {
         self.in_flight.clone()
     }
 
-    /// Notes that this connection broke or was closed for misbehaving.
+    /// Records that this connection failed or was closed because the client misbehaved.
     pub fn note_error(&self) {
         self.metrics.connection_errors.inc();
     }
@@ -235,26 +238,26 @@ impl Drop for Admission {
     }
 }
 
-/// Requests and bytes in progress on one connection; cheap to clone.
+/// Limits the in-flight requests and bytes of one connection. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct InFlight {
     requests: Arc<Semaphore>,
     requests_max: usize,
     bytes: Arc<Bytes>,
-    /// Those of all connections.
+    /// The byte budget shared by all connections.
     all_bytes: Arc<Bytes>,
 }
 
 impl InFlight {
-    /// True if more than half of the places are taken: a call that only waits for news should not wait here.
+    /// True if more than half of the request permits are in use, in which case long polls should not wait.
     pub fn is_crowded(&self) -> bool {
         self.requests.available_permits() < self.requests_max / 2
     }
 
-    /// A place for one more request.
+    /// Acquires a permit for one more request.
     ///
     /// # Errors
-    /// `Overloaded` when the connection has too many in progress.
+    /// `Overloaded` if the connection has too many requests in flight.
     pub fn begin(&self) -> Result<RequestGuard, ApiError> {
         let place = self
             .requests
@@ -272,11 +275,11 @@ fn overloaded(message: &str) -> ApiError {
         .retry_after_ms(RETRY_AFTER_MS)
 }
 
-/// One request in progress with the bytes it brought; dropping it gives both back.
+/// Accounts for one in-flight request and its bytes. Dropping the guard releases both.
 #[derive(Debug)]
 pub struct RequestGuard {
     _place: OwnedSemaphorePermit,
-    /// Of the connection, and of all.
+    /// The connection's byte budget, followed by the broker-wide budget.
     totals: [Arc<Bytes>; 2],
     own: AtomicU64,
     /// See [`RequestGuard::grow`].
@@ -284,10 +287,11 @@ pub struct RequestGuard {
 }
 
 impl RequestGuard {
-    /// Counts bytes that have arrived.
+    /// Reserves capacity for bytes that were received.
     ///
     /// # Errors
-    /// `Overloaded` when the connection, or all of them together, have too many bytes in progress: these are not counted.
+    /// `Overloaded` if the per-connection or broker-wide limit on in-flight bytes would be exceeded. Nothing
+    /// is reserved in that case.
     pub fn add_bytes(&self, bytes: usize) -> Result<(), ApiError> {
         let bytes = u64::try_from(bytes).unwrap_or(u64::MAX);
         let [connection, all] = &self.totals;
@@ -307,11 +311,12 @@ impl RequestGuard {
         Ok(())
     }
 
-    /// As [`RequestGuard::add_bytes`], for a request that waits for room with a part of its bytes in hand. Where all do that, none would
-    /// ever give room back: so one at a time may go over the bound of all connections.
+    /// Like [`RequestGuard::add_bytes`], for a partially received request that waits for capacity. If all
+    /// requests waited while holding bytes, they would deadlock, so one request at a time may exceed the
+    /// broker-wide limit.
     ///
     /// # Errors
-    /// As [`RequestGuard::add_bytes`]; it may be tried again.
+    /// Same as [`RequestGuard::add_bytes`]. The call can be retried.
     pub fn grow(&mut self, bytes: usize) -> Result<(), ApiError> {
         let Err(error) = self.add_bytes(bytes) else { return Ok(()) };
         let [_, all] = &self.totals;
@@ -364,7 +369,7 @@ mod tests {
             let doors = connections(limits(setting));
             let open: Vec<_> = std::iter::from_fn(|| doors.admit(address("10.0.0.1")).ok()).collect();
             assert_eq!(open.len(), most, "{setting:?}");
-            // The same address, as a listener for both kinds sees it.
+            // The same address in IPv4-mapped form, as a dual-stack listener reports it.
             assert!(doors.admit(address("::ffff:10.0.0.1")).is_err());
             assert_eq!(doors.admit(address("10.0.0.2")).is_ok(), most < 20);
             drop(open);

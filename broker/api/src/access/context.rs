@@ -1,4 +1,5 @@
-//! Who asks, by which way, and until when: the first argument of every request.
+//! [`RequestContext`], the first argument of every request: the principal, the client's origin, the deadline
+//! and the trace context.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -9,81 +10,84 @@ use tokio::time::Instant;
 
 use crate::access::usage::Debt;
 
-/// What a door knows of a request beside the request itself. Cheap to clone.
+/// Information about a request that the frontend supplies in addition to its payload. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct RequestContext {
-    /// Who asks.
+    /// The caller's identity.
     pub principal: Principal,
-    /// What the client calls itself; empty if it does not say.
+    /// The client ID, or empty if the client sent none.
     pub client_id: Arc<str>,
-    /// Where it asks from; `None` if it has no address.
+    /// The client's IP address, if it has one.
     pub host: Option<IpAddr>,
-    /// Name of the listener that the request came in by.
+    /// Name of the listener that received the request.
     pub listener: Arc<str>,
-    /// When the answer is of no use any more. A request that comes later than that is refused and has no effect.
+    /// The time after which the response is useless. A request that is admitted later is rejected and has no
+    /// effect.
     pub deadline: Instant,
-    /// The client's trace, if it sent one.
+    /// The client's trace context, if it sent one.
     pub trace: Option<TraceParent>,
-    /// What else it says of its trace, as the header `tracestate` has it; empty = nothing.
+    /// The value of the `tracestate` header, or empty if there is none.
     pub trace_state: Arc<str>,
-    /// Where the partitions may be that it reads and writes.
+    /// Whether the request may be forwarded to partition leaders on other brokers.
     pub reach: Reach,
-    /// Where to note what it takes beyond its quotas; without that it is refused instead.
+    /// If set, a request that exceeds a quota is served and the resulting delay is recorded here. If `None`,
+    /// it is rejected.
     pub debt: Option<Arc<Debt>>,
 }
 
-/// Whose partitions a request may read and write.
+/// The set of partitions that a request may read and write.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Reach {
-    /// Those of this broker. For all others the client is told who leads them.
+    /// Only partitions on this broker. For other partitions, the client is redirected to the leader.
     #[default]
     Broker,
-    /// Those of all brokers: this one asks the leaders, and again while a leadership moves.
+    /// All partitions. This broker forwards the request to the leaders and retries during leadership changes.
     Cluster,
 }
 
-/// Who asks.
+/// The identity on whose behalf a request runs.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum Principal {
-    /// Nobody has logged in.
+    /// An unauthenticated client.
     #[default]
     Anonymous,
-    /// The broker itself, for the cluster's own work: it may do everything.
+    /// The broker itself, performing internal work. It has all permissions.
     Broker,
-    /// A user.
+    /// An authenticated user.
     User(Arc<Login>),
 }
 
-/// Somebody who has proved who they are.
+/// A user who has authenticated, and the credentials that were used.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Login {
     /// The user's name.
     pub name: String,
-    /// What it was proved by: the login ends with it.
+    /// How the user authenticated. The authentication is valid only as long as this credential is.
     pub proof: Proof,
-    /// When it ends in any case. Unit: ms since 1970.
+    /// Expiry time, as Unix time in milliseconds.
     pub until_ms: Option<i64>,
-    /// Roles that the login itself brings, with `role:` in front.
+    /// Roles granted by the credential itself, prefixed with `role:`.
     pub roles: Vec<String>,
 }
 
-/// What a login was proved by.
+/// The credential with which a user authenticated.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Proof {
-    /// The password that has this stamp.
+    /// A password, identified by its stamp.
     Password(u64),
-    /// A session that the password with this stamp gave, by its id: its user can end it.
+    /// A session token: the stamp of the password that it was issued for, and the session ID by which the
+    /// user can revoke it.
     Session(u64, String),
-    /// The key of this id.
+    /// The API key with this ID.
     Key(String),
-    /// A certificate of the connection.
+    /// The connection's TLS client certificate.
     Certificate,
-    /// A token of the issuer.
+    /// A token from the OIDC issuer.
     Token,
 }
 
 impl Principal {
-    /// The user's name; empty if nobody has logged in.
+    /// The user's name, or an empty string if the principal is not a user.
     #[must_use]
     pub fn name(&self) -> &str {
         if let Self::User(login) = self { &login.name } else { "" }
@@ -91,7 +95,7 @@ impl Principal {
 }
 
 impl RequestContext {
-    /// A request of nobody in particular.
+    /// Creates the context for an unauthenticated request.
     #[must_use]
     pub fn anonymous(listener: &str, deadline: Instant) -> Self {
         Self {
@@ -107,37 +111,39 @@ impl RequestContext {
         }
     }
 
-    /// A request that the broker makes for the cluster's own work.
+    /// Creates the context for an internal request that the broker makes itself.
     #[must_use]
     pub fn of_broker(part: &str, deadline: Instant) -> Self {
         Self { principal: Principal::Broker, ..Self::anonymous(part, deadline) }
     }
 
-    /// The same caller with another deadline: for the next request of a stream, which has no part in the trace of its first.
+    /// Copies the context with a new deadline, for the next request of a stream. The trace context is
+    /// cleared, because it belongs to the first request.
     #[must_use]
     pub fn until(&self, deadline: Instant) -> Self {
         Self { deadline, trace: None, trace_state: Arc::default(), ..self.clone() }
     }
 }
 
-/// Place of a request in a distributed trace, as the header `traceparent` carries it (W3C Trace Context, level 1).
+/// A request's position in a distributed trace, as carried by the `traceparent` header (W3C Trace Context,
+/// level 1).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TraceParent {
-    /// The whole trace; not 0.
+    /// The trace ID. Never 0.
     pub trace_id: u128,
-    /// The caller's span; not 0.
+    /// The ID of the caller's span. Never 0.
     pub parent_id: u64,
-    /// Bit 0: the caller records the trace.
+    /// Trace flags. Bit 0 is set if the trace is sampled.
     pub flags: u8,
 }
 
-/// The text is no `traceparent`; the standard has it ignored.
+/// The text is not a valid `traceparent` header. The standard requires such a header to be ignored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("invalid traceparent header")]
 pub struct NoTraceParent;
 
 impl TraceParent {
-    /// True if the caller records the trace.
+    /// True if the caller has sampled the trace.
     #[must_use]
     pub fn is_sampled(self) -> bool {
         self.flags & 1 == 1
@@ -159,7 +165,7 @@ impl FromStr for TraceParent {
             }
         };
         let (version, trace_id, parent_id, flags) = (field(2)?, field(32)?, field(16)?, field(2)?);
-        // Later versions may say more behind these fields.
+        // Future versions may append more fields.
         let is_known = version == 0 && fields.next().is_none() || (1..0xff).contains(&version);
         if !is_known || trace_id == 0 || parent_id == 0 {
             return Err(NoTraceParent);

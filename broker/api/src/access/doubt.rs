@@ -1,4 +1,5 @@
-//! What a broker may say about the cluster: before it has joined, or without a majority of the metadata voters, it may be wrong.
+//! Handling of stale metadata. A broker that has not joined its cluster, or cannot reach a majority of the
+//! metadata voters, reports `NotReady` instead of a not-found error that may be wrong.
 
 use std::time::Duration;
 
@@ -7,14 +8,14 @@ use wire::error_code::ErrorCode;
 
 use crate::access::Access;
 
-/// When to ask again a broker that does not know yet.
+/// Retry delay reported to clients while this broker's metadata may be stale.
 const RETRY_AFTER_MS: u32 = 200;
 
-/// Why this broker can only say that there was none.
+/// The reason why the local metadata may be stale. Used to turn not-found errors into `NotReady`.
 pub(crate) struct Doubt(String);
 
 impl Doubt {
-    /// Turns "there is none" into "not known".
+    /// Converts a not-found error into a retriable `NotReady` error.
     pub(crate) fn about(&self, error: &ApiError) -> ApiError {
         ApiError::new(ErrorCode::NotReady, format!("{}, as far as this broker knows", error.message))
             .reason(self.0.clone())
@@ -22,7 +23,7 @@ impl Doubt {
     }
 }
 
-/// That there is none, as sure as this broker is of it.
+/// Converts a not-found error into `NotReady` if `stale` is set, and returns it unchanged otherwise.
 pub(crate) fn told(error: ApiError, doubt: Option<&Doubt>) -> ApiError {
     match doubt {
         Some(doubt) => doubt.about(&error),
@@ -31,19 +32,20 @@ pub(crate) fn told(error: ApiError, doubt: Option<&Doubt>) -> ApiError {
 }
 
 impl Access {
-    /// Age of what this broker knows about topics, groups and brokers; `None` while it is current.
+    /// How long this broker's metadata has been stale, or `None` if it is current.
     #[must_use]
     pub fn stale_for(&self) -> Option<Duration> {
         let metadata = &self.parts().metadata;
         let lost_for = metadata.quorum().lost_for;
-        // Until a broker has joined its cluster again, it only knows what it knew when it stopped.
+        // Until a restarted broker has rejoined its cluster, it only has the metadata from before it stopped.
         lost_for.or_else(|| (!metadata.is_joined()).then(|| self.started.elapsed()))
     }
 
-    /// Fails until this broker has found its cluster: it can say neither that a topic exists nor that it does not.
+    /// Fails until this broker has joined its cluster, because until then it cannot tell whether a topic
+    /// exists.
     ///
     /// # Errors
-    /// `NotReady`, with what it waits for.
+    /// `NotReady`, with a reason that says what the broker is waiting for.
     pub fn check_joined(&self) -> Result<(), ApiError> {
         let metadata = &self.parts().metadata;
         if metadata.is_joined() || metadata.knows_own_disk(&metadata.image()) {
@@ -55,7 +57,7 @@ impl Access {
             .retry_after_ms(RETRY_AFTER_MS))
     }
 
-    /// What a broker that has not joined its cluster waits for.
+    /// Describes why this broker has not joined its cluster yet.
     pub(crate) fn waits_for(&self) -> String {
         match self.parts().metadata.waits_for() {
             what if what.is_empty() => "the broker has just started".to_owned(),
@@ -63,7 +65,7 @@ impl Access {
         }
     }
 
-    /// What there is to doubt about this broker's knowledge; `None` while it is current.
+    /// The reason why this broker's metadata may be stale, or `None` if it is current.
     pub(crate) fn doubt(&self) -> Option<Doubt> {
         self.stale_for().map(|_| self.why_in_doubt())
     }
@@ -76,7 +78,8 @@ impl Access {
         }))
     }
 
-    /// Turns "there is none" into "not known", if this broker's knowledge is old.
+    /// Converts a not-found error into `NotReady` if this broker's metadata is stale. Other errors are
+    /// returned unchanged.
     pub(crate) fn in_doubt(&self, error: ApiError) -> ApiError {
         let denies = matches!(
             error.code,
@@ -88,7 +91,8 @@ impl Access {
         if denies { told(error, self.doubt().as_ref()) } else { error }
     }
 
-    /// Turns "there is none" into "not known".
+    /// Unconditionally converts a not-found error into `NotReady`, with the reason why the metadata may be
+    /// stale.
     pub(crate) fn as_far_as_known(&self, error: &ApiError) -> ApiError {
         self.why_in_doubt().about(error)
     }

@@ -1,4 +1,5 @@
-//! The first user of a cluster whose requests need a login, and the role that may do everything.
+//! Creates the initial administrator and the `admin` role when security is enabled, and closes connections
+//! with expired credentials.
 
 use std::time::Duration;
 
@@ -19,14 +20,15 @@ use crate::access::rule_check::check_rule;
 use crate::access::upgrade::RISEN_WITHIN;
 use crate::access::users::{put, unknown};
 
-/// How often it is looked for connections whose login has ended.
+/// Interval between scans for connections whose credentials are no longer valid.
 const LOGINS_CHECKED_EVERY: Duration = Duration::from_secs(3);
-/// Pause between two attempts to make the first user.
+/// Backoff between attempts to create the initial administrator.
 const AGAIN_AFTER: Duration = Duration::from_secs(1);
-/// Id of the key with which the first user gets a password.
+/// ID of the bootstrap API key, which is used to set the initial administrator's password.
 const FIRST: &str = "first";
 
-/// The rules by which a role may do everything. `*` does not stand for topics of the brokers' own.
+/// The ACLs that grant `role` every permission. Internal topics need their own ACL, because `*` does not
+/// match them.
 fn all_rules(role: &str) -> impl Iterator<Item = Rule> {
     let who = format!("{ROLE}{role}");
     let things = ResourceKind::EVERY.into_iter().map(|kind| (kind, ANY));
@@ -42,8 +44,8 @@ fn all_rules(role: &str) -> impl Iterator<Item = Rule> {
 }
 
 impl Access {
-    /// Makes the first user of a cluster whose requests need a login, as the settings name it. Without a name it tells a key for it.
-    /// Ends connections with their logins.
+    /// Spawns the tasks that create the initial administrator and that close connections with invalid
+    /// credentials. If no administrator password is configured, a bootstrap API key is logged instead.
     pub(crate) fn serve_users(&self, tasks: &Tasks) {
         tasks.spawn("ended-logins", 0, self.clone().end_logins(tasks.clone()));
         let (api, stop) = (self.clone(), tasks.token());
@@ -69,7 +71,8 @@ impl Access {
         });
     }
 
-    /// Names rules that speak of nothing: earlier versions took them, and somebody may believe that they protect something.
+    /// Logs a warning for each ACL that has no effect. Older versions accepted such ACLs, and an operator may
+    /// believe that they protect something.
     fn tell_of_idle_rules(&self) {
         for rule in self.vault().rules.values() {
             if let Err(error) = check_rule(rule) {
@@ -78,7 +81,7 @@ impl Access {
         }
     }
 
-    /// Closes connections whose login has ended.
+    /// Periodically closes connections whose credentials have expired or were revoked.
     async fn end_logins(self, tasks: Tasks) {
         let stop = tasks.token();
         loop {
@@ -107,7 +110,7 @@ impl Access {
         }
         let admin = self.parts().config.admin.clone();
         let name = if admin.name.is_empty() { ADMIN.to_owned() } else { admin.name };
-        // The name may be there without that role.
+        // The user may already exist without the admin role.
         let known = self.parts().metadata.image().secured.get(&user_at(&name)).cloned();
         let expected = known.map_or(Expected::Nothing, Expected::Is);
         let mut user = vault.users.get(&name).map(|user| User::clone(user)).unwrap_or_else(|| User {
@@ -124,13 +127,13 @@ impl Access {
             user.verifiers = self.verifiers(SecretText(admin.password.reveal().to_owned())).await;
             changes.push(put(user_at(&name), &Entry::User(user), expected));
             return match self.secure(changes, deadline).await {
-                // Another broker was faster.
+                // Another broker created the user first.
                 Err(error) if error.code == ErrorCode::UserExists => Ok(()),
                 made => made,
             };
         }
         if self.controller() != Some(self.me) {
-            // Only one broker tells a key.
+            // Only the controller creates and logs the bootstrap key.
             return if vault.users.contains_key(&name) { Ok(()) } else { Err(unknown(&name)) };
         }
         let (text, key) = self.new_key(FIRST, &name);

@@ -1,4 +1,4 @@
-//! Users, rules and keys as this broker read them last.
+//! A cache of the parsed users, ACLs and API keys, updated incrementally from the metadata image.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -9,10 +9,10 @@ use engine::security::{Vault, differences};
 
 type Texts = Arc<BTreeMap<String, SecretText>>;
 
-/// Users, rules and keys as they were last read, with what they were read from.
+/// The most recently parsed security state, together with the raw entries that it was parsed from.
 pub(crate) struct Guard {
     read: ArcSwap<(Texts, Arc<Vault>)>,
-    /// Held by whoever reads a change: the others wait for it.
+    /// Held while a change is parsed, so that concurrent callers wait instead of repeating the work.
     reads: Mutex<()>,
 }
 
@@ -23,7 +23,7 @@ impl Default for Guard {
 }
 
 impl Guard {
-    /// Reads only what changed since the last call.
+    /// Returns the security state for `entries`, parsing only the entries that changed since the last call.
     pub(crate) fn read(&self, texts: &Texts) -> Arc<Vault> {
         let known = || {
             let known = self.read.load();

@@ -1,7 +1,8 @@
-//! Wrong logins by password: whoever guesses waits, and nobody else does.
+//! Throttles failed password logins, to slow down brute-force attacks without delaying other clients.
 //!
-//! Each wrong login is a debt that time makes up for. It is owed three times: by its address for this user, by the address, and for the user,
-//! whoever guesses from wherever. Some guesses are free; behind them, the next one waits.
+//! Each failure is counted against three keys: the address and user together, the address, and the user
+//! across all addresses. Failures expire at a fixed rate (a leaky bucket). Once a key has used up its burst
+//! allowance, further attempts must wait.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher as _};
@@ -13,29 +14,31 @@ use tokio::time::Instant;
 
 use crate::access::connections::counted_as;
 
-/// Debts that are remembered, and users of which it is known where they were right.
+/// Maximum number of throttle entries, and of remembered successful (address, user) pairs.
 const KNOWN_MAX: usize = 10_000;
 /// Number of shared counters for failed logins that do not fit into the table.
 const OVERFLOW_SLOTS: u64 = 1 << 16;
 /// Minimum time between two scans of a full table for expired entries.
 const PURGE_INTERVAL: Duration = Duration::from_millis(100);
-/// The first wrong login is answered after this time, the next after twice as long and so on, up to the second.
+/// Delay before responding to the first failed login. It doubles with each further failure, up to
+/// `MAX_FAILURE_DELAY`.
 const PAUSE: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
-/// Nobody has a longer name. Unit: characters.
+/// Maximum length of a user name, in characters.
 const NAME_MAX: usize = wire::limits::TOPIC_NAME_LEN_MAX;
 
-/// Who owes guesses.
+/// A key that failed logins are counted against.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 enum Debtor {
-    /// An address for one user.
+    /// One user, from one address.
     AddressFor(IpAddr, String),
     Address(IpAddr),
     User(String),
 }
 
 impl Debtor {
-    /// Guesses that are free, and the time that makes up for one.
+    /// Returns the number of failures allowed without waiting, and the time it takes for one failure to
+    /// expire.
     const fn allowance(&self) -> (u32, Duration) {
         match self {
             Self::AddressFor(..) => (10, Duration::from_secs(1)),
@@ -52,24 +55,26 @@ impl Debtor {
     }
 }
 
-/// What is owed.
+/// Tracks failed logins and computes how long further attempts must wait.
 #[derive(Default)]
 pub(crate) struct Guesses(Mutex<Inner>);
 
 #[derive(Default)]
 struct Inner {
-    /// When all is made up for.
+    /// For each key, the time at which all of its failures will have expired.
     debts: BTreeMap<Debtor, Instant>,
-    /// Users, and where they were right: they do not wait for what others owe.
+    /// The (address, user) pairs with a successful login. They are exempt from the per-user limit, which
+    /// other addresses can exhaust.
     right: BTreeSet<(IpAddr, String)>,
-    /// Entries that did not fit into `debts`, by [`Debtor::overflow_slot`]. A collision can only throttle more, never less.
+    /// Entries that did not fit into `expiries`, by [`ThrottleKey::overflow_slot`]. A collision can only
+    /// throttle more, never less.
     overflow: BTreeMap<u64, Instant>,
-    /// When `debts` was last scanned for expired entries.
+    /// When `expiries` was last scanned for expired entries.
     purged_at: Option<Instant>,
 }
 
 impl Inner {
-    /// The time at which all failed logins of `debtor` have expired, at least `now`.
+    /// The time at which all failed logins of `key` have expired, at least `now`.
     fn expiry(&self, debtor: &Debtor, now: Instant) -> Instant {
         let recorded = [self.debts.get(debtor), self.overflow.get(&debtor.overflow_slot())];
         recorded.into_iter().flatten().copied().fold(now, Instant::max)
@@ -101,7 +106,7 @@ impl Guesses {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// How long nobody at this address may guess at this user.
+    /// How long a login attempt for `user` from `host` must wait.
     pub(crate) fn wait(&self, host: Option<IpAddr>, user: &str, now: Instant) -> Duration {
         let Some(host) = host.map(counted_as) else { return Duration::ZERO };
         let (inner, at) = (self.inner(), (host, cut(user)));
@@ -112,13 +117,14 @@ impl Guesses {
         let wait = |debtor: &Debtor| {
             let (free, each) = debtor.allowance();
             let owed = inner.expiry(debtor, now) - now;
-            // There has to be room for one more.
+            // The allowance must have capacity for one more failure.
             (owed + each).saturating_sub(each * free)
         };
         debtors.iter().map(wait).max().unwrap_or_default()
     }
 
-    /// Notes a wrong login, and says when it is answered. A login that names no user owes nothing for others.
+    /// Records a failed login and returns how long to delay the response. A failure without a user name is
+    /// not counted against the address-wide or per-user limit.
     pub(crate) fn wrong(&self, host: Option<IpAddr>, user: &str, now: Instant) -> Duration {
         let Some(host) = host.map(counted_as) else { return Duration::ZERO };
         let (user, mut inner) = (cut(user), self.inner());
@@ -140,7 +146,7 @@ impl Guesses {
         pause.min(PAUSE_MAX)
     }
 
-    /// Notes that a user has logged in.
+    /// Records a successful login.
     pub(crate) fn right(&self, host: Option<IpAddr>, user: &str) {
         let Some(host) = host.map(counted_as) else { return };
         let mut inner = self.inner();

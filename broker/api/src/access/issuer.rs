@@ -1,4 +1,5 @@
-//! The issuer of tokens, as the program that asks it for its keys tells of it.
+//! The interface through which the JWKS refresh task supplies the OIDC issuer's keys, and OIDC token
+//! authentication.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,12 +15,13 @@ use crate::access::issuer_tokens::{Trusted, no_keys};
 use crate::access::logins::failed;
 
 impl Access {
-    /// Notes that the issuer is being asked for its keys.
+    /// Records that a JWKS refresh has started.
     pub fn asks_issuer(&self) {
         self.logins.tokens.looks.send_modify(|looks| looks.begun += 1);
     }
 
-    /// Takes tokens of an issuer from now on, by its keys as they are now; `None` if they cannot be had, and the last ones stay.
+    /// Completes a JWKS refresh: tokens are validated against the keys of `issuer` from here on. Pass `None`
+    /// if the refresh failed, which keeps the previous keys.
     pub fn trust(&self, issuer: Option<Issuer>) {
         let tokens = &self.logins.tokens;
         let has_found = issuer.is_some();
@@ -32,15 +34,15 @@ impl Access {
         tokens.looks.send_modify(|looks| (looks.ended, looks.has_found) = (looks.begun, has_found));
     }
 
-    /// Waits for a token whose key the issuer did not show yet.
+    /// Waits until a client presents a token that is signed with a key missing from the JWKS.
     ///
     /// # Cancel safety
-    /// Safe.
+    /// This method is cancel safe.
     pub fn unknown_key(&self) -> BoxFuture<'_, ()> {
         self.logins.tokens.unknown_key.notified().boxed()
     }
 
-    /// A token of the issuer. One that was checked is known at once.
+    /// Authenticates an OIDC token, refreshing the JWKS if its key is unknown. Validated tokens are cached.
     pub(crate) async fn token(&self, text: &str) -> Result<Arc<Login>, ApiError> {
         if self.parts().config.oidc.issuer.is_empty() {
             return Err(failed("OIDC authentication is not configured"));

@@ -1,5 +1,6 @@
-//! Tokens of an OpenID Connect issuer as logins. Its keys come from outside: until they are there, and while they may be old, nobody can say
-//! that a token is wrong.
+//! Validates and caches OpenID Connect (OIDC) tokens. The signing keys (JWKS) are fetched from the issuer.
+//! While they are missing or may be outdated, a token is not reported as invalid, and the client gets
+//! `NotReady` instead.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -15,16 +16,16 @@ use wire::error_code::ErrorCode;
 
 use crate::access::context::{Login, Proof};
 
-/// Tokens that were checked: a program sends one with each request.
+/// Maximum number of validated tokens to cache. Clients send a token with every request.
 const CHECKED_MAX: usize = 10_000;
-/// How long a request waits for new keys of the issuer.
+/// Maximum time that a request waits for a JWKS refresh.
 const KEYS_WITHIN: Duration = Duration::from_secs(15);
 
-/// What is known of the issuer.
+/// The OIDC issuer's keys, the tokens validated with them, and the progress of JWKS refreshes.
 #[derive(Default)]
 pub(crate) struct IssuerTokens {
     pub(crate) trusted: Mutex<Option<Trusted>>,
-    /// Told when a token has a key that the issuer did not show yet.
+    /// Notified when a token is signed with a key that is not in the JWKS.
     pub(crate) unknown_key: Notify,
     pub(crate) looks: watch::Sender<Looks>,
 }
@@ -34,12 +35,12 @@ pub(crate) struct Trusted {
     pub(crate) checked: BTreeMap<Vec<u8>, Arc<Login>>,
 }
 
-/// How often the issuer was asked for its keys.
+/// Counts of started and finished JWKS refreshes.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Looks {
     pub(crate) begun: u64,
     pub(crate) ended: u64,
-    /// The last one found them.
+    /// True if the most recent refresh succeeded.
     pub(crate) has_found: bool,
 }
 
@@ -48,7 +49,7 @@ impl IssuerTokens {
         self.trusted.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// What the issuer's keys say of a token; an error while there are none.
+    /// Validates a token against the issuer's keys. The outer error means that no keys have been loaded yet.
     pub(crate) fn read(&self, text: &str, now_ms: i64) -> Result<Result<Arc<Login>, NoToken>, ApiError> {
         let digest = digest::digest(&digest::SHA256, text.as_bytes()).as_ref().to_vec();
         let ended = |login: &Login| login.until_ms.is_some_and(|until_ms| until_ms <= now_ms);
@@ -60,7 +61,7 @@ impl IssuerTokens {
         if let Some(login) = known {
             return Ok(if ended(&login) { Err(NoToken::Ended) } else { Ok(login) });
         }
-        // Not under the lock: a signature takes longer than all the rest.
+        // Verify outside the lock, because the signature check is the most expensive step.
         let read = issuer.read(text, now_ms).map(|Bearer { user, roles, until_ms }| {
             Arc::new(Login { name: user, proof: Proof::Token, until_ms: Some(until_ms), roles })
         });
@@ -78,10 +79,10 @@ impl IssuerTokens {
         Ok(read)
     }
 
-    /// Has the issuer asked for its keys once more; true if it has shown them.
+    /// Requests a JWKS refresh and waits for it. Returns true if it succeeded.
     pub(crate) async fn look_again(&self) -> bool {
         let mut looks = self.looks.subscribe();
-        // One that has begun may have missed the new key.
+        // Wait for the next refresh, because one that has already started may miss the new key.
         let next = looks.borrow().begun + 1;
         self.unknown_key.notify_one();
         let looked = timeout(KEYS_WITHIN, looks.wait_for(|looks| looks.ended >= next)).await;
@@ -89,7 +90,7 @@ impl IssuerTokens {
     }
 }
 
-/// Nobody can say yet whether a token is right.
+/// The error returned while tokens cannot be validated because the JWKS is unavailable.
 pub(crate) fn no_keys() -> ApiError {
     ApiError::new(ErrorCode::NotReady, "the OIDC issuer's signing keys (JWKS) are not available yet")
         .hint("retry shortly; if the error persists, check the broker log for why the keys cannot be fetched")

@@ -1,4 +1,5 @@
-//! Keys, with which programs act for a user.
+//! Management of API keys, with which applications authenticate as a user. User-facing text calls them API
+//! tokens.
 
 use std::time::Duration;
 
@@ -16,39 +17,40 @@ use crate::access::users::{put, remove, unknown};
 use crate::invalid;
 use crate::{Operation, Principal, Proof, RequestContext};
 
-/// Keys of one user.
+/// Maximum number of unexpired API keys per user.
 const KEYS_MAX: usize = 1_000;
-/// Longest note of a key. Unit: bytes.
+/// Maximum length of an API key's note, in bytes.
 const NOTE_BYTES_MAX: usize = 1_000;
 
-/// A key as everybody who may look sees it.
+/// The non-secret attributes of an API key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KeyDescription {
-    /// What it is removed by.
+    /// The key's ID, which is used to delete it.
     pub id: String,
-    /// Who it acts for.
+    /// The user that the key authenticates as.
     pub user: String,
-    /// When it was created. Unit: ms since 1970.
+    /// Creation time, as Unix time in milliseconds.
     pub created_ms: i64,
-    /// When it ends. Unit: ms since 1970.
+    /// Expiry time, as Unix time in milliseconds.
     pub expires_ms: Option<i64>,
-    /// What its owner noted.
+    /// A free-form note from the key's owner.
     pub note: String,
 }
 
-/// Makes a key.
+/// A request to create an API key.
 #[derive(Debug, Clone, Default)]
 pub struct CreateKeyRequest {
-    /// Who it acts for.
+    /// The user that the key authenticates as.
     pub user: String,
-    /// When it ends; `None` = never.
+    /// The key's lifetime, or `None` if it never expires.
     pub lasts: Option<Duration>,
-    /// A note of its owner.
+    /// A free-form note from the key's owner.
     pub note: String,
 }
 
 impl RequestContext {
-    /// True if the one who asks is this user, and has proved it by more than a key: a key that leaks shall not make others.
+    /// True if the caller is `user` and did not authenticate with an API key. A leaked key must not be able
+    /// to create more credentials.
     pub(crate) fn is_self(&self, user: &str) -> bool {
         match &self.principal {
             Principal::User(login) => login.name == user && !matches!(login.proof, Proof::Key(_)),
@@ -58,7 +60,7 @@ impl RequestContext {
 }
 
 impl Access {
-    /// Makes a key. It is told this once: the cluster keeps only its digest.
+    /// Creates an API key. The secret is returned only once, because the cluster stores only its digest.
     ///
     /// # Errors
     /// `UnknownUser`.
@@ -101,10 +103,10 @@ impl Access {
         })
     }
 
-    /// Removes a key.
+    /// Deletes an API key.
     ///
     /// # Errors
-    /// `UnknownUser` if there is none.
+    /// `UnknownUser` if the key does not exist.
     pub fn delete_key(&self, context: &RequestContext, id: String) -> BoxFuture<'_, Result<(), ApiError>> {
         let deadline = context.deadline;
         let owner = self.vault().keys.get(&id).map(|key| key.user.clone());
@@ -117,10 +119,10 @@ impl Access {
         })
     }
 
-    /// All keys, without what they are.
+    /// Lists all API keys, without their secrets.
     ///
     /// # Errors
-    /// Those of every request.
+    /// Only the errors common to all requests.
     pub fn list_keys(&self, context: &RequestContext) -> Result<Vec<KeyDescription>, ApiError> {
         self.admit(context, Operation::ListKeys, &[CLUSTER])?;
         Ok(self.vault().keys.iter().map(|(id, key)| described(id, key)).collect())

@@ -1,4 +1,5 @@
-//! How somebody proves who they are: the same for all doors, which only pass on what the client sent.
+//! Client authentication by password, SCRAM, session token, API key, OIDC token or client certificate.
+//! Frontends only pass on the credentials that the client sent.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -29,87 +30,91 @@ use crate::access::trail::Actor;
 use crate::access::users::{put, remove};
 use crate::{Principal, RequestContext};
 
-/// The longest `authorization` that is looked at. Tokens that list hundreds of groups have some 10 KiB.
+/// Maximum size of the `authorization` header. Tokens that list hundreds of groups are about 10 KiB.
 const HEADER_BYTES_MAX: usize = 32 << 10;
-/// Time between the messages of a login. Unit: s.
+/// Maximum time between the two steps of a SCRAM exchange, in seconds.
 const ANSWERED_WITHIN_S: i64 = 60;
-/// Sessions of one user that are remembered one by one because they were ended.
+/// Maximum number of revoked sessions that are stored individually per user.
 const ENDED_MAX: usize = 100;
-/// How long somebody waits who may not guess yet.
+/// Maximum time that a throttled login attempt waits before it is rejected.
 const TURN_WITHIN: Duration = Duration::from_secs(5);
 
-/// What a client sent to say who it is.
+/// The credentials that a client presented, and the connection that they arrived on.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Credentials<'a> {
-    /// The header `authorization`.
+    /// The value of the `authorization` header.
     pub authorization: Option<&'a [u8]>,
-    /// The user of its certificate.
+    /// The user named in the client certificate.
     pub certificate: Option<&'a str>,
-    /// True if nobody else can read the connection. Nor can anybody where both ends are on one machine.
+    /// True if third parties cannot read the connection. Loopback connections are treated as private
+    /// regardless of this flag.
     pub is_private: bool,
-    /// Where it comes from.
+    /// The client's IP address.
     pub host: Option<IpAddr>,
-    /// What the client calls itself.
+    /// The client ID.
     pub client: &'a str,
-    /// The listener.
+    /// Name of the listener.
     pub door: &'a str,
-    /// The connection.
+    /// The connection's authentication state.
     pub connection: Option<&'a Arc<Connection>>,
 }
 
-/// A user who logs in with the password itself.
+/// A request to log in with a plaintext password.
 #[derive(Clone, Default)]
 pub struct LoginByPassword {
-    /// The name.
+    /// The user name.
     pub user: String,
     /// The password.
     pub password: String,
-    /// True if nobody else can read the connection.
+    /// True if third parties cannot read the connection.
     pub is_private: bool,
-    /// Where it comes from.
+    /// The client's IP address.
     pub host: Option<IpAddr>,
 }
 
-/// A message of a client that logs in by SCRAM.
+/// One step of a SCRAM exchange, as sent by the client.
 #[derive(Debug, Clone, Default)]
 pub struct LoginRequest {
     /// `SCRAM-SHA-256` or `SCRAM-SHA-512`.
     pub mechanism: String,
-    /// Its first message.
+    /// The client-first message.
     pub first: String,
-    /// Its last message, once it has the answer to the first.
+    /// The client-final message, present in the second step.
     pub last: Option<String>,
-    /// That answer, where the door knows which one it gave on this connection, and empty before there is one: a login that was overheard
-    /// is then good for no other connection, and for no other door. `None` = over gRPC, where the two messages may come by different
-    /// ways, and whoever overhears them has the session as well.
+    /// The server-first message that the frontend sent on this connection, or an empty string if it has not
+    /// sent one yet. This binds the exchange to the connection, so that a captured exchange cannot be
+    /// replayed on another connection or frontend. `None` for gRPC, where the two steps may use different
+    /// connections and an eavesdropper would see the session token anyway.
     pub answered: Option<String>,
-    /// Where it comes from.
+    /// The client's IP address.
     pub host: Option<IpAddr>,
 }
 
-/// The answer to such a message.
+/// The broker's response to one step of a SCRAM exchange.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct LoginReply {
-    /// The server's message; empty if no login is needed.
+    /// The server's SCRAM message, or empty if security is disabled.
     pub message: String,
-    /// What is sent as `authorization: Bearer …` from now on; empty until the login is complete.
+    /// The session token, to be sent as `authorization: Bearer …`. Empty until the exchange is complete.
     pub session: String,
-    /// When that ends. Unit: ms since 1970.
+    /// Expiry time of the session, as Unix time in milliseconds.
     pub until_ms: i64,
 }
 
-/// The first user is made as soon as the cluster is there.
+/// A retriable error for a broker that has no users yet. The initial administrator is created as soon as the
+/// cluster has formed.
 fn no_users() -> ApiError {
     ApiError::new(ErrorCode::NotReady, "this broker has not loaded the cluster's users yet")
         .retry_after_ms(200)
 }
 
 impl Access {
-    /// Finds out who a request is from. Without security it is from nobody in particular.
+    /// Authenticates a request and returns its principal. If security is disabled, the principal is
+    /// anonymous.
     ///
     /// # Errors
-    /// `LoginFailed`, after a pause that grows with each failure of the address; `LoginExpired`; `QuotaExceeded` if the user has too
-    /// many connections.
+    /// `LoginFailed`, after a delay that grows with each failure from the address; `LoginExpired`;
+    /// `QuotaExceeded` if the user has too many connections.
     pub fn identify(&self, credentials: Credentials<'_>) -> BoxFuture<'static, Result<Principal, ApiError>> {
         if !self.is_secured() && self.vault().quotas.is_empty() {
             return ready(Ok(Principal::Anonymous)).boxed();
@@ -123,7 +128,8 @@ impl Access {
             let login = if let Principal::User(login) = &principal { Some(login) } else { None };
             let vault = api.vault();
             let is_new = match connection.seat(login, &client, &vault.quotas) {
-                // Whoever may change the quotas must be able to.
+                // Administrators are exempt from connection quotas, so that they can always change the
+                // quotas.
                 Err(_) if login.is_some_and(|login| may_administer(&vault, &login.name, &login.roles)) => {
                     false
                 }
@@ -138,7 +144,7 @@ impl Access {
         .boxed()
     }
 
-    /// True if passwords are taken also where others can read them.
+    /// True if plaintext passwords are also accepted on unencrypted connections.
     pub fn takes_clear_passwords(&self) -> bool {
         self.parts().config.security.clear_passwords
     }
@@ -152,7 +158,7 @@ impl Access {
                 let (name, proof) = (name.to_owned(), Proof::Certificate);
                 Principal::User(Arc::new(Login { name, proof, until_ms: None, roles: Vec::new() }))
             };
-            // Whoever signs certificates gives names, and no roles.
+            // A certificate may only name a user, never a role.
             let named = credentials.certificate.filter(|name| is_user(name));
             return ready(Ok(named.map_or(Principal::Anonymous, of_certificate))).boxed();
         };
@@ -188,8 +194,8 @@ impl Access {
         self.clone().refused_login(actor(""), error).boxed()
     }
 
-    /// Answers a login that was refused, later each time. Where this broker may not know the cluster's users yet, it says so, and nobody was
-    /// wrong.
+    /// Rejects a login, after a delay that grows with each failure. If this broker may not have the cluster's
+    /// users yet, returns `NotReady` instead and does not count a failure.
     async fn refused_login<T>(self, actor: Actor, error: ApiError) -> Result<T, ApiError> {
         if !matches!(error.code, ErrorCode::LoginFailed | ErrorCode::LoginExpired) {
             return Err(error);
@@ -207,7 +213,8 @@ impl Access {
         Err(error)
     }
 
-    /// Waits until somebody may guess at the password of a user, but not beyond `until`.
+    /// Waits until the login throttle allows an attempt for `user` from `host`. Fails if that would take
+    /// until after `deadline`.
     async fn may_guess(&self, host: Option<IpAddr>, user: &str, until: Instant) -> Result<(), ApiError> {
         loop {
             let now = Instant::now();
@@ -231,13 +238,13 @@ impl Access {
         }
     }
 
-    /// The same, and until there is a core for the password.
+    /// Waits for the login throttle, then for a permit to run the CPU-intensive password hash.
     async fn turn(&self, host: Option<IpAddr>, user: &str) -> Result<Option<SemaphorePermit<'_>>, ApiError> {
         let until = Instant::now() + TURN_WITHIN;
         loop {
             self.may_guess(host, user, until).await?;
             let turn = self.logins.turns.acquire().await.ok();
-            // Others may have guessed meanwhile.
+            // Check again: other attempts may have failed while this one waited for the permit.
             if self.logins.guesses.wait(host, user, Instant::now()).is_zero() {
                 return Ok(turn);
             }
@@ -251,7 +258,8 @@ impl Access {
         }
     }
 
-    /// A session or a key; `None` if it is neither, but has the form of an issuer's token.
+    /// Authenticates a session token or an API key. Returns `None` if `token` is neither but looks like a JWT
+    /// from an OIDC issuer.
     fn bearer(&self, text: &str) -> Option<Result<Arc<Login>, ApiError>> {
         let is_ours = text.starts_with(KEY) || text.starts_with(SESSION) || !is_token(text);
         is_ours.then(|| self.own_token(text))
@@ -275,7 +283,7 @@ impl Access {
             }
         };
         super::rights::check_login(&vault, &login, self.now_ms()).map_err(|ended| match login.proof {
-            // Nobody can renew it.
+            // An API key cannot be renewed by logging in again, so report a failure instead of an expiry.
             Proof::Key(_) => failed(&ended.message),
             _ => ended,
         })?;
@@ -293,10 +301,10 @@ impl Access {
         let is_known = || stamp.is_some_and(|stamp| self.logins.knows(&digest, stamp));
         if !is_known() {
             let turn = self.turn(host, &name).await?;
-            // Kafka's tools may have given one for another hash only.
+            // A user created with Kafka's tools may have a credential for only one of the hash algorithms.
             let first = vault.users.get(&name).and_then(|user| user.verifiers.first());
             let verifier = verifier(&vault, &name, first.map_or(Hash::Sha256, |one| one.hash));
-            // Others may have had the same password, and the turn before.
+            // A concurrent request may have verified the same password while this one waited for the permit.
             let fits = is_known()
                 || self.parts().seams.io.run(move || verifier.is_some_and(|one| one.fits(&password))).await;
             drop(turn);
@@ -310,7 +318,7 @@ impl Access {
         Ok(Principal::User(Arc::new(Login { name, proof, until_ms: None, roles: Vec::new() })))
     }
 
-    /// A login with the password itself: who it is, and a session that is sent from then on.
+    /// Logs in with a plaintext password. Returns the principal and a session token for subsequent requests.
     ///
     /// # Errors
     /// `LoginFailed`.
@@ -335,10 +343,11 @@ impl Access {
         .boxed()
     }
 
-    /// Ends the session of the one who asks, at all brokers. Whoever proves by other means who they are has none.
+    /// Revokes the caller's session on all brokers. Does nothing if the caller did not authenticate with a
+    /// session token.
     ///
     /// # Errors
-    /// Those of every change.
+    /// Only the errors common to all metadata changes.
     pub fn log_out(&self, context: &RequestContext) -> BoxFuture<'_, Result<(), ApiError>> {
         let Principal::User(login) = &context.principal else { return ready(Ok(())).boxed() };
         let (login, deadline) = (login.clone(), context.deadline);
@@ -347,12 +356,13 @@ impl Access {
             let (vault, now_ms) = (self.vault(), self.now_ms());
             let ended = |until_ms| Entry::Ended(EndedSession { user: login.name.clone(), until_ms });
             let mut noted = BTreeMap::from([(id.clone(), ended(login.until_ms.unwrap_or_default()))]);
-            // Whoever logs in and out all the time has only the last ones noted. All that would end before those are over, too.
+            // Only a user's latest revocations are stored individually. Older ones are replaced by a cutoff
+            // that revokes every session expiring no later than they do.
             let mut own: Vec<_> = vault.ended.iter().filter(|(_, one)| one.user == login.name).collect();
             own.sort_by_key(|(_, one)| std::cmp::Reverse(one.until_ms));
             let earlier = own.split_off(own.len().min(ENDED_MAX - 1));
             noted.extend(earlier.first().map(|(_, last)| (ended_before(&login.name), ended(last.until_ms))));
-            // What has ended by itself need not be remembered.
+            // Drop the revocations of sessions that have expired anyway.
             let over = vault.ended.iter().filter(|(_, one)| one.until_ms <= now_ms);
             let gone: BTreeSet<&String> = earlier.into_iter().chain(over).map(|(id, _)| id).collect();
             let gone = gone.into_iter().filter(|id| !noted.contains_key(*id));
@@ -364,7 +374,7 @@ impl Access {
         .boxed()
     }
 
-    /// A step of a login by SCRAM. The broker keeps nothing between the two steps.
+    /// Handles one step of a SCRAM exchange. The broker keeps no state between the two steps.
     ///
     /// # Errors
     /// `LoginFailed`, `InvalidRequest`.
@@ -411,7 +421,8 @@ impl Access {
         let mut last = ClientLast::parse(last).map_err(|error| wrong(&error))?;
         if let Some(ours) = last.nonce.strip_prefix(first.nonce).filter(|ours| ours.starts_with(first.nonce))
         {
-            // librdkafka before 2.6.1 puts its own nonce before the one that it was sent, and Kafka's brokers take that.
+            // librdkafka before 2.6.1 prepends its own nonce to the one that it received, and Kafka brokers
+            // accept that.
             last.nonce = ours;
         }
         let sent = request.answered.as_deref().map(|sent| sent.trim_start_matches("r=").split(',').next());
@@ -431,14 +442,16 @@ impl Access {
     }
 }
 
-/// What checks the password of a name; for a name that nobody has one that nothing fits, and the same each time.
+/// The SCRAM verifier for `name`. For an unknown user, returns a deterministic dummy that no password
+/// matches, so that the response does not reveal whether the user exists.
 fn verifier(vault: &Vault, name: &str, hash: Hash) -> Option<Verifier> {
     let user = vault.users.get(name);
     let known = user.and_then(|user| user.verifiers.iter().find(|one| one.hash == hash).cloned());
     known.or_else(|| {
         let seal = vault.seal.as_ref()?;
         let mut salt = seal.code("salt", name);
-        // It looks like that of some user: passwords that came salted have salts of other lengths, and were hashed more or less often.
+        // Copy the salt length and iteration count of a real user, because imported credentials may differ
+        // from the defaults.
         let kinds = vault.users.values().flat_map(|user| &user.verifiers).filter(|one| one.hash == hash);
         let kinds: Vec<_> = kinds.map(|one| (one.salt_bytes(), one.iterations)).collect();
         let pick = salt.iter().map(|byte| usize::from(*byte)).sum::<usize>() % kinds.len().max(1);
@@ -451,14 +464,15 @@ fn verifier(vault: &Vault, name: &str, hash: Hash) -> Option<Verifier> {
     })
 }
 
-/// Shows the broker that the nonce is its own, for this first message at this kind of door.
+/// A MAC that proves that the cluster issued the nonce for this client-first message and this kind of
+/// frontend.
 fn mark(seal: &Seal, request: &LoginRequest, told: &str) -> String {
     let purpose = if request.answered.is_some() { "nonce of a connection" } else { "nonce" };
     let code = seal.code(purpose, &format!("{told}\0{}", request.first));
     URL_BASE64.encode(code.get(..12).unwrap_or_default())
 }
 
-/// The kind of a login, and what is said.
+/// Splits an `authorization` header into its scheme and its credentials.
 fn split(header: &[u8]) -> Result<(&str, &str), ApiError> {
     if header.len() > HEADER_BYTES_MAX {
         let message = format!(

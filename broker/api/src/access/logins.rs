@@ -1,4 +1,5 @@
-//! What is remembered of logins, so that each request can bring one.
+//! In-memory authentication state. Verified credentials are cached, so that clients can send them with every
+//! request.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -10,12 +11,13 @@ use wire::error_code::ErrorCode;
 use crate::access::guesses::Guesses;
 use crate::access::issuer_tokens::IssuerTokens;
 
-/// Passwords that are checked at a time: each takes milliseconds of a core.
+/// Maximum number of passwords that are hashed concurrently. Each hash takes milliseconds of CPU time.
 const CHECKED_AT_ONCE: usize = 2;
-/// Passwords of which it is known whose they are, so that a program may send one with each request.
+/// Maximum number of verified passwords to cache.
 const KNOWN_MAX: usize = 10_000;
 
-/// What is remembered of logins.
+/// This broker's authentication state: credential caches, the login throttle and the password hashing
+/// permits.
 pub(crate) struct Logins {
     known: Mutex<Known>,
     pub(crate) guesses: Guesses,
@@ -25,7 +27,7 @@ pub(crate) struct Logins {
 
 #[derive(Default)]
 struct Known {
-    /// By the digest of name and password: the stamp of the password.
+    /// Maps the digest of a user name and password to the password's stamp.
     stamps: BTreeMap<Vec<u8>, u64>,
     order: VecDeque<Vec<u8>>,
 }

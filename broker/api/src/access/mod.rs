@@ -1,4 +1,4 @@
-//! Who asks, what they may do, and how much of it: what all requests stand on.
+//! The access layer: authentication, authorization, quotas and auditing, which apply to every request.
 
 pub(crate) mod admit;
 pub(crate) mod audit;
@@ -53,16 +53,16 @@ use crate::access::troubles::Troubles;
 use crate::access::usage::Usage;
 use crate::metrics::ApiMetrics;
 
-/// Time for a change of the metadata when the caller gave none.
+/// Timeout for a metadata change if the caller did not specify one.
 pub const METADATA_DEADLINE: Duration = Duration::from_secs(10);
 
-/// What the core is made of.
+/// The broker components that the API is built from.
 pub struct ApiParts {
-    /// The world.
+    /// Injected dependencies on the environment, such as the clock, the network and randomness.
     pub seams: Seams,
     /// The broker's configuration.
     pub config: Arc<EngineConfig>,
-    /// Topics, brokers, leaders.
+    /// Cluster metadata: topics, brokers and leaders.
     pub metadata: Metadata,
     /// Replicas on this broker.
     pub partitions: Partitions,
@@ -70,21 +70,21 @@ pub struct ApiParts {
     pub groups: Groups,
     /// Write-ahead log.
     pub wal: raft_store::Wal,
-    /// `None` if no connection is encrypted.
+    /// The TLS configuration, or `None` if TLS is disabled.
     pub tls: Option<Arc<Tls>>,
-    /// Metrics of the whole broker, this module's own included.
+    /// The metrics registry of the whole broker, which includes this crate's metrics.
     pub registry: Arc<Registry>,
-    /// This module's own metrics, registered with `registry`.
+    /// This crate's metrics, registered with `registry`.
     pub metrics: ApiMetrics,
-    /// Takes what was done for traced requests.
+    /// Records spans for traced requests.
     pub spans: Spans,
 }
 
-/// The lowest floor: requests are let in here. Cheap to clone.
+/// The lowest API layer, which authenticates, authorizes and admits requests. Cheap to clone.
 #[derive(Clone)]
 pub struct Access(Arc<AccessState>);
 
-/// What [`Access`] knows.
+/// The state shared by all clones of [`Access`].
 pub struct AccessState {
     parts: ApiParts,
     pub(crate) me: BrokerId,
@@ -94,12 +94,13 @@ pub struct AccessState {
     pub(crate) usage: Usage,
     pub(crate) trail: AuditLog,
     pub(crate) troubles: Troubles,
-    /// Held while users, rules and keys change: two changes at a time could each leave the other's administrator.
+    /// Serializes changes to users, ACLs and API keys. Otherwise two concurrent changes could each remove the
+    /// administrator that the other relies on.
     pub(crate) securing: Mutex<()>,
     pub(crate) started: Instant,
-    /// Set once the shutdown has begun.
+    /// Cancelled when shutdown begins.
     stopping: CancellationToken,
-    /// Set for good once clients should go elsewhere.
+    /// Set permanently once clients should move to other brokers.
     is_leaving: AtomicBool,
 }
 
@@ -130,12 +131,12 @@ impl Access {
         }))
     }
 
-    /// The bound on open connections, shared by all doors.
+    /// The connection limiter, shared by all frontends.
     pub fn connections(&self) -> &Connections {
         &self.connections
     }
 
-    /// Who wants to know what is done for traced requests.
+    /// The span recorder for traced requests.
     pub fn spans(&self) -> &Spans {
         &self.parts.spans
     }
@@ -145,7 +146,7 @@ impl Access {
         &self.parts.metrics
     }
 
-    /// Says from now on that the broker is not ready, and serves those who come as before.
+    /// Makes the broker report that it is not ready, while it continues to serve clients.
     pub fn turn_clients_away(&self) {
         self.is_leaving.store(true, Ordering::Relaxed);
     }
@@ -154,12 +155,12 @@ impl Access {
         self.is_leaving.load(Ordering::Relaxed)
     }
 
-    /// Marks the broker as going away: it is not ready any more, and long waits of clients end.
+    /// Starts shutting down: the broker reports that it is not ready, and long-polling requests return.
     pub fn begin_shutdown(&self) {
         self.stopping.cancel();
     }
 
-    /// True once the shutdown has begun.
+    /// True once shutdown has begun.
     pub fn is_stopping(&self) -> bool {
         self.stopping.is_cancelled()
     }
@@ -167,17 +168,18 @@ impl Access {
     /// Waits for [`Access::begin_shutdown`].
     ///
     /// # Cancel safety
-    /// Safe.
+    /// This method is cancel safe.
     pub fn stopping(&self) -> WaitForCancellationFuture<'_> {
         self.stopping.cancelled()
     }
 
-    /// Changes the cluster's state; the image of this broker shows the change when this returns.
+    /// Proposes a metadata change. On success, this broker's metadata image already includes the change.
     pub(crate) async fn change(&self, command: Command, deadline: Instant) -> Result<CommandReply, ApiError> {
         self.parts.metadata.propose(command, deadline.saturating_duration_since(Instant::now())).await
     }
 
-    /// The broker that leads the metadata group, if this one hears it and a majority of those that vote.
+    /// The leader of the metadata group, provided that this broker can reach both it and a majority of the
+    /// voters.
     pub(crate) fn controller(&self) -> Option<BrokerId> {
         let metadata = &self.parts().metadata;
         let leader = metadata.controller()?;
@@ -185,7 +187,7 @@ impl Access {
         (quorum.lost_for.is_none() && !quorum.silent.contains(&leader)).then_some(leader)
     }
 
-    /// The brokers' time. Unit: ms since 1970.
+    /// The current cluster time, as Unix time in milliseconds.
     pub fn now_ms(&self) -> i64 {
         self.parts.groups.peers().time().now_ms()
     }

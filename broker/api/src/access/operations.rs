@@ -1,17 +1,18 @@
-//! What clients can ask for, in one table: the place for whatever holds for all requests.
+//! The table of all client operations, with the permission and resource type that each requires.
 
 use engine::security::{ResourceKind, Right};
 
 macro_rules! operations {
     ($($(#[$doc:meta])* $name:ident: $right:ident $resource:ident,)+) => {
-        /// A request by its kind. Each public method of [`Api`](crate::Api) that answers clients names its own.
+        /// The type of a request. Each public method of [`Api`](crate::Api) that serves clients has its own
+        /// variant.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
         pub enum Operation {
             $($(#[$doc])* $name,)+
         }
 
         impl Operation {
-            /// What it is about.
+            /// The type of resource that the operation accesses.
             #[must_use]
             pub const fn resource(self) -> ResourceKind {
                 match self {
@@ -19,7 +20,7 @@ macro_rules! operations {
                 }
             }
 
-            /// What one has to be allowed to do to it.
+            /// The permission that the operation requires on its resource.
             #[must_use]
             pub const fn right(self) -> Right {
                 match self {
@@ -27,7 +28,7 @@ macro_rules! operations {
                 }
             }
 
-            /// All of them.
+            /// All operations.
             pub const EVERY: &[Self] = &[$(Self::$name,)+];
         }
     };
@@ -36,205 +37,205 @@ macro_rules! operations {
 operations! {
     /// Append records.
     Produce: Write Topic,
-    /// Append records to several partitions, all or none.
+    /// Append records to several partitions atomically.
     ProduceAtomically: Write Topic,
     /// Read records.
     Fetch: Read Topic,
-    /// Begin to read a topic from wherever.
+    /// Resolve the position at which to start reading a topic.
     BeginReading: Read Topic,
-    /// Ask for the first, the last or the next offset at a time.
+    /// Look up the earliest offset, the latest offset, or the offset for a timestamp.
     ListOffsets: Describe Topic,
-    /// Ask where the records of a leader's epoch end.
+    /// Look up the end offset of a leader epoch.
     FindEpochEnd: Describe Topic,
-    /// Ask for the record with the latest time.
+    /// Look up the record with the highest timestamp.
     FindNewestRecord: Describe Topic,
-    /// Look at who writes to a partition.
+    /// Describe the active producers of a partition.
     DescribeProducers: Read Topic,
-    /// Go on in the middle of a producer's numbers.
+    /// Accept a producer that continues from the middle of its sequence numbers.
     AdoptProducer: Write Topic,
-    /// Remove the oldest records of a partition.
+    /// Delete the oldest records of a partition.
     DeleteRecords: Delete Topic,
-    /// Find the names of topics by their ids.
+    /// Resolve topic IDs to names.
     NameTopics: Describe Topic,
-    /// Get a producer id.
+    /// Allocate a producer ID.
     InitProducer: Describe Cluster,
-    /// Find topics, leaders and brokers.
+    /// Fetch metadata about topics, leaders and brokers.
     GetMetadata: Describe Topic,
     /// Create a topic.
     CreateTopic: Create Topic,
     /// Delete a topic.
     DeleteTopic: Delete Topic,
-    /// Give a deleted topic its name back.
+    /// Restore a deleted topic.
     UndeleteTopic: Create Topic,
-    /// Look at deleted topics.
+    /// List deleted topics.
     ListDeletedTopics: Describe Topic,
-    /// Change the settings of a topic, or let it grow.
+    /// Change a topic's settings or add partitions.
     UpdateTopic: Alter Topic,
-    /// Compact a topic at once.
+    /// Compact a topic immediately.
     CompactTopic: Alter Topic,
-    /// Look at topics.
+    /// Describe topics.
     DescribeTopics: Describe Topic,
-    /// Look at replicas.
+    /// Describe partitions and their replicas.
     DescribePartitions: Describe Topic,
-    /// Give the leadership of a partition to another broker.
+    /// Transfer the leadership of a partition to another broker.
     TransferLeader: Alter Cluster,
-    /// Let a partition go on without its majority.
+    /// Force the recovery of a partition that has lost its majority.
     RecoverPartition: Alter Cluster,
-    /// Let the cluster go on without most of the brokers that vote.
+    /// Force the recovery of a cluster that has lost the majority of its metadata voters.
     RecoverCluster: Alter Cluster,
-    /// Look at all brokers.
+    /// List all brokers.
     ListBrokers: Describe Cluster,
-    /// Look at one broker.
+    /// Describe one broker.
     DescribeBroker: Describe Cluster,
-    /// Look at the components of one broker.
+    /// Get the health of a broker's components.
     BrokerHealth: Describe Cluster,
-    /// Look into one broker: its settings, metrics and log.
+    /// Collect a broker's settings, metrics and log.
     InspectBroker: Alter Cluster,
     /// Read the settings of one broker.
     DescribeBrokerSettings: DescribeConfigs Cluster,
-    /// Look at the state of the cluster.
+    /// Get the cluster's status.
     ClusterStatus: Describe Cluster,
-    /// Look at what went through the cluster lately.
+    /// Get the cluster's recent throughput.
     ClusterTraffic: Describe Cluster,
-    /// Ask what is wrong with something, and why.
+    /// Diagnose problems with one resource.
     Explain: Describe Topic,
-    /// Ask with which things something is wrong.
+    /// List the resources that have problems.
     ExplainAll: Describe Topic,
-    /// Look at the counts of the last hour.
+    /// Get the time series of the last hour.
     LastHour: Describe Topic,
-    /// Look at how far a rolling upgrade is.
+    /// Get the status of a rolling upgrade.
     UpgradeStatus: Describe Cluster,
-    /// End a rolling upgrade.
+    /// Finalize a rolling upgrade.
     FinalizeUpgrade: Alter Cluster,
-    /// Empty or remove a broker, move partitions, or give a topic another number of replicas.
+    /// Drain or remove a broker, reassign partitions, or change a topic's replication factor.
     StartJob: Alter Cluster,
-    /// Look at what the brokers move.
+    /// List reassignment jobs.
     ListJobs: Describe Cluster,
-    /// Take back an order.
+    /// Cancel a reassignment job.
     CancelJob: Alter Cluster,
-    /// Take a drained broker back into service.
+    /// Return a drained broker to service.
     UndrainBroker: Alter Cluster,
-    /// Become a member.
+    /// Join a consumer group.
     JoinGroup: Read Group,
-    /// Stay a member.
+    /// Send a consumer group heartbeat.
     Heartbeat: Read Group,
-    /// Be no member any more.
+    /// Leave a consumer group.
     LeaveGroup: Read Group,
-    /// Become a member of a group of Kafka's classic protocol, or come to its next meeting.
+    /// Join or rejoin a group with Kafka's classic protocol (`JoinGroup`).
     JoinClassic: Read Group,
-    /// Learn what to do in such a group.
+    /// Get the member's assignment in a classic group (`SyncGroup`).
     SyncClassic: Read Group,
-    /// Stay a member of such a group.
+    /// Send a heartbeat to a classic group.
     HeartbeatClassic: Read Group,
-    /// Be no member of such a group any more.
+    /// Leave a classic group.
     LeaveClassic: Read Group,
-    /// Become, be or end being a member to which the broker assigns, as Kafka's clients do.
+    /// Join, stay in or leave a group with Kafka's consumer protocol (KIP-848).
     HeartbeatAssigned: Read Group,
-    /// Commit offsets as Kafka's clients do.
+    /// Commit offsets with Kafka semantics.
     CommitAsKafka: Read Group,
-    /// Ask which broker coordinates a group.
+    /// Find the broker that coordinates a group.
     FindCoordinator: Describe Group,
-    /// Begin to write under a transactional id.
+    /// Initialize a producer with a transactional ID.
     BeginProducer: Write TransactionalId,
-    /// Let partitions belong to a transaction.
+    /// Add partitions to a transaction.
     JoinTransaction: Write TransactionalId,
-    /// Let offsets of a group belong to a transaction.
+    /// Commit a group's offsets as part of a transaction.
     CommitInTransaction: Write TransactionalId,
-    /// End a transaction.
+    /// Commit or abort a transaction.
     EndTransaction: Write TransactionalId,
-    /// Ask which broker coordinates a transaction.
+    /// Find the broker that coordinates a transaction.
     FindTransactionCoordinator: Describe TransactionalId,
-    /// Abort somebody's transaction.
+    /// Abort another producer's transaction.
     AbortTransaction: Write TransactionalId,
-    /// Look at transactions.
+    /// Describe transactions.
     DescribeTransactions: Describe TransactionalId,
-    /// Look at all groups as Kafka's tools do.
+    /// List all groups in Kafka's format.
     ListKafkaGroups: Describe Group,
-    /// Look at a group as Kafka's tools do.
+    /// Describe a group in Kafka's format.
     DescribeKafkaGroup: Describe Group,
     /// Commit offsets.
     CommitOffsets: Read Group,
-    /// Commit offsets that do not lie behind the end of a partition.
+    /// Commit offsets that are not beyond the end of their partition.
     CommitOffsetsUpToEnd: Read Group,
     /// Read committed offsets.
     FetchOffsets: Describe Group,
-    /// Forget committed offsets.
+    /// Delete committed offsets.
     DeleteOffsets: Delete Group,
-    /// Move committed offsets.
+    /// Reset committed offsets.
     ResetOffsets: Read Group,
-    /// Look at all groups.
+    /// List all groups.
     ListGroups: Describe Group,
-    /// Look at groups.
+    /// Describe groups.
     DescribeGroups: Describe Group,
-    /// Remove a group.
+    /// Delete a group.
     DeleteGroup: Delete Group,
-    /// Let the members of a group stop reading, or go on.
+    /// Pause or resume a group.
     PauseGroup: Alter Group,
     /// Create a queue.
     CreateQueue: Create Group,
-    /// Change a queue.
+    /// Update a queue's settings.
     UpdateQueue: Alter Group,
-    /// Let a queue hand out nothing, or go on.
+    /// Pause or resume delivery from a queue.
     PauseQueue: Alter Group,
-    /// Sign requests to an endpoint with another secret.
+    /// Rotate a webhook's signing secret.
     RotateSecret: Alter Subscription,
-    /// Send a made-up record to an endpoint.
+    /// Send a test record to a webhook endpoint.
     TestEndpoint: Alter Subscription,
-    /// Remove a queue.
+    /// Delete a queue.
     DeleteQueue: Delete Group,
-    /// Look at all queues.
+    /// List all queues.
     ListQueues: Describe Group,
-    /// Look at one queue.
+    /// Describe one queue.
     DescribeQueue: Describe Group,
-    /// Move a queue to another place.
+    /// Reset a queue's position.
     SeekQueue: Alter Group,
     /// Lease records.
     Receive: Read Group,
-    /// Say what became of records.
+    /// Settle leased records, for example by acknowledging them.
     Settle: Read Group,
-    /// Look at records that were given up.
+    /// List dead letters.
     ListDeadLetters: Read Topic,
-    /// Send records that were given up again, or drop them.
+    /// Redrive or discard dead letters.
     SettleDeadLetters: Delete Topic,
-    /// Look at records that wait for their time.
+    /// List delayed records.
     ListScheduled: Read Topic,
-    /// Take back a record that waits for its time.
+    /// Cancel a delayed record.
     CancelScheduled: Write Topic,
-    /// Look at what became of a record.
+    /// Trace the delivery of a record.
     TraceRecord: Read Topic,
-    /// Make a user, or change its roles.
+    /// Create a user or change their roles.
     PutUser: Alter Cluster,
-    /// Give a user another password.
+    /// Change a user's password.
     ChangePassword: Alter Cluster,
-    /// Give a user passwords that come salted.
+    /// Set a user's pre-salted SCRAM credentials.
     SaltPassword: Alter Cluster,
-    /// Remove a user.
+    /// Delete a user.
     DeleteUser: Alter Cluster,
-    /// Look at all users.
+    /// List all users.
     ListUsers: Describe Cluster,
-    /// Add rules, or remove them.
+    /// Add or remove ACLs.
     ChangeRules: Alter Cluster,
-    /// Look at the rules.
+    /// List ACLs.
     ListRules: Describe Cluster,
-    /// Ask what the rules say of somebody.
+    /// Check whether the ACLs grant a user a permission.
     CheckRight: Describe Cluster,
-    /// Give a user, a client or a topic a quota.
+    /// Set the quota of a user, client or topic.
     SetQuota: Alter Cluster,
-    /// Change some rates of a quota.
+    /// Change individual rates of a quota.
     ChangeRates: Alter Cluster,
-    /// Remove a quota.
+    /// Delete a quota.
     DeleteQuota: Alter Cluster,
-    /// Look at all quotas.
+    /// List all quotas.
     ListQuotas: Describe Cluster,
-    /// Make a key for a user.
+    /// Create an API key for a user.
     CreateKey: Alter Cluster,
-    /// Remove a key.
+    /// Delete an API key.
     DeleteKey: Alter Cluster,
-    /// Look at all keys.
+    /// List all API keys.
     ListKeys: Describe Cluster,
     /// Read the metrics of a broker.
     ReadMetrics: Describe Cluster,
-    /// Let an empty partition begin at another offset than 0.
+    /// Set a non-zero start offset for an empty partition.
     BeginPartition: Alter Topic,
     /// Append records to a topic that is being restored.
     RestoreRecords: Write Topic,
@@ -242,26 +243,28 @@ operations! {
     ReadPartition: Read Topic,
     /// Read which transactions are decided, and the group offsets at the same point, for a backup.
     SnapshotTransactions: Describe Topic,
-    /// Look at which records are done for a queue.
+    /// Get the records that a queue has acknowledged.
     QueueProgress: Describe Group,
-    /// Create a queue that waits until it is let go on.
+    /// Create a queue in the paused state.
     CreatePausedQueue: Create Group,
-    /// Say which records are done for a queue.
+    /// Set the records that a queue has acknowledged.
     SetQueueProgress: Alter Group,
-    /// Ask who one is.
+    /// Get the caller's identity.
     WhoAmI: Describe Cluster,
-    /// Ask what one may do.
+    /// List the caller's permissions.
     ListOwnRights: Describe Cluster,
 }
 
 impl Operation {
-    /// True if the audit trail has it: it changes what others see or may do.
+    /// True if the operation is recorded in the audit log, because it changes what other clients see or may
+    /// do.
     pub(crate) fn is_change(self) -> bool {
         let changes = matches!(self.right(), Right::Create | Right::Delete | Right::Alter);
         changes || matches!(self, Self::ResetOffsets | Self::CancelScheduled)
     }
 
-    /// True if the audit trail shows what it changes, so that nothing happened where that is the same as before.
+    /// True if the audit entry captures all state that the operation changes, so that equal states before and
+    /// after mean a no-op.
     pub(crate) const fn changes_state(self) -> bool {
         matches!(
             self,
@@ -275,8 +278,8 @@ impl Operation {
         )
     }
 
-    /// True if quotas of requests do not hold for it: whoever is at a limit shall not lose its partitions as well, and limits can
-    /// always be changed.
+    /// True if request quotas do not apply. A throttled consumer must not also lose its partitions, and
+    /// quotas must always remain changeable.
     pub(crate) const fn is_uncounted(self) -> bool {
         let keeps_membership = matches!(
             self,
@@ -288,7 +291,7 @@ impl Operation {
                 | Self::LeaveClassic
                 | Self::Settle
         );
-        // Asked by doors on the way to the request that counts.
+        // Frontends call this while preparing another request, which is the one that is counted.
         let is_part_of_another = matches!(self, Self::NameTopics);
         keeps_membership
             || is_part_of_another
@@ -296,12 +299,12 @@ impl Operation {
             || matches!(self, Self::SetQuota | Self::ChangeRates | Self::DeleteQuota | Self::ListQuotas)
     }
 
-    /// True if everybody may ask it.
+    /// True if the operation only concerns the caller, and so requires no permission.
     pub(crate) const fn is_about_oneself(self) -> bool {
         matches!(self, Self::WhoAmI | Self::ListOwnRights)
     }
 
-    /// The word for it in the audit trail, such as `create_topic`.
+    /// The operation's name in the audit log, such as `create_topic`.
     pub(crate) fn name(self) -> String {
         let mut name = String::new();
         for letter in format!("{self:?}").chars() {

@@ -1,4 +1,5 @@
-//! Passwords that come salted, as Kafka's tools send them: each is for one hash, and a user may have one for each.
+//! Pre-salted SCRAM credentials, as sent by Kafka's admin tools. A user can have one credential per hash
+//! algorithm.
 
 use std::collections::BTreeMap;
 
@@ -15,12 +16,17 @@ use crate::access::users::{remove, unknown};
 use crate::{Operation, RequestContext};
 
 impl Access {
-    /// Gives a user other passwords, or takes them away (`None`), and leaves those for other hashes. A user who is not there is made; one who
-    /// is left without password, role and key is gone, and the rules for that name stay. Logins end only if a credential is replaced
-    /// by a different one or removed. The same password with a new salt cannot be recognized, so it counts as different.
+    /// Sets or removes (`None`) a user's SCRAM credentials for the given hash algorithms, leaving the others
+    /// unchanged.
+    ///
+    /// A missing user is created. A user left without a password, role or API key is deleted, but the ACLs
+    /// for that name remain. Existing sessions are invalidated only if a credential is replaced by a
+    /// different one or removed. The same password with a new salt cannot be recognized, so it counts as
+    /// different.
     ///
     /// # Errors
-    /// `UnknownUser` if a password is to go that is not there; `Conflict` if nobody could administer the cluster any more; `InvalidRequest`.
+    /// `UnknownUser` if a credential to remove does not exist; `Conflict` if the cluster would be left
+    /// without an administrator; `InvalidRequest`.
     pub fn put_salted(
         &self,
         context: &RequestContext,
@@ -34,7 +40,8 @@ impl Access {
             check_name(&name)?;
             let vault = self.vault();
             if vault.users.get(&name).is_some_and(|user| !user.verifiers.is_empty()) {
-                // It ended with the first password, and would count again without one.
+                // Delete the bootstrap key. It became invalid when the first password was set, and would
+                // become valid again if all passwords were removed.
                 let first = vault.keys.iter().filter(|(_, key)| key.is_first && key.user == name);
                 let first: Vec<_> = first.map(|(id, _)| remove(key_at(id), Expected::Anything)).collect();
                 if !first.is_empty() {
@@ -62,7 +69,7 @@ impl Access {
                 let has_key = || self.vault().keys.values().any(|key| key.user == name);
                 let may_log_in = !user.verifiers.is_empty() || has_key();
                 if !may_log_in && !before.is_empty() {
-                    // Rules that still name it are nobody's.
+                    // ACLs that still name this user must not count as providing an administrator.
                     self.leaves_administrator(&self.removal_of(&name))?;
                 }
                 let is_left = may_log_in || !user.roles.is_empty();

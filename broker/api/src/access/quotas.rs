@@ -1,4 +1,4 @@
-//! Quotas: how much users, clients and topics have used of what they may, at this broker.
+//! Quota enforcement and management for users, clients and topics. Each broker enforces quotas independently.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,11 +17,11 @@ use crate::access::users::{put, remove};
 use crate::invalid;
 use crate::{Operation, Principal, RequestContext};
 
-/// Longest name with a quota. Unit: bytes.
+/// Maximum length of the name that a quota applies to, in bytes.
 const NAME_BYTES_MAX: usize = 249;
 
 impl Access {
-    /// The rates that hold for a request, with whom they hold.
+    /// The rate limits that apply to a request, each with the key that its usage is tracked under.
     fn rates(&self, context: &RequestContext, meter: Meter, topic: Option<&str>) -> Vec<(Key, u64)> {
         let vault = self.vault();
         if vault.quotas.is_empty() || context.principal == Principal::Broker {
@@ -39,10 +39,11 @@ impl Access {
         names.into_iter().filter_map(rate).collect()
     }
 
-    /// Takes what a request uses from the quotas that hold for it.
+    /// Charges `amount` to every quota that applies to the request.
     ///
     /// # Errors
-    /// `QuotaExceeded` where one of them has nothing left, with the time to wait; then nothing is taken. Never where the request may owe.
+    /// `QuotaExceeded`, with a retry delay, if one of the quotas is exhausted. Nothing is charged in that
+    /// case. Never fails if the context has a `throttle_delay`, which receives the delay instead.
     pub(crate) fn draw(
         &self,
         context: &RequestContext,
@@ -76,7 +77,7 @@ impl Access {
         self.usage.take(&rates, amount).map_err(told)
     }
 
-    /// Takes what was read already; whoever reads next waits for it.
+    /// Charges for data that has already been read. Never fails: any excess delays subsequent reads.
     pub(crate) fn drawn(&self, context: &RequestContext, meter: Meter, topic: &str, amount: usize) {
         if context.debt.is_some() {
             let _ = self.draw(context, meter, Some(topic), amount);
@@ -88,7 +89,7 @@ impl Access {
         }
     }
 
-    /// Gives a user, a client or a topic a quota, in the place of the one that it has.
+    /// Sets the quota of a user, client or topic, replacing any existing quota.
     ///
     /// # Errors
     /// `InvalidRequest`.
@@ -108,8 +109,8 @@ impl Access {
         })
     }
 
-    /// Changes some rates of a quota, and leaves the rest of it as it is; `None` = without a limit. A quota that limits nothing any more is
-    /// gone.
+    /// Changes individual rates of a quota and keeps the others. `None` removes a limit. A quota that has no
+    /// limits left is deleted.
     ///
     /// # Errors
     /// `InvalidRequest`.
@@ -140,10 +141,10 @@ impl Access {
         })
     }
 
-    /// Removes a quota.
+    /// Deletes a quota.
     ///
     /// # Errors
-    /// `UnknownUser` if there is none.
+    /// `UnknownUser` if the quota does not exist.
     pub fn delete_quota(
         &self,
         context: &RequestContext,
@@ -158,17 +159,17 @@ impl Access {
         })
     }
 
-    /// All quotas.
+    /// Lists all quotas.
     ///
     /// # Errors
-    /// Those of every request.
+    /// Only the errors common to all requests.
     pub fn list_quotas(&self, context: &RequestContext) -> Result<Vec<Quota>, ApiError> {
         self.admit(context, Operation::ListQuotas, &[CLUSTER])?;
         Ok(self.vault().quotas.all().cloned().collect())
     }
 }
 
-/// Fails if nobody can have such a quota.
+/// Validates a quota's name and limits.
 fn check_quota(quota: &Quota) -> Result<(), ApiError> {
     if !(1..=NAME_BYTES_MAX).contains(&quota.name.len()) {
         return Err(invalid(

@@ -1,4 +1,4 @@
-//! Whether somebody may do what they ask for: decided here, once for all doors.
+//! Authorization: checks requests against the ACLs, for all protocol frontends.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -11,29 +11,29 @@ use crate::access::Access;
 use crate::access::context::{Login, Proof};
 use crate::{Operation, Principal, RequestContext};
 
-/// The name of the cluster where rules speak of it.
+/// The resource name of the cluster in ACL checks.
 pub(crate) const CLUSTER: &str = "cluster";
-/// What whoever reads a topic needs.
+/// The permission required to read a topic.
 pub(crate) const READ_TOPIC: (Right, ResourceKind) = (Right::Read, ResourceKind::Topic);
 
 impl Access {
-    /// Users, rules and keys of the cluster.
+    /// The cluster's current users, ACLs, API keys and quotas.
     pub(crate) fn vault(&self) -> Arc<Vault> {
         self.guard.read(&self.parts().metadata.image().secured)
     }
 
-    /// True if requests need a login.
+    /// True if security is enabled, so that requests are authenticated and authorized.
     pub fn is_secured(&self) -> bool {
         self.parts().config.security.enabled
     }
 
-    /// True if everybody may do everything, as much as they like.
+    /// True if neither ACLs nor quotas restrict any request.
     pub(crate) fn asks_nothing(&self) -> bool {
         !self.is_secured() && self.vault().quotas.is_empty()
     }
 
-    /// Fails unless the one who asks may do this to all the things that are named. Who may not is told the same whether there is
-    /// such a thing or not.
+    /// Fails unless the caller has the permission on all named resources. The error does not reveal whether a
+    /// resource exists.
     pub(crate) fn allow(
         &self,
         context: &RequestContext,
@@ -43,7 +43,7 @@ impl Access {
         self.refused(context, (right, kind), names).map_or(Ok(()), |(_, error)| Err(error))
     }
 
-    /// The first of the things that the one who asks may not do this to, and what is told.
+    /// Returns the first resource on which the caller lacks the permission, with the error to report.
     pub(crate) fn refused<'n>(
         &self,
         context: &RequestContext,
@@ -63,8 +63,8 @@ impl Access {
         Some((name, denied(context, (right, kind), name)))
     }
 
-    /// Fails unless the one who asks may read these topics, and whatever these patterns will cover: a name that comes to be later
-    /// is not asked for again.
+    /// Fails unless the caller may read these topics and every topic that the patterns could match. Topics
+    /// that are created later are not authorized again.
     pub(crate) fn may_subscribe<'n>(
         &self,
         context: &RequestContext,
@@ -81,24 +81,25 @@ impl Access {
         }
     }
 
-    /// True if the one who asks may read whatever a pattern will cover.
+    /// True if the caller may read every topic that `pattern` could match.
     pub(crate) fn may_read_all(&self, context: &RequestContext, pattern: &str) -> bool {
         if !self.is_secured() || context.principal == Principal::Broker {
             return true;
         }
         let vault = self.vault();
         let begin: String = pattern.chars().take_while(|sign| !"*>".contains(*sign)).collect();
-        // Only a rule for all that begin so covers a name that nobody has.
+        // Probe with a name that no topic can have: only a prefix or wildcard ACL matches it.
         decide(&vault, context, READ_TOPIC, &format!("{begin}\u{10ffff}")).allowed
             && !denies_below(&vault, context, READ_TOPIC, &begin)
     }
 
-    /// True if the one who asks may read a topic: for doors that look for topics themselves, and leave out the others.
+    /// True if the caller may read `topic`. Used by frontends that select topics themselves and skip
+    /// unauthorized ones.
     pub fn may_read(&self, context: &RequestContext, topic: &str) -> bool {
         self.allow(context, READ_TOPIC, &[topic]).is_ok()
     }
 
-    /// Fails unless there can be a topic that the one who asks may read.
+    /// Fails unless the ACLs allow the caller to read at least one possible topic.
     pub(crate) fn may_read_some(&self, context: &RequestContext, pattern: &str) -> Result<(), ApiError> {
         let may = self.may_read_all(context, pattern) || decide_anywhere(&self.vault(), context, READ_TOPIC);
         let refused =
@@ -106,7 +107,7 @@ impl Access {
         may.then_some(()).ok_or_else(refused)
     }
 
-    /// The same for a request that names the thing among others.
+    /// Authorizes `operation` on one of the resources that a request names, and audits a denial.
     pub(crate) fn may(
         &self,
         context: &RequestContext,
@@ -117,17 +118,19 @@ impl Access {
             .inspect_err(|error| self.note_refusal(context, operation, name, error))
     }
 
-    /// True if the one who asks may do this: for lists, which leave out the rest.
+    /// True if the caller may perform `operation` on the resource. Used to filter lists, so denials are not
+    /// audited.
     pub(crate) fn is_allowed(&self, context: &RequestContext, operation: Operation, name: &str) -> bool {
         self.allow(context, (operation.right(), operation.resource()), &[name]).is_ok()
     }
 
-    /// True if the one who asks may know that the thing is there.
+    /// True if the caller has the describe permission on the resource, and so may know that it exists.
     pub(crate) fn sees(&self, context: &RequestContext, kind: ResourceKind, name: &str) -> bool {
         self.allow(context, (Right::Describe, kind), &[name]).is_ok()
     }
 
-    /// Fails if nobody has logged in, and no rule for everybody lets them find anything: an empty list would say that there is nothing.
+    /// Rejects an anonymous list request if no ACL allows it any resource, because an empty list would
+    /// suggest that none exist.
     pub(crate) fn may_find_something(
         &self,
         context: &RequestContext,
@@ -142,7 +145,7 @@ impl Access {
         self.needs_login(context)
     }
 
-    /// Fails unless somebody has logged in, where that is asked for.
+    /// Fails if security is enabled and the caller is not authenticated.
     pub(crate) fn needs_login(&self, context: &RequestContext) -> Result<(), ApiError> {
         if self.is_secured() && context.principal == Principal::Anonymous {
             return Err(ApiError::new(ErrorCode::LoginRequired, "authentication required"));
@@ -150,7 +153,7 @@ impl Access {
         Ok(())
     }
 
-    /// Fails if the login has ended since.
+    /// Fails if the caller's credentials have expired or were revoked since it authenticated.
     ///
     /// # Errors
     /// `LoginExpired`.
@@ -162,7 +165,7 @@ impl Access {
     }
 }
 
-/// What the rules say of one thing.
+/// Evaluates the ACLs for the caller and one resource.
 pub(crate) fn decide(
     vault: &Vault,
     context: &RequestContext,
@@ -174,7 +177,8 @@ pub(crate) fn decide(
     vault.arranged.decide(&Question { who, roles: &roles, host, right, kind, name })
 }
 
-/// True if the rules let somebody change the cluster, from wherever; `of_login` are roles that the login itself brings.
+/// True if the ACLs allow `principal` to alter the cluster from any host. `token_roles` are the roles granted
+/// by the credential itself.
 pub(crate) fn may_administer(vault: &Vault, who: &str, of_login: &[String]) -> bool {
     let own = vault.roles.get(who).map_or(&[][..], |roles| roles.as_slice());
     let roles = &[own, of_login].concat();
@@ -182,18 +186,18 @@ pub(crate) fn may_administer(vault: &Vault, who: &str, of_login: &[String]) -> b
     vault.arranged.decide(&Question { who, roles, host: None, right, kind, name }).allowed
 }
 
-/// True if somebody can administer the cluster: a user who can log in, or somebody whom a rule names.
+/// True if the cluster has an administrator: either a stored user who can log in, or a user named in an ACL.
 pub(crate) fn has_administrator(vault: &Vault) -> bool {
     let may_log_in = |(name, user): &(&String, &Arc<User>)| {
         !user.verifiers.is_empty() || vault.keys.values().any(|key| key.user == **name && !key.is_first)
     };
     let users = vault.users.iter().filter(may_log_in).map(|(name, _)| name.as_str());
-    // They may have certificates, or tokens of an issuer.
+    // Users named in ACLs may authenticate with a certificate or an OIDC token.
     let named = vault.rules.values().map(|rule| rule.who.as_str()).filter(|who| is_user(who));
     users.chain(named).any(|who| may_administer(vault, who, &[]))
 }
 
-/// The same of all things of a kind: true if there can be one.
+/// True if the ACLs grant the caller the permission on at least one possible resource of this kind.
 pub(crate) fn decide_anywhere(
     vault: &Vault,
     context: &RequestContext,
@@ -204,7 +208,7 @@ pub(crate) fn decide_anywhere(
     vault.arranged.decide_anywhere(&Question { who, roles: &roles, host, right, kind, name: "" })
 }
 
-/// True if some name that begins so is denied.
+/// True if a deny ACL applies to any name that starts with `prefix`.
 fn denies_below(
     vault: &Vault,
     context: &RequestContext,
@@ -216,7 +220,7 @@ fn denies_below(
     vault.arranged.denies_below(&Question { who, roles: &roles, host, right, kind, name: begin })
 }
 
-/// Roles of the user in the cluster, and those that the login brings.
+/// The caller's stored roles plus the roles granted by its credential.
 fn roles<'a>(vault: &'a Vault, context: &'a RequestContext) -> Cow<'a, [String]> {
     let own = vault.roles.get(context.principal.name()).map_or(&[][..], |roles| roles.as_slice());
     match &context.principal {
@@ -225,7 +229,7 @@ fn roles<'a>(vault: &'a Vault, context: &'a RequestContext) -> Cow<'a, [String]>
     }
 }
 
-/// A login ends with its time, and with what it was proved by.
+/// Fails if the authentication has expired, or if its credential was changed or revoked.
 pub(crate) fn check_login(vault: &Vault, login: &Login, now_ms: i64) -> Result<(), ApiError> {
     let has_stamp = |stamp: &u64| vault.users.get(&*login.name).is_some_and(|user| user.stamp == *stamp);
     let holds = match &login.proof {

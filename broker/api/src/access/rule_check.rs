@@ -1,4 +1,5 @@
-//! Which rules are taken. One that can speak of nothing would let its owner believe that something is protected.
+//! Validation of new ACLs. An ACL that can never match is rejected, because it would give a false sense of
+//! protection.
 
 use engine::security::{ANY, ROLE, ResourceKind, Right, Rule};
 use wire::api_error::ApiError;
@@ -7,13 +8,13 @@ use wire::topic_pattern::TopicPattern;
 
 use crate::invalid;
 
-/// Longest name of a thing. Unit: bytes.
+/// Maximum length of a resource name, in bytes.
 const NAME_BYTES_MAX: usize = 249;
 
-/// Longest name of a user or role. Unit: bytes.
+/// Maximum length of a user or role name, in bytes.
 const USER_BYTES_MAX: usize = 249;
 
-/// Names of users and roles: what can be typed, and means nothing else.
+/// Validates a user or role name: it must be printable and must not contain ACL syntax.
 pub(crate) fn check_name(name: &str) -> Result<(), ApiError> {
     let is_fine = (1..=USER_BYTES_MAX).contains(&name.len())
         && !name.chars().any(char::is_control)
@@ -30,7 +31,7 @@ pub(crate) fn check_name(name: &str) -> Result<(), ApiError> {
     ))
 }
 
-/// Checks a new rule.
+/// Validates a new ACL.
 pub(crate) fn check_rule(rule: &Rule) -> Result<(), ApiError> {
     match rule.who.strip_prefix(ROLE) {
         Some(role) => check_name(role)?,
@@ -42,7 +43,7 @@ pub(crate) fn check_rule(rule: &Rule) -> Result<(), ApiError> {
     rule.check().map_err(|error| invalid(&error.to_string(), "use a value such as 10.1.0.0/16"))
 }
 
-/// Fails where a right that only Kafka has would mean something else here.
+/// Rejects uses of Kafka-specific permissions that would have a different meaning in this broker.
 fn check_right(rule: &Rule) -> Result<(), ApiError> {
     let (is_supported, why, hint) = match rule.right {
         Right::DescribeConfigs | Right::AlterConfigs => (
@@ -61,7 +62,7 @@ fn check_right(rule: &Rule) -> Result<(), ApiError> {
     if rule.allow && is_supported { Ok(()) } else { Err(invalid(why, hint)) }
 }
 
-/// Fails if nothing of this kind can have the name, or one that begins so.
+/// Fails if no resource of this kind can have this name or, if `is_prefix` is set, a name with this prefix.
 pub(crate) fn check_thing((kind, name): (ResourceKind, &str), is_prefix: bool) -> Result<(), ApiError> {
     if name == ANY || kind == ResourceKind::Cluster {
         return Ok(());
@@ -73,14 +74,16 @@ pub(crate) fn check_thing((kind, name): (ResourceKind, &str), is_prefix: bool) -
         ));
     }
     let is_topic = kind == ResourceKind::Topic;
-    // Groups may be called like a pattern. Hardly any is, and a rule for one that is can still name how it begins.
+    // A group name may legally look like a pattern, but this is rare, and a prefix ACL can still match such a
+    // group.
     if TopicPattern::is_pattern(name) && (is_topic || !is_prefix && TopicPattern::parse(name).is_ok()) {
         return Err(no_pattern(kind, name));
     }
     if !is_topic {
         return Ok(());
     }
-    // The brokers' own topics are things as well, and what only begins a name may be a dot.
+    // Prepend a character before validating, because internal topics and prefixes such as "." are valid in
+    // ACLs but not as topic names.
     let begins = is_prefix || name.starts_with(INTERNAL_PREFIX);
     let whole = if begins { format!("x{}", name.trim_start_matches('_')) } else { name.to_owned() };
     topic_name::validate(whole.get(..NAME_BYTES_MAX).unwrap_or(&whole))

@@ -1,4 +1,5 @@
-//! What the broker did for requests and records whose clients trace them, on its way to a collector.
+//! Records distributed tracing spans for traced requests and records, and queues them for export to a
+//! collector.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,58 +12,58 @@ use tokio::time::Instant;
 
 use crate::access::context::TraceParent;
 
-/// Header of a record that has its place in a trace, as requests have it.
+/// Name of the record header that carries the W3C trace context, as in HTTP requests.
 pub const TRACEPARENT: &str = "traceparent";
-/// Header of a record that says more of its trace.
+/// Name of the record header that carries vendor-specific trace state.
 pub const TRACESTATE: &str = "tracestate";
 
-/// One thing that was done.
+/// A completed tracing span.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Span {
-    /// Where it belongs: the trace, and the span above.
+    /// The trace ID and the parent span.
     pub parent: TraceParent,
-    /// Its own number; not 0.
+    /// The span ID. Never 0.
     pub id: u64,
-    /// When it began. Unit: ns since 1970.
+    /// Start time, as Unix time in nanoseconds.
     pub began_ns: u64,
-    /// How long it took.
+    /// The span's duration.
     pub took: Duration,
-    /// What was done.
+    /// The span's attributes.
     pub facts: SpanFacts,
 }
 
-/// What is told of something that was done.
+/// The attributes that describe a span.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct SpanFacts {
-    /// What it was.
+    /// The operation that the span covers.
     pub deed: Deed,
     /// The topic.
     pub topic: String,
-    /// The partition and the offset, where there is only one.
+    /// The partition and the offset, each only if the span covers exactly one.
     pub place: Option<(u32, Option<u64>)>,
-    /// How many records it was about.
+    /// Number of records that the span covers.
     pub records: usize,
-    /// The queue; empty = none.
+    /// The queue name, or empty if no queue is involved.
     pub queue: String,
-    /// Status of the endpoint's answer; 0 = there was none.
+    /// HTTP status of the webhook response, or 0 if there was none.
     pub status: u16,
-    /// What went wrong as one word; empty = nothing.
+    /// A one-word error type, or empty on success.
     pub fault: String,
 }
 
-/// What a broker does with records.
+/// The broker operation that a span covers.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Deed {
-    /// Writes them.
+    /// Appending records to a partition.
     #[default]
     Write,
-    /// Sends them to an HTTP endpoint.
+    /// Sending records to a webhook endpoint.
     Push,
-    /// Hands them to a worker.
+    /// Delivering records to a queue worker.
     HandOut,
 }
 
-/// Takes spans. Cheap to clone; without a collector it does nothing.
+/// Records spans for export. Cheap to clone, and a no-op if no collector is configured.
 #[derive(Clone, Default)]
 pub struct Spans(Option<Arc<Open>>);
 
@@ -73,7 +74,7 @@ struct Open {
     dropped: Counter,
 }
 
-/// Something that goes on.
+/// A span that has started but not ended.
 #[derive(Debug, Clone, Copy)]
 pub struct Begun {
     parent: TraceParent,
@@ -83,7 +84,8 @@ pub struct Begun {
 }
 
 impl Spans {
-    /// Takes up to `room` spans that nobody has fetched yet, and counts those beyond in `dropped`.
+    /// Creates a recorder that buffers up to `capacity` spans, and counts the spans that overflow in
+    /// `dropped`.
     #[must_use]
     pub fn open(
         (random, clock): (Random, Clock),
@@ -94,7 +96,8 @@ impl Spans {
         (Self(Some(Arc::new(Open { to, random, clock, dropped }))), spans)
     }
 
-    /// Something begins that belongs to a trace; `None` if nobody wants to know. `trace` is asked only if somebody might.
+    /// Starts a span. Returns `None` if tracing is disabled or the trace is missing or not sampled. `trace`
+    /// is called only if tracing is enabled.
     #[must_use]
     pub fn begin(&self, trace: impl FnOnce() -> Option<TraceParent>) -> Option<Begun> {
         let open = self.0.as_ref()?;
@@ -103,7 +106,7 @@ impl Spans {
         Some(Begun { parent, id: open.random.nonzero_u64(), at: Instant::now(), began_ns })
     }
 
-    /// It is over.
+    /// Ends a span and queues it for export.
     pub fn end(&self, begun: Begun, facts: SpanFacts) {
         let (Some(open), Begun { parent, id, at, began_ns }) = (&self.0, begun) else { return };
         if open.to.try_send(Span { parent, id, began_ns, took: at.elapsed(), facts }).is_err() {
@@ -113,21 +116,21 @@ impl Spans {
 }
 
 impl Begun {
-    /// What comes of it belongs here.
+    /// The trace context for children of this span.
     #[must_use]
     pub fn place(&self) -> TraceParent {
         TraceParent { parent_id: self.id, ..self.parent }
     }
 }
 
-/// The text of a record's header, if it has it.
+/// The value of a record header, if it is present and valid UTF-8. The name is matched case-insensitively.
 #[must_use]
 pub fn header<'a>(headers: &'a [(String, Bytes)], name: &str) -> Option<&'a str> {
     let found = headers.iter().find(|(known, _)| known.eq_ignore_ascii_case(name));
     found.and_then(|(_, value)| std::str::from_utf8(value).ok())
 }
 
-/// The place of a record in a trace, by its headers.
+/// The trace context in a record's `traceparent` header.
 #[must_use]
 pub fn trace_of(headers: &[(String, Bytes)]) -> Option<TraceParent> {
     header(headers, TRACEPARENT)?.parse().ok()

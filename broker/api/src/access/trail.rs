@@ -1,6 +1,6 @@
-//! The audit trail: who logged in, who was refused, and who changed what. Here it waits to be written.
+//! The in-memory buffer of audit log entries (logins, denials and changes) that are waiting to be written.
 //!
-//! What comes again and again is written once, and later how often it came.
+//! A repeated event is written once, followed later by a summary entry with the number of repetitions.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::IpAddr;
@@ -15,46 +15,46 @@ use tokio::time::Instant;
 use crate::access::connections::counted_as;
 use crate::{Operation, RequestContext};
 
-/// What came once is written again, with how often it came since, after this time at the earliest.
+/// Minimum time before the repetitions of an event are written as a summary entry.
 const REFUSALS_TOLD_EVERY: Duration = Duration::from_secs(60);
 const LOGINS_TOLD_EVERY: Duration = Duration::from_secs(3_600);
-/// Different logins and refusals of which it is remembered that they came.
+/// Maximum number of distinct logins or denials that are tracked for deduplication, in total and per address.
 const REMEMBERED_MAX: usize = 10_000;
 const OF_ADDRESS_MAX: usize = 200;
-/// Entries that wait to be written. More are counted and not kept.
+/// Maximum number of buffered entries. Further entries are dropped and counted.
 const WAITING_MAX: usize = 50_000;
-/// Entries that are written at once, unless they are longer than this together. Unit of the second: bytes.
+/// A write batch is closed once it reaches this many entries or this many bytes.
 const WRITTEN_AT_ONCE: usize = 500;
 const BYTES_AT_ONCE: usize = 1 << 20;
 
-/// How something ended.
+/// The outcome of an audited operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Outcome {
-    /// As it was wanted.
+    /// The operation succeeded.
     Done,
-    /// It was not allowed.
+    /// Authentication or authorization failed.
     Refused,
-    /// It had no effect.
+    /// The operation failed and had no effect.
     Failed,
-    /// Nobody knows.
+    /// The operation may or may not have taken effect.
     Unknown,
 }
 
-/// Who did something, and from where.
+/// The user who performed an audited operation, and where the request came from.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub(crate) struct Actor {
-    /// The user; empty = nobody has logged in.
+    /// The user name, or empty if the client was not authenticated.
     pub(crate) user: String,
     pub(crate) host: Option<IpAddr>,
-    /// The listener.
+    /// Name of the listener.
     pub(crate) door: String,
-    /// What the client calls itself.
+    /// The client ID.
     pub(crate) client: String,
 }
 
 impl Actor {
-    /// Somebody who logs in, by what was sent.
+    /// Creates the actor for a login attempt, from the user name that the client claims.
     pub(crate) fn who_says(user: &str, host: Option<IpAddr>, client: &str) -> Self {
         let user = user.chars().take(wire::limits::TOPIC_NAME_LEN_MAX).collect();
         let host = host.map(|host| host.to_canonical());
@@ -71,7 +71,7 @@ impl Actor {
     }
 }
 
-/// What is written of one event.
+/// One entry of the audit log, stored as JSON.
 #[derive(Debug, Clone, Serialize)]
 pub(crate) struct Entry {
     pub(crate) time_ms: i64,
@@ -87,7 +87,7 @@ pub(crate) struct Entry {
     pub(crate) before: Value,
     #[serde(skip_serializing_if = "Value::is_null")]
     pub(crate) after: Value,
-    /// How often it came since it was written last.
+    /// Number of occurrences since the event was last written.
     #[serde(skip_serializing_if = "is_one")]
     pub(crate) times: u64,
 }
@@ -102,7 +102,7 @@ fn is_one(times: &u64) -> bool {
     *times == 1
 }
 
-/// What makes two logins or refusals the same.
+/// The fields that identify repetitions of the same login or denial.
 type Sameness = (Actor, String, Vec<String>, Outcome);
 
 struct Again {
@@ -111,33 +111,34 @@ struct Again {
     more: u64,
 }
 
-/// What is to be written.
+/// Buffers audit entries until the audit writer takes them.
 #[derive(Default)]
 pub(crate) struct AuditLog {
     inner: Mutex<Inner>,
     pub(crate) news: Notify,
 }
 
-/// An entry as it is written, with its time in ms since 1970.
+/// A serialized audit entry: its Unix time in milliseconds, and its JSON text.
 pub(crate) type Written = (i64, String);
 
-/// An entry that is not written yet.
+/// An audit entry that is waiting to be written.
 pub(crate) struct Waiting {
     pub(crate) entry: Written,
-    /// Who waits until it is.
+    /// Notifies the waiting request once the entry has been written.
     pub(crate) written: Option<oneshot::Sender<()>>,
 }
 
-/// What came lately.
+/// Recently seen events, tracked for deduplication.
 #[derive(Default)]
 struct Known {
     again: BTreeMap<Sameness, Again>,
-    /// How many of them are of one address.
+    /// Number of tracked events per client address.
     of_host: BTreeMap<Option<IpAddr>, usize>,
 }
 
 impl Known {
-    /// Takes out what is older, and returns what came more than once.
+    /// Removes the events first seen at least `min_age` ago, and returns summary entries for those that were
+    /// repeated.
     fn old(&mut self, than: Duration) -> Vec<Waiting> {
         let old = self.again.extract_if(.., |_, again| again.since.elapsed() >= than);
         let old: Vec<Again> = old.map(|(_, again)| again).collect();
@@ -161,7 +162,7 @@ struct Inner {
     waiting: VecDeque<Waiting>,
     logins: Known,
     refusals: Known,
-    /// Entries for which there was no room.
+    /// Number of entries dropped because the buffer was full.
     lost: u64,
 }
 
@@ -182,8 +183,9 @@ impl AuditLog {
         self.news.notify_one();
     }
 
-    /// Adds what may come often. Beyond a number for each address, what comes is written in sum: a stranger who makes things up shall
-    /// hide nobody else.
+    /// Adds an entry for an event that may repeat often. Beyond a per-address limit, distinct events are
+    /// merged into one aggregate entry, so that an attacker who invents events cannot crowd out those of
+    /// other clients.
     pub(crate) fn add_once(&self, mut entry: Entry) {
         let mut inner = self.lock();
         let Inner { logins, refusals, .. } = &mut *inner;
@@ -207,7 +209,8 @@ impl AuditLog {
         self.add(&entry, None);
     }
 
-    /// Moves what came again to what is written, and forgets what did not; at the end, whenever that was.
+    /// Queues summaries for repeated events whose interval has elapsed, and stops tracking all events that
+    /// old. If `is_final` is set, does so regardless of age.
     pub(crate) fn look(&self, is_last: bool) {
         let after = |usual| if is_last { Duration::ZERO } else { usual };
         let mut inner = self.lock();
@@ -216,7 +219,7 @@ impl AuditLog {
         inner.waiting.extend(told);
     }
 
-    /// What is written next, and how many entries were lost.
+    /// Takes the next batch of entries to write, and the number of entries dropped since the last call.
     pub(crate) fn take(&self) -> (Vec<Waiting>, u64) {
         let mut inner = self.lock();
         let (mut next, mut bytes) = (Vec::new(), 0);
@@ -229,11 +232,11 @@ impl AuditLog {
     }
 }
 
-/// What a request may go on with.
+/// Returned when a request is admitted. Holds the change to audit, if the request is audited.
 #[derive(Default)]
 pub(crate) struct AuditNote(pub(crate) Option<Box<Note>>);
 
-/// What is going to be changed.
+/// A change that is about to be made, with the state before it.
 pub(crate) struct Note {
     pub(crate) actor: Actor,
     pub(crate) operation: Operation,
@@ -242,13 +245,13 @@ pub(crate) struct Note {
 }
 
 impl AuditNote {
-    /// True if the trail needs not know.
+    /// True if the request is not audited.
     pub(crate) fn is_empty(&self) -> bool {
         self.0.is_none()
     }
 }
 
 fn text(entry: &Entry) -> Written {
-    // Plain values, which can always be written.
+    // Serializing plain values cannot fail.
     (entry.time_ms, serde_json::to_string(entry).unwrap_or_default())
 }

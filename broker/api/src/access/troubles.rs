@@ -1,4 +1,4 @@
-//! What clients were refused lately, again and again: for whoever asks why something does not work.
+//! Counts recently rejected requests per client and resource, so that `explain` can report them.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
@@ -9,21 +9,22 @@ use wire::error_code::ErrorCode;
 
 use crate::RequestContext;
 
-/// Refusals that are remembered; the one that came least lately makes room.
+/// Maximum number of tracked denials. At the limit, the least recently seen one is evicted.
 const KNOWN_MAX: usize = 1_000;
-/// After so long without another one it is forgotten. Unit: ms.
+/// A denial is dropped after it has not recurred for this many milliseconds.
 const FORGOTTEN_AFTER_MS: i64 = 600_000;
-/// Longest text that is kept of each. Unit: characters.
+/// Maximum length of each stored string, in characters.
 const TEXT_MAX: usize = 300;
 
-/// What clients were refused lately.
+/// Recently rejected requests, grouped by error, resource and client.
 #[derive(Default)]
 pub(crate) struct Troubles(Mutex<BTreeMap<Sameness, why::Trouble>>);
 
-/// What makes two refusals the same: the error, what it was about by kind and name, and the client.
+/// Identifies repetitions of a denial: error name, resource kind, resource name, client ID and client
+/// address.
 type Sameness = (&'static str, &'static str, String, String, String);
 
-/// Errors that say why something does not work, where a client goes on trying.
+/// True for errors that are useful for diagnosis, because clients typically keep retrying after them.
 fn is_told(code: ErrorCode) -> bool {
     matches!(
         code,
@@ -36,7 +37,7 @@ fn is_told(code: ErrorCode) -> bool {
 }
 
 impl Troubles {
-    /// Remembers that a client was refused something.
+    /// Records that a client's request was rejected.
     pub(crate) fn note(
         &self,
         now_ms: i64,
@@ -77,7 +78,7 @@ impl Troubles {
         known.insert(key, trouble);
     }
 
-    /// What clients were refused during the last minutes.
+    /// The denials seen within the last `RETENTION_MS`.
     pub(crate) fn lately(&self, now_ms: i64) -> Vec<why::Trouble> {
         let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         known.retain(|_, one| now_ms - one.last_ms < FORGOTTEN_AFTER_MS);

@@ -1,5 +1,5 @@
-//! A rolling upgrade: how far it is, whether there is a way back, and its end, from which on the cluster may use what its newest
-//! version brings.
+//! Rolling upgrades: their status, whether a downgrade is possible, and finalization, which raises the
+//! feature level so that the cluster can use the new version's features.
 
 use std::time::Duration;
 
@@ -18,34 +18,35 @@ use crate::access::rights::CLUSTER;
 use crate::access::users::put;
 use crate::{Operation, RequestContext};
 
-/// Time for a cluster that has nothing yet to rise to the level that its brokers know.
+/// Time to wait for an empty cluster to raise its feature level automatically to the level that its brokers
+/// support.
 pub(crate) const RISEN_WITHIN: Duration = Duration::from_secs(10);
 
-/// Time to hear from the metadata's voters that the level has risen.
+/// Timeout for refreshing the metadata to find out whether the feature level was raised.
 pub(crate) const NEWS_WITHIN: Duration = Duration::from_secs(1);
 
-/// What the brokers may use among themselves, before and after a request to raise it.
+/// The cluster's feature level before and after a request to raise it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FeatureLevels {
-    /// The level before.
+    /// The level before the request.
     pub before: u32,
-    /// The level after; of a dry run what it would be.
+    /// The level after the request. For a dry run, the level that would result.
     pub after: u32,
 }
 
-/// How far an upgrade is.
+/// The phase of a rolling upgrade.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum UpgradePhase {
-    /// No broker knows more than the cluster uses.
+    /// No broker supports a higher feature level than the cluster uses.
     None,
-    /// Some brokers run a newer version, others an older one, or are away.
+    /// Some brokers run a newer version, while others run an older one or are down.
     Rolling,
-    /// Every broker runs a newer version than the cluster uses: it can be finalized.
+    /// Every broker supports a higher feature level than the cluster uses, so the upgrade can be finalized.
     Ready,
 }
 
 impl UpgradePhase {
-    /// The word that users see.
+    /// The name shown to users.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -56,41 +57,43 @@ impl UpgradePhase {
     }
 }
 
-/// The program of a broker.
+/// The software version of a broker.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BrokerVersion {
-    /// The broker.
+    /// The broker's ID.
     pub id: BrokerId,
-    /// The version that it registered last.
+    /// The version in the broker's latest registration.
     pub version: String,
-    /// The highest feature level that it knows; `None` while it is away, since it may come back with another version.
+    /// The highest feature level that the broker supports. `None` while it is down, because it may restart
+    /// with a different version.
     pub feature_level: Option<u32>,
 }
 
-/// An upgrade as the brokers see it.
+/// The status of a rolling upgrade.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct UpgradeStatus {
-    /// How far it is.
+    /// The current phase.
     pub phase: UpgradePhase,
-    /// The level that the cluster uses.
+    /// The cluster's active feature level.
     pub feature_level: u32,
-    /// The level to which finalizing would raise it, once that is possible; the present one if there is nothing to raise.
+    /// The level that finalizing would set once it is possible, or the current level if there is nothing to
+    /// raise.
     pub feature_level_next: u32,
-    /// All brokers.
+    /// The versions of all brokers.
     pub brokers: Vec<BrokerVersion>,
-    /// What finalizing would bring, each with its level.
+    /// The features that finalizing would enable, each with its level.
     pub gains: Vec<(u32, &'static str)>,
-    /// The oldest released version to which brokers can go back; `None` = to none.
+    /// The oldest release that brokers can be downgraded to, or `None` if no downgrade is possible.
     pub back_to: Option<&'static str>,
-    /// How old this is, if no majority of the metadata's voters confirms it.
+    /// The age of this information, if a majority of the metadata voters cannot confirm it.
     pub stale: Option<Duration>,
 }
 
 impl Access {
-    /// How far an upgrade is.
+    /// Returns the status of the rolling upgrade.
     ///
     /// # Errors
-    /// Those of every request.
+    /// Only the errors common to all requests.
     pub fn upgrade_status(&self, context: &RequestContext) -> Result<UpgradeStatus, ApiError> {
         self.admit(context, Operation::UpgradeStatus, &[CLUSTER])?;
         let (image, levels) = (self.parts().metadata.image(), self.parts().metadata.levels());
@@ -104,10 +107,10 @@ impl Access {
         Ok(UpgradeStatus { stale, ..UpgradeStatus::of(image.feature_level, brokers) })
     }
 
-    /// Raises the cluster's feature level to what every broker knows.
+    /// Raises the cluster's feature level to the highest level that all brokers support.
     ///
     /// # Errors
-    /// `Conflict` while a broker is away or runs an older version; else those of a change of the metadata.
+    /// `Conflict` while a broker is down or runs an older version; otherwise the errors of a metadata change.
     pub fn finalize_upgrade(
         &self,
         context: &RequestContext,
@@ -128,7 +131,7 @@ impl Access {
         })
     }
 
-    /// Fails with these words while some broker may not know a level.
+    /// Fails with `message` unless the cluster's feature level is at least `level`.
     ///
     /// # Errors
     /// `NotSupported`.
@@ -140,13 +143,14 @@ impl Access {
     ) -> Result<(), ApiError> {
         let metadata = &self.parts().metadata;
         let knows = |image: &MetadataImage| image.feature_level >= level;
-        // Another broker may have finalized the upgrade a moment ago. Without a majority this broker's own word counts.
+        // Another broker may have just finalized the upgrade, so refresh first. Without a majority, the local
+        // image decides.
         let news = deadline.min(Instant::now() + NEWS_WITHIN);
         if knows(&metadata.image()) || (metadata.refresh(news).await.is_ok() && knows(&metadata.image())) {
             return Ok(());
         }
         if level::is_unused(&metadata.image()) {
-            // It rises by itself, in a moment.
+            // An empty cluster raises its level automatically, so wait for that.
             let (until, mut images) = (deadline.min(Instant::now() + RISEN_WITHIN), metadata.watch());
             if matches!(timeout_at(until, images.wait_for(|image| knows(image))).await, Ok(Ok(_))) {
                 return Ok(());
@@ -157,7 +161,7 @@ impl Access {
             .hint("check the upgrade status, then finalize the upgrade"))
     }
 
-    /// The level that the cluster could have now; its present one while some broker stands in the way.
+    /// The feature level that finalizing would set, or the current level if a broker blocks finalization.
     pub(crate) fn feature_level_known(&self) -> u32 {
         self.level_to_finalize().unwrap_or_else(|_| self.parts().metadata.image().feature_level)
     }
@@ -182,7 +186,7 @@ impl UpgradeStatus {
     fn of(feature_level: u32, brokers: Vec<BrokerVersion>) -> Self {
         let known = || brokers.iter().map(|broker| broker.feature_level);
         let newest = known().flatten().max().unwrap_or(feature_level);
-        // Whoever is away counts as one that knows no more than the cluster uses.
+        // A broker that is down is assumed to support only the current level.
         let common = known().map(|level| level.unwrap_or(feature_level)).min().unwrap_or(feature_level);
         let (phase, next) = if newest <= feature_level {
             (UpgradePhase::None, feature_level)
@@ -231,7 +235,8 @@ mod tests {
             (&[Some(11), Some(1)], UpgradePhase::Rolling, 11),
             (&[Some(11), None], UpgradePhase::Rolling, 11),
             (&[Some(11), Some(11)], UpgradePhase::Ready, 11),
-            // Three versions: the cluster can use what the second one brings.
+            // With three versions involved, the cluster can move to the highest level that all brokers
+            // support.
             (&[Some(11), Some(10)], UpgradePhase::Ready, 10),
         ];
         for (levels, phase, next) in cases {

@@ -1,4 +1,4 @@
-//! What users, clients and topics used lately of their quotas, at this broker.
+//! Tracks the quota usage of users, clients and topics on this broker, with one token bucket for each.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -9,16 +9,16 @@ use tokio::time::Instant;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
-/// Names of which it is known what they used. Beyond that those go that have it all again.
+/// Maximum number of tracked token buckets. At the limit, buckets that have refilled completely are evicted.
 const KNOWN_MAX: usize = 100_000;
-/// Longest wait that is told: the quota may be raised meanwhile.
+/// Maximum retry delay reported to clients, because the quota may be raised in the meantime.
 const TOLD_MAX: Duration = Duration::from_secs(10);
 const LOOK_AGAIN: Duration = Duration::from_secs(1);
 
-/// Whose usage of what.
+/// Identifies a token bucket: the entity type, the metric and the entity name.
 pub(crate) type Key = (QuotaKind, Meter, String);
 
-/// What was used lately.
+/// The token buckets that track recent quota usage.
 pub(crate) struct Usage {
     inner: Mutex<Inner>,
     started: Instant,
@@ -27,7 +27,7 @@ pub(crate) struct Usage {
 #[derive(Default)]
 struct Inner {
     balances: BTreeMap<Key, Balance>,
-    /// When it was looked last for those that can go, since `started`.
+    /// Time of the last eviction scan, relative to `started`.
     looked: Duration,
 }
 
@@ -37,7 +37,8 @@ impl Default for Usage {
     }
 }
 
-/// What a request took beyond its quotas. Its door answers once that is made up for.
+/// The delay that a request incurred by exceeding its quotas. The frontend holds back the response for this
+/// long.
 #[derive(Debug, Default)]
 pub struct Debt(Mutex<Duration>);
 
@@ -46,19 +47,21 @@ impl Debt {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// How long to wait from now on; asked again, it is nothing.
+    /// Returns the delay and resets it to zero.
     pub fn settle(&self) -> Duration {
         std::mem::take(&mut *self.of())
     }
 }
 
 impl Usage {
-    /// Takes the amount from all of them, or from none and says how long to wait and because of what.
+    /// Charges `amount` to all buckets. If one is exhausted, charges none and returns the time to wait and
+    /// that bucket's key.
     pub(crate) fn take(&self, of: &[(Key, u64)], amount: u64) -> Result<(), (Duration, Key)> {
         self.draw(of, amount, false).map(drop)
     }
 
-    /// Takes the amount whatever is left. If nothing is, says how long it takes until there is something again, and because of what.
+    /// Charges `amount` even to exhausted buckets. If any is exhausted afterwards, returns the longest time
+    /// to wait and that bucket's key.
     pub(crate) fn owe(&self, of: &[(Key, u64)], amount: u64) -> Option<(Duration, Key)> {
         self.draw(of, amount, true).unwrap_or_else(Some)
     }
@@ -77,7 +80,7 @@ impl Usage {
             usage.looked = now;
             balances.retain(|_, balance| !balance.is_full(now));
         }
-        // Beyond that, new names have one balance together.
+        // If the table is still full, new names share one overflow bucket.
         let is_full = balances.len() >= KNOWN_MAX;
         let place = |key: &Key, balances: &BTreeMap<Key, Balance>| {
             if is_full && !balances.contains_key(key) { (key.0, key.1, String::new()) } else { key.clone() }
@@ -104,11 +107,11 @@ impl Usage {
         Ok(longest)
     }
 
-    /// Takes what was used already.
+    /// Charges for usage that has already occurred.
     pub(crate) fn charge(&self, of: &[(Key, u64)], amount: u64) {
         let mut usage = self.inner.lock().unwrap_or_else(PoisonError::into_inner);
         for (key, _) in of {
-            // A name that did not fit into the table is charged to the shared balance.
+            // A name that did not fit into the table is charged to the shared overflow bucket.
             let shared = (key.0, key.1, String::new());
             let key = if usage.balances.contains_key(key) { key } else { &shared };
             if let Some(balance) = usage.balances.get_mut(key) {

@@ -1,4 +1,4 @@
-//! Users, and the rules that say what they may do. All of it can be prepared before requests need a login.
+//! Management of users and ACLs. Both can be set up before security is enabled.
 
 use std::collections::BTreeMap;
 
@@ -22,49 +22,49 @@ use crate::invalid;
 use crate::{Login, Operation, Principal, Proof, RequestContext};
 
 const PASSWORD_BYTES_MAX: usize = 1_024;
-/// How often a change of a user is tried that others change at the same time.
+/// Maximum number of attempts to update an entry that is being modified concurrently.
 const ATTEMPTS: usize = 10;
-/// Rules that are changed at once.
+/// Maximum number of ACLs that one request can change.
 const RULES_MAX: usize = 1_000;
 
-/// A user as everybody who may look sees it.
+/// The non-secret attributes of a user.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct UserDescription {
-    /// Its name.
+    /// The user name.
     pub name: String,
-    /// Its roles.
+    /// The user's roles.
     pub roles: Vec<String>,
-    /// When it was created. Unit: ms since 1970.
+    /// Creation time, as Unix time in milliseconds.
     pub created_ms: i64,
-    /// False if it has no password, and logs in by other means.
+    /// False if the user has no password and authenticates by other means.
     pub has_password: bool,
-    /// What checks its passwords: for each hash, how often it was hashed.
+    /// The hash algorithm and iteration count of each of the user's SCRAM credentials.
     pub passwords: Vec<(Hash, u32)>,
 }
 
-/// Makes a user, or gives one other roles.
+/// A request to create or update a user.
 #[derive(Debug, Clone, Default)]
 pub struct PutUserRequest {
-    /// Its name.
+    /// The user name.
     pub name: String,
-    /// Its password; `None` = none, or as it was.
+    /// The new password. With `None`, a new user has no password and an existing user keeps theirs.
     pub password: Option<SecretText>,
-    /// Its roles.
+    /// The user's roles.
     pub roles: Vec<String>,
-    /// True if the user is there already.
+    /// True to update an existing user, false to create a new one.
     pub exists: bool,
 }
 
-/// Asks what the rules say.
+/// A request to evaluate the ACLs for a user and a resource.
 #[derive(Debug, Clone)]
 pub struct CheckRightRequest {
     /// The user.
     pub user: String,
-    /// What is done.
+    /// The permission to check.
     pub right: Right,
-    /// What the thing is.
+    /// The resource type.
     pub kind: ResourceKind,
-    /// Its name.
+    /// The resource name.
     pub name: String,
 }
 
@@ -89,17 +89,17 @@ pub(crate) fn remove(at: String, expected: Expected) -> SecuredText {
     SecuredText { at, text: None, expected }
 }
 
-/// What is changed of a user.
+/// The changes to apply to a user.
 struct UserChange {
     name: String,
-    /// `None` = as they are.
+    /// `None` keeps the current roles.
     roles: Option<Vec<String>>,
     password: Option<SecretText>,
     exists: bool,
 }
 
 impl Access {
-    /// Makes a user, or gives one other roles or another password.
+    /// Creates a user, or updates the roles and password of an existing one.
     ///
     /// # Errors
     /// `UserExists`, `UnknownUser`, `InvalidRequest`.
@@ -117,7 +117,8 @@ impl Access {
         })
     }
 
-    /// Gives a user another password. Everybody may do that for themselves.
+    /// Changes a user's password. Users may change their own without further permission, unless they
+    /// authenticated with an API key.
     ///
     /// # Errors
     /// `UnknownUser`, `InvalidRequest`.
@@ -138,7 +139,7 @@ impl Access {
         })
     }
 
-    /// Changes what is named, and leaves the rest as others may change it at the same time.
+    /// Applies `change` to a user, preserving concurrent changes to the other fields.
     async fn save_user(&self, change: UserChange, deadline: Instant) -> Result<UserDescription, ApiError> {
         let UserChange { name, roles, password, exists } = change;
         check_name(&name)?;
@@ -177,7 +178,8 @@ impl Access {
         }
     }
 
-    /// Puts what `edit` makes of an entry in its place, and asks again if others change it at the same time. `None` is no entry.
+    /// Replaces the entry at `path` with the result of `edit`, using compare-and-swap and retrying on
+    /// conflict. `None` means that the entry is absent.
     pub(crate) async fn edit(
         &self,
         at: &str,
@@ -194,7 +196,7 @@ impl Access {
             let expected = known.map_or(Expected::Nothing, Expected::Is);
             let text = edited.as_ref().map(text_of);
             match self.secure(vec![SecuredText { at: at.to_owned(), text, expected }], deadline).await {
-                // Somebody else changed it in between.
+                // The entry was modified concurrently.
                 Err(error) if error.code == ErrorCode::UserExists => {
                     self.parts().metadata.refresh(deadline).await?;
                 }
@@ -207,7 +209,8 @@ impl Access {
         ))
     }
 
-    /// Removes a user with its keys and the rules that name it. What it has open ends in seconds.
+    /// Deletes a user, along with their API keys and the ACLs that name them. Their connections are closed
+    /// within seconds.
     ///
     /// # Errors
     /// `UnknownUser`.
@@ -223,7 +226,7 @@ impl Access {
         })
     }
 
-    /// What goes with a user.
+    /// The changes that delete a user, their API keys and their ACLs.
     pub(crate) fn removal_of(&self, name: &str) -> Vec<SecuredText> {
         let vault = self.vault();
         let keys = vault.keys.iter().filter(|(_, key)| key.user == name);
@@ -234,16 +237,16 @@ impl Access {
         std::iter::once(user).chain(keys).chain(rules).collect()
     }
 
-    /// All users.
+    /// Lists all users.
     ///
     /// # Errors
-    /// Those of every request.
+    /// Only the errors common to all requests.
     pub fn list_users(&self, context: &RequestContext) -> Result<Vec<UserDescription>, ApiError> {
         self.admit(context, Operation::ListUsers, &[CLUSTER])?;
         Ok(self.vault().users.iter().map(|(name, user)| description(name, user)).collect())
     }
 
-    /// Adds rules, or removes them. Returns those that changed something.
+    /// Adds or removes ACLs. Returns those that were actually added or removed, with their IDs.
     ///
     /// # Errors
     /// `InvalidRequest`.
@@ -263,7 +266,7 @@ impl Access {
                     "split larger changes into several requests",
                 ));
             }
-            // Those from before can be removed, whatever is taken now.
+            // Validate only additions, so that ACLs accepted by older versions can still be removed.
             if add {
                 rules.iter().try_for_each(check_rule)?;
                 if rules.iter().any(|rule| Right::OF_KAFKA.contains(&rule.right)) {
@@ -295,10 +298,10 @@ impl Access {
         })
     }
 
-    /// All rules, each with what it can be removed by.
+    /// Lists all ACLs with their IDs.
     ///
     /// # Errors
-    /// Those of every request.
+    /// Only the errors common to all requests.
     pub fn list_rules(&self, context: &RequestContext) -> Result<Vec<(String, Rule)>, ApiError> {
         self.admit(context, Operation::ListRules, &[CLUSTER])?;
         let vault = self.vault();
@@ -308,10 +311,11 @@ impl Access {
         Ok(rules)
     }
 
-    /// What the rules say of a user and a thing, and whether the cluster has such a user: certificates and tokens bring others.
+    /// Evaluates the ACLs for a user and a resource. Also returns whether the user is stored in the cluster,
+    /// which users of certificates and OIDC tokens need not be.
     ///
     /// # Errors
-    /// Those of every request.
+    /// Only the errors common to all requests.
     pub fn check_right(
         &self,
         context: &RequestContext,
@@ -327,7 +331,7 @@ impl Access {
         Ok((decide(&vault, &asked, (*right, *kind), name), vault.users.contains_key(user)))
     }
 
-    /// The one who asks; without a name if nobody has logged in.
+    /// Describes the caller. The name is empty if the caller is not authenticated.
     ///
     /// # Errors
     /// `LoginExpired`.
@@ -342,7 +346,7 @@ impl Access {
         Ok(found)
     }
 
-    /// What the one who asks may do to a thing; without a name, to some thing of the kind.
+    /// The caller's permissions on a resource or, if `name` is empty, on at least one resource of this kind.
     ///
     /// # Errors
     /// `LoginExpired`.
@@ -365,7 +369,7 @@ impl Access {
         Ok(Right::EVERY.into_iter().filter(|right| *right != Right::All).filter(may).collect())
     }
 
-    /// Fails unless the one who asks may read the metrics of this broker.
+    /// Fails unless the caller may read this broker's metrics.
     ///
     /// # Errors
     /// `LoginRequired`, `Denied`.
@@ -381,7 +385,7 @@ impl Access {
         self.parts().seams.random.uuid().as_u64_pair().1
     }
 
-    /// What checks a password, for each hash.
+    /// Derives a SCRAM verifier from the password for each hash algorithm.
     pub(crate) async fn verifiers(&self, password: SecretText) -> Vec<Verifier> {
         let salts = [Hash::Sha256, Hash::Sha512].map(|hash| (hash, self.secret_bytes()));
         let make = move || {
@@ -397,13 +401,13 @@ impl Access {
         self.parts().seams.io.run(make).await.into()
     }
 
-    /// Changes what the cluster keeps, after making sure that there is a seal.
+    /// Commits changes to the security entries, first creating the session signing key if it does not exist.
     pub(crate) async fn secure(&self, changes: Vec<SecuredText>, deadline: Instant) -> Result<(), ApiError> {
         self.knows_security(deadline).await?;
         if self.vault().seal.is_none() {
             let seal = put(SEAL.to_owned(), &Entry::Seal(Seal::new(self.secret_bytes())), Expected::Nothing);
             match self.change(Command::Secure(vec![seal]), deadline).await {
-                // Another broker was faster.
+                // Another broker created the signing key first.
                 Err(error) if error.code == ErrorCode::UserExists => {}
                 made => drop(made?),
             }
@@ -416,12 +420,12 @@ impl Access {
         Ok(())
     }
 
-    /// Users, rules and keys as they would be after these changes.
+    /// The security state that would result from these changes.
     pub(crate) fn vault_after(&self, changes: &[SecuredText]) -> Vault {
         self.vault().with(changes.iter().map(|change| (change.at.as_str(), change.text.as_ref())))
     }
 
-    /// Fails if nobody could administer the cluster after these changes.
+    /// Fails if these changes would remove the cluster's last administrator.
     pub(crate) fn leaves_administrator(&self, changes: &[SecuredText]) -> Result<(), ApiError> {
         if !self.is_secured() || !has_administrator(&self.vault()) {
             return Ok(());

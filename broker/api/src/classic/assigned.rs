@@ -1,5 +1,6 @@
-//! Members to which the broker assigns partitions, as Kafka's clients join with `group.protocol=consumer` (KIP-848). They are members as
-//! any other: one request says all that [`ConsumerGroups::join_group`], [`ConsumerGroups::heartbeat`] and [`ConsumerGroups::leave_group`] do.
+//! Kafka's consumer group protocol (`group.protocol=consumer`, KIP-848), in which the broker assigns
+//! partitions. Its members are ordinary group members: one heartbeat request combines
+//! [`ConsumerGroups::join_group`], [`ConsumerGroups::heartbeat`] and [`ConsumerGroups::leave_group`].
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,11 +23,12 @@ use crate::classic::check;
 use crate::groups::{ConsumerGroups, group_id, name, optional_name};
 use crate::{Operation, RequestContext};
 
-/// Epoch of a member that leaves.
+/// The member epoch that signals leaving the group.
 const LEAVES: i32 = -1;
-/// Epoch of a static member that leaves and comes back.
+/// The member epoch with which a static member leaves temporarily.
 const COMES_BACK: i32 = -2;
-/// While partitions move from member to member, each hears of it this soon. Unit: ms.
+/// Maximum heartbeat interval during a rebalance, in milliseconds, so that members receive assignment changes
+/// quickly.
 const SOON_MS: u64 = 500;
 
 /// Partitions of one topic.
@@ -38,42 +40,44 @@ pub struct TopicPartitions {
     pub partitions: Vec<PartitionIndex>,
 }
 
-/// What a member says of itself. What is `None` is as it was.
+/// A `ConsumerGroupHeartbeat` request. Fields that are `None` are unchanged since the previous heartbeat.
 #[derive(Debug, Clone, Default)]
 pub struct AssignedMemberRequest {
-    /// The group.
+    /// The group ID.
     pub group: String,
-    /// The id that the member chose; empty = it wants one.
+    /// The member ID chosen by the client, or empty to have the broker generate one.
     pub member: String,
-    /// The epoch that it was last told; 0 = it joins, −1 = it leaves, −2 = it leaves and comes back.
+    /// The member's current epoch. 0 joins the group, −1 leaves it, and −2 leaves it temporarily as a static
+    /// member.
     pub epoch: i32,
     /// `group.instance.id` of a static member.
     pub instance: Option<String>,
-    /// Topics by name.
+    /// The names of the subscribed topics.
     pub topics: Option<Vec<String>>,
-    /// Topics by regular expression; empty = none.
+    /// A regular expression that selects the subscribed topics, or empty for none.
     pub expression: Option<String>,
-    /// The assignor that it would like: `uniform` or `range`.
+    /// The preferred assignor: `uniform` or `range`.
     pub assignor: Option<String>,
-    /// Partitions that it reads. Those that it was told to stop reading, and that do not stand here, go to others.
+    /// The partitions that the member owns. Revoked partitions that are missing from this list are released
+    /// to other members.
     pub owned: Option<Vec<TopicPartitions>>,
 }
 
-/// What a member is told.
+/// The response to a `ConsumerGroupHeartbeat` request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AssignedMember {
-    /// Its id.
+    /// The member ID.
     pub member: String,
-    /// Its epoch.
+    /// The member epoch.
     pub epoch: i32,
-    /// When it should come again. Unit: ms.
+    /// Time until the next heartbeat is due, in milliseconds.
     pub heartbeat_interval_ms: u32,
-    /// What it shall read, if that may be news.
+    /// The member's assignment, included only if it may have changed.
     pub assignment: Option<Vec<TopicPartitions>>,
 }
 
-/// The id of a member by the text that its client chose. Kafka's clients write 16 random bytes as 22 characters; any other text stands
-/// for bytes that follow from it.
+/// Converts a client-chosen member ID to a `MemberId`. Kafka clients encode 16 random bytes as 22 base64
+/// characters. Any other string that is not a UUID is hashed.
 pub(super) fn member_id(text: &str) -> MemberId {
     let written = URL_SAFE_NO_PAD.decode(text).or_else(|_| STANDARD_NO_PAD.decode(text)).ok();
     let id = written.and_then(|bytes| Uuid::from_slice(&bytes).ok()).or_else(|| Uuid::try_parse(text).ok());
@@ -85,11 +89,11 @@ pub(super) fn member_id(text: &str) -> MemberId {
 }
 
 impl ConsumerGroups {
-    /// Takes a member in, keeps it, or lets it go; tells it what to read.
+    /// Handles a `ConsumerGroupHeartbeat`: adds, keeps or removes the member, and returns its assignment.
     ///
     /// # Errors
-    /// `UnknownMember`, `FencedMemberEpoch`: it has to join again; `InstanceIdInUse`, `OtherGroupProtocol`, `UnknownAssignor`,
-    /// `InvalidTopicPattern`, `GroupLimit`; `NotCoordinator`.
+    /// `UnknownMember` or `FencedMemberEpoch`, after which the member must rejoin; `InstanceIdInUse`,
+    /// `OtherGroupProtocol`, `UnknownAssignor`, `InvalidTopicPattern`, `GroupLimit`; `NotCoordinator`.
     pub fn heartbeat_assigned(
         &self,
         context: &RequestContext,
@@ -100,7 +104,7 @@ impl ConsumerGroups {
         let subscribed = self.may_subscribe(context, topics, []);
         let context = context.clone();
         self.serve(admitted.and_then(|pass| subscribed.map(|()| pass)), async move {
-            // Before that it could read, and never commit.
+            // Below this feature level, the member could consume but never commit.
             check::level(self, context.deadline).await?;
             if self.coordinator() != Some(self.me) {
                 return Err(ApiError::new(
@@ -136,7 +140,7 @@ impl ConsumerGroups {
         })
     }
 
-    /// Joins, if the member is new or wants something else than before.
+    /// Joins the group if the member is new or its subscription or assignor has changed.
     async fn subscribe(
         &self,
         context: &RequestContext,
@@ -179,7 +183,7 @@ impl ConsumerGroups {
         Ok(())
     }
 
-    /// The topics that a member wants, those of its expression as they are now.
+    /// The member's subscription, including the topics that currently match its regular expression.
     fn wanted(
         &self,
         (context, image): (&RequestContext, &MetadataImage),
@@ -189,7 +193,8 @@ impl ConsumerGroups {
     ) -> Result<Subscription, ApiError> {
         let mut topics: BTreeSet<String> = match (&request.topics, known, expression) {
             (Some(topics), ..) => topics.iter().cloned().collect(),
-            // What an expression found before may be gone by now.
+            // Reuse the previous topics only if no regular expression is involved, because its earlier
+            // matches may have been deleted.
             (None, Some(known), None) if request.expression.is_none() => known.subscription.topics.clone(),
             _ => BTreeSet::new(),
         };
@@ -201,7 +206,7 @@ impl ConsumerGroups {
         Ok(Subscription { topics, ..Subscription::default() })
     }
 
-    /// Lets go of what the member was told to stop reading, and does not read any more.
+    /// Releases the partitions that were revoked from the member and that it no longer reports as owned.
     async fn release(
         &self,
         group: &GroupId,
@@ -226,7 +231,7 @@ impl ConsumerGroups {
         if partitions.is_empty() {
             return Ok(());
         }
-        // Whoever joins reads nothing of what it had before.
+        // A member that is joining no longer owns any of its previous partitions.
         let epoch = if request.epoch == 0 { known.epoch } else { told_epoch(request) };
         self.change_group(group, GroupCommand::Release { member, epoch, partitions }, deadline).await?;
         Ok(())
@@ -248,7 +253,7 @@ impl ConsumerGroups {
         let interval = self.parts().config.groups.heartbeat_interval_ms;
         let interval = if entry.group.assignment.is_settled() { interval } else { interval.min(SOON_MS) };
         let mut assigned: BTreeMap<TopicId, Vec<PartitionIndex>> = BTreeMap::new();
-        // A paused member keeps its partitions, and is told of none.
+        // A member of a paused group keeps its partitions but receives an empty assignment.
         let read = entry
             .group
             .assignment

@@ -1,4 +1,4 @@
-//! What Kafka's clients may send about groups.
+//! Validation of group requests from Kafka clients.
 
 use engine::group::GroupError;
 use engine::group::classic::ClassicProtocol;
@@ -12,16 +12,16 @@ use wire::ids::MemberId;
 use crate::classic::requests::{ClassicMemberIdentity, JoinClassicRequest};
 use crate::groups::{ConsumerGroups, SESSION_TIMEOUT_MS, optional_name};
 
-/// Names of protocols that a member may offer.
+/// Maximum number of protocols that a member may offer.
 const PROTOCOLS_MAX: usize = 100;
 
-/// Whether every broker knows groups of Kafka's clients.
+/// Fails unless the cluster's feature level supports Kafka consumer groups.
 pub(super) async fn level(api: &ConsumerGroups, deadline: Instant) -> Result<(), ApiError> {
     api.knows_level(level::KAFKA_GROUPS, "the cluster does not support Kafka consumer groups yet", deadline)
         .await
 }
 
-/// The id of a member, as this broker gave it. Any other text was never given to anybody.
+/// Parses a member ID issued by the coordinator. Any other string is reported as an unknown member.
 pub(super) fn member(text: &str) -> Result<MemberId, ApiError> {
     let id = Uuid::try_parse(text).ok().filter(|id| !id.is_nil()).map(MemberId);
     id.ok_or_else(|| ApiError::new(ErrorCode::UnknownMember, "the group has no member with this ID"))
@@ -41,7 +41,8 @@ pub(super) fn session_timeout(asked_ms: i32) -> Result<u32, ApiError> {
     })
 }
 
-/// A member without a protocol has nothing in common with anybody.
+/// Validates the offered protocols and takes them out of the request. A member that offers none is
+/// incompatible with every group.
 pub(super) fn protocols(request: &mut JoinClassicRequest) -> Result<Vec<ClassicProtocol>, ApiError> {
     let count = request.protocols.len();
     if request.protocol_type.is_empty() || count == 0 {

@@ -1,4 +1,4 @@
-//! Commits of Kafka's clients.
+//! Offset commits from Kafka clients.
 
 use engine::group::Committer;
 use engine::security::{ResourceKind, Right};
@@ -13,27 +13,28 @@ use crate::classic::requests::ClassicMemberIdentity;
 use crate::groups::{By, ConsumerGroups, PARTITIONS_MAX, PartitionCommit, RefusedCommit, group_id};
 use crate::{Operation, RequestContext};
 
-/// Offsets to commit.
+/// An offset commit request from a Kafka client.
 #[derive(Debug, Clone, Default)]
 pub struct KafkaCommitRequest {
-    /// The group.
+    /// The group ID.
     pub group: String,
-    /// The member, with the generation or the epoch that it was told. `None` = a tool, or a consumer that chooses its partitions itself.
+    /// The committing member, with its generation or member epoch. `None` for an admin tool or a consumer
+    /// with manually assigned partitions.
     pub by: Option<ClassicMemberIdentity>,
-    /// One for each partition. An earlier offset than the committed one is taken as it is said.
+    /// One offset per partition. An offset lower than the committed one is accepted.
     pub offsets: Vec<PartitionCommit>,
 }
 
 impl ConsumerGroups {
-    /// Commits offsets as Kafka's clients do; returns the partitions that were refused, each with its reason.
+    /// Commits offsets with Kafka semantics. Returns the rejected partitions, each with its error.
     ///
     /// # Errors
-    /// `UnknownMember`, also if nobody in particular commits while the group has members; `IllegalGeneration`, `RebalanceInProgress`,
-    /// `FencedInstanceId`, `FencedMemberEpoch`; `NotCoordinator` or `CoordinatorLoading`; `OutcomeUnknown`, after which the same may be
-    /// committed again.
+    /// `UnknownMember`, also for a commit without a member while the group has members; `IllegalGeneration`,
+    /// `RebalanceInProgress`, `FencedInstanceId`, `FencedMemberEpoch`; `NotCoordinator` or
+    /// `CoordinatorLoading`; `OutcomeUnknown`, after which the commit can be retried.
     ///
     /// # Cancel safety
-    /// Dropping the future does not take the commit back.
+    /// Dropping the future does not undo the commit.
     pub fn commit_as_kafka(
         &self,
         context: &RequestContext,
@@ -67,7 +68,7 @@ impl ConsumerGroups {
         })
     }
 
-    /// Who commits, if the one who coordinates the group lets it.
+    /// Identifies the committer, and fails if the coordinator does not allow it to commit.
     pub(crate) fn committer(
         &self,
         group: &GroupId,
@@ -108,7 +109,8 @@ impl ConsumerGroups {
     }
 }
 
-/// Whoever commits without a member id while the group has members is no member, in Kafka's words.
+/// Maps `NotOwner` to `UnknownMember`, which Kafka returns for a commit without a member ID while the group
+/// has members.
 fn no_member(error: ApiError) -> ApiError {
     if error.code == ErrorCode::NotOwner {
         ApiError { code: ErrorCode::UnknownMember, ..error }

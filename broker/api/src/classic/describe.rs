@@ -1,4 +1,4 @@
-//! Groups as Kafka's tools see them.
+//! Coordinator lookup, and listing and describing groups in the form that Kafka's admin tools expect.
 
 use engine::group::classic::{ClassicGroup, ClassicPhase};
 use engine::group::{GroupEntry, Phase};
@@ -11,33 +11,34 @@ use wire::ids::GroupId;
 use crate::groups::{ConsumerGroups, group_id};
 use crate::{BrokerDescription, Operation, RequestContext};
 
-/// A group in one line.
+/// A group's entry in a `ListGroups` response.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KafkaGroup {
-    /// Its id.
+    /// The group ID.
     pub id: GroupId,
-    /// What its members have in common; empty if it never had any.
+    /// The protocol type of the members, or empty if the group never had any.
     pub protocol_type: String,
-    /// Its state, in Kafka's words.
+    /// The group state, by its Kafka name.
     pub state: &'static str,
-    /// True if the broker assigns partitions, as for `group.protocol=consumer`; false = `classic`.
+    /// True for `group.protocol=consumer`, where the broker assigns partitions. False for the classic
+    /// protocol.
     pub is_assigned: bool,
 }
 
-/// A group of the classic protocol.
+/// The description of a group that uses the classic protocol.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KafkaGroupDescription {
-    /// Where it stands.
+    /// The group's rebalance phase.
     pub phase: ClassicPhase,
-    /// Its members with what they said, and what they were given to do.
+    /// The members, with their metadata and assignments.
     pub group: ClassicGroup,
 }
 
 impl ConsumerGroups {
-    /// The broker that coordinates a group: the same one for all.
+    /// Returns the group coordinator. One broker coordinates all groups.
     ///
     /// # Errors
-    /// `NoCoordinator` while there is none.
+    /// `NoCoordinator` while no coordinator is available.
     pub fn find_coordinator(
         &self,
         context: &RequestContext,
@@ -47,10 +48,10 @@ impl ConsumerGroups {
         self.coordinating_broker()
     }
 
-    /// The broker that coordinates a transaction: the same one for all.
+    /// Returns the transaction coordinator. One broker coordinates all transactions.
     ///
     /// # Errors
-    /// As [`ConsumerGroups::find_coordinator`].
+    /// Same as [`ConsumerGroups::find_coordinator`].
     pub fn find_transaction_coordinator(
         &self,
         context: &RequestContext,
@@ -69,10 +70,10 @@ impl ConsumerGroups {
         broker.ok_or_else(|| ApiError::new(ErrorCode::NoCoordinator, message).retry_after_ms(100))
     }
 
-    /// All groups that the one who asks may see.
+    /// Lists the groups that the caller may describe.
     ///
     /// # Errors
-    /// `NotCoordinator`: another broker lists them, and this one none; `CoordinatorLoading`.
+    /// `NotCoordinator`, because only the coordinator lists groups; `CoordinatorLoading`.
     pub fn list_kafka_groups(&self, context: &RequestContext) -> Result<Vec<KafkaGroup>, ApiError> {
         self.admit(context, Operation::ListKafkaGroups, &[])?;
         let mut live = self.parts().metadata.classic_phases()?;
@@ -91,10 +92,12 @@ impl ConsumerGroups {
         Ok(groups)
     }
 
-    /// A group of the classic protocol. One that has only committed offsets counts as such, without members.
+    /// Describes a classic group. A group that only has committed offsets is reported as a classic group
+    /// without members.
     ///
     /// # Errors
-    /// `UnknownGroup`, `OtherGroupProtocol` if the broker assigns its partitions; `NotCoordinator` or `CoordinatorLoading`.
+    /// `UnknownGroup`; `OtherGroupProtocol` if the broker assigns the group's partitions; `NotCoordinator` or
+    /// `CoordinatorLoading`.
     pub fn describe_kafka_group(
         &self,
         context: &RequestContext,
@@ -125,7 +128,7 @@ fn classic(id: &GroupId, phase: ClassicPhase, protocol_type: String) -> KafkaGro
     KafkaGroup { id: id.clone(), protocol_type, state: phase.name(), is_assigned: false }
 }
 
-/// A group without live members of the classic protocol.
+/// The listing for a group that has no active classic members, built from the metadata image.
 fn at_rest(id: &GroupId, entry: &GroupEntry) -> KafkaGroup {
     let is_assigned = !entry.group.members.is_empty();
     let state = match entry.group.phase() {

@@ -1,4 +1,4 @@
-//! Regular expressions by which members subscribe.
+//! Regular expression subscriptions of consumer group members.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -9,17 +9,19 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::{GroupId, MemberId};
 
-/// Memory that a regular expression may take once it is compiled.
+/// Maximum memory size of one compiled regular expression.
 const EXPRESSION_BYTES: usize = 256 << 10;
-/// Different expressions that are remembered at a time: 64 MiB at most.
+/// Maximum number of distinct regular expressions held at a time, which limits their memory to 64 MiB.
 const EXPRESSIONS: usize = 256;
 
-/// Regular expressions by which members subscribe. A client says its own again to a new coordinator.
+/// The compiled subscription regex of each member. Kept only in memory, because clients resend theirs to a
+/// new coordinator.
 #[derive(Debug, Default)]
 pub(crate) struct Expressions(Mutex<BTreeMap<(GroupId, MemberId), Arc<Regex>>>);
 
 impl Expressions {
-    /// Remembers what a member says, and returns what holds.
+    /// Updates a member's regex and returns the one in effect. A `pattern` of `None` keeps the current regex,
+    /// and an empty one removes it.
     pub(crate) fn told(
         &self,
         image: &MetadataImage,
@@ -33,7 +35,7 @@ impl Expressions {
             return Ok(None);
         }
         let whole = whole_name(said);
-        // Members of a group mostly say the same.
+        // Members of a group usually send the same pattern, so share the compiled regex.
         let shared = known.values().find(|expression| expression.as_str() == whole).cloned();
         let expression = match shared {
             Some(expression) => expression,
@@ -68,7 +70,7 @@ fn compile(whole: &str) -> Result<Arc<Regex>, ApiError> {
     })
 }
 
-/// The whole name has to match, as for Kafka.
+/// Anchors a pattern so that it must match the whole topic name, as in Kafka.
 fn whole_name(text: &str) -> String {
     format!("^(?:{text})$")
 }

@@ -1,4 +1,4 @@
-//! Members of the classic protocol: they join, learn what to do, say that they are there, and leave.
+//! Handlers for Kafka's classic group protocol: `JoinGroup`, `SyncGroup`, `Heartbeat` and `LeaveGroup`.
 
 use std::time::Duration;
 
@@ -19,21 +19,21 @@ use crate::classic::requests::{
 use crate::groups::{ConsumerGroups, group_id, name, optional_name};
 use crate::{Operation, RequestContext};
 
-/// A call that waits for others ends this much after they must have come.
+/// Extra time that a call waits beyond the maximum rebalance timeout before it gives up.
 const GRACE: Duration = Duration::from_secs(10);
-/// Longest time that the others wait for a member.
+/// Upper limit on a member's rebalance timeout.
 const REBALANCE_TIMEOUT_MAX_MS: u32 = 24 * 3_600 * 1_000;
 
 impl ConsumerGroups {
-    /// Takes a member into a group of the classic protocol. The answer comes once all others are there as well, whatever the deadline
-    /// of the request: that takes up to the longest `rebalance_timeout_ms` of all members.
+    /// Joins a classic group. The response is sent once all members have joined, regardless of the request
+    /// deadline. This can take up to the longest `rebalance_timeout_ms` of all members.
     ///
     /// # Errors
     /// `OtherGroupProtocol`, `UnknownMember`, `FencedInstanceId`, `InvalidSessionTimeout`, `GroupLimit`; `NotCoordinator` or
     /// `CoordinatorLoading`.
     ///
     /// # Cancel safety
-    /// Drop the future when the connection is gone: the others then do not take the member for present.
+    /// Drop the future when the connection closes, so that the member is no longer counted as having joined.
     pub fn join_classic(
         &self,
         context: &RequestContext,
@@ -75,14 +75,14 @@ impl ConsumerGroups {
         })
     }
 
-    /// Tells a member what to do, once the leader has said it and it is stored.
+    /// Returns the member's assignment, once the group leader has sent the assignments and they are stored.
     ///
     /// # Errors
     /// `RebalanceInProgress`, `IllegalGeneration`, `UnknownMember`, `FencedInstanceId`, `OtherGroupProtocol`; `NotCoordinator` or
     /// `CoordinatorLoading`.
     ///
     /// # Cancel safety
-    /// As [`ConsumerGroups::join_classic`].
+    /// Same as [`ConsumerGroups::join_classic`].
     pub fn sync_classic(
         &self,
         context: &RequestContext,
@@ -112,7 +112,8 @@ impl ConsumerGroups {
     /// Keeps a member's session alive.
     ///
     /// # Errors
-    /// `RebalanceInProgress`: it has to join again; else as [`ConsumerGroups::sync_classic`].
+    /// `RebalanceInProgress` if the member must rejoin; otherwise the same as
+    /// [`ConsumerGroups::sync_classic`].
     pub fn heartbeat_classic(
         &self,
         context: &RequestContext,
@@ -125,7 +126,8 @@ impl ConsumerGroups {
         })
     }
 
-    /// Takes members out of a group; says for each whether it was one.
+    /// Removes members from a group. Returns one result per member, which is an error if it did not belong to
+    /// the group.
     ///
     /// # Errors
     /// `NotCoordinator` or `CoordinatorLoading`.
@@ -136,7 +138,8 @@ impl ConsumerGroups {
     ) -> BoxFuture<'_, Result<Vec<Result<(), ApiError>>, ApiError>> {
         self.serve(self.admit(context, Operation::LeaveClassic, &[&request.group]), async move {
             let group = group_id(&request.group)?;
-            // An id that cannot be is nobody's: the state machine says so, in its place.
+            // Map a malformed ID to the nil ID, so that the state machine reports an unknown member at the
+            // same position in the results.
             let id =
                 |id: &str| (!id.is_empty()).then(|| check::member(id).unwrap_or(MemberId(uuid::Uuid::nil())));
             let leaving =
@@ -149,7 +152,8 @@ impl ConsumerGroups {
         })
     }
 
-    /// Waits for the answer of a group. A broker that stops sends its clients to the next coordinator.
+    /// Sends a call to the group's state machine and waits for the response. During shutdown, returns
+    /// `NotCoordinator` so that clients find the new coordinator.
     async fn call_classic(
         &self,
         group: GroupId,

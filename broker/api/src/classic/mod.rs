@@ -1,8 +1,9 @@
-//! Groups as Kafka's clients know them: members of the classic protocol, members to which the broker assigns partitions
-//! (`group.protocol=consumer`, KIP-848), and commits of all of Kafka's clients.
+//! Consumer groups for Kafka clients: the classic protocol, the consumer protocol with broker-side assignment
+//! (`group.protocol=consumer`, KIP-848), and offset commits for both.
 //!
-//! These requests have to reach the coordinator: any other broker answers `NotCoordinator`, and [`ConsumerGroups::find_coordinator`] says who it is.
-//! Calls that wait for other members end with that too when the coordinator changes; the next one goes on with the same generation.
+//! These requests must be sent to the coordinator, which [`ConsumerGroups::find_coordinator`] returns. Any
+//! other broker responds with `NotCoordinator`. Calls that are waiting for other members also fail with that
+//! error when the coordinator changes. The new coordinator continues with the same generation.
 
 mod assigned;
 mod check;

@@ -1,91 +1,94 @@
-//! What members of the classic protocol say, and are told.
+//! Request and response types of Kafka's classic group protocol.
 
 use engine::group::classic::{ClassicProtocol, Joined};
 use wire::ids::MemberId;
 
-/// What somebody who wants to be a member says; a member says it again when the group meets.
+/// A `JoinGroup` request, sent by a new member and by every member at each rebalance.
 #[derive(Debug, Clone, Default)]
 pub struct JoinClassicRequest {
-    /// The group; it comes to be with its first member.
+    /// The group ID. The group is created when its first member joins.
     pub group: String,
-    /// The id that the member was given; empty = none yet.
+    /// The member ID assigned by the coordinator, or empty for a new member.
     pub member: String,
     /// `group.instance.id` of a static member.
     pub instance: Option<String>,
-    /// The client understands that it gets an id before it may join (JoinGroup 4 and later).
+    /// True if the client supports `MEMBER_ID_REQUIRED`, which assigns it an ID before it joins (JoinGroup v4
+    /// and later).
     pub takes_id_first: bool,
-    /// The client understands a leader that has nothing to share out (JoinGroup 9 and later).
+    /// True if the client, as group leader, can be told to skip the assignment (JoinGroup v9 and later).
     pub takes_skip: bool,
-    /// Silence after which the member is expelled. Unit: ms.
+    /// Time without a heartbeat after which the member is evicted, in milliseconds.
     pub session_timeout_ms: i32,
-    /// How long the others wait for it when they meet; negative = as long as its session. Unit: ms.
+    /// Maximum time that a rebalance waits for this member, in milliseconds. If negative, the session timeout
+    /// is used.
     pub rebalance_timeout_ms: i32,
-    /// What the members have in common, such as `consumer`.
+    /// The protocol type that all members must share, such as `consumer`.
     pub protocol_type: String,
-    /// What it can do, the best first.
+    /// The protocols that the member supports, in order of preference.
     pub protocols: Vec<ClassicProtocol>,
 }
 
-/// What becomes of it.
+/// The response to a `JoinGroup` request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum JoinClassicReply {
-    /// Kafka's error 79, `MEMBER_ID_REQUIRED`: it has to join again with this id.
+    /// Kafka error 79, `MEMBER_ID_REQUIRED`: the client must join again with this member ID.
     IdRequired(MemberId),
-    /// It is a member.
+    /// The client has joined the group.
     Joined(Joined),
 }
 
-/// A member as it says who it is.
+/// The identity that a member presents in its requests.
 #[derive(Debug, Clone, Default)]
 pub struct ClassicMemberIdentity {
-    /// The id that it was given.
+    /// The member ID assigned by the coordinator.
     pub id: String,
     /// `group.instance.id` of a static member.
     pub instance: Option<String>,
-    /// The generation that it was told.
+    /// The generation that the member last received.
     pub generation: i32,
 }
 
-/// A member asks what to do; the leader says it to all.
+/// A `SyncGroup` request. Each member requests its assignment, and the group leader also supplies all
+/// assignments.
 #[derive(Debug, Clone, Default)]
 pub struct SyncClassicRequest {
-    /// The group.
+    /// The group ID.
     pub group: String,
-    /// The member.
+    /// The member that sends the request.
     pub member: ClassicMemberIdentity,
-    /// As the member was told, if it says it.
+    /// The protocol type from the `JoinGroup` response, if the client sends it.
     pub protocol_type: Option<String>,
-    /// As the member was told, if it says it.
+    /// The protocol name from the `JoinGroup` response, if the client sends it.
     pub protocol: Option<String>,
-    /// By member id, what each shall do; empty unless the leader asks.
+    /// The assignments by member ID. Empty unless the sender is the group leader.
     pub assignments: Vec<(String, Vec<u8>)>,
 }
 
-/// What a member shall do.
+/// The response to a `SyncGroup` request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SyncedMember {
     /// The group's protocol type.
     pub protocol_type: String,
     /// The chosen protocol.
     pub protocol: String,
-    /// The leader's bytes for the member.
+    /// The member's assignment, as opaque bytes from the group leader.
     pub assignment: Vec<u8>,
 }
 
-/// A member that leaves, or is taken out by others.
+/// A member that leaves the group or is removed by an administrator.
 #[derive(Debug, Clone, Default)]
 pub struct LeavingMember {
-    /// Its id; empty = only its instance id is known.
+    /// The member ID, or empty if the member is identified only by its instance ID.
     pub id: String,
     /// `group.instance.id` of a static member.
     pub instance: Option<String>,
 }
 
-/// Members that leave.
+/// A `LeaveGroup` request.
 #[derive(Debug, Clone, Default)]
 pub struct LeaveClassicRequest {
-    /// The group.
+    /// The group ID.
     pub group: String,
-    /// The members.
+    /// The members to remove.
     pub members: Vec<LeavingMember>,
 }

@@ -1,4 +1,5 @@
-//! What each broker reports about itself for the status of the cluster. It is newer than what the metadata says.
+//! Status reports that each broker contributes to the cluster status. They are more current than the
+//! metadata.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,35 +12,36 @@ use wire::ids::{BrokerId, RaftGroupId};
 
 use crate::Api;
 
-/// Time for a broker to apply the metadata that the asking one has.
+/// How long a broker waits for its metadata to reach the version of the requesting broker.
 const FOLLOW_WITHIN: Duration = Duration::from_millis(400);
 
 /// A broker's report about itself.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct BrokerStatus {
-    /// Why clients should not be sent to it.
+    /// Why the broker is not ready to serve clients; `None` if it is ready.
     pub(crate) not_ready: Option<String>,
-    /// Why it takes no records, or not those of every partition.
+    /// Why the broker rejects writes to some or all of its partitions.
     pub(crate) refuses: Option<String>,
-    /// What else is wrong with it.
+    /// Other problems on the broker.
     pub(crate) troubles: Vec<String>,
-    /// Partitions that metadata names it the leader of, and that are not whole.
+    /// Unhealthy partitions among those that the broker leads according to the metadata.
     pub(crate) partitions: BTreeMap<RaftGroupId, Standing>,
 }
 
-/// How one broker answered.
+/// The outcome of a status request to one broker.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum StatusAnswer {
-    /// With its report.
+    /// The broker returned its report.
     Told(BrokerStatus),
-    /// It runs, but its version does not know the question: the metadata has to do.
+    /// The broker is running, but its version does not support the request. The caller falls back to the
+    /// metadata.
     Nothing,
-    /// It does not answer.
+    /// The broker did not respond.
     Silent,
 }
 
 impl Api {
-    /// This broker's report. `version` is that of the asking broker's metadata.
+    /// Builds this broker's status report. `version` is the metadata version of the requesting broker.
     pub(crate) async fn own_status(&self, version: u64) -> BrokerStatus {
         let metadata = &self.parts().metadata;
         let follows = metadata.shows(version, Instant::now() + FOLLOW_WITHIN).await;
@@ -56,13 +58,13 @@ impl Api {
         }
     }
 
-    /// Partitions that this broker should lead and that are not whole.
+    /// Returns the unhealthy partitions among those that this broker leads according to the metadata.
     fn not_whole(&self, image: &MetadataImage) -> BTreeMap<RaftGroupId, Standing> {
         let mut found = BTreeMap::new();
         for topic in image.live_topics() {
             for partition in topic.partitions.iter().filter(|one| one.leader_broker() == Some(self.me)) {
                 let replica = self.parts().partitions.get(topic.id, partition.index);
-                // The only replica does not have to hear from others first.
+                // A leader without followers has no replica status to wait for.
                 let is_alone = partition.replicas.len() == 1;
                 let standing = match replica {
                     Some(replica) if is_alone && replica.is_leader() => Standing::Whole,
@@ -77,7 +79,8 @@ impl Api {
         found
     }
 
-    /// Asks every broker of an image at the same time. `version`: as in [`Api::own_status`].
+    /// Requests the status of every broker in `image` concurrently. For `version`, see
+    /// [`Api::local_broker_status`].
     pub(crate) async fn statuses(
         &self,
         image: &MetadataImage,

@@ -1,4 +1,5 @@
-//! Has compacted topics compacted: each leader orders rounds, and asks the other replicas how far they are.
+//! Drives log compaction: each partition leader starts compaction rounds and polls the other replicas for
+//! their progress.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,16 +18,17 @@ use wire::ids::{BrokerId, Offset, PartitionIndex, RaftGroupId};
 use crate::routes::route;
 use crate::{Api, DescribePartitionsRequest, Operation, RequestContext, count};
 
-/// How often a leader looks whether its partitions need a round.
+/// How often a leader checks whether its partitions need a compaction round.
 const LOOK_EVERY: Duration = Duration::from_secs(2);
-/// Time for the other replicas to say how far they are.
+/// How long a leader waits for the other replicas to report their compaction progress.
 const ANSWER_WITHIN: Duration = Duration::from_secs(2);
 
-/// Partitions whose replicas have all done what was ordered, and were told so.
+/// For each partition, the last round that all replicas have completed and whose completion was announced to
+/// them.
 type Told = BTreeMap<RaftGroupId, Bounds>;
 
 impl Api {
-    /// Keeps topics compacted whose policy says so, while this broker leads their partitions.
+    /// Spawns the task that compacts the partitions of compacted topics while this broker leads them.
     pub fn serve_compaction(&self, tasks: &Tasks) {
         let (api, stop) = (self.clone(), tasks.token());
         tasks.spawn("compaction", 0, async move {
@@ -90,11 +92,12 @@ impl Api {
         led.collect()
     }
 
-    /// Compacts partitions of a topic at once, or all of them if none is named, without waiting until enough is new. Returns the number of
-    /// partitions where a round begins.
+    /// Starts compacting the given partitions of a topic (all of them if the list is empty) immediately,
+    /// regardless of the dirty ratio. Returns the number of partitions in which a round was started.
     ///
     /// # Errors
-    /// `UnknownTopic`, `UnknownPartition`; `InvalidConfig` if the topic is not compacted; of a partition, why no round could be ordered.
+    /// `UnknownTopic` or `UnknownPartition`; `InvalidConfig` if the topic is not compacted; or the error that
+    /// prevented a partition from starting a round.
     pub fn compact_topic(
         &self,
         context: &RequestContext,
@@ -132,7 +135,7 @@ impl Api {
         })
     }
 
-    /// As [`Api::compact_topic`], of partitions that this broker leads.
+    /// Like [`Api::compact_topic`], for partitions that this broker leads.
     pub(crate) async fn compact_here(
         &self,
         name: &str,

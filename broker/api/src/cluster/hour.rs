@@ -1,31 +1,33 @@
-//! The last hour in steps of ten seconds, in memory: for trends, and for people who look without another program that keeps figures.
+//! In-memory time series of the last hour in 10-second steps. Used to detect trends and to draw charts
+//! without an external monitoring system.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use engine::metadata::image::MetadataImage;
 
-/// Time of one step. Unit: ms.
+/// Duration of one step, in milliseconds.
 pub(super) const STEP_MS: i64 = 10_000;
 /// Time after the end of a step until every broker has added its last sample.
 const SAMPLE_DELAY_MS: i64 = 1_000;
-/// Steps that are kept: an hour.
+/// Number of steps retained (one hour).
 pub(super) const STEPS: usize = 360;
-/// Topics of which counts are kept, and groups. Those without any in the hour make room.
+/// Maximum number of topics that are tracked, and likewise of groups. At the limit, entries that were idle
+/// for the whole hour are evicted.
 const KEPT_MAX: usize = 1_000;
-/// Events that are kept.
+/// Maximum number of events retained.
 const EVENTS_MAX: usize = 500;
-/// A step in which nobody looked.
+/// Marks a step for which no sample was taken.
 const UNKNOWN: u32 = u32::MAX;
-/// Bytes are counted in so many, or a quick broker's would not fit.
+/// Byte counts are stored in units of this size, so that the counts of a busy broker fit in a `u32`.
 const BYTES: u64 = 16;
 
-/// How much each count of a number stands for.
+/// Returns the unit in which the values of the named series are stored.
 fn unit(name: &str) -> u64 {
     if name.starts_with("bytes") { BYTES } else { 1 }
 }
 
-/// What is counted of.
+/// The entity that a set of time series describes.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum HourOf {
     /// All brokers together.
@@ -37,7 +39,7 @@ pub enum HourOf {
 }
 
 impl HourOf {
-    /// Names of its numbers.
+    /// Returns the names of the series that are recorded for this scope.
     pub(super) fn names(&self) -> &'static [&'static str] {
         match self {
             Self::Cluster => &["records_in", "bytes_in", "records_out", "bytes_out"],
@@ -46,7 +48,7 @@ impl HourOf {
         }
     }
 
-    /// How its kind is called between brokers, and its name.
+    /// Returns the kind and name that identify this scope in RPCs between brokers.
     pub(super) fn parts(&self) -> (&'static str, &str) {
         match self {
             Self::Cluster => ("cluster", ""),
@@ -65,43 +67,43 @@ impl HourOf {
     }
 }
 
-/// One number over the hour.
+/// The values of one metric over the last hour.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Series {
-    /// What is counted.
+    /// The name of the metric.
     pub name: String,
-    /// When the newest step ended, in steps since 1970.
+    /// The end of the newest step, as the number of steps since the Unix epoch.
     pub last: u64,
-    /// Oldest first; `None` = nobody looked.
+    /// One value per step, oldest first. `None` if no sample was taken in that step.
     pub counts: Vec<Option<u64>>,
 }
 
-/// Something that happened.
+/// An event on the timeline, such as a broker or a group member joining or leaving.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Event {
-    /// When it was seen. Unit: ms since 1970.
+    /// When the event was observed, as Unix time in milliseconds.
     pub time_ms: i64,
-    /// The client that it is about; empty for none.
+    /// The id of the client involved; empty if there is none.
     pub client: String,
-    /// What happened.
+    /// A human-readable description of the event.
     pub text: String,
 }
 
-/// Counts of one thing: all its numbers of a step stand beside each other.
+/// The series of one scope, interleaved: all values of a step are adjacent in `counts`.
 #[derive(Debug, Default)]
 struct Counted {
     last: u64,
     counts: VecDeque<u32>,
 }
 
-/// What one broker keeps.
+/// The time series and events that this broker has recorded during the last hour.
 #[derive(Debug, Default)]
 pub(crate) struct Hour(Mutex<Kept>);
 
 #[derive(Debug, Default)]
 pub(super) struct Kept {
     counted: BTreeMap<HourOf, Counted>,
-    /// The metadata at the last look.
+    /// The metadata image at the time of the previous sample.
     pub(super) before: Option<Arc<MetadataImage>>,
     events: VecDeque<(HourOf, Event)>,
 }
@@ -111,7 +113,7 @@ impl Hour {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The numbers of one thing as this broker counted them.
+    /// Returns the series that this broker has recorded for `scope`.
     pub(crate) fn series(&self, of: &HourOf) -> Vec<Series> {
         let kept = self.kept();
         let Some(counted) = kept.counted.get(of) else { return Vec::new() };
@@ -125,7 +127,7 @@ impl Hour {
         names.iter().enumerate().map(series).collect()
     }
 
-    /// What happened to one thing, oldest first.
+    /// Returns the events of `scope`, oldest first.
     pub(crate) fn events(&self, of: &HourOf) -> Vec<Event> {
         let kept = self.kept();
         kept.events.iter().filter(|(known, _)| known == of).map(|(_, event)| event.clone()).collect()
@@ -133,7 +135,8 @@ impl Hour {
 }
 
 impl Kept {
-    /// Adds to the numbers of a step. Of a group the last one is a level, which counts as it is.
+    /// Adds `counts` to the values of `step`. The last value of a group (its lag) is a gauge, so it replaces
+    /// the stored value instead.
     pub(super) fn add(&mut self, of: HourOf, step: u64, counts: &[u64]) {
         let is_idle = counts.iter().all(|count| *count == 0);
         if !self.counted.contains_key(&of) && (is_idle || !self.has_room(&of, step)) {
@@ -171,7 +174,8 @@ impl Kept {
         counted.counts.drain(..too_many);
     }
 
-    /// Room for one more, if something of its kind had nothing to count all the hour.
+    /// Returns true if another scope of this kind can be tracked. At the limit, evicts one that was idle for
+    /// the whole hour, if there is one.
     fn has_room(&mut self, of: &HourOf, step: u64) -> bool {
         let same = |known: &HourOf| std::mem::discriminant(known) == std::mem::discriminant(of);
         if self.counted.keys().filter(|known| same(known)).count() < KEPT_MAX {
@@ -205,7 +209,7 @@ impl Series {
     }
 }
 
-/// Adds up what several brokers counted of the same thing.
+/// Sums the series that several brokers recorded for the same scope.
 pub(super) fn sum(all: impl IntoIterator<Item = Series>) -> Vec<Series> {
     let mut sums: BTreeMap<String, BTreeMap<u64, u64>> = BTreeMap::new();
     let mut order = Vec::new();

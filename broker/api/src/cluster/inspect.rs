@@ -1,5 +1,5 @@
-//! What support asks for of one broker: its health, metrics and settings, and the last lines of its log. Neither secrets nor records
-//! are in it.
+//! A broker's part of the debug bundle: its health, metrics, settings and most recent log lines. It contains
+//! neither secrets nor records.
 
 use futures::future::BoxFuture;
 use tokio::time::Instant;
@@ -10,30 +10,31 @@ use crate::access::rights::CLUSTER;
 use crate::routes::brokers::unknown_broker;
 use crate::{Api, KnownSetting, Operation, Process, RequestContext};
 
-/// A broker from within.
+/// Diagnostic information about one broker.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BrokerInspection {
-    /// The JSON of its `/health`.
+    /// The broker's `/health` response, as JSON.
     pub health: String,
-    /// Its `/metrics`.
+    /// The broker's `/metrics` response.
     pub metrics: String,
-    /// Its configuration.
+    /// The broker's configuration.
     pub settings: Vec<KnownSetting>,
-    /// The last lines of its log, the newest last; empty if it keeps none.
+    /// The most recent log lines, newest last; empty if the broker does not retain any.
     pub log: String,
 }
 
 impl Api {
-    /// Tells what the program knows. Only the first call counts.
+    /// Provides the settings and log access that only the host process has. Only the first call has an
+    /// effect.
     pub fn set_process(&self, process: Process) {
-        // A broker has one program.
+        // A broker runs in a single process, so later calls can be ignored.
         let _ = self.0.process.set(process);
     }
 
     /// Looks into any broker.
     ///
     /// # Errors
-    /// `UnknownBroker`, or that the broker does not answer.
+    /// `UnknownBroker`, or an error if the broker does not respond.
     pub fn inspect_broker(
         &self,
         context: &RequestContext,
@@ -46,7 +47,7 @@ impl Api {
     /// Returns the settings of any broker, without secrets.
     ///
     /// # Errors
-    /// As [`Api::inspect_broker`].
+    /// The same as for [`Api::inspect_broker`].
     pub fn describe_broker_settings(
         &self,
         context: &RequestContext,

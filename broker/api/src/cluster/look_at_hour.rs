@@ -1,4 +1,4 @@
-//! Fills the last hour, and tells it for all brokers.
+//! Records samples and events in the one-hour time series, and aggregates the series of all brokers.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,16 +15,16 @@ use crate::cluster::traffic::TopicTraffic;
 use crate::groups::{commits, member_changes};
 use crate::{Api, Operation, RequestContext};
 
-/// Counts of a thing over the last hour, and what happened to it.
+/// The time series and events of the cluster, a topic or a group during the last hour.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LastHour {
-    /// Time of one step. Unit: ms.
+    /// Duration of one step, in milliseconds.
     pub step_ms: u64,
-    /// When the newest complete step ended. Unit: ms since 1970.
+    /// When the newest complete step ended, as Unix time in milliseconds.
     pub time_ms: i64,
-    /// All of them end with this step.
+    /// The series. All of them end with the step that ends at `time_ms`.
     pub series: Vec<Series>,
-    /// Oldest first.
+    /// The events, oldest first.
     pub events: Vec<Event>,
 }
 
@@ -32,7 +32,7 @@ impl Api {
     /// Counts of the last hour.
     ///
     /// # Errors
-    /// Those of every request.
+    /// Only the errors common to all requests.
     pub fn last_hour(
         &self,
         context: &RequestContext,
@@ -55,7 +55,7 @@ impl Api {
         })
     }
 
-    /// What each broker that answers has counted.
+    /// Collects the series of `scope` from this broker and from every other broker that responds.
     pub(super) async fn ask_hours(&self, of: &HourOf, deadline: Instant) -> Vec<Series> {
         let image = self.parts().metadata.image();
         let alive = image
@@ -72,7 +72,8 @@ impl Api {
         self.0.hour.series(of)
     }
 
-    /// Adds a look at the traffic: its totals, its topics, and the ends of the partitions that are led here, before and now.
+    /// Records a traffic sample: the totals, the per-topic counts, and the previous and current end offsets
+    /// of the partitions that this broker leads.
     pub(super) fn note_hour(
         &self,
         time_ms: i64,
@@ -96,7 +97,7 @@ impl Api {
                 let known = before.get(&partition.group).copied();
                 let known = known.or_else(|| earlier.group(partition.group).is_none().then_some(0));
                 let written = known.map_or(0, |known| end.saturating_sub(known));
-                // Removed records are no lag.
+                // Records that retention has deleted do not count as lag.
                 let replica = self.parts().partitions.get(at.topic, at.partition);
                 let next = replica.map_or(next, |replica| next.max(replica.log_start().0));
                 sums.iter_mut()
@@ -111,7 +112,7 @@ impl Api {
     }
 }
 
-/// What happened between two looks: to what, by which client, and in words.
+/// Returns the events between two metadata images, each as scope, client id and description.
 fn changes(before: &Arc<MetadataImage>, now: &Arc<MetadataImage>) -> Vec<(HourOf, String, String)> {
     let mut changes = Vec::new();
     if Arc::ptr_eq(before, now) {

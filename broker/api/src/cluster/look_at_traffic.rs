@@ -1,4 +1,4 @@
-//! Counts what goes through this broker, and asks the others what went through them.
+//! Samples this broker's throughput and aggregates the samples of all brokers.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,16 +17,16 @@ use crate::cluster::traffic::{
 };
 use crate::{Api, Operation, RequestContext};
 
-/// Records and bytes that came to each partition since the last look.
+/// Records and bytes appended to each partition since the previous sample.
 type Came = BTreeMap<RaftGroupId, (u64, u64)>;
 
 impl Api {
-    /// Counts what goes through this broker, until the scope ends.
+    /// Spawns the task that samples this broker's throughput until `tasks` shuts down.
     pub fn watch_traffic(&self, tasks: &Tasks) {
         let (api, stop) = (self.clone(), tasks.token());
         tasks.spawn("traffic", 0, async move {
             loop {
-                // All brokers look at the same moments, so that their counts can be added.
+                // All brokers sample at the same instants, so that their samples can be summed.
                 let left = EVERY_MS - api.now_ms().rem_euclid(EVERY_MS);
                 let pause = Duration::from_millis(left.unsigned_abs());
                 tokio::select! {
@@ -40,7 +40,7 @@ impl Api {
     /// What went through all brokers that answer.
     ///
     /// # Errors
-    /// Those of every request.
+    /// Only the errors common to all requests.
     pub fn traffic(&self, context: &RequestContext) -> BoxFuture<'_, Result<Traffic, ApiError>> {
         let deadline = context.deadline;
         self.serve(self.admit(context, Operation::ClusterTraffic, &[CLUSTER]), async move {
@@ -57,7 +57,7 @@ impl Api {
         answered.chain([self.traffic_here()]).collect()
     }
 
-    /// What went through this broker.
+    /// Returns this broker's recent throughput.
     pub(crate) fn traffic_here(&self) -> Traffic {
         let seen = self.0.traffic.seen();
         Traffic { history: seen.history.iter().copied().collect(), topics: seen.topics.clone() }
@@ -73,7 +73,7 @@ impl Api {
         ];
         let totals = Totals(counters.map(prometheus_client::metrics::counter::Counter::get));
         let connections = u64::try_from(metrics.active_connections.get()).unwrap_or(0);
-        // The nearest of the moments at which all look.
+        // Round to the nearest of the sampling instants that all brokers share.
         let time_ms = (self.now_ms() + EVERY_MS / 2).div_euclid(EVERY_MS) * EVERY_MS;
         let before = self.0.traffic.seen().ends.clone();
         let (ends, came, topics) = self.look_at_topics(&before);
@@ -109,7 +109,8 @@ impl Api {
     ) -> (BTreeMap<RaftGroupId, u64>, Came, Vec<TopicTraffic>) {
         let image = self.parts().metadata.image();
         let earlier = self.0.hour.kept().before.clone();
-        // Of a partition that another broker led nobody knows how much is new; of one that did not exist, all is.
+        // If another broker led the partition at the previous sample, the number of new records is unknown.
+        // If the partition did not exist yet, all of its records are new.
         let is_born = |group| earlier.as_ref().is_some_and(|earlier| earlier.group(group).is_none());
         let (mut ends, mut came, mut topics) = (BTreeMap::new(), BTreeMap::new(), Vec::new());
         for topic in image.live_topics() {

@@ -1,4 +1,4 @@
-//! What brokers tell each other about themselves.
+//! Inter-broker RPCs for status, health, traffic, load and diagnostics, and their protobuf conversions.
 
 use std::time::Duration;
 
@@ -34,7 +34,7 @@ const FACTS: u8 = 19;
 const PING: u8 = 20;
 const HOUR: u8 = 21;
 
-/// Answers a question about this broker; `None` if nobody knows the question.
+/// Handles an RPC from another broker. Returns `None` if the RPC kind is unknown.
 pub(crate) async fn answer(api: &Api, question: u8, body: Bytes) -> Option<Result<Bytes, String>> {
     Some(match question {
         DESCRIBE => {
@@ -94,7 +94,7 @@ async fn transfer_for(api: &Api, body: Bytes) -> Result<Bytes, String> {
 }
 
 impl Api {
-    /// Asks another broker for its replicas.
+    /// Requests the state of another broker's replicas.
     pub(crate) async fn ask_replicas(
         &self,
         broker: BrokerId,
@@ -106,7 +106,7 @@ impl Api {
         Ok(answer.replicas.into_iter().map(replica_in).collect())
     }
 
-    /// Asks the broker that leads a partition to give the leadership away.
+    /// Asks the leader of a partition to transfer its leadership.
     pub(crate) async fn ask_transfer(
         &self,
         broker: BrokerId,
@@ -118,7 +118,7 @@ impl Api {
         self.ask_within(broker, TRANSFER, &question, within).await.map(leader_in)
     }
 
-    /// Asks a broker to order rounds of compaction for partitions that it leads.
+    /// Asks a broker to start compaction rounds for partitions that it leads.
     pub(crate) async fn ask_compact(
         &self,
         broker: BrokerId,
@@ -132,19 +132,20 @@ impl Api {
         Ok(answer.partitions)
     }
 
-    /// Asks another broker how it is. `version`: of the metadata that its answer must rest on.
+    /// Requests another broker's status report. `version` is the metadata version that the report must be
+    /// based on.
     pub(crate) async fn ask_status(&self, broker: BrokerId, version: u64, deadline: Instant) -> StatusAnswer {
         let question = internal::WordRequest { version };
         let within = deadline.saturating_duration_since(Instant::now()).min(ANSWER_WITHIN);
         match self.call::<internal::WordResponse>(broker, WORD, &question, within).await {
             Ok(Ok(word)) => StatusAnswer::Told(status_in(word)),
-            // Released versions before this one refuse the question, and that is a sign of life.
+            // Earlier releases reject this RPC, which still shows that the broker is running.
             Ok(Err(_)) | Err(PeerError::Refused(_)) => StatusAnswer::Nothing,
             Err(PeerError::Unreachable(_) | PeerError::Timeout(_)) => StatusAnswer::Silent,
         }
     }
 
-    /// Asks another broker for its document of `/health`.
+    /// Requests another broker's `/health` response.
     pub(crate) async fn ask_health(
         &self,
         broker: BrokerId,
@@ -155,7 +156,7 @@ impl Api {
         serde_json::from_str(&answer.document).map_err(|_| damaged())
     }
 
-    /// Asks another broker for what it knows of itself and of partitions that it leads.
+    /// Requests diagnostic facts about another broker and the partitions that it leads.
     pub(crate) async fn ask_facts_of(
         &self,
         broker: BrokerId,
@@ -168,14 +169,15 @@ impl Api {
         why::Facts::read(&answer.facts).map_err(|_| damaged())
     }
 
-    /// Whether another broker answers at all. One that is too old for the question refuses it, which takes as long.
+    /// Returns true if another broker responds. An older broker rejects this RPC, which takes the same round
+    /// trip and counts as a response.
     pub(crate) async fn ping(&self, broker: BrokerId, within: Duration) -> bool {
         let answer =
             self.call::<internal::PingResponse>(broker, PING, &internal::PingRequest {}, within).await;
         !matches!(answer, Err(PeerError::Unreachable(_) | PeerError::Timeout(_)))
     }
 
-    /// Asks another broker for its counts of the last hour.
+    /// Requests another broker's time series of the last hour.
     pub(crate) async fn ask_hour(
         &self,
         broker: BrokerId,
@@ -189,26 +191,27 @@ impl Api {
         Ok(answer.series.into_iter().map(series_in).collect())
     }
 
-    /// Asks another broker for what support wants to see of it.
+    /// Requests another broker's health, metrics, settings and log for the debug bundle.
     pub(crate) async fn ask_inspection(
         &self,
         broker: BrokerId,
         deadline: Instant,
     ) -> Result<BrokerInspection, ApiError> {
         let within = deadline.saturating_duration_since(Instant::now()).min(ANSWER_WITHIN);
-        // Its size goes with the number of topics: votes and beats do not wait behind it.
+        // The response grows with the number of topics, so keep it off the connection that carries votes and
+        // heartbeats.
         let answer = self.ask_beside(broker, INSPECT, &internal::InspectionRequest {}, within).await;
         answer.map(inspection_in)
     }
 
-    /// Asks another broker what went through it lately.
+    /// Requests another broker's recent throughput.
     pub(crate) async fn ask_traffic(&self, broker: BrokerId, deadline: Instant) -> Result<Traffic, ApiError> {
         let within = deadline.saturating_duration_since(Instant::now()).min(ANSWER_WITHIN);
         let asked = self.ask_beside(broker, TRAFFIC, &internal::TrafficRequest {}, within).await;
         asked.map(traffic_in).map_err(unread)
     }
 
-    /// Asks another broker what it carries; `None` if it does not say.
+    /// Requests another broker's disk and partition load. Returns `None` if the request fails.
     pub(crate) async fn ask_load(&self, broker: BrokerId, deadline: Instant) -> Option<Loads> {
         let within = deadline.saturating_duration_since(Instant::now()).min(ANSWER_WITHIN);
         let asked = self.ask_beside(broker, LOAD, &internal::LoadRequest {}, within).await;
@@ -261,7 +264,7 @@ fn wanted_in(request: internal::FactsRequest) -> Wanted {
     Wanted { partitions: request.partitions.into_iter().map(query).collect(), busiest: request.busiest }
 }
 
-/// Stands for a step in which nobody looked.
+/// Encodes a step for which no sample was taken.
 const UNKNOWN: u64 = u64::MAX;
 
 fn series_out(Series { name, last, counts }: Series) -> internal::HourSeries {
@@ -333,7 +336,7 @@ pub(crate) fn describe_in(question: pb::DescribePartitionsRequest) -> DescribePa
     }
 }
 
-/// A replica as its broker sees it.
+/// Converts a replica description to its protobuf form.
 #[must_use]
 pub fn replica_status(replica: ReplicaDescription) -> pb::ReplicaStatus {
     pb::ReplicaStatus {
@@ -366,7 +369,7 @@ pub(crate) fn replica_in(replica: pb::ReplicaStatus) -> ReplicaDescription {
         of: TopicPartition { topic: replica.topic, partition: PartitionIndex(replica.partition) },
         broker: BrokerId(replica.broker_id),
         id: ReplicaId(replica.replica_id),
-        // A role that only a newer broker knows takes no part that this one could name.
+        // A role that only a newer broker knows is reported as `Stopped`.
         role: ReplicaRole::from_name(&replica.role).unwrap_or(ReplicaRole::Stopped),
         raft: RaftPosition {
             term: replica.term,
@@ -395,7 +398,7 @@ pub(crate) fn transfer_out(request: &TransferLeaderRequest, within: Duration) ->
         topic: request.of.topic.clone(),
         partition: request.of.partition.0,
         to_broker: request.to.map(|broker| broker.0),
-        // 0 would mean the default.
+        // Send at least 1, because 0 selects the default timeout.
         timeout_ms: u32::try_from(within.as_millis()).unwrap_or(u32::MAX).max(1),
     }
 }

@@ -1,4 +1,4 @@
-//! The cluster and its brokers, as those who run it see them; and the [`Api`] that has all floors.
+//! Cluster administration and monitoring, and the top-level [`Api`] that combines all layers.
 
 mod broker_status;
 mod compaction;
@@ -44,18 +44,18 @@ pub use recovery::{PartitionRecovery, RecoverClusterRequest, RecoverPartitionReq
 pub use status::ClusterStatus;
 pub use traffic::{TopicTraffic, Traffic, TrafficSample};
 
-/// The core of a broker; cheap to clone.
+/// The top layer of the broker's protocol-independent API. Cheap to clone.
 #[derive(Clone)]
 pub struct Api(Arc<Core>);
 
-/// What [`Api`] knows.
+/// State shared by all clones of an [`Api`].
 struct Core {
     queues: Queues,
     traffic: Recorder,
     hour: Hour,
     snapshot: Snapshot,
     told: Told,
-    /// What is known of the recent past, for `/health`.
+    /// Counter snapshots of the last minute, for `/health`.
     recent: Recent,
     history: History,
     process: OnceLock<Process>,

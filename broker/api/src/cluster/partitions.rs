@@ -1,4 +1,4 @@
-//! Replicas as they are, asked from the brokers that carry them, and moves of leaderships.
+//! Describes partition replicas by querying the brokers that host them, and transfers partition leadership.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -16,97 +16,97 @@ use crate::access::rights::CLUSTER;
 use crate::routes::{brokers, route};
 use crate::{Api, Operation, RequestContext, count};
 
-/// How long a move may take when the caller did not say.
+/// Timeout of a leadership transfer if the caller specifies none.
 const TRANSFER_WITHIN: Duration = Duration::from_secs(5);
-/// The longest a caller may ask for.
+/// Upper bound on the timeout of a leadership transfer.
 const TRANSFER_WITHIN_MAX: Duration = Duration::from_secs(60);
-/// Partitions that one request may name.
+/// Maximum number of partitions that one request may list.
 const ASKED_MAX: usize = 10_000;
 
-/// Which replicas are asked for.
+/// Selects the replicas to describe.
 #[derive(Debug, Clone, Default)]
 pub struct DescribePartitionsRequest {
-    /// Name of the topic; `None` = all of them.
+    /// The topic name; `None` selects all topics.
     pub topic: Option<String>,
-    /// Partitions of that topic; empty = all of them.
+    /// The partitions of the topic; an empty list selects all of them.
     pub partitions: Vec<PartitionIndex>,
-    /// Only the replicas on the broker that is asked.
+    /// If true, describes only the replicas on the broker that receives the request.
     pub local_only: bool,
 }
 
-/// One replica, by the word of its broker.
+/// The state of one replica, as reported by the broker that hosts it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReplicaDescription {
-    /// Its partition.
+    /// The partition that the replica belongs to.
     pub of: TopicPartition,
-    /// Its broker.
+    /// The broker that hosts the replica.
     pub broker: BrokerId,
-    /// Its id in the partition's Raft group.
+    /// The replica's id in the partition's Raft group.
     pub id: ReplicaId,
-    /// What it is to its group.
+    /// The replica's role in the Raft group.
     pub role: ReplicaRole,
-    /// Where its Raft log stands.
+    /// The replica's Raft term and log indexes.
     pub raft: RaftPosition,
-    /// The replicas that vote, as it knows them.
+    /// The voters of the Raft group, as known to this replica.
     pub voters: Vec<ReplicaId>,
-    /// First offset that it stores.
+    /// The log start offset: the first offset that the replica stores.
     pub log_start: Offset,
-    /// First offset that cannot be read yet.
+    /// The high watermark: the first offset that is not readable yet.
     pub high_watermark: Offset,
-    /// Bytes of its segments.
+    /// Total size of the replica's segments, in bytes.
     pub size_bytes: u64,
-    /// Number of its segments.
+    /// Number of segments.
     pub segments: u32,
-    /// Up to where it is compacted on its disk.
+    /// The offset up to which the replica's log is compacted on disk.
     pub compacted_to: Offset,
-    /// Bytes of it that came after the last round of compaction was ordered.
+    /// Bytes appended since the last compaction round was started.
     pub dirty_bytes: u64,
-    /// Why it does not run, or why nothing is known of it; empty if all is well.
+    /// Why the replica is not running or its state is unknown; empty if there is no error.
     pub error: String,
-    /// Its data is damaged: it never runs again.
+    /// True if the replica's data is corrupt, so that it will never run again.
     pub lost: bool,
-    /// True if its broker answered.
+    /// True if the hosting broker responded.
     pub answers: bool,
 }
 
-/// Term and indexes of a replica's Raft log; 0 = none.
+/// The term and log indexes of a Raft replica. A value of 0 means none.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct RaftPosition {
-    /// The term that it is in.
+    /// The current term.
     pub term: u64,
-    /// Its last entry.
+    /// Index of the last log entry.
     pub last_log: u64,
-    /// The last entry that it knows to be committed.
+    /// Index of the last entry that the replica knows to be committed.
     pub committed: u64,
-    /// The last entry that it has applied.
+    /// Index of the last applied entry.
     pub applied: u64,
-    /// The last entry that it has removed.
+    /// Index of the last purged entry.
     pub purged: u64,
-    /// Term of its last entry.
+    /// Term of the last log entry.
     pub last_term: u64,
-    /// The last entry that its leader called committed, whether it has it or not.
+    /// The commit index last received from the leader, even if the replica does not have that entry.
     pub told_committed: u64,
 }
 
-/// What a replica is to its group.
+/// The role of a replica in its Raft group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ReplicaRole {
-    /// Takes the writes.
+    /// Accepts writes and replicates them.
     Leader,
-    /// Follows and votes.
+    /// Replicates the leader's log and votes in elections.
     Follower,
-    /// Stands for election.
+    /// Is requesting votes to become leader.
     Candidate,
-    /// Follows without a vote.
+    /// Replicates the leader's log but does not vote.
     Learner,
-    /// Does not run.
+    /// Is not running.
     Stopped,
 }
 
 impl ReplicaRole {
     const ALL: [Self; 5] = [Self::Leader, Self::Follower, Self::Candidate, Self::Learner, Self::Stopped];
 
-    /// The word that users see.
+    /// Returns the name shown to users.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -118,7 +118,7 @@ impl ReplicaRole {
         }
     }
 
-    /// The role of a name.
+    /// Parses a name returned by [`ReplicaRole::name`].
     pub(crate) fn from_name(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|role| role.name() == name)
     }
@@ -136,35 +136,35 @@ impl From<Role> for ReplicaRole {
     }
 }
 
-/// A leadership that shall move. The request's deadline bounds the wait for the new leader.
+/// A request to transfer the leadership of a partition. The request's deadline bounds the wait for the new
+/// leader.
 #[derive(Debug, Clone)]
 pub struct TransferLeaderRequest {
     /// The partition.
     pub of: TopicPartition,
-    /// The broker that shall lead; `None` = the preferred one.
+    /// The broker that should become leader; `None` selects the preferred leader.
     pub to: Option<BrokerId>,
 }
 
-/// Who leads a partition now.
+/// The current leader of a partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PartitionLeader {
-    /// The broker.
+    /// The broker that leads the partition.
     pub broker: BrokerId,
-    /// Its epoch.
+    /// The leader epoch.
     pub epoch: LeaderEpoch,
 }
 
-/// How long a move of a leadership may take when a caller asked for this long; `None` = it did not say.
+/// Returns the timeout of a leadership transfer: the requested timeout capped at the maximum, or the default
+/// if none was requested.
 #[must_use]
 pub fn transfer_within(asked: Option<Duration>) -> Duration {
     asked.unwrap_or(TRANSFER_WITHIN).min(TRANSFER_WITHIN_MAX)
 }
 
 impl Api {
-    /// State of each replica of the partitions asked for; a broker that does not answer has an error in each of its.
-    ///
-    /// # Errors
-    /// `UnknownTopic` or `UnknownPartition`.
+    /// Returns the state of every replica of the requested partitions. If a broker does not respond, each of
+    /// its replicas carries an error.
     pub fn describe_partitions(
         &self,
         context: &RequestContext,
@@ -192,7 +192,7 @@ impl Api {
         )
     }
 
-    /// The replicas of these partitions, each by the word of its broker.
+    /// Collects the state of all replicas of the selected partitions from the brokers that host them.
     pub(crate) async fn ask_all(
         &self,
         wanted: &Wanted<'_>,
@@ -221,10 +221,10 @@ impl Api {
         replicas
     }
 
-    /// The replicas on this broker among those asked for.
+    /// Describes the requested replicas that this broker hosts.
     pub(crate) fn describe_local(&self, request: &DescribePartitionsRequest) -> Vec<ReplicaDescription> {
         let image = self.parts().metadata.image();
-        // Names that this broker does not know yet have no replicas here.
+        // A topic or partition that this broker does not know yet has no local replicas.
         let wanted = wanted(&image, request).unwrap_or_default();
         let mut replicas = Vec::new();
         for (topic, partition) in wanted {
@@ -253,12 +253,13 @@ impl Api {
         replicas
     }
 
-    /// Gives the leadership of a partition to a broker, by default to the preferred one. Executed by the broker that
-    /// leads it now.
+    /// Transfers the leadership of a partition to the given broker, or by default to the preferred leader.
+    /// The request is forwarded to the current leader.
     ///
     /// # Errors
-    /// `UnknownTopic`, `UnknownPartition`, `UnknownBroker`, `InvalidRequest` if the target has no replica, `NoLeader`, `Conflict`
-    /// if it lags, or `OutcomeUnknown` at the deadline.
+    /// `UnknownTopic`, `UnknownPartition`, `UnknownBroker` or `NoLeader`; `InvalidRequest` if the target
+    /// broker hosts no replica; `Conflict` if the target replica is lagging; `OutcomeUnknown` if the deadline
+    /// passes.
     pub fn transfer_leader(
         &self,
         context: &RequestContext,
@@ -276,7 +277,7 @@ impl Api {
         })
     }
 
-    /// As [`Api::transfer_leader`], on the broker that leads.
+    /// Like [`Api::transfer_leader`], executed on the current leader.
     pub(crate) async fn transfer_here(
         &self,
         request: &TransferLeaderRequest,
@@ -333,7 +334,7 @@ fn wanted<'a>(image: &'a MetadataImage, request: &DescribePartitionsRequest) -> 
     named.collect()
 }
 
-/// A replica of which nothing is known but whose it is.
+/// Returns a placeholder description that contains only the replica's identity.
 fn stopped(topic: &Topic, partition: &Partition, replica: Replica) -> ReplicaDescription {
     ReplicaDescription {
         of: brokers::name_of(topic, partition),
@@ -391,7 +392,8 @@ fn target<'a>(image: &'a MetadataImage, request: &TransferLeaderRequest) -> Resu
                 let message = format!("broker {broker} has no replica of {}/{}", topic.name, partition.index);
                 let have: Vec<String> =
                     partition.replicas.iter().map(|replica| replica.broker.to_string()).collect();
-                // Not `NotReplica`: that sends a client to another broker, and here it named the wrong one.
+                // `NotReplica` would make the client retry on another broker, but here the request itself
+                // names the wrong broker.
                 ApiError::new(ErrorCode::InvalidRequest, message)
                     .reason(format!("the replicas are on these brokers: {}", have.join(", ")))
                     .hint("choose a broker that hosts a replica of the partition")

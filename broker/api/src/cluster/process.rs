@@ -1,25 +1,25 @@
-//! What only the program knows in which the core of a broker runs.
+//! Information that the host process provides to the broker: its settings and recent log output.
 
 use std::fmt;
 use std::sync::Arc;
 
-/// A setting of a broker. The value of a secret is not in it.
+/// One broker setting. The values of secrets are omitted.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KnownSetting {
-    /// Full name of the key.
+    /// The full configuration key.
     pub key: String,
-    /// Its value, as it could be written in a file.
+    /// The value, formatted as in a configuration file.
     pub value: String,
-    /// Where it was set.
+    /// The source of the value.
     pub origin: String,
 }
 
-/// What only the program knows in which the engine runs.
+/// Information that only the process hosting the broker has.
 #[derive(Clone, Default)]
 pub struct Process {
-    /// Every key of the configuration.
+    /// All configuration settings.
     pub settings: Vec<KnownSetting>,
-    /// The last lines of the log, if the program keeps any.
+    /// Returns the most recent log lines; `None` if the process does not retain any.
     pub log: Option<Arc<dyn Fn() -> String + Send + Sync>>,
 }
 

@@ -1,7 +1,9 @@
-//! Going on after most replicas of a partition, or most brokers that vote on metadata, were lost for good.
+//! Unclean recovery after the permanent loss of a majority of a partition's replicas or of the metadata
+//! voters.
 //!
-//! No rule of Raft covers this, so a person has to say that the lost brokers do not come back. The replica that has most
-//! goes on alone; the metadata group decides it, once.
+//! Raft cannot recover from this on its own, so an operator must confirm that the lost brokers will not
+//! return. The most up-to-date replica continues as the only voter. The metadata group commits this decision
+//! exactly once.
 
 use std::collections::BTreeSet;
 
@@ -18,57 +20,58 @@ use crate::access::rights::CLUSTER;
 use crate::routes::route;
 use crate::{Api, DescribePartitionsRequest, Operation, ReplicaDescription, RequestContext};
 
-/// A replica that is about to run is asked for again this much later.
+/// Retry delay suggested to the client while a replica is still starting, in milliseconds.
 const BACK_SOON_MS: u32 = 200;
 
-/// A partition that shall go on without its majority.
+/// A request to recover a partition that has lost a majority of its replicas.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RecoverPartitionRequest {
     /// The partition.
     pub of: TopicPartition,
-    /// The caller says that the lost brokers are gone for good, and accepts that acknowledged records may be missing.
+    /// Confirms that the lost brokers are gone permanently and that acknowledged records may be lost.
     pub accepts_loss: bool,
-    /// Check everything, change nothing.
+    /// Validate the request without changing anything.
     pub dry_run: bool,
-    /// It is fine if the partition has a majority.
+    /// Succeed without doing anything if the partition still has a majority.
     pub if_needed: bool,
 }
 
-/// With what a partition goes on, or would.
+/// The outcome of a partition recovery, or the expected outcome of a dry run.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PartitionRecovery {
-    /// The broker whose replica goes on.
+    /// The broker whose replica becomes the only voter.
     pub survivor: BrokerId,
-    /// Brokers whose replicas are given up.
+    /// The brokers whose replicas are fenced and abandoned.
     pub given_up: Vec<BrokerId>,
-    /// The offset behind the last record that the survivor knows to be committed.
+    /// The offset after the last record that the survivor knows to be committed.
     pub end: Offset,
-    /// Entries of its log behind that; their records are kept, too.
+    /// Number of entries in the survivor's Raft log after `end`. Their records are kept as well.
     pub entries_behind: u64,
-    /// What may be missing.
+    /// The possible data loss.
     pub loss: Loss,
-    /// In which epoch the survivor leads; `None` if it does not yet.
+    /// The survivor's leader epoch; `None` if it has not become leader yet.
     pub epoch: Option<LeaderEpoch>,
 }
 
-/// A cluster that shall go on without most of the brokers that vote on its metadata.
+/// A request to recover a cluster that has lost a majority of its metadata voters.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct RecoverClusterRequest {
-    /// The brokers that are gone for good, by the caller's word: all that vote and do not answer.
+    /// The brokers that the caller declares permanently lost. Must list every voter that does not respond.
     pub gone: BTreeSet<BrokerId>,
-    /// The caller accepts that changes of the metadata may be missing.
+    /// Confirms that metadata changes may be lost.
     pub accepts_loss: bool,
-    /// Check everything, change nothing.
+    /// Validate the request without changing anything.
     pub dry_run: bool,
 }
 
 impl Api {
-    /// Lets a partition that has lost its majority for good go on with the replica that has most. `None` if it has a majority, and
-    /// the request says that this is fine.
+    /// Recovers a partition that has permanently lost its majority, using the most up-to-date surviving
+    /// replica. Returns `None` if the partition still has a majority and `if_needed` is set.
     ///
     /// # Errors
-    /// `UnknownTopic` or `UnknownPartition`; `Conflict` if there is a majority, or if no replica is left; `NotReady` if a lost replica
-    /// is about to come back; `InvalidRequest` unless the caller accepts a loss.
+    /// `UnknownTopic` or `UnknownPartition`; `Conflict` if the partition has a majority or no replica
+    /// survives; `NotReady` if a missing replica is still starting; `InvalidRequest` if `accepts_loss` is not
+    /// set.
     pub fn recover_partition(
         &self,
         context: &RequestContext,
@@ -107,12 +110,12 @@ impl Api {
         })
     }
 
-    /// Lets the cluster go on after most brokers that vote on its metadata were lost for good. The broker that goes on starts again
-    /// shortly after this returns, and the others after it.
+    /// Recovers the cluster after a majority of the metadata voters was lost permanently. The surviving
+    /// broker restarts shortly after this returns, followed by the other brokers.
     ///
     /// # Errors
-    /// `Conflict` while a majority is heard, if a broker that lives does not answer, or if others are gone than the request says;
-    /// `InvalidRequest` unless the caller accepts a loss.
+    /// `Conflict` if a majority of the voters is reachable, if a live broker does not respond, or if the lost
+    /// brokers differ from those in the request; `InvalidRequest` if `accepts_loss` is not set.
     pub fn recover_cluster(
         &self,
         context: &RequestContext,
@@ -138,12 +141,12 @@ struct Plan {
     outcome: PartitionRecovery,
 }
 
-/// Why a partition is not recovered.
+/// Why a partition recovery was rejected.
 #[derive(Debug)]
 enum Refusal {
-    /// It has a majority.
+    /// The partition still has a majority.
     Needless(ApiError),
-    /// It would be wrong, or cannot be done yet.
+    /// Recovery would be unsafe or is not possible yet.
     Other(ApiError),
 }
 
@@ -160,7 +163,7 @@ impl From<Refusal> for ApiError {
     }
 }
 
-/// Decides who goes on, from what the replicas say of themselves.
+/// Chooses the surviving replica and estimates the data loss, based on the state that the replicas report.
 fn plan(
     image: &MetadataImage,
     partition: &Partition,
@@ -174,14 +177,15 @@ fn plan(
     };
     let (alive, away): (Vec<_>, Vec<_>) =
         replicas.iter().partition(|replica| replica.error.is_empty() && !is_lost(replica));
-    // The log with the latest term, and of those the longest, has all that any survivor knows to be committed.
+    // The log with the highest last term, and among those the longest, contains every entry that any survivor
+    // knows to be committed.
     let rank = |replica: &&&ReplicaDescription| {
         let votes = partition.replicas.iter().any(|known| known.id == replica.id);
         (replica.raft.last_term, replica.raft.last_log, votes, std::cmp::Reverse(replica.broker))
     };
     let back = away.iter().find(|replica| replica.answers && !is_lost(replica));
     let back = back.map(|back| {
-        // Nobody has to be told twice: clients try again while it starts.
+        // The error is retriable, so clients retry automatically while the replica starts.
         let message = format!("broker {} is reachable, so its replica of {name} is not lost", back.broker);
         ApiError::new(ErrorCode::NotReady, message)
             .reason(back.error.clone())
@@ -224,7 +228,7 @@ fn plan(
     }
     check_level(image)?;
     let loss = if voters.len() - living < majority {
-        // Whatever was acknowledged is on a majority, so at least one of those that live has it.
+        // Every acknowledged record is on a majority of the replicas, so at least one survivor has it.
         Loss::Nothing
     } else if partition.leader == Some(survivor.id)
         && survivor.raft.last_term >= u64::from(partition.leader_epoch.0)
@@ -249,7 +253,9 @@ fn plan(
     Ok(Plan { survivor: survivor.id, outcome })
 }
 
-/// The command is understood from a feature level on, which a cluster without some of its brokers may not be able to raise.
+/// Checks that all brokers support the recovery command. It requires a feature level that a cluster with
+/// missing brokers may be unable to reach, so it is also enough that every broker has reported support for
+/// that level.
 fn check_level(image: &MetadataImage) -> Result<(), ApiError> {
     let knows = |known: Option<u32>| known.is_some_and(|known| known >= level::MOVES);
     let old = image.brokers.values().filter(|broker| !knows(broker.gained.get(LEVEL)));
@@ -275,7 +281,7 @@ fn unaccepted(what: &str) -> ApiError {
     .hint("do a dry run to see what may be lost, then repeat the request and accept the loss")
 }
 
-/// "broker 1", "brokers 1 and 2".
+/// Formats broker ids as "broker 1" or "brokers 1 and 2".
 fn brokers(ids: impl IntoIterator<Item = BrokerId>) -> String {
     let ids: BTreeSet<BrokerId> = ids.into_iter().collect();
     let mut names: Vec<String> = ids.iter().map(BrokerId::to_string).collect();
@@ -295,7 +301,7 @@ mod tests {
     use engine::metadata::command::LeaderReport;
     use engine::metadata::state::testing::{Cluster, create};
 
-    /// A topic with replicas 1, 2 and 3 on three brokers.
+    /// Creates a three-broker cluster with one partition whose replicas have the ids 1, 2 and 3.
     fn cluster() -> Cluster {
         let mut cluster = Cluster::of(3);
         cluster.fine(Command::RaiseLevel { level: level::MOVES });
@@ -303,7 +309,7 @@ mod tests {
         cluster
     }
 
-    /// A replica that runs, with its last entry.
+    /// Describes a running replica with the given last log entry.
     fn running(cluster: &Cluster, id: u64, last_term: u64, last_log: u64) -> ReplicaDescription {
         let partition = &cluster.state.image().topic("t").unwrap().partitions[0];
         ReplicaDescription {

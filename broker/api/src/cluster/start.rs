@@ -1,4 +1,4 @@
-//! Builds the core, and answers the other brokers.
+//! Constructs the [`Api`] and dispatches RPCs from other brokers.
 
 use std::sync::{Arc, OnceLock, Weak};
 
@@ -19,11 +19,12 @@ use crate::routes::Routes;
 use crate::routes::relay::{SERVICE, UNKNOWN_QUESTION};
 use crate::{groups, queues, records};
 
-/// It does not keep the core alive: that owns the peers which own this.
+/// Handles RPCs from other brokers. Holds a weak reference, because the `Api` owns the peer service that owns
+/// this handler.
 struct Answers(Weak<Core>);
 
 impl Api {
-    /// Builds the core and answers the other brokers' questions about this one's replicas.
+    /// Builds all API layers and registers the handler for RPCs from other brokers.
     pub fn new(parts: ApiParts) -> Self {
         let records = Records::new(Routes::new(Access::new(parts)));
         let api = Self(Arc::new(Core {
@@ -52,7 +53,7 @@ impl PeerService for Answers {
     }
 }
 
-/// Each floor answers what it knows.
+/// Dispatches an RPC to the layer that handles it. The first byte of `body` is the RPC kind.
 async fn answer(api: &Api, mut body: Bytes) -> Result<Bytes, String> {
     if body.is_empty() {
         return Err("the request is empty".to_owned());

@@ -1,7 +1,8 @@
-//! The cluster in one answer: what works now, what does not, and why.
+//! The cluster status: what is working, what is not, and why.
 //!
-//! "Healthy" needs the word of all concerned: a majority of the metadata's voters confirms what is known of the cluster, and each
-//! broker speaks for itself and for the partitions that it leads. What nobody confirms is shown with its age.
+//! The cluster is reported as healthy only if all parties confirm it: a majority of the metadata voters
+//! confirms the metadata, and each broker reports on itself and on the partitions that it leads. Unconfirmed
+//! metadata is reported together with its age.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -22,49 +23,49 @@ use crate::groups::stuck;
 use crate::routes::brokers;
 use crate::{Api, BrokerDescription, Health, Operation, RequestContext, count};
 
-/// Partitions named in one answer; the counts tell the rest.
+/// Maximum number of partitions in each list of the response. The counts in `reasons` cover all of them.
 const NAMED_MAX: usize = 1_000;
-/// Time for the metadata's voters, and then for each broker, to answer. Whoever asks waits for both.
+/// Timeout for the metadata voters to respond, and then again for the brokers. The caller may wait for both.
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);
-/// A leader that has just begun hears of its replicas within this time, if they are there.
+/// How long to wait for a newly elected leader to hear from its live followers.
 const SETTLED_WITHIN: Duration = Duration::from_secs(2);
-/// Pause before such a leader is asked again.
+/// Delay before a newly elected leader is queried again.
 const ASK_AGAIN: Duration = Duration::from_millis(100);
 
-/// The cluster as its brokers say it is.
+/// The status of the cluster, as reported by its brokers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClusterStatus {
-    /// The cluster.
+    /// The cluster id.
     pub cluster_id: Uuid,
-    /// Its name.
+    /// The cluster name.
     pub cluster_name: String,
-    /// The broker that leads the metadata group, if one does.
+    /// The leader of the metadata group, if there is one.
     pub controller: Option<BrokerId>,
-    /// Grows with every change of the metadata.
+    /// Increases with every metadata change.
     pub metadata_version: u64,
     /// All brokers.
     pub brokers: Vec<BrokerDescription>,
-    /// Number of topics.
+    /// Number of topics, excluding internal ones.
     pub topics: u32,
-    /// Number of their partitions.
+    /// Number of partitions.
     pub partitions: u32,
-    /// Partitions without a leader that answers, the first thousand.
+    /// Partitions without a reachable leader (at most 1,000).
     pub leaderless: Vec<TopicPartition>,
-    /// Partitions with a leader and without a majority of their replicas, the first thousand.
+    /// Partitions that have a leader but lack a majority of their replicas (at most 1,000).
     pub without_majority: Vec<TopicPartition>,
-    /// Partitions with replicas that are not in sync, the first thousand.
+    /// Partitions with out-of-sync replicas (at most 1,000).
     pub under_replicated: Vec<TopicPartition>,
-    /// Whether the cluster does its work.
+    /// The overall health of the cluster.
     pub verdict: Health,
-    /// Why it is not healthy, the worst first.
+    /// Why the cluster is not healthy, most severe reason first.
     pub reasons: Vec<String>,
-    /// What the brokers may use among themselves.
+    /// The active feature level, which determines the features that brokers may use with each other.
     pub feature_level: u32,
-    /// What that could be raised to now.
+    /// The highest feature level that the cluster could be raised to now.
     pub feature_level_known: u32,
-    /// What time it is by the brokers. Unit: ms since 1970.
+    /// The cluster time, as Unix time in milliseconds.
     pub time_ms: i64,
-    /// How old all of this is, if no majority of the metadata's voters confirms it.
+    /// The age of this status if no majority of the metadata voters confirmed it; otherwise `None`.
     pub stale: Option<Duration>,
 }
 
@@ -75,7 +76,7 @@ impl Api {
     /// Those of every request.
     ///
     /// # Cancel safety
-    /// Looking changes nothing.
+    /// Cancel safe: this method is read-only.
     pub fn cluster_status(&self, context: &RequestContext) -> BoxFuture<'_, Result<ClusterStatus, ApiError>> {
         let context = context.clone();
         self.serve(self.admit(&context, Operation::ClusterStatus, &[CLUSTER]), async move {
@@ -89,12 +90,13 @@ impl Api {
         let is_confirmed = quorum.lost_for.is_none() && metadata.refresh(part_of(deadline)).await.is_ok();
         let settled = deadline.min(Instant::now() + SETTLED_WITHIN);
         let (image, words, found) = loop {
-            // The leaders may have changed since the last look.
+            // Leaders may have changed since the previous attempt.
             let image = metadata.image();
             let version = if is_confirmed { image.version } else { 0 };
             let words = self.statuses(&image, version, part_of(deadline)).await;
             let found = Partitions::sort(&image, &words);
-            // A leadership that has just moved is no trouble: the new leader can tell in a moment.
+            // A recent leadership change is not a problem: the new leader will know the state of its replicas
+            // shortly.
             if found.unknown == 0 || Instant::now() + ASK_AGAIN >= settled {
                 break (image, words, found);
             }
@@ -140,7 +142,8 @@ impl Api {
         }
     }
 
-    /// Brokers that still take records while they lack room, and on which replicas are behind.
+    /// Returns a reason for each broker that is low on disk space and has out-of-sync replicas, but still
+    /// accepts writes.
     fn short_brokers(
         &self,
         image: &MetadataImage,
@@ -165,7 +168,8 @@ impl Api {
     }
 }
 
-/// Half of the time that is left, at most [`ANSWER_WITHIN`].
+/// Returns the deadline for one step of the query: half of the remaining time, but at most
+/// [`RESPONSE_TIMEOUT`].
 fn part_of(deadline: Instant) -> Instant {
     let now = Instant::now();
     now + (deadline.saturating_duration_since(now) / 2).min(ANSWER_WITHIN)
@@ -176,15 +180,16 @@ fn first(mut partitions: Vec<TopicPartition>) -> Vec<TopicPartition> {
     partitions
 }
 
-/// Partitions by what is wrong with them.
+/// Unhealthy partitions, grouped by problem.
 #[derive(Debug, Default)]
 struct Partitions {
     leaderless: Vec<TopicPartition>,
     without_majority: Vec<TopicPartition>,
     under_replicated: Vec<TopicPartition>,
-    /// With too few replicas in sync for their `min_insync_replicas`; among the under-replicated.
+    /// Number of partitions with fewer in-sync replicas than `min_insync_replicas`. These are also in
+    /// `under_replicated`.
     refusing: usize,
-    /// Whose leader cannot tell yet how they are.
+    /// Number of partitions whose leader does not know the state of its replicas yet.
     unknown: usize,
 }
 
@@ -237,21 +242,22 @@ fn is_behind(standing: Standing) -> bool {
     matches!(standing, Standing::Behind | Standing::TooFew | Standing::NoMajority)
 }
 
-/// How a partition is by the word of its leader; `None` without one that answers.
+/// Returns the health of a partition as reported by its leader, or `None` if it has no reachable leader.
 pub(super) fn standing(partition: &Partition, words: &BTreeMap<BrokerId, StatusAnswer>) -> Option<Standing> {
     let standing = match words.get(&partition.leader_broker()?)? {
         StatusAnswer::Told(word) => word.partitions.get(&partition.group).copied().unwrap_or(Standing::Whole),
         StatusAnswer::Nothing => Standing::Whole,
         StatusAnswer::Silent => return None,
     };
-    // Who led before most replicas were lost stays the last known leader, and cannot be chosen again.
+    // After a majority of the replicas is lost, the previous leader remains the last known leader but cannot
+    // be re-elected.
     let answers =
         |replica: &&Replica| words.get(&replica.broker).is_some_and(|said| *said != StatusAnswer::Silent);
     let has_majority = partition.replicas.iter().filter(answers).count() > partition.replicas.len() / 2;
     Some(if standing == Standing::Unknown && !has_majority { Standing::NoMajority } else { standing })
 }
 
-/// What is wrong with one broker.
+/// Returns the problems of one broker.
 fn of_broker(
     image: &MetadataImage,
     id: BrokerId,
@@ -274,16 +280,16 @@ fn is_empty(image: &MetadataImage, id: BrokerId) -> bool {
     !image.live_topics().flat_map(|topic| &topic.partitions).any(|one| one.replica_on(id).is_some())
 }
 
-/// What a broker says that is wrong with it.
+/// Returns the problems listed in a broker's own status report.
 fn of_word(image: &MetadataImage, id: BrokerId, word: &BrokerStatus) -> Vec<(Health, String)> {
     let mut partitions = image.live_topics().flat_map(|topic| &topic.partitions);
     let refuses = word.refuses.as_ref().map(|why| {
-        // Where it leads nothing, others take the records.
+        // If the broker leads no partitions, other brokers accept the writes.
         let leads = partitions.any(|partition| partition.leader_broker() == Some(id));
         let health = if leads { Health::Unhealthy } else { Health::Degraded };
         (health, format!("broker {id} is rejecting writes: {why}"))
     });
-    // An operator emptied it, and it says so.
+    // A broker that an operator has fully drained is expected to report that it is not ready.
     let is_aside = image.broker(id).is_some_and(|broker| broker.draining) && is_empty(image, id);
     let not_ready =
         word.not_ready.iter().filter(|_| !is_aside).map(|why| format!("broker {id} is not ready: {why}"));
@@ -299,7 +305,7 @@ mod tests {
     use engine::metadata::command::{Command, LeaderReport};
     use engine::metadata::state::testing::{Cluster, create};
 
-    /// Three brokers, and three partitions that broker 1, 2 and 3 lead.
+    /// Creates three brokers and three partitions, led by brokers 1, 2 and 3.
     fn cluster() -> MetadataImage {
         let mut cluster = Cluster::of(3);
         cluster.fine(Command::CreateTopic(create(1, "t", 3, 3)));

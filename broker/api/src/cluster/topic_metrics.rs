@@ -1,4 +1,5 @@
-//! Partitions and topics in `/metrics`: what is not as it should be, and who writes, reads and fills the disk.
+//! Partition and topic gauges for `/metrics`: leaderless and under-replicated partitions, and disk usage and
+//! compaction per topic.
 
 use std::collections::BTreeSet;
 
@@ -9,7 +10,8 @@ use crate::metrics::{Compacted, TopicMetrics};
 use crate::routes::brokers;
 
 impl Api {
-    /// Looks at the partitions as this broker knows them, and at what it keeps of each topic.
+    /// Updates the partition gauges from this broker's metadata, and the per-topic gauges from its local
+    /// replicas.
     pub(crate) fn measure_topics(&self, metrics: &TopicMetrics) {
         let image = self.parts().metadata.image();
         let (mut leaderless, mut under_replicated) = (0, 0);

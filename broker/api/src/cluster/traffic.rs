@@ -1,62 +1,62 @@
-//! What went through the brokers in the last minutes: for people who look now. Whoever wants to know more asks `/metrics`.
+//! Throughput samples of the last ten minutes, for live views. Use `/metrics` for longer-term monitoring.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use wire::ids::RaftGroupId;
 
-/// Time that one sample covers.
+/// The interval that one sample covers, in milliseconds.
 pub(super) const EVERY_MS: i64 = 5_000;
 const IN_A_MINUTE: usize = 12;
-/// Samples that are kept: ten minutes.
+/// Number of samples retained (ten minutes).
 pub(super) const KEPT: usize = 120;
-/// Topics of one broker that are told of; those with the most new records come first.
+/// Maximum number of topics reported. Topics with the most new records come first.
 const TOPICS_MAX: usize = 500;
 
-/// What went through the cluster, or through one broker.
+/// The recent throughput of the cluster or of one broker.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Traffic {
-    /// Counts of five seconds each, oldest first; ten minutes of them.
+    /// The five-second samples of the last ten minutes, oldest first.
     pub history: Vec<TrafficSample>,
-    /// The newest counts of the busiest topics.
+    /// The latest sample of each of the busiest topics.
     pub topics: Vec<TopicTraffic>,
 }
 
-/// Counts of five seconds.
+/// The throughput during one five-second interval.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct TrafficSample {
-    /// When they end. Unit: ms since 1970.
+    /// The end of the interval, as Unix time in milliseconds.
     pub time_ms: i64,
-    /// Records that were written.
+    /// Number of records produced.
     pub records_in: u64,
-    /// Bytes of their batches.
+    /// Size of the produced batches, in bytes.
     pub bytes_in: u64,
-    /// Records in the batches that consumers got.
+    /// Number of records in the batches that consumers fetched.
     pub records_out: u64,
-    /// Bytes of those batches.
+    /// Size of the fetched batches, in bytes.
     pub bytes_out: u64,
-    /// Connections of clients at the end.
+    /// Number of open client connections at the end of the interval.
     pub connections: u64,
 }
 
-/// Counts of a topic for five seconds.
+/// The throughput of one topic during a five-second interval.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct TopicTraffic {
-    /// Its name.
+    /// The topic name.
     pub name: String,
-    /// Records that were written to it.
+    /// Number of records produced to the topic.
     pub records_in: u64,
-    /// Their bytes, by the average size of the topic's records.
+    /// Bytes produced, estimated from the average size of the stored records.
     pub bytes_in: u64,
-    /// Bytes of its segments on the leaders.
+    /// Size of the topic's segments on the partition leaders, in bytes.
     pub size_bytes: u64,
 }
 
-/// Counters since the broker's start.
+/// Cumulative counters since the broker started: records in, bytes in, records out and bytes out.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Totals(pub(super) [u64; 4]);
 
-/// What was seen so far.
+/// Stores this broker's throughput samples and per-partition rates.
 #[derive(Debug, Default)]
 pub(crate) struct Recorder(Mutex<Seen>);
 
@@ -64,14 +64,16 @@ pub(crate) struct Recorder(Mutex<Seen>);
 pub(super) struct Seen {
     pub(super) history: VecDeque<TrafficSample>,
     pub(super) totals: Totals,
-    /// By partition that this broker led at the last look, its high watermark.
+    /// The end offset of each partition that this broker led at the previous sample.
     pub(super) ends: BTreeMap<RaftGroupId, u64>,
-    /// Bytes a second and records a minute that came to each of them, of about the last minute.
+    /// Bytes per second and records per minute appended to each of these partitions, averaged over about one
+    /// minute.
     pub(super) rates: BTreeMap<RaftGroupId, (u64, u64)>,
     pub(super) topics: Vec<TopicTraffic>,
 }
 
-/// Share of the newest look in the average of a partition's traffic: one of so many.
+/// Smoothing factor of the per-partition moving average: the newest sample has a weight of one over this
+/// value.
 pub(super) const SMOOTHED: u64 = 12;
 
 impl Recorder {
@@ -79,17 +81,17 @@ impl Recorder {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Bytes a second that come to a partition which this broker leads.
+    /// Returns the bytes per second appended to a partition that this broker leads.
     pub(crate) fn rate(&self, group: RaftGroupId) -> u64 {
         self.seen().rates.get(&group).map_or(0, |(bytes, _)| *bytes)
     }
 
-    /// Records a minute that come to it.
+    /// Returns the records per minute appended to a partition that this broker leads.
     pub(crate) fn records(&self, group: RaftGroupId) -> u64 {
         self.seen().rates.get(&group).map_or(0, |(_, records)| *records)
     }
 
-    /// The partitions to which the most bytes come.
+    /// Returns up to `limit` partitions with the highest byte rate, busiest first.
     pub(crate) fn busiest(&self, most: usize) -> Vec<RaftGroupId> {
         let seen = self.seen();
         let mut busy: Vec<_> = seen.rates.iter().filter(|(_, (bytes, _))| *bytes > 0).collect();
@@ -97,7 +99,7 @@ impl Recorder {
         busy.into_iter().take(most).map(|(group, _)| *group).collect()
     }
 
-    /// Bytes that were written here during the last minute.
+    /// Returns the bytes produced to this broker during the last minute.
     pub(crate) fn minute_in(&self) -> u64 {
         let seen = self.seen();
         seen.history.iter().rev().take(IN_A_MINUTE).map(|sample| sample.bytes_in).sum()
@@ -118,7 +120,7 @@ pub(super) fn busiest(mut topics: Vec<TopicTraffic>) -> Vec<TopicTraffic> {
     topics
 }
 
-/// Adds up what several brokers counted in the same seconds.
+/// Sums the samples that several brokers took for the same intervals.
 pub(super) fn merged(all: Vec<Traffic>) -> Traffic {
     let mut history: BTreeMap<i64, TrafficSample> = BTreeMap::new();
     let mut topics: BTreeMap<String, TopicTraffic> = BTreeMap::new();

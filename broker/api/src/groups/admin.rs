@@ -1,4 +1,4 @@
-//! What operators do to groups beside moving their offsets: delete, pause.
+//! Administrative operations on consumer groups: delete, pause and resume.
 
 use engine::group::{GroupCommand, GroupError};
 use futures::future::BoxFuture;
@@ -8,26 +8,26 @@ use wire::error_code::ErrorCode;
 use crate::groups::{ConsumerGroups, check};
 use crate::{Operation, RequestContext, count};
 
-/// A group to remove.
+/// A request to delete a consumer group.
 #[derive(Debug, Clone)]
 pub struct DeleteGroupRequest {
-    /// The group.
+    /// The group id.
     pub group: String,
-    /// Check everything, change nothing.
+    /// Validate the request without deleting anything.
     pub dry_run: bool,
 }
 
-/// A group whose members stop reading, or go on.
+/// A request to pause or resume a consumer group.
 #[derive(Debug, Clone)]
 pub struct PauseGroupRequest {
-    /// The group.
+    /// The group id.
     pub group: String,
-    /// False = they go on.
+    /// True pauses the group, false resumes it.
     pub paused: bool,
 }
 
 impl ConsumerGroups {
-    /// Removes a group that has no members, with its offsets.
+    /// Deletes a group that has no members, including its committed offsets.
     ///
     /// # Errors
     /// `UnknownGroup`, `GroupNotEmpty`; `OutcomeUnknown`.
@@ -53,7 +53,7 @@ impl ConsumerGroups {
         })
     }
 
-    /// Lets the members of a group stop reading, or go on.
+    /// Pauses or resumes consumption for all members of a group.
     ///
     /// # Errors
     /// `UnknownGroup`; `OutcomeUnknown`.

@@ -1,4 +1,4 @@
-//! What a member is told to read.
+//! Builds the partition assignment that is sent to a group member.
 
 use disk::mutant::{self, Mutant};
 use engine::metadata::image::MetadataImage;
@@ -6,34 +6,37 @@ use wire::ids::{LeaderEpoch, MemberEpoch, Offset, TopicId, TopicIdPartition, Top
 
 use crate::groups::Found;
 
-/// What a member shall read, as of its epoch.
+/// A member's partition assignment as of its epoch.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct MemberAssignment {
-    /// Partitions to read.
+    /// The partitions that the member should consume.
     pub partitions: Vec<AssignedPartition>,
-    /// Partitions to stop reading; they go to others once a heartbeat says that they are released.
+    /// The partitions that the member must stop consuming. They are reassigned once a heartbeat reports them
+    /// as released.
     pub revoked: Vec<TopicPartition>,
-    /// The group is paused: read nothing, keep everything.
+    /// True if the group is paused: the member keeps its partitions but must not consume them.
     pub paused: bool,
 }
 
-/// A partition that a member owns, and where it begins.
+/// A partition that a member owns, with the offset to start consuming from.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AssignedPartition {
-    /// The partition.
+    /// The topic and partition.
     pub of: TopicPartition,
-    /// Epoch at which it was assigned; another one than before means: begin again from the committed offset.
+    /// The epoch at which the partition was assigned. If it changes, the member must restart from the
+    /// committed offset.
     pub since: MemberEpoch,
-    /// The next record to read, which nobody else can change any more; `None` = nothing was committed.
+    /// The committed offset (the next record to read), which no previous owner can change any more. `None` if
+    /// nothing was committed.
     pub committed: Option<Offset>,
-    /// Leader epoch of the last record that was read, if it was told.
+    /// The leader epoch of the last consumed record, if the commit included one.
     pub leader_epoch: Option<LeaderEpoch>,
-    /// It came after the group began. Without a committed offset it is read from its first record, wherever the group wanted to
-    /// begin.
+    /// True if the partition was created after the group started consuming. Without a committed offset, such
+    /// a partition is read from its first record, regardless of the offset reset policy.
     pub is_later: bool,
 }
 
-/// The newest epoch that can be reported to a member that knows the epoch `known`.
+/// The newest epoch that can be reported to a member that is at `known_epoch`.
 ///
 /// An assignment carries the offsets to start from, so a newly assigned partition is withheld while an open transaction can still commit an
 /// offset for it. The member stays at an earlier epoch meanwhile, which makes every broker send the assignment once the transaction ends.
@@ -47,8 +50,8 @@ pub(super) fn stable_epoch(image: &MetadataImage, found: &Found<'_>, known: Memb
     pending.map(|(_, owner)| MemberEpoch(owner.since.0 - 1)).min().unwrap_or(found.epoch())
 }
 
-/// The assignment as of `epoch`, with the offsets where it begins. Both are of one image: whatever an earlier
-/// owner committed is in it, and nothing more of it can come.
+/// Returns the member's assignment as of `epoch`, with the starting offsets. Both come from the same image,
+/// so the offsets include every commit of a previous owner, and that owner cannot commit any more.
 pub(super) fn of(image: &MetadataImage, found: &Found<'_>, epoch: MemberEpoch) -> MemberAssignment {
     let mut assignment = MemberAssignment { paused: found.group.paused, ..Default::default() };
     for (at, owner) in found.group.assignment.owned_by(found.id) {
@@ -73,13 +76,13 @@ pub(super) fn of(image: &MetadataImage, found: &Found<'_>, epoch: MemberEpoch) -
     assignment
 }
 
-/// Name of a topic that is not deleted.
+/// Returns the name of a topic, or `None` if the topic is deleted.
 pub(super) fn topic_name(image: &MetadataImage, topic: TopicId) -> Option<String> {
     let topic = image.topic_by_id(topic).filter(|topic| topic.deleted_ms.is_none())?;
     Some(topic.name.clone())
 }
 
-/// A partition by name, if its topic is not deleted.
+/// Resolves a partition's topic id to the topic name. Returns `None` if the topic is deleted.
 pub(super) fn name(image: &MetadataImage, at: TopicIdPartition) -> Option<TopicPartition> {
     Some(TopicPartition { topic: topic_name(image, at.topic)?, partition: at.partition })
 }

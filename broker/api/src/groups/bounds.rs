@@ -1,4 +1,5 @@
-//! Where partitions stand by the word of their leaders: log start, high watermark, age of a record, offset at a time.
+//! Queries partition leaders for the log start offset, the high watermark, the age of a record and the offset
+//! for a timestamp.
 
 use std::collections::BTreeMap;
 
@@ -14,37 +15,37 @@ use wire::record::BatchHeader;
 use crate::groups::ConsumerGroups;
 use crate::routes::route;
 
-/// What is asked of one partition.
+/// A query for the offset range of one partition.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct BoundsQuery {
     pub(crate) of: TopicPartition,
-    /// Offset of the record whose age is wanted.
+    /// If set, also return the age of the record at this offset.
     pub(crate) age_of: Option<Offset>,
-    /// Time whose first record is wanted.
+    /// If set, also return the first offset at or after this timestamp.
     pub(crate) timestamp_ms: Option<i64>,
 }
 
-/// Where a partition stands.
+/// The offset range of a partition, as reported by its leader.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Bounds {
-    /// First offset that is stored.
+    /// The log start offset.
     pub(crate) log_start: Offset,
-    /// Offset behind the last record; where that was asked for exactly, the first offset that cannot be read yet.
+    /// The offset after the last record. For a linearizable query, the first offset that is not readable yet.
     pub(crate) high_watermark: Offset,
-    /// Age of the record asked for; `None` = there is no such record.
+    /// The age of the requested record, or `None` if there is no such record.
     pub(crate) age_ms: Option<u64>,
-    /// First offset at the time asked for; `None` = there is no such record.
+    /// The first offset at or after the requested timestamp, or `None` if there is no such record.
     pub(crate) offset_at_time: Option<Offset>,
 }
 
-/// Partitions that one broker is asked about in one message.
+/// Maximum number of partitions in one request to a broker.
 const ASKED_AT_ONCE: usize = 2_000;
 /// Limits of the scan for the first unread record: the number of reads, and the size of each.
 const SKIP_READS_MAX: usize = 18;
 const SKIP_READ_BYTES: usize = 512 << 10;
 
 impl ConsumerGroups {
-    /// Asks the leaders; one answer for each question, in their order.
+    /// Sends each query to its partition's leader. Returns one result per query, in the same order.
     pub(crate) async fn bounds(
         &self,
         image: &MetadataImage,
@@ -89,7 +90,7 @@ fn leader(image: &MetadataImage, of: &TopicPartition) -> Result<BrokerId, ApiErr
     partition.leader_broker().ok_or_else(|| route::elsewhere(image, topic, partition))
 }
 
-/// Answers for the partitions that this broker leads.
+/// Handles the queries for partitions that this broker leads.
 pub(crate) async fn bounds_here(
     api: &ConsumerGroups,
     queries: &[BoundsQuery],
@@ -114,7 +115,7 @@ async fn bounds_of(
     }
     let high_watermark = match linearizable {
         true => replica.read_index(deadline).await?,
-        // What stands behind an open transaction is unread as well.
+        // Records after the start of an open transaction also count as unread.
         false => replica.readable_end(Isolation::Uncommitted),
     };
     let age_ms = match query.age_of {
@@ -139,7 +140,7 @@ pub(crate) async fn age(
         return Ok(None);
     };
     let age = api.now_ms().saturating_sub(replica.taken_ms(offset, header.base_timestamp));
-    // The end of what is known of it may lie ahead.
+    // The recorded append time is an upper bound and can be in the future.
     Ok(Some(u64::try_from(age).unwrap_or(0)))
 }
 

@@ -1,4 +1,4 @@
-//! What a request about groups may contain. Everything here is definite: nothing was changed.
+//! Validation of consumer group requests. Every error from this module is definite: nothing was changed.
 
 use std::collections::BTreeSet;
 
@@ -15,11 +15,11 @@ use wire::topic_pattern::TopicPattern;
 
 use crate::routes::route;
 
-/// Shortest and longest session, in ms.
+/// The allowed range of session timeouts, in milliseconds.
 pub(crate) const SESSION_TIMEOUT_MS: std::ops::RangeInclusive<u32> = 1_000..=1_800_000;
-/// Partitions that one request may name.
+/// Maximum number of partitions in one request.
 pub(crate) const PARTITIONS_MAX: usize = 10_000;
-/// Characters of a refused text that an error repeats.
+/// Maximum number of characters of a rejected value that an error message quotes.
 const SHOWN: usize = 60;
 
 fn invalid(message: impl Into<String>) -> ApiError {
@@ -30,7 +30,7 @@ fn shown(text: &str) -> String {
     text.chars().take(SHOWN).collect()
 }
 
-/// Why a text cannot be a name, if it cannot.
+/// Returns the reason why `text` is not a valid name, or `None` if it is valid.
 fn fault(text: &str) -> Option<String> {
     if text.len() > NAME_BYTES_MAX {
         return Some(format!("the value is {} bytes long, but the limit is {NAME_BYTES_MAX}", text.len()));
@@ -60,7 +60,7 @@ pub(super) fn member_id(text: &str) -> Result<MemberId, ApiError> {
     })
 }
 
-/// A text that people chose, or nothing.
+/// Validates a user-chosen name, which may be empty.
 pub(crate) fn name(field: &str, text: String) -> Result<String, ApiError> {
     match fault(&text) {
         None => Ok(text),
@@ -68,7 +68,7 @@ pub(crate) fn name(field: &str, text: String) -> Result<String, ApiError> {
     }
 }
 
-/// As [`name`]; an empty one is none.
+/// Like [`validate_name`], but treats an empty name as absent.
 pub(crate) fn optional_name(field: &str, text: Option<String>) -> Result<Option<String>, ApiError> {
     text.filter(|text| !text.is_empty()).map(|text| name(field, text)).transpose()
 }
@@ -88,7 +88,7 @@ pub(super) fn assignor(name: Option<&str>) -> Result<Option<Assignor>, ApiError>
     name.map(str::parse).transpose()
 }
 
-/// Whether a member may subscribe to so many topics and patterns.
+/// Checks the limit on the number of topics and patterns in one subscription.
 pub(super) fn subscriptions(count: usize) -> Result<(), ApiError> {
     if count <= SUBSCRIPTIONS_MAX {
         return Ok(());
@@ -98,7 +98,8 @@ pub(super) fn subscriptions(count: usize) -> Result<(), ApiError> {
     Err(ApiError::new(ErrorCode::GroupLimit, message).reason(reason))
 }
 
-/// What every replica would refuse: a member asks again with each heartbeat.
+/// Rejects a subscription that the metadata state machine would reject. Checking here avoids a failing
+/// proposal on each of the member's heartbeats.
 pub(super) fn fits(subscription: &Subscription) -> Result<(), ApiError> {
     subscriptions(subscription.len())?;
     let bytes = subscription.bytes();
@@ -122,7 +123,7 @@ pub(super) fn subscription(topics: Vec<String>, patterns: &[String]) -> Result<S
     Ok(Subscription { topics: topics.into_iter().collect(), patterns })
 }
 
-/// At least one partition and not more than one request may name.
+/// Checks that a request has at least one partition and does not exceed the limit.
 pub(super) fn count(partitions: usize) -> Result<(), ApiError> {
     match partitions {
         0 => Err(invalid("the request must include at least one partition")),
@@ -133,14 +134,14 @@ pub(super) fn count(partitions: usize) -> Result<(), ApiError> {
     }
 }
 
-/// A partition by name.
+/// Resolves a topic name and partition index to a partition id.
 pub(crate) fn partition(image: &MetadataImage, named: &TopicPartition) -> Result<TopicIdPartition, ApiError> {
     let topic = route::topic(image, &named.topic)?;
     let partition = route::partition(topic, named.partition)?.index;
     Ok(TopicIdPartition { topic: topic.id, partition })
 }
 
-/// Partitions by name; those of topics that are gone meanwhile are left out.
+/// Resolves partitions by topic name, skipping those that no longer exist.
 pub(super) fn known_partitions(
     image: &MetadataImage,
     named: &[TopicPartition],
@@ -149,7 +150,7 @@ pub(super) fn known_partitions(
     Ok(named.iter().filter_map(|named| partition(image, named).ok()).collect())
 }
 
-/// The group, which must be there.
+/// The error for a group that does not exist.
 pub(super) fn unknown(group: &GroupId) -> ApiError {
     GroupError::UnknownGroup { group: group.clone() }.into()
 }

@@ -1,4 +1,5 @@
-//! Members of Kafka's classic protocol, as people see members: what consumers say to each other is read for that.
+//! Describes members of Kafka's classic group protocol like any other member, by decoding their consumer
+//! protocol subscriptions and assignments.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,7 +11,7 @@ use wire::ids::{MemberEpoch, MemberId, TopicIdPartition};
 use crate::count;
 use crate::groups::description::GroupMember;
 
-/// Members of the classic protocol with the partitions that they read.
+/// The classic protocol members of a group, and the owner of each assigned partition.
 #[derive(Debug, Default)]
 pub(super) struct ClassicMembers {
     pub(super) members: Vec<GroupMember>,
@@ -31,7 +32,7 @@ impl ClassicMembers {
     }
 }
 
-/// Where a group stands, whatever its members speak.
+/// The phase of a group, whichever protocol its members use.
 pub(super) fn phase(entry: &GroupEntry) -> Phase {
     match entry.classic.as_deref().filter(|classic| !classic.members.is_empty()) {
         None => entry.group.phase(),
@@ -40,20 +41,20 @@ pub(super) fn phase(entry: &GroupEntry) -> Phase {
     }
 }
 
-/// What members of the classic protocol have agreed on, once they have.
+/// The assignor that the classic protocol members selected, or `None` if they have not selected one yet.
 pub(super) fn assignor(entry: &GroupEntry) -> Option<String> {
     let classic = entry.classic.as_deref().filter(|classic| !classic.members.is_empty())?;
     Some(classic.protocol.clone()).filter(|name| !name.is_empty())
 }
 
-/// Names of the topics that members of the classic protocol subscribe to.
+/// The names of the topics that the classic protocol members subscribe to.
 pub(super) fn topics(entry: &GroupEntry) -> BTreeSet<String> {
     let Some(classic) = entry.classic.as_deref() else { return BTreeSet::new() };
     classic.members.values().flat_map(|member| subscribed(classic, member)).collect()
 }
 
 fn subscribed(classic: &ClassicGroup, member: &ClassicMember) -> Vec<String> {
-    // Others than consumers say what only they understand.
+    // The metadata of other protocol types is opaque to the broker.
     let consumes = classic.protocol_type == "consumer";
     let topics = consumes.then(|| member_topics(member.metadata(&classic.protocol))).flatten();
     topics.unwrap_or_default()

@@ -1,4 +1,4 @@
-//! Groups as operators see them.
+//! Lists and describes consumer groups.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,49 +16,49 @@ use crate::groups::description::{GroupDescription, GroupMember, GroupPartition, 
 use crate::groups::{ConsumerGroups, assignment, check, classic_members};
 use crate::{Operation, RequestContext, count};
 
-/// Groups that one request may describe.
+/// Maximum number of groups in one describe request.
 const DESCRIBED_MAX: usize = 1_000;
 
 impl GroupSummary {
-    /// Name of how its partitions are shared out.
+    /// The name of the assignor that the group uses.
     #[must_use]
     pub fn assignor_name(&self) -> &str {
         self.own_assignor.as_deref().unwrap_or_else(|| self.assignor.name())
     }
 }
 
-/// Groups to describe.
+/// A request to describe consumer groups.
 #[derive(Debug, Clone, Default)]
 pub struct DescribeGroupsRequest {
-    /// Their ids.
+    /// The group ids.
     pub groups: Vec<String>,
-    /// Ask the partitions' leaders how far each group is behind.
+    /// If true, query the partition leaders and include each group's lag.
     pub lag: bool,
 }
 
-/// Groups that were asked for.
+/// The response to a [`DescribeGroupsRequest`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GroupDescriptions {
-    /// The broker that keeps the sessions, if one is known.
+    /// The group coordinator, if one is known.
     pub coordinator: Option<BrokerId>,
-    /// The groups, in the order in which they were named.
+    /// The results, in the order of the request.
     pub groups: Vec<NamedGroup>,
 }
 
-/// What there is under an id that was asked for.
+/// The result of describing one group id.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NamedGroup {
-    /// The id.
+    /// The requested group id.
     pub id: GroupId,
-    /// The group, or why there is none.
+    /// The group's description, or the error if the group cannot be described.
     pub result: Result<GroupDescription, ApiError>,
 }
 
 impl ConsumerGroups {
-    /// All groups whose id contains a text.
+    /// Lists the groups whose id contains `filter` and that are visible to the caller.
     ///
     /// # Errors
-    /// Those of every request.
+    /// Only the errors common to all requests.
     pub fn list_groups(&self, context: &RequestContext, filter: &str) -> Result<Vec<GroupSummary>, ApiError> {
         self.admit(context, Operation::ListGroups, &[])?;
         let image = self.parts().metadata.image();
@@ -70,10 +70,10 @@ impl ConsumerGroups {
         Ok(wanted.map(|(id, entry)| summary(&image, id, entry)).collect())
     }
 
-    /// Groups with members, assignment and offsets, and if wanted how far they are behind.
+    /// Describes groups with their members, assignment, offsets and, if requested, lag.
     ///
     /// # Errors
-    /// An id that cannot be, or too many.
+    /// If a group id is invalid, or the request has no groups or too many.
     pub fn describe_groups(
         &self,
         context: &RequestContext,
@@ -112,7 +112,8 @@ impl ConsumerGroups {
     }
 }
 
-/// Every partition of the topics that the group reads: where it has no offset yet, it begins, and is behind, all the same.
+/// All partitions of the topics that the group consumes, including those without a committed offset, which
+/// also count toward lag.
 pub(super) fn partitions_of(image: &MetadataImage, entry: &GroupEntry) -> BTreeSet<TopicIdPartition> {
     let partitions = |(topic, known): (TopicId, &'_ Arc<Topic>)| {
         let all = known.partitions.iter().map(|one| one.index);
@@ -121,8 +122,8 @@ pub(super) fn partitions_of(image: &MetadataImage, entry: &GroupEntry) -> BTreeS
     topics_of(image, entry).into_iter().flat_map(partitions).collect()
 }
 
-/// Topics of which something is assigned or has an offset, by id. In the place of a deleted one stands the topic that has its
-/// name now: the group's members ask for names.
+/// The topics that the group subscribes to, is assigned or has offsets for, by id. A deleted topic is
+/// replaced by the current topic of the same name, because members subscribe by name.
 pub(super) fn topics_of<'a>(
     image: &'a MetadataImage,
     entry: &GroupEntry,
@@ -181,7 +182,7 @@ fn describe(image: &MetadataImage, id: &GroupId) -> Result<GroupDescription, Api
     })
 }
 
-/// How often members of Kafka's classic protocol have met.
+/// The generation of the classic protocol group, or 0 if there is none.
 fn met(entry: &GroupEntry) -> Generation {
     let generation = entry.classic.as_ref().and_then(|classic| u64::try_from(classic.generation).ok());
     Generation(generation.unwrap_or(0))
@@ -203,7 +204,7 @@ fn partition(
     Some(GroupPartition { of, owner, next_owner, committed, is_later, loss, position: None })
 }
 
-/// The owner, and the other member that the partition goes to.
+/// Returns the current owner and, if the partition is moving to another member, the next owner.
 fn holders(slot: Slot) -> (Option<MemberId>, Option<MemberId>) {
     let owner = slot.owner.map(|owner| owner.member);
     (owner, slot.target.filter(|target| Some(*target) != owner))

@@ -1,114 +1,119 @@
-//! A group as people see it.
+//! The types that describe a consumer group to clients and operators.
 
 use engine::group::{Assignor, Committed, Loss, Member, Phase, Rebalance};
 use wire::api_error::ApiError;
 use wire::ids::{Generation, GroupId, MemberEpoch, MemberId, Offset, TopicPartition};
 
-/// A group in one line.
+/// A summary of a consumer group, as shown in a list of groups.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GroupSummary {
-    /// Its id.
+    /// The group id.
     pub id: GroupId,
-    /// Where it stands.
+    /// The group's current phase.
     pub phase: Phase,
-    /// Its members do not read.
+    /// True if the group is paused.
     pub paused: bool,
-    /// Number of its members.
+    /// The number of members.
     pub members: u32,
-    /// How its partitions are shared out by the brokers.
+    /// The broker-side assignor.
     pub assignor: Assignor,
-    /// How its members share them out, where they do that themselves: what they have agreed on in Kafka's classic protocol.
+    /// The client-side assignor, if the members use Kafka's classic protocol and have selected one.
     pub own_assignor: Option<String>,
-    /// Rebalances so far.
+    /// The number of rebalances so far.
     pub generation: Generation,
-    /// Number of partitions of the topics that it reads.
+    /// The total number of partitions in the topics that the group consumes.
     pub partitions: u32,
-    /// Names of the topics of which it has a partition or an offset.
+    /// The names of the topics in which the group has an assigned partition or a committed offset.
     pub topics: Vec<String>,
-    /// Since when it has neither members nor commits; `None` = it has members. Unit: ms since 1970.
+    /// Since when the group has had no members and no commits, in Unix milliseconds. `None` if it has
+    /// members.
     pub idle_since_ms: Option<i64>,
 }
 
 /// A member of a group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GroupMember {
-    /// Its id.
+    /// The member id.
     pub id: MemberId,
-    /// What it said of itself.
+    /// The member's client details and subscription.
     pub member: Member,
-    /// Number of partitions that it owns.
+    /// The number of partitions that the member owns.
     pub partitions: u32,
 }
 
 /// A group with its members and partitions.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GroupDescription {
-    /// The group in one line.
+    /// The group's summary.
     pub summary: GroupSummary,
-    /// Changes of its assignment so far.
+    /// The group epoch, which increases with each change of the assignment.
     pub epoch: MemberEpoch,
-    /// Its last rebalance.
+    /// The most recent rebalance.
     pub last_rebalance: Option<Rebalance>,
-    /// Its members.
+    /// The group's members.
     pub members: Vec<GroupMember>,
-    /// Its partitions.
+    /// The partitions that the group consumes.
     pub partitions: Vec<GroupPartition>,
-    /// How far it is behind; `None` = nobody asked, or a leader did not answer.
+    /// The total lag. `None` if lag was not requested or a partition leader did not respond.
     pub lag: Option<Lag>,
 }
 
-/// A partition that a group reads.
+/// A partition that a group consumes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GroupPartition {
-    /// The partition.
+    /// The topic and partition.
     pub of: TopicPartition,
-    /// Who owns it.
+    /// The member that owns the partition.
     pub owner: Option<MemberId>,
-    /// Who gets it once the owner has let go.
+    /// The member that receives the partition once the owner releases it.
     pub next_owner: Option<MemberId>,
-    /// What is committed.
+    /// The committed offset.
     pub committed: Option<Committed>,
-    /// It came after the group began, which reads it from its first record.
+    /// True if the partition was created after the group started consuming. The group reads such a partition
+    /// from its first record.
     pub is_later: bool,
-    /// The records that the group is recorded to have lost here.
+    /// The recorded count of records that were deleted from this partition before the group consumed them.
     pub loss: Loss,
-    /// How far the group is behind here, by the word of the partition's leader; `None` = nobody asked.
+    /// The group's lag in this partition, as reported by the partition leader. `None` if lag was not
+    /// requested.
     pub position: Option<Result<GroupPosition, ApiError>>,
 }
 
-/// Where a group stands in a partition.
+/// A group's lag in one partition, with the partition's offset range.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct GroupPosition {
-    /// First offset that is stored.
+    /// The log start offset.
     pub log_start: Offset,
-    /// First offset that cannot be read yet.
+    /// The first offset that is not readable yet.
     pub high_watermark: Offset,
-    /// How far the group is behind.
+    /// The group's lag.
     pub lag: Lag,
     /// False if the group has read everything, even if `lag` still counts transaction markers and aborted records.
     pub has_unread: bool,
 }
 
-/// Lag of one partition, or of several: records add up, the longest time counts.
+/// The lag in one partition or across several. Record counts are summed, and the time is the maximum.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Lag {
-    /// Records that are stored and not committed.
+    /// The number of stored records at or after the committed offset.
     pub records: u64,
-    /// Age of the oldest of them; 0 = there is none.
+    /// The age of the oldest of these records in milliseconds, or 0 if there are none.
     pub ms: u64,
-    /// Records that were removed before they were committed, in total.
+    /// The total number of records that were deleted before the group committed them.
     pub lost: u64,
 }
 
 impl Lag {
-    /// The lag of a partition whose next record is `next`; what was removed from its log is lost.
+    /// Computes the lag in a partition where `next` is the next offset to consume. Records between `next` and
+    /// `log_start` count as lost.
     pub(super) fn of(next: u64, log_start: u64, high_watermark: u64, age_ms: Option<u64>) -> Self {
         let records = high_watermark.saturating_sub(next.max(log_start));
         let ms = age_ms.filter(|_| records > 0).unwrap_or(0);
         Self { records, ms, lost: log_start.saturating_sub(next) }
     }
 
-    /// Includes the group's recorded loss in `lost`. `next` and `log_start` are those given to [`Lag::of`].
+    /// Includes the group's recorded loss in `lost`. `next` and `log_start` are the values passed to
+    /// [`Lag::from_offsets`].
     pub(super) fn with_loss(self, loss: &Loss, next: Offset, log_start: Offset) -> Self {
         Self { lost: loss.records.saturating_add(loss.uncounted(next, log_start)), ..self }
     }

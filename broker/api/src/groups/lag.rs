@@ -1,4 +1,4 @@
-//! How far a group is behind: in records, and in time.
+//! Computes consumer group lag, in records and in time.
 
 use engine::metadata::image::MetadataImage;
 use tokio::time::Instant;
@@ -9,7 +9,8 @@ use crate::groups::bounds::{Bounds, BoundsQuery};
 use crate::groups::description::{GroupDescription, GroupPartition, GroupPosition, Lag};
 
 impl ConsumerGroups {
-    /// Asks the leaders of all partitions of these groups and fills in what they say.
+    /// Queries the leaders of all partitions of these groups and fills in the lag per partition and per
+    /// group.
     pub(super) async fn fill_lag(
         &self,
         image: &MetadataImage,

@@ -1,5 +1,5 @@
-//! Lag of groups in `/metrics`: each broker tells of the partitions that it leads, so that the numbers of all brokers
-//! together are those of the cluster, and nobody has to be asked.
+//! Consumer group lag in `/metrics`. Each broker reports only the partitions that it leads, so the metrics of
+//! all brokers together cover the cluster and no RPC is needed.
 
 use std::collections::BTreeMap;
 
@@ -14,11 +14,12 @@ use crate::groups::describe::partitions_of;
 use crate::groups::description::Lag;
 use crate::metrics::{GroupLabels, GroupMetrics};
 
-/// Pairs of group and topic that are shown; those with the longest lag come first.
+/// Maximum number of (group, topic) series that are exported. Those with the highest time lag take priority.
 const SERIES_MAX: usize = 1_000;
 
 impl ConsumerGroups {
-    /// Looks at the lag of every group in the partitions that this broker leads.
+    /// Updates the group and transaction gauges, including the lag of every group in the partitions that this
+    /// broker leads.
     pub(crate) async fn measure_groups(&self, metrics: &GroupMetrics) {
         let image = self.parts().metadata.image();
         let groups = image.consumer_groups.all();
@@ -42,7 +43,8 @@ impl ConsumerGroups {
         show(metrics, lags);
     }
 
-    /// Lag in one partition of which `next` is to be read, if this broker leads it.
+    /// The lag in one partition where `next` is the next offset to consume. Returns `None` unless this broker
+    /// leads the partition.
     async fn lag_here(&self, next: Option<Offset>, at: TopicIdPartition, loss: &Loss) -> Option<Lag> {
         let replica = self.parts().partitions.get(at.topic, at.partition).filter(|one| one.is_leader())?;
         let (start, end) = (replica.log_start(), replica.readable_end(Isolation::Uncommitted));

@@ -1,4 +1,5 @@
-//! What changed in the groups between two looks at the metadata: who came and went, and how far they read.
+//! Compares two metadata images to find the members that joined or left a group and the progress of committed
+//! offsets.
 
 use std::sync::Arc;
 
@@ -8,16 +9,16 @@ use wire::ids::{MemberId, TopicIdPartition};
 
 use crate::groups::describe::partitions_of;
 
-/// A member that came or went.
+/// A member that joined or left a group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct MemberChange {
     pub(crate) group: String,
-    /// What it calls itself.
+    /// The member's client id.
     pub(crate) client: String,
     pub(crate) came: bool,
 }
 
-/// Members that came or went between two images.
+/// Returns the members that joined or left between two images.
 pub(crate) fn member_changes(before: &MetadataImage, now: &MetadataImage) -> Vec<MemberChange> {
     let mut changes = Vec::new();
     for (id, entry) in now.consumer_groups.all() {
@@ -48,7 +49,8 @@ fn clients(entry: &GroupEntry) -> Vec<(MemberId, &str)> {
     members.chain(classic.map(|(id, member)| (*id, member.client_id.as_str()))).collect()
 }
 
-/// What a group has committed of each partition that it reads, with how much of that is new since an earlier image.
+/// For each partition that a group consumes, returns the committed offset and how far it has advanced since
+/// the image `before`.
 pub(crate) fn commits<'a>(
     before: &'a MetadataImage,
     now: &'a MetadataImage,

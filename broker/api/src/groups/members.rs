@@ -1,4 +1,4 @@
-//! Members: they join, stay in touch, and leave.
+//! Group membership: join, heartbeat and leave.
 
 use std::time::Duration;
 
@@ -14,111 +14,118 @@ use crate::groups::subscription::WantedTopics;
 use crate::groups::{ConsumerGroups, assignment, check, find, millis};
 use crate::{Operation, RequestContext};
 
-/// A heartbeat waits for at most this part of its member's session: the next one still comes in time.
+/// A heartbeat long-polls for at most the session timeout divided by this, so that the next heartbeat still
+/// arrives in time.
 const WAIT_SHARE: u32 = 3;
-/// A broker whose image does not follow within this time is no help to a member: another one may be.
+/// Time for the local metadata image to catch up during a heartbeat. After that, the member should try
+/// another broker.
 const FOLLOW: Duration = Duration::from_secs(5);
 
-/// What somebody who wants to be a member says; a member may say it again to want something else. The client id of the
-/// request's context becomes the member's name.
+/// A request to join a group. An existing member can send it again to change its subscription. The client id
+/// in the request context becomes the member's name.
 #[derive(Debug, Clone, Default)]
 pub struct JoinGroupRequest {
-    /// The group; it comes to be with its first member.
+    /// The group id. The group is created when its first member joins.
     pub group: String,
-    /// A random UUID that the member keeps while it lives, so that a retry finds itself; `None` = the broker draws one.
+    /// A random UUID that the member keeps for its lifetime, which makes retries idempotent. If `None`, the
+    /// broker generates one.
     pub member: Option<String>,
-    /// `group.instance.id` of a static member: it keeps its partitions while it restarts.
+    /// The `group.instance.id` of a static member, which keeps its partitions across restarts.
     pub instance: Option<String>,
-    /// What it reads. Who asks by pattern gets what may be read.
+    /// The topics to subscribe to. A pattern matches only topics that the caller is allowed to read.
     pub wanted: WantedTopics,
-    /// Name of the assignor that the member would like.
+    /// The name of the member's preferred assignor.
     pub assignor: Option<String>,
-    /// Silence after which the member is expelled; `None` = as the broker is configured. Unit: ms.
+    /// The member is evicted after this many milliseconds without a heartbeat. `None` uses the broker's
+    /// default.
     pub session_timeout_ms: Option<u32>,
 }
 
-/// What a new member is told.
+/// The response to a successful [`JoinGroupRequest`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct JoinedGroup {
-    /// Its id.
+    /// The member id.
     pub member: MemberId,
-    /// Its epoch, which it sends with whatever it does as a member.
+    /// The member epoch, which the member must send with its later requests.
     pub epoch: MemberEpoch,
-    /// Rebalances of the group so far.
+    /// The number of rebalances of the group so far.
     pub generation: Generation,
-    /// Silence after which it is expelled.
+    /// The member is evicted after this time without a heartbeat.
     pub session_timeout_ms: u32,
-    /// How often it should send a heartbeat.
+    /// How often the member should send a heartbeat.
     pub heartbeat_interval_ms: u32,
-    /// Counted from when it asked, it may assume for this long that it is a member.
+    /// How long the member may assume that it is in the group, measured from when it sent the request.
     pub valid_ms: u32,
-    /// What it reads.
+    /// The member's partition assignment.
     pub assignment: MemberAssignment,
-    /// The broker that coordinates groups, if one is known: what is sent there need not be passed on.
+    /// The group coordinator, if one is known. Requests sent there do not have to be forwarded.
     pub coordinator: Option<BrokerId>,
 }
 
-/// A member as it says who it is.
+/// The id and epoch that a member identifies itself with.
 #[derive(Debug, Clone)]
 pub struct MemberIdentity {
-    /// The id that it was given.
+    /// The member id returned by the join.
     pub id: String,
-    /// The epoch that it was last told, which fences what it sends late.
+    /// The last epoch that the member received. Used to fence stale requests.
     pub epoch: MemberEpoch,
 }
 
-/// A sign of life.
+/// A heartbeat from a group member.
 #[derive(Debug, Clone)]
 pub struct HeartbeatRequest {
-    /// The group.
+    /// The group id.
     pub group: String,
-    /// The member.
+    /// The member that sends the heartbeat.
     pub member: MemberIdentity,
-    /// Partitions that it was told to stop reading, and has.
+    /// The revoked partitions that the member has stopped consuming.
     pub released: Vec<TopicPartition>,
-    /// What it joined with, if there are patterns: topics that came since, or may be read by now, are added. May be left out.
+    /// The subscription that the member joined with, if it has patterns. Matching topics that were created or
+    /// became readable since then are added. May be empty.
     pub wanted: WantedTopics,
-    /// How long to wait for a change of the assignment. A third of the session is a bound, too.
+    /// How long to wait for a change of the assignment. Capped at a third of the session timeout.
     pub wait: Duration,
 }
 
-/// What a living member is told.
+/// The response to a [`HeartbeatRequest`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HeartbeatReply {
-    /// As in [`JoinedGroup`].
+    /// See [`JoinedGroup::epoch`].
     pub epoch: MemberEpoch,
-    /// As in [`JoinedGroup`].
+    /// See [`JoinedGroup::generation`].
     pub generation: Generation,
-    /// As in [`JoinedGroup`].
+    /// See [`JoinedGroup::lease_ms`].
     pub valid_ms: u32,
-    /// What it reads, if that changed since the epoch that it was last told.
+    /// The new assignment, if it changed since the epoch in the request.
     pub assignment: Option<MemberAssignment>,
-    /// As in [`JoinedGroup`].
+    /// See [`JoinedGroup::coordinator`].
     pub coordinator: Option<BrokerId>,
 }
 
-/// The end of a membership.
+/// A request to leave a group.
 #[derive(Debug, Clone)]
 pub struct LeaveGroupRequest {
-    /// The group.
+    /// The group id.
     pub group: String,
-    /// Id of the member.
+    /// The member id.
     pub member: String,
-    /// Only for a static member: it comes back, and keeps its partitions until its session ends.
+    /// For static members only: the member intends to rejoin, and keeps its partitions until its session
+    /// expires.
     pub keep_place: bool,
 }
 
 impl ConsumerGroups {
-    /// An id for a new member. Whoever has one before it joins can take itself out again also if it never hears that it is in.
+    /// Generates an id for a new member. A caller that has the id before it joins can leave the group even if
+    /// it never receives the join response.
     pub fn new_member_id(&self) -> MemberId {
         MemberId(self.parts().seams.random.uuid())
     }
 
-    /// Takes a member into a group, or changes what it wants.
+    /// Adds a member to a group, or updates the subscription of an existing member.
     ///
     /// # Errors
-    /// What is wrong with the request; `GroupLimit`, `InstanceIdInUse`; `NotCoordinator`, `NoQuorum` or `OutcomeUnknown`,
-    /// after which the same request with the same member id may be sent again.
+    /// Validation errors, `GroupLimit` or `InstanceIdInUse`. After `NotCoordinator`, `NoQuorum` or
+    /// `OutcomeUnknown`, the request can be retried with the same member id.
     pub fn join_group(
         &self,
         context: &RequestContext,
@@ -173,14 +180,16 @@ impl ConsumerGroups {
         })
     }
 
-    /// Keeps a member's session alive, takes back what it lets go of, and waits for news.
+    /// Renews a member's session, releases the partitions that it has stopped consuming, and long-polls for a
+    /// new assignment.
     ///
     /// # Errors
-    /// `UnknownGroup`, `UnknownMember` or `FencedMemberEpoch`: it is no member any more and owns nothing;
-    /// `NotCoordinator` if it is not known whether it is: ask another broker.
+    /// `UnknownGroup`, `UnknownMember` or `FencedMemberEpoch` if the member is no longer in the group and
+    /// owns no partitions. `NotCoordinator` if this broker cannot determine that; the client should try
+    /// another broker.
     ///
     /// # Cancel safety
-    /// Dropping the future does not take anything back.
+    /// Dropping the future does not undo changes that were already submitted.
     pub fn heartbeat(
         &self,
         context: &RequestContext,
@@ -190,7 +199,8 @@ impl ConsumerGroups {
         self.serve(self.admit(&context, Operation::Heartbeat, &[&request.group]), async move {
             let group = check::group_id(&request.group)?;
             let (member, told) = (check::member_id(&request.member.id)?, request.member.epoch);
-            // First, so that no later subscription is overtaken. Whoever cannot have more topics keeps its session.
+            // Do this first, so that it cannot overwrite a later subscription. If adding topics fails, the
+            // member still keeps its session.
             if let Err(error) =
                 self.find_topics(&context, (&group, member, told), request.wanted, deadline).await
             {
@@ -202,7 +212,7 @@ impl ConsumerGroups {
                 let release = GroupCommand::Release { member, epoch: told, partitions };
                 self.change_group(&group, release, deadline).await?;
             }
-            // Before the session is told of: what changes from here on rings.
+            // Subscribe before renewing the session, so that no change from this point on is missed.
             let mut changes = self.parts().metadata.group_changes(group.clone());
             let lease = self.hear_member(&group, member, deadline.min(Instant::now() + FOLLOW)).await?;
             let until = deadline.min(Instant::now() + request.wait);
@@ -237,10 +247,10 @@ impl ConsumerGroups {
         })
     }
 
-    /// Takes a member out of its group. One that is gone already is fine.
+    /// Removes a member from its group. Succeeds if the member has already left.
     ///
     /// # Errors
-    /// `UnknownGroup`, or as a change of the metadata fails.
+    /// `UnknownGroup`, or any error of a metadata change.
     pub fn leave_group(
         &self,
         context: &RequestContext,

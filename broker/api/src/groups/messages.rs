@@ -1,4 +1,4 @@
-//! Questions about the ends of partitions on the way between brokers.
+//! The inter-broker RPC that queries a leader for the offset ranges of its partitions.
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -13,7 +13,7 @@ use crate::routes::relay::{ANSWER_WITHIN, damaged, encode};
 
 pub(crate) const BOUNDS: u8 = 3;
 
-/// Answers [`BOUNDS`].
+/// Handles an [`OFFSET_RANGES_RPC`] request from another broker.
 pub(crate) async fn answer(api: &ConsumerGroups, body: Bytes) -> Result<Bytes, String> {
     let request = internal::BoundsRequest::decode(body).map_err(|error| error.to_string())?;
     let queries: Vec<BoundsQuery> = request.partitions.into_iter().map(query_in).collect();
@@ -23,7 +23,8 @@ pub(crate) async fn answer(api: &ConsumerGroups, body: Bytes) -> Result<Bytes, S
 }
 
 impl ConsumerGroups {
-    /// Asks the broker that leads partitions where they stand; one answer for each question, in their order.
+    /// Requests offset ranges from the broker that leads the partitions. Returns one result per query, in the
+    /// same order.
     pub(crate) async fn ask_bounds(
         &self,
         broker: BrokerId,

@@ -1,6 +1,8 @@
-//! Consumer groups: members, heartbeats, offsets, lag. Any broker answers; the metadata leader coordinates.
+//! The consumer group layer: membership, heartbeats, committed offsets and lag. Any broker accepts these
+//! requests; the metadata leader is the group coordinator.
 //!
-//! Requests carry names and ids as clients sent them: what they may be is checked here, once for all doors.
+//! Requests carry names and ids exactly as clients sent them. They are validated here, once for all protocol
+//! frontends.
 
 mod admin;
 mod assignment;
@@ -62,11 +64,11 @@ pub use subscription::WantedTopics;
 pub use transactions::BeginProducerRequest;
 pub(crate) use transactions::other_answer;
 
-/// The floor of consumer groups. Cheap to clone.
+/// The API layer for consumer groups and transactions. Cheap to clone.
 #[derive(Clone)]
 pub struct ConsumerGroups {
     records: Records,
-    /// By which members subscribe, while this broker coordinates them.
+    /// The regular expressions that members subscribe with, kept while this broker is the coordinator.
     pub(crate) expressions: Arc<Expressions>,
 }
 
@@ -83,12 +85,12 @@ impl ConsumerGroups {
         Self { records, expressions: Arc::default() }
     }
 
-    /// Where members should send their calls.
+    /// The broker that members should send their requests to.
     pub(crate) fn coordinator(&self) -> Option<BrokerId> {
         self.parts().metadata.coordinator()
     }
 
-    /// Changes a group; this broker's image shows the change when this returns.
+    /// Applies a command to a group. When this returns, the local metadata image includes the change.
     pub(crate) async fn change_group(
         &self,
         id: &GroupId,
@@ -98,8 +100,9 @@ impl ConsumerGroups {
         self.change(Command::Group { id: id.clone(), command }, deadline).await
     }
 
-    /// Tells the coordinator of a member and waits until this broker knows what the coordinator knew. Returns how long
-    /// the member may take itself for one.
+    /// Renews a member's session at the coordinator, then waits until the local metadata image has caught up
+    /// with the coordinator's. Returns the lease: how long the member may assume that it is still in the
+    /// group.
     pub(crate) async fn hear_member(
         &self,
         group: &GroupId,
@@ -114,7 +117,7 @@ impl ConsumerGroups {
         }
         match touched.lease {
             Some(lease) => Ok(lease),
-            // The image says whether the group or only the member is gone.
+            // Use the image to report whether the whole group or only the member no longer exists.
             None => {
                 find(&metadata.image(), group, member)?;
                 Err(GroupError::UnknownMember { member }.into())
@@ -123,7 +126,7 @@ impl ConsumerGroups {
     }
 }
 
-/// A member in its group.
+/// A group member together with its group, borrowed from a metadata image.
 struct Found<'a> {
     name: &'a GroupId,
     group: &'a Group,
@@ -133,7 +136,7 @@ struct Found<'a> {
 }
 
 impl Found<'_> {
-    /// The epoch that the member must be told.
+    /// The epoch to report to the member.
     fn epoch(&self) -> MemberEpoch {
         self.member.epoch
     }

@@ -19,82 +19,86 @@ use crate::groups::bounds::{Bounds, BoundsQuery};
 use crate::groups::{ConsumerGroups, MemberIdentity, assignment, check};
 use crate::{Operation, RequestContext};
 
-/// Leaders that do not say within this time where their partitions end do not hold up a commit.
+/// Timeout for querying offset ranges from partition leaders, so that an unresponsive leader does not block a
+/// commit.
 const ENDS_WITHIN: Duration = Duration::from_secs(3);
-/// Offsets, and bytes of their texts, that go in one command: many clients' share one entry.
+/// Limits on the offsets and the commit metadata bytes in one command. Commands from many clients share one
+/// Raft entry.
 const CHUNK_OFFSETS: usize = 4_096;
 const CHUNK_BYTES: usize = 256 << 10;
 
-/// Offsets to commit.
+/// A request to commit offsets.
 #[derive(Debug, Clone)]
 pub struct CommitOffsetsRequest {
-    /// The group.
+    /// The group id.
     pub group: String,
-    /// The member that read the records; `None` = a tool, which may commit while the group has no members.
+    /// The member that consumed the records. `None` for an admin tool, which may commit only while the group
+    /// has no members.
     pub member: Option<MemberIdentity>,
-    /// One for each partition; of a partition that is named twice the later one counts.
+    /// One offset per partition. If a partition appears twice, the later entry wins.
     pub offsets: Vec<PartitionCommit>,
 }
 
-/// The offset of one partition.
+/// The offset to commit for one partition.
 #[derive(Debug, Clone)]
 pub struct PartitionCommit {
-    /// The partition.
+    /// The topic and partition.
     pub of: TopicPartition,
-    /// The next record to read: one more than the last that is done.
+    /// The next offset to read: the offset of the last processed record plus one.
     pub offset: Offset,
-    /// Leader epoch of the last record, if it is known.
+    /// The leader epoch of the last processed record, if known.
     pub leader_epoch: Option<LeaderEpoch>,
-    /// The consumer's own text.
+    /// Arbitrary metadata that the consumer stores with the offset.
     pub metadata: String,
 }
 
-/// A partition whose offset was not committed.
+/// A partition whose offset commit was rejected.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RefusedCommit {
-    /// The partition.
+    /// The topic and partition.
     pub of: TopicPartition,
-    /// Why.
+    /// The reason for the rejection.
     pub error: ApiError,
 }
 
-/// Committed offsets that are asked for.
+/// A request to fetch committed offsets.
 #[derive(Debug, Clone, Default)]
 pub struct FetchOffsetsRequest {
-    /// The group.
+    /// The group id.
     pub group: String,
-    /// Empty = all partitions that have an offset.
+    /// The partitions to fetch. If empty, all partitions that have a committed offset.
     pub partitions: Vec<TopicPartition>,
-    /// Prove first that the answer has every commit that was acknowledged before the call.
+    /// If true, the response includes every commit that was acknowledged before the call.
     pub linearizable: bool,
-    /// For members that decide themselves where to begin without an offset: partitions that came after the group began, and have
-    /// none, are answered as if their beginning was committed.
+    /// For members that apply their own offset reset policy. If true, a partition that was created after the
+    /// group started consuming and has no committed offset is reported with its log start offset.
     pub begins_later: bool,
-    /// Offsets that an open transaction may still change are `OffsetUndecided`.
+    /// If true, an offset that an open transaction may still change is reported as `OffsetUndecided`.
     pub stable: bool,
 }
 
-/// Who commits, and by whose rules.
+/// The sender of a commit, which determines the protocol rules that validate it.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum By {
-    /// A member with its epoch, or a tool.
+    /// A native protocol client: a member with its epoch, or `None` for an admin tool.
     Own(Option<(MemberId, MemberEpoch)>),
-    /// A client of Kafka.
+    /// A Kafka client.
     Kafka(Committer),
 }
 
-/// What is committed for one partition.
+/// The committed offset of one partition.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CommittedOffset {
-    /// The partition.
+    /// The topic and partition.
     pub of: TopicPartition,
-    /// `None` = nothing was committed.
+    /// `Ok(None)` if no offset was committed.
     pub result: Result<Option<Committed>, ApiError>,
 }
 
 impl CommittedOffset {
-    /// Begins a partition at its first record, as its leader says. One that is gone has no beginning. Without a leader nobody can read it
-    /// now, and it must not keep the member from its other partitions: it begins at 0, as all do that lost nothing yet.
+    /// Sets the offset to the log start offset reported by the leader. A deleted partition is left without an
+    /// offset. A partition without a leader cannot be read anyway and must not block the member's other
+    /// partitions, so it gets offset 0, which is correct unless records were already deleted.
     fn begin_at(&mut self, bounds: Result<Bounds, ApiError>, is_led: bool) -> Result<(), ApiError> {
         let offset = match bounds {
             Ok(bounds) => bounds.log_start,
@@ -107,17 +111,18 @@ impl CommittedOffset {
     }
 }
 
-/// Committed offsets to forget.
+/// A request to delete committed offsets.
 #[derive(Debug, Clone, Default)]
 pub struct DeleteOffsetsRequest {
-    /// The group.
+    /// The group id.
     pub group: String,
-    /// Partitions that no member owns.
+    /// The partitions, none of which may be owned by a member.
     pub partitions: Vec<TopicPartition>,
 }
 
 impl ConsumerGroups {
-    /// Fails unless the one who asks may know of the topics of these partitions: like one that is not there.
+    /// Fails unless the caller has the describe permission on the topics of these partitions. Without it, a
+    /// topic is treated as if it did not exist.
     pub(crate) fn may_know<'a>(
         &self,
         context: &RequestContext,
@@ -130,14 +135,14 @@ impl ConsumerGroups {
         self.allow(context, (Right::Describe, ResourceKind::Topic), &topics.into_iter().collect::<Vec<_>>())
     }
 
-    /// Commits offsets; returns the partitions that were refused, each with its reason.
+    /// Commits offsets. Returns the partitions that were rejected, each with its error.
     ///
     /// # Errors
-    /// `UnknownGroup`, `UnknownMember`, `FencedMemberEpoch`, `NotOwner` for all of them; `OutcomeUnknown`, after which
-    /// the same may be committed again.
+    /// `UnknownGroup`, `UnknownMember`, `FencedMemberEpoch` or `NotOwner` if the whole request is rejected.
+    /// After `OutcomeUnknown`, the same commit can be retried.
     ///
     /// # Cancel safety
-    /// Dropping the future does not take the commit back.
+    /// Dropping the future does not undo the commit.
     pub fn commit_offsets(
         &self,
         context: &RequestContext,
@@ -151,14 +156,14 @@ impl ConsumerGroups {
         })
     }
 
-    /// As [`ConsumerGroups::commit_offsets`], for offsets that people typed: those beyond the end of their partitions are refused. The leaders
-    /// know the ends; an offset for which none answers is committed as it is.
+    /// Like [`ConsumerGroups::commit_offsets`], for offsets entered by hand: an offset beyond the end of its
+    /// partition is rejected. If the partition leader does not respond, the offset is committed unchecked.
     ///
     /// # Errors
-    /// As [`ConsumerGroups::commit_offsets`].
+    /// Same as [`ConsumerGroups::commit_offsets`].
     ///
     /// # Cancel safety
-    /// As [`ConsumerGroups::commit_offsets`].
+    /// Same as [`ConsumerGroups::commit_offsets`].
     pub fn commit_offsets_up_to_end(
         &self,
         context: &RequestContext,
@@ -192,7 +197,7 @@ impl ConsumerGroups {
         self.commit(&group, By::Own(by), request.offsets, deadline).await
     }
 
-    /// Commits offsets; returns the partitions that were refused, each with its reason.
+    /// Commits offsets. Returns the partitions that were rejected, each with its error.
     pub(crate) async fn commit(
         &self,
         group: &GroupId,
@@ -216,13 +221,14 @@ impl ConsumerGroups {
         Ok(refused)
     }
 
-    /// The offsets that lie beyond the ends of their partitions.
+    /// Returns a rejection for each offset that is beyond the end of its partition.
     async fn beyond_ends(&self, offsets: &[PartitionCommit], deadline: Instant) -> Vec<RefusedCommit> {
         let image = self.parts().metadata.image();
         let deadline = deadline.min(Instant::now() + ENDS_WITHIN);
         let mut beyond: Vec<(&PartitionCommit, Offset)> =
             offsets.iter().map(|commit| (commit, Offset(0))).collect();
-        // A new leader learns its end late. Only an offset that is too large has it prove where the end is.
+        // A new leader's high watermark can be stale. Only the offsets that appear too large are rechecked
+        // with a linearizable read.
         for linearizable in [false, true] {
             let query =
                 |of: &TopicPartition| BoundsQuery { of: of.clone(), age_of: None, timestamp_ms: None };
@@ -274,10 +280,10 @@ impl ConsumerGroups {
         Ok(named.collect())
     }
 
-    /// What is committed; all of it if no partition is named.
+    /// Returns the committed offsets of the requested partitions, or of all partitions if none are given.
     ///
     /// # Errors
-    /// `UnknownGroup`; `NotCoordinator` if `linearizable` cannot be had.
+    /// `UnknownGroup`; `NotCoordinator` if a linearizable read is requested but not possible.
     pub fn fetch_offsets(
         &self,
         context: &RequestContext,
@@ -330,8 +336,9 @@ impl ConsumerGroups {
         })
     }
 
-    /// Fills in the beginnings of partitions that came after the group began. Fails while a leader does not say where that is: without an
-    /// answer the member would begin at the end, and from a guess it might have to go there.
+    /// Fills in the log start offset for partitions that were created after the group started consuming.
+    /// Fails if a live leader does not report that offset: with no offset the member would start at the end,
+    /// and a guessed one could be out of range and reset it to the end.
     async fn begin_later(
         &self,
         image: &MetadataImage,
@@ -356,7 +363,7 @@ impl ConsumerGroups {
         later.iter_mut().zip(bounds).try_for_each(|(one, bounds)| one.begin_at(bounds, is_led(&one.of)))
     }
 
-    /// Forgets committed offsets of partitions that nobody owns.
+    /// Deletes the committed offsets of partitions that no member owns.
     ///
     /// # Errors
     /// `UnknownGroup`, `GroupNotEmpty` if a member owns one of them; `OutcomeUnknown`.
@@ -378,7 +385,7 @@ impl ConsumerGroups {
     }
 }
 
-/// Who commits by Altair's own protocol.
+/// Builds the `Committer` for a commit over Altair's native protocol.
 pub(crate) fn committer_of(member: Option<MemberIdentity>) -> Result<Committer, ApiError> {
     let Some(member) = member else { return Ok(Committer::Nobody) };
     Ok(Committer::Member { member: check::member_id(&member.id)?, epoch: member.epoch })
@@ -390,13 +397,14 @@ fn undecided(of: &TopicPartition) -> ApiError {
     ApiError::new(ErrorCode::OffsetUndecided, message).retry_after_ms(100)
 }
 
-/// Offsets in pieces that fit into one command.
+/// Splits offsets into chunks that each fit into one metadata command.
 #[derive(Default)]
 struct Chunks {
     full: Vec<Vec<CommitOffset>>,
     open: Vec<CommitOffset>,
     bytes: usize,
-    /// Where a partition stands: of a partition that is named twice the later word counts.
+    /// The chunk index and the position within that chunk of each partition, so that a later offset for the
+    /// same partition replaces the earlier one.
     places: BTreeMap<TopicIdPartition, (usize, usize)>,
 }
 

@@ -1,4 +1,4 @@
-//! Transactions for people: what is known of each, and which hold up readers for long.
+//! Describes transactions to operators, and finds long-running transactions that block consumers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,31 +15,31 @@ use crate::groups::ConsumerGroups;
 use crate::groups::describe::topics_of;
 use crate::{Operation, RequestContext};
 
-/// Nobody is told of a transaction that is younger. Unit: ms.
+/// Minimum time before a transaction is reported as stuck.
 const STUCK_AFTER_MS: i64 = 10_000;
-/// Transactions that are told of.
+/// Maximum number of stuck transactions that are reported.
 const STUCK_TOLD_MAX: usize = 5;
-/// Partitions, and readers, that one sentence names.
+/// Maximum number of partitions, and of consumers, listed in one finding.
 const NAMED_MAX: usize = 3;
 
-/// What is known under a transactional id.
+/// The state of one transactional id.
 #[derive(Debug, Clone)]
 pub struct TransactionDescription {
     /// The transactional id.
     pub id: String,
-    /// Who may write, and how far its transaction is.
+    /// The current producer and the state of its transaction.
     pub state: Arc<Transaction>,
-    /// The partitions of its transaction.
+    /// The partitions in the current transaction.
     pub partitions: Vec<TopicPartition>,
-    /// Groups and queues that read these partitions, and wait for its end.
+    /// The groups and queues that consume these partitions and are blocked until the transaction ends.
     pub waiting: Vec<String>,
 }
 
 impl ConsumerGroups {
-    /// What is known under transactional ids, of all if none is named.
+    /// Describes the given transactional ids, or all of them if `ids` is empty.
     ///
     /// # Errors
-    /// Those of every request.
+    /// Only the errors common to all requests.
     pub fn describe_transactions(
         &self,
         context: &RequestContext,
@@ -63,8 +63,9 @@ impl ConsumerGroups {
     }
 }
 
-/// Transactions that have held up readers for half of the time after which they are aborted, or cannot end: the oldest, each in a sentence.
-/// The sentences name only the resources that are visible to the caller.
+/// Returns a one-line health finding for each of the oldest stuck transactions: those that have been open for
+/// more than half of their timeout, or that cannot finish ending. The findings name only the resources that
+/// are visible to the caller.
 pub(crate) fn stuck(
     image: &MetadataImage,
     now_ms: i64,
@@ -129,10 +130,10 @@ fn visible_partitions_and_readers(
     (partitions, readers)
 }
 
-/// Groups with members, and queues, that read the topics of these partitions.
+/// Returns the non-empty groups and the queues that consume the topics of these partitions.
 fn readers(image: &MetadataImage, places: &[TopicIdPartition]) -> Vec<String> {
     if places.is_empty() {
-        // Of most ids nothing is open, and there may be many.
+        // Fast path: there can be many transactional ids, and most have no open transaction.
         return Vec::new();
     }
     let topics: BTreeMap<TopicId, &String> =
@@ -147,7 +148,7 @@ fn readers(image: &MetadataImage, places: &[TopicIdPartition]) -> Vec<String> {
     all.into_iter().collect()
 }
 
-/// A partition by the name of its topic.
+/// Resolves a partition's topic id to the topic name, even if the topic is deleted.
 pub(super) fn name_of(image: &MetadataImage, at: &TopicIdPartition) -> Option<TopicPartition> {
     let topic = image.topic_by_id(at.topic)?.name.clone();
     Some(TopicPartition { topic, partition: at.partition })

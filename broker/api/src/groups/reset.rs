@@ -1,4 +1,5 @@
-//! Moving committed offsets: to an end, an offset, a time, or by a number of records.
+//! Resets committed offsets: to the start or end of the log, to an offset or a timestamp, or by a number of
+//! records.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,66 +16,68 @@ use crate::groups::{ConsumerGroups, assignment, check, describe};
 use crate::routes::route;
 use crate::{Operation, RequestContext};
 
-/// Committed offsets to move.
+/// A request to reset a group's committed offsets.
 #[derive(Debug, Clone)]
 pub struct ResetOffsetsRequest {
-    /// The group.
+    /// The group id.
     pub group: String,
-    /// What is moved; empty = everything that the group has committed or assigned.
+    /// The partitions to reset. If empty, all partitions of the topics that the group consumes.
     pub scope: Vec<ResetScope>,
-    /// Where to.
+    /// The position to reset to.
     pub to: ResetTarget,
-    /// Say where the offsets would go, and change nothing.
+    /// Return the new offsets without committing them.
     pub dry_run: bool,
 }
 
-/// Partitions of one topic.
+/// The partitions of one topic to reset.
 #[derive(Debug, Clone)]
 pub struct ResetScope {
-    /// Name of the topic.
+    /// The topic name.
     pub topic: String,
-    /// Empty = all of its partitions.
+    /// The partitions. If empty, all partitions of the topic.
     pub partitions: Vec<PartitionIndex>,
 }
 
-/// Where an offset goes. Outside of a partition's log it becomes the log's nearest end.
+/// The target of an offset reset. A target outside a partition's log is clamped to the nearest end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ResetTarget {
-    /// The first record that is stored.
+    /// The log start offset.
     Earliest,
-    /// Behind the last record.
+    /// The offset after the last record.
     Latest,
-    /// This offset.
+    /// A specific offset.
     Offset(Offset),
-    /// The first record at or after this time. Unit: ms since 1970.
+    /// The first record at or after this time, in Unix milliseconds.
     TimestampMs(i64),
-    /// This many records on, or back, from the committed offset, or from the log's start where nothing is committed.
+    /// This many records forward (or back, if negative) from the committed offset, or from the log start
+    /// offset if nothing is committed.
     ShiftBy(i64),
     /// This many records before the end.
     BeforeEnd(u64),
 }
 
-/// Where the offset of one partition went, or would go.
+/// The result of an offset reset, or of its dry run, for one partition.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ResetOffset {
-    /// The partition.
+    /// The topic and partition.
     pub of: TopicPartition,
-    /// What was committed; `None` = nothing.
+    /// The previous committed offset, if any.
     pub before: Option<Offset>,
-    /// What is committed now.
+    /// The new committed offset.
     pub after: Offset,
-    /// First offset that is stored.
+    /// The log start offset.
     pub log_start: Offset,
-    /// First offset that cannot be read yet.
+    /// The first offset that is not readable yet.
     pub high_watermark: Offset,
 }
 
 impl ConsumerGroups {
-    /// Moves committed offsets, or says where they would go. A group that is not there comes to be if topics are named.
+    /// Resets committed offsets, or only computes them in a dry run. If the request names topics, a group
+    /// that does not exist is created.
     ///
     /// # Errors
-    /// `UnknownGroup`, `UnknownTopic`, `UnknownPartition`; that of a partition whose leader does not answer, after which
-    /// nothing was moved; `OutcomeUnknown`.
+    /// `UnknownGroup`, `UnknownTopic`, `UnknownPartition` or `OutcomeUnknown`. If a partition leader does not
+    /// respond, that partition's error is returned and no offset is changed.
     pub fn reset_offsets(
         &self,
         context: &RequestContext,
@@ -115,7 +118,7 @@ impl ConsumerGroups {
     }
 }
 
-/// The partitions that are named, or all that the group has something of.
+/// Returns the partitions in `scope` or, if it is empty, all partitions that the group consumes.
 fn scope(
     image: &MetadataImage,
     group: &GroupId,
@@ -140,7 +143,7 @@ fn scope(
     Ok(places.into_iter().filter_map(|at| Some((at, assignment::name(image, at)?))).collect())
 }
 
-/// Where the offset of a partition goes.
+/// Computes the new committed offset of one partition.
 pub(crate) fn moved(
     of: TopicPartition,
     before: Option<Offset>,

@@ -20,7 +20,7 @@ use crate::groups::ConsumerGroups;
 use crate::records::restoring::not_while_restoring;
 use crate::{Operation, RequestContext};
 
-/// With one more batch, a response stays below the message limit.
+/// Maximum bytes per read. Leaves enough headroom for one more batch below the message size limit.
 const READ_BYTES_MAX: u32 = 8 << 20;
 
 /// The transactions that were decided, and the group offsets, at one point of the metadata log.

@@ -1,5 +1,6 @@
-//! What a member reads of what it asks for. A topic by its name it may read, or it does not get in. By pattern it gets all that its user may
-//! read: those that are there when it joins, and later ones by its heartbeats.
+//! Authorizes and resolves a member's subscription. A member can join only if it may read every topic that it
+//! lists by name. A pattern matches the topics that the member's user may read: existing topics at join time,
+//! and later ones through heartbeats.
 
 use std::collections::BTreeSet;
 
@@ -13,24 +14,26 @@ use crate::RequestContext;
 use crate::access::rights::READ_TOPIC;
 use crate::groups::{ConsumerGroups, check};
 
-/// Topics by name and by pattern, as a client sends them.
+/// A subscription as the client sends it: topic names and patterns.
 #[derive(Debug, Clone, Default)]
 pub struct WantedTopics {
-    /// Topics by name, also such as are not there yet.
+    /// Topic names. The topics do not have to exist yet.
     pub topics: Vec<String>,
-    /// Topics by pattern.
+    /// Topic patterns.
     pub patterns: Vec<String>,
 }
 
 impl ConsumerGroups {
-    /// Fails unless the one who asks may read the topics by name, and there can be some for each pattern.
+    /// Fails unless the caller may read every named topic, and each pattern can match a topic that the caller
+    /// may read.
     pub(super) fn may_join(&self, context: &RequestContext, wanted: &WantedTopics) -> Result<(), ApiError> {
         let names: Vec<&str> = wanted.topics.iter().map(String::as_str).collect();
         self.allow(context, READ_TOPIC, &names)?;
         wanted.patterns.iter().try_for_each(|pattern| self.may_read_some(context, pattern))
     }
 
-    /// The subscription of a member. Names take the place of a pattern that covers more than the one who asks may read.
+    /// Builds a member's subscription. A pattern that also covers topics the caller may not read is replaced
+    /// by the names of the matching readable topics.
     pub(super) fn subscription(
         &self,
         context: &RequestContext,
@@ -52,7 +55,8 @@ impl ConsumerGroups {
         Ok(subscription)
     }
 
-    /// Gives a member the topics that its patterns find by now. One that asked for names alone keeps what it has.
+    /// Updates a member's subscription with the topics that its patterns currently match. Does nothing if the
+    /// request has no patterns.
     pub(super) async fn find_topics(
         &self,
         context: &RequestContext,

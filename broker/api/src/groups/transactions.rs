@@ -1,4 +1,4 @@
-//! Transactions of producers: what belongs to them, and how they end.
+//! Producer transactions: initializing a producer, adding partitions and offsets, and committing or aborting.
 
 use std::time::Duration;
 
@@ -21,30 +21,32 @@ use crate::groups::{ConsumerGroups, PartitionCommit, RefusedCommit, group_id, of
 use crate::records::producer_access::producer_owner;
 use crate::{Operation, Principal, RequestContext, invalid};
 
-/// Time for the partitions of a transaction to write down how it ended, before its producer is told.
+/// How long to wait for a transaction's markers to be written before responding to the producer.
 const ENDED_WITHIN: Duration = Duration::from_secs(2);
-/// Longest transactional id, in bytes.
+/// Maximum length of a transactional id, in bytes.
 const ID_BYTES_MAX: usize = 1_000;
 
-/// A producer that begins under a transactional id.
+/// A request to initialize a transactional producer.
 #[derive(Debug, Clone, Default)]
 pub struct BeginProducerRequest {
     /// The transactional id.
     pub id: String,
-    /// Who it was until now, if it goes on after an error.
+    /// The producer's current id and epoch, if it is recovering from an error.
     pub known: Option<Identity>,
-    /// A transaction that is open for longer is aborted.
+    /// The transaction timeout. A transaction that stays open longer is aborted.
     pub timeout_ms: u32,
 }
 
 impl ConsumerGroups {
-    /// Begins to write under a transactional id. Whoever did so before is fenced, and what it left open is aborted.
+    /// Initializes a producer under a transactional id. The previous producer with that id is fenced, and its
+    /// open transaction is aborted.
     ///
     /// # Errors
-    /// `ProducerFenced` if somebody else began since; `NotReady` while what was left open is being aborted.
+    /// `ProducerFenced` if another producer has taken over the id; `NotReady` while the previous transaction
+    /// is being aborted.
     ///
     /// # Cancel safety
-    /// Dropping the future does not take anything back.
+    /// Dropping the future does not undo changes that were already submitted.
     pub fn begin_producer(
         &self,
         context: &RequestContext,
@@ -86,14 +88,14 @@ impl ConsumerGroups {
         }
     }
 
-    /// Lets partitions belong to the transaction of a producer, which begins with the first ones. Returns those that cannot, each with the
-    /// reason; then none does.
+    /// Adds partitions to a producer's transaction, starting a transaction if none is open. Returns the
+    /// rejected partitions, each with its error. If any partition is rejected, none is added.
     ///
     /// # Errors
-    /// `ProducerFenced`, `UnknownProducer`; `NotReady` while the transaction before is ending.
+    /// `ProducerFenced`, `UnknownProducer`; `NotReady` while the previous transaction is ending.
     ///
     /// # Cancel safety
-    /// As [`ConsumerGroups::begin_producer`].
+    /// Same as [`ConsumerGroups::init_transactional_producer`].
     pub fn join_transaction(
         &self,
         context: &RequestContext,
@@ -118,14 +120,15 @@ impl ConsumerGroups {
         })
     }
 
-    /// Lets offsets of a consumer group belong to the transaction of a producer: they are committed with it, or not at all. Returns those that
-    /// were refused, each with the reason.
+    /// Adds consumer group offsets to a producer's transaction. They are committed only if the transaction
+    /// commits. Returns the rejected partitions, each with its error.
     ///
     /// # Errors
-    /// As [`ConsumerGroups::commit_as_kafka`] and [`ConsumerGroups::join_transaction`]; `TransactionNotOpen`.
+    /// Those of [`ConsumerGroups::commit_as_kafka`] and
+    /// [`ConsumerGroups::add_partitions_to_transaction`]; `TransactionNotOpen`.
     ///
     /// # Cancel safety
-    /// As [`ConsumerGroups::begin_producer`].
+    /// Same as [`ConsumerGroups::init_transactional_producer`].
     pub fn commit_in_transaction(
         &self,
         context: &RequestContext,
@@ -154,7 +157,7 @@ impl ConsumerGroups {
         })
     }
 
-    /// Lets offsets belong to a transaction that is open; returns those that were refused.
+    /// Adds pending offsets to an open transaction. Returns the rejected partitions.
     pub(crate) async fn hold_offsets(
         &self,
         (id, by): (&str, Identity),
@@ -189,7 +192,7 @@ impl ConsumerGroups {
     /// `UnknownProducer`; `TransactionNotOpen`.
     ///
     /// # Cancel safety
-    /// As [`ConsumerGroups::begin_producer`].
+    /// Same as [`ConsumerGroups::init_transactional_producer`].
     pub fn abort_transaction(
         &self,
         context: &RequestContext,
@@ -206,14 +209,17 @@ impl ConsumerGroups {
         })
     }
 
-    /// Ends the transaction of a producer, and says as whom it writes the next one: with `renews`, under a higher epoch. Once this returns,
-    /// readers see all of it, or never anything; if its partitions have no leader for so long, somewhat later.
+    /// Commits or aborts a producer's transaction. Returns the producer id and epoch for the next
+    /// transaction; the epoch is higher if `bump_epoch` is set. When this returns, consumers see either all
+    /// of the transaction's records or never any. If a partition has no leader, the outcome becomes visible
+    /// later.
     ///
     /// # Errors
-    /// `TransactionNotOpen`, `ProducerFenced`, `UnknownProducer`; `OutcomeUnknown`, after which the same may be asked again.
+    /// `TransactionNotOpen`, `ProducerFenced` or `UnknownProducer`. After `OutcomeUnknown`, the request can
+    /// be retried.
     ///
     /// # Cancel safety
-    /// As [`ConsumerGroups::begin_producer`].
+    /// Same as [`ConsumerGroups::init_transactional_producer`].
     pub fn end_transaction(
         &self,
         context: &RequestContext,
@@ -226,7 +232,7 @@ impl ConsumerGroups {
         })
     }
 
-    /// Lets partitions belong to a transaction, which begins if none is open.
+    /// Adds partitions to a transaction, starting one if none is open.
     pub(crate) async fn join_partitions(
         &self,
         (id, by): (&str, Identity),
@@ -235,7 +241,8 @@ impl ConsumerGroups {
     ) -> Result<(), ApiError> {
         let time_ms = self.now_ms();
         let join = |after| TransactionCommand::Join { by, after, partitions: partitions.clone(), time_ms };
-        // Mostly this broker knows already what ended last. If not, the command is refused.
+        // The local image usually knows the last ended transaction already. If it is stale, the command is
+        // rejected and retried below.
         if let Some(known) = self.parts().metadata.image().transactions.get(id) {
             match self.transact(id, join(known.ended), deadline).await {
                 Err(error) if error.code == ErrorCode::TransactionNotOpen => {}
@@ -246,7 +253,7 @@ impl ConsumerGroups {
         self.transact(id, join(after), deadline).await.map(drop)
     }
 
-    /// Ends a transaction, and waits for a moment until readers see that.
+    /// Ends a transaction and waits briefly until the outcome is visible to consumers.
     pub(crate) async fn end_now(
         &self,
         (id, by): (&str, Identity),
@@ -260,14 +267,16 @@ impl ConsumerGroups {
         Ok(if let TransactionReply::Begun(next) = reply { next } else { by })
     }
 
-    /// The last transaction that has ended under an id. A command names it, so that it cannot meet a later transaction than it is meant for.
+    /// Returns the number of the last ended transaction of a transactional id. Commands carry this number so
+    /// that a delayed command cannot affect a later transaction.
     async fn ended_before(&self, id: &str, deadline: Instant) -> Result<u64, ApiError> {
         self.parts().metadata.refresh(deadline).await?;
         let image = self.parts().metadata.image();
         Ok(image.transactions.get(id).ok_or(TransactionError::Unknown)?.ended)
     }
 
-    /// Waits for a moment until readers see how a transaction ended. It is decided: what is left comes by itself.
+    /// Waits briefly until a transaction's outcome is visible to consumers. A timeout is ignored: the outcome
+    /// is decided, and the remaining markers are written in the background.
     pub(crate) async fn has_ended_soon(&self, id: &str, deadline: Instant) {
         let _ = self.has_ended(id, deadline.min(Instant::now() + ENDED_WITHIN)).await;
     }
@@ -283,13 +292,13 @@ impl ConsumerGroups {
         Ok(coordinator == self.me)
     }
 
-    /// The cluster's feature level if it knows transactions.
+    /// Returns the cluster's feature level if that level supports transactions.
     #[must_use]
     pub fn level_with_transactions(&self) -> Option<u32> {
         Some(self.parts().metadata.image().feature_level).filter(|level| *level >= level::TRANSACTIONS)
     }
 
-    /// True if a producer may write to a partition in its transaction already.
+    /// Returns true if the producer's transaction is already open in the local replica of the partition.
     #[must_use]
     pub fn is_open_in_partition(&self, of: &TopicPartition, by: Identity) -> bool {
         let image = self.parts().metadata.image();
@@ -299,14 +308,15 @@ impl ConsumerGroups {
         replica.zip(number.ok()).is_some_and(|(replica, number)| replica.is_in_transaction(by, number))
     }
 
-    /// Makes a change under a transactional id, after the transaction before has ended.
+    /// Applies a command for a transactional id. If the previous transaction is still ending, waits for it
+    /// and retries.
     pub(crate) async fn transact(
         &self,
         id: &str,
         command: TransactionCommand,
         deadline: Instant,
     ) -> Result<TransactionReply, ApiError> {
-        // Older brokers would stop at the command.
+        // Older brokers would halt on this command.
         self.knows_level(level::TRANSACTIONS, "the cluster does not support transactions yet", deadline)
             .await?;
         loop {
@@ -319,7 +329,7 @@ impl ConsumerGroups {
         }
     }
 
-    /// Waits until all partitions of a transaction have written down how it ended.
+    /// Waits until all partitions of an ending transaction have written its marker.
     async fn has_ended(&self, id: &str, deadline: Instant) -> Result<(), ApiError> {
         let mut images = self.parts().metadata.watch();
         let ended = async {

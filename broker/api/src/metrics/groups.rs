@@ -1,4 +1,4 @@
-//! Numbers of consumer groups.
+//! Consumer group and transaction metrics.
 
 use std::sync::atomic::AtomicU64;
 
@@ -7,17 +7,17 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
-/// A gauge that holds a fraction.
+/// A gauge with a floating-point value.
 pub(crate) type Fraction = Gauge<f64, AtomicU64>;
 
-/// Labels of a lag.
+/// Labels of the consumer lag gauges.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord, EncodeLabelSet)]
 pub(crate) struct GroupLabels {
     pub(crate) group: String,
     pub(crate) topic: String,
 }
 
-/// Numbers of consumer groups.
+/// Consumer group and transaction metrics.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct GroupMetrics {
     pub(crate) groups: Gauge,
@@ -30,7 +30,7 @@ pub(crate) struct GroupMetrics {
 }
 
 impl GroupMetrics {
-    /// Registers them.
+    /// Registers the metrics with `registry`.
     pub(crate) fn register(&self, registry: &mut Registry) {
         registry.register("altair_groups", "Consumer groups (cluster-wide)", self.groups.clone());
         registry.register(

@@ -1,4 +1,4 @@
-//! What `/metrics` shows: what came in, what was refused, how long it took.
+//! The Prometheus metrics served at `/metrics`: traffic, errors, latency and broker state.
 
 mod groups;
 mod queues;
@@ -16,34 +16,34 @@ pub(crate) use groups::{Fraction, GroupLabels, GroupMetrics};
 pub(crate) use queues::{QueueLabel, QueueMetrics};
 pub(crate) use topics::{Compacted, TopicMetrics};
 
-/// The bounds on connections, as the section `limits` names them.
+/// Values of the `limit` label, which are the keys of the connection limits in the `limits` section.
 pub(crate) const ALL_CONNECTIONS: &str = "connections";
 pub(crate) const CONNECTIONS_PER_ADDRESS: &str = "connections_per_address";
 pub(crate) const CONNECTIONS_BEFORE_LOGIN: &str = "connections_before_login";
 
-/// Label of a failed message.
+/// Labels of the failed records counter.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct FailedLabel {
-    /// Name of the error code, which is a closed set.
+    /// The error code's name. The set of values is bounded.
     reason: &'static str,
 }
 
-/// Label of a produce.
+/// Labels of the produce latency histogram.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct AcksLabel {
     acks: &'static str,
 }
 
-/// Label of a component's health.
+/// Labels of the component health gauge.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct ComponentLabel {
     component: &'static str,
 }
 
-/// Label of a connection that was refused.
+/// Labels of the rejected connections counter.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct RefusedLabel {
-    /// Which bound was reached: `connections`, `connections_per_address` or `connections_before_login`.
+    /// The limit that was reached: `connections`, `connections_per_address` or `connections_before_login`.
     limit: &'static str,
 }
 
@@ -53,7 +53,7 @@ pub struct ApiMetrics {
     pub(crate) messages_received: Counter,
     pub(crate) messages_stored: Counter,
     messages_failed: Family<FailedLabel, Counter>,
-    /// Records among the failed ones that the client was right to send here; not exported.
+    /// Records that failed because of overload or a server error, not because of the client. Not exported.
     pub(crate) messages_unserved: Counter,
     pub(crate) batch_size: Histogram,
     produce_seconds: [Histogram; 3],
@@ -61,7 +61,7 @@ pub struct ApiMetrics {
     pub(crate) fetched_bytes: Counter,
     pub(crate) messages_fetched: Counter,
     pub(crate) produced_bytes: Counter,
-    /// Bytes of the batches that were acknowledged: for what people look at now, not for `/metrics`.
+    /// Size of the acknowledged batches, used for the live traffic view. Not exported at `/metrics`.
     pub(crate) stored_bytes: Counter,
     pub(crate) health_status: Fraction,
     component_health: Family<ComponentLabel, Fraction>,
@@ -83,13 +83,13 @@ pub struct ApiMetrics {
     pub(crate) topics: TopicMetrics,
 }
 
-/// Latencies from 50 µs to about 26 s.
+/// A latency histogram with buckets from 50 µs to about 26 s.
 fn seconds() -> Histogram {
     Histogram::new(exponential_buckets(50e-6, 2.0, 20))
 }
 
 impl ApiMetrics {
-    /// Metrics registered with `registry`.
+    /// Creates the metrics and registers them with `registry`.
     pub fn new(registry: &mut Registry) -> Self {
         let by_acks: Family<AcksLabel, Histogram> = Family::new_with_constructor(seconds);
         let acks = |acks| by_acks.get_or_create_owned(&AcksLabel { acks });
@@ -125,7 +125,8 @@ impl ApiMetrics {
             topics: TopicMetrics::default(),
         };
         registry.register("altair_produce_seconds", "Produce latency, from request to response", by_acks);
-        // A family without members is not shown at all; dashboards want the usual ones from the start.
+        // A metric family without series is not exported, so create the common series up front for
+        // dashboards.
         for code in
             [ErrorCode::CorruptBatch, ErrorCode::NotLeader, ErrorCode::OutcomeUnknown, ErrorCode::Overloaded]
         {
@@ -142,7 +143,8 @@ impl ApiMetrics {
         metrics
     }
 
-    /// Names the write-ahead log's metrics, its disk waits also as users of other brokers know them.
+    /// Registers the write-ahead log's metrics, plus aliases for the fsync latency that users of other
+    /// brokers will recognize.
     pub fn register_wal(wal: &raft_store::WalMetrics, registry: &mut Registry) {
         wal.register(registry);
         let names = [

@@ -1,4 +1,4 @@
-//! Numbers of queues.
+//! Queue and delayed record metrics.
 
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::family::Family;
@@ -7,13 +7,13 @@ use prometheus_client::registry::Registry;
 
 use crate::metrics::groups::Fraction;
 
-/// Label of a queue.
+/// Labels of the per-queue gauges.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub(crate) struct QueueLabel {
     pub(crate) group: String,
 }
 
-/// Numbers of queues.
+/// Queue and delayed record metrics.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct QueueMetrics {
     pub(crate) open: Family<QueueLabel, Gauge>,
@@ -24,7 +24,7 @@ pub(crate) struct QueueMetrics {
 }
 
 impl QueueMetrics {
-    /// Registers them.
+    /// Registers the metrics with `registry`.
     pub(crate) fn register(&self, registry: &mut Registry) {
         registry.register(
             "altair_queue_open",

@@ -1,4 +1,4 @@
-//! Partitions and topics in `/metrics`: what is not as it should be, and who writes, reads and fills the disk.
+//! Partition health metrics, and per-topic metrics for traffic, disk usage and compaction.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -12,25 +12,26 @@ use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
-/// Topics that are shown. Later ones count in the totals of the broker only, until others are deleted.
+/// Maximum number of topics with per-topic metrics. Further topics count only toward the broker's totals
+/// until others are deleted.
 const TOPICS_MAX: usize = 1_000;
 
-/// What this broker did for one topic, and what it keeps of it.
+/// Traffic counters and disk usage of one topic on this broker.
 #[derive(Debug, Default)]
 pub(crate) struct Traffic {
     stored_records: AtomicU64,
     stored_bytes: AtomicU64,
     fetched_bytes: AtomicU64,
     pub(crate) size_bytes: AtomicU64,
-    /// `None` if it is not compacted.
+    /// `None` if the topic is not compacted.
     compaction: Mutex<Option<Compacted>>,
 }
 
-/// How far this broker has compacted a topic.
+/// Compaction statistics of a topic on this broker.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Compacted {
     pub(crate) dirty_bytes: u64,
-    /// Since the last round; the longest of all partitions.
+    /// Time since the last compaction, as the maximum over all partitions.
     pub(crate) age_seconds: u64,
     pub(crate) records: u64,
     pub(crate) freed_bytes: u64,
@@ -46,7 +47,7 @@ fn number(number: &AtomicU64) -> Option<u64> {
     Some(number.load(Ordering::Relaxed))
 }
 
-/// Numbers of partitions and topics; clones count together.
+/// Partition and topic metrics. Clones share the same values.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct TopicMetrics {
     pub(crate) leaderless: Gauge,
@@ -58,7 +59,7 @@ pub(crate) struct TopicMetrics {
 struct TrafficByTopic(Arc<RwLock<BTreeMap<String, Traffic>>>);
 
 impl TopicMetrics {
-    /// Registers them.
+    /// Registers the metrics with `registry`.
     pub(crate) fn register(&self, registry: &mut Registry) {
         registry.register(
             "altair_partitions_leaderless",
@@ -73,7 +74,7 @@ impl TopicMetrics {
         registry.register_collector(Box::new(self.traffic.clone()));
     }
 
-    /// Counts records that were acknowledged, and the bytes of their batches.
+    /// Counts acknowledged records and the size of their batches.
     pub(crate) fn stored(&self, topic: &str, records: u64, bytes: u64) {
         self.traffic.with(topic, |traffic| {
             traffic.stored_records.fetch_add(records, Ordering::Relaxed);
@@ -81,7 +82,7 @@ impl TopicMetrics {
         });
     }
 
-    /// Counts bytes of record batches that consumers got.
+    /// Counts the size of the batches sent to consumers.
     pub(crate) fn fetched(&self, topic: &str, bytes: u64) {
         self.traffic.with(topic, |traffic| {
             traffic.fetched_bytes.fetch_add(bytes, Ordering::Relaxed);
@@ -90,7 +91,7 @@ impl TopicMetrics {
 }
 
 impl TopicMetrics {
-    /// Notes what this broker keeps of a topic.
+    /// Sets a topic's disk usage and compaction statistics on this broker.
     pub(crate) fn keeps(&self, topic: &str, bytes: u64, compaction: Option<Compacted>) {
         self.traffic.with(topic, |traffic| {
             traffic.size_bytes.store(bytes, Ordering::Relaxed);
@@ -98,7 +99,7 @@ impl TopicMetrics {
         });
     }
 
-    /// Forgets all topics but these.
+    /// Removes the metrics of all topics except `names`.
     pub(crate) fn retain(&self, names: &BTreeSet<&str>) {
         self.traffic.write().retain(|topic, _| names.contains(topic.as_str()));
     }
@@ -110,7 +111,8 @@ impl TrafficByTopic {
             let all = self.read();
             match all.get(topic) {
                 Some(traffic) => return count(traffic),
-                // Every produce and fetch comes here: a topic that is not shown must not take the lock for writing.
+                // This runs for every produce and fetch, so a topic beyond the limit must not take the write
+                // lock.
                 None if all.len() >= TOPICS_MAX => return,
                 None => {}
             }
@@ -122,7 +124,7 @@ impl TrafficByTopic {
     }
 
     fn read(&self) -> RwLockReadGuard<'_, BTreeMap<String, Traffic>> {
-        // Nothing panics while it is held.
+        // Poisoning can be ignored, because no code panics while holding the lock.
         self.0.read().unwrap_or_else(PoisonError::into_inner)
     }
 

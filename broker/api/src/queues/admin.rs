@@ -1,4 +1,4 @@
-//! Creates, changes and removes queues.
+//! Creates, updates, pauses and deletes queues.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,23 +24,25 @@ use crate::queues::requests::{
 use crate::queues::{Attempt, Queues, check, route};
 use crate::{Operation, RequestContext};
 
-/// Time for the leaders of its partitions to begin a new queue. Those that do not are behind it when they come back.
+/// How long to wait for the partition leaders to initialize a new queue. Leaders that miss this initialize it
+/// when they return.
 pub(super) const BEGUN_WITHIN: Duration = Duration::from_secs(3);
-/// Pause between two looks whether they did.
+/// Interval between checks of whether the leaders have initialized a queue.
 const PAUSE: Duration = Duration::from_millis(20);
-/// How long the secret before stays valid, if nobody says.
+/// Default time for which the previous signing secret stays valid after a rotation.
 const OVERLAP: Duration = Duration::from_hours(24);
-/// Secrets of one endpoint that may be valid at the same time.
+/// Maximum number of signing secrets of one endpoint that are valid at the same time.
 const SECRETS_MAX: usize = 5;
-/// Bytes of a new signing key.
+/// Length of a new signing key, in bytes.
 const KEY_BYTES: usize = 32;
 
 impl Queues {
-    /// Creates a queue. Records that are written after the answer are in it, wherever it begins.
+    /// Creates a queue. Records written after this returns are delivered by the queue, whatever its start
+    /// position.
     ///
     /// # Errors
-    /// `GroupModeDiffers` if there is a group of the name, `NoDeadLetterTopic`, `InvalidFilter`, `InvalidEndpoint`,
-    /// `InvalidRequest`; `OutcomeUnknown`.
+    /// `GroupModeDiffers` if a group with this name exists; `NoDeadLetterTopic`, `InvalidFilter`,
+    /// `InvalidEndpoint` or `InvalidRequest` for invalid settings; `OutcomeUnknown`.
     pub fn create_queue(
         &self,
         context: &RequestContext,
@@ -50,10 +52,10 @@ impl Queues {
         self.new_queue(context, (admitted, None), request)
     }
 
-    /// Creates a queue that hands out nothing until it is let go on.
+    /// Creates a queue in the paused state. It delivers no records until it is resumed.
     ///
     /// # Errors
-    /// As [`Queues::create_queue`].
+    /// Same as [`Queues::create_queue`].
     pub fn create_paused_queue(
         &self,
         context: &RequestContext,
@@ -110,10 +112,11 @@ impl Queues {
         })
     }
 
-    /// Changes a queue.
+    /// Updates the settings of a queue.
     ///
     /// # Errors
-    /// As [`Queues::create_queue`]; `UnknownGroup`, and `Conflict` if somebody else changes it at the same time.
+    /// Same as [`Queues::create_queue`], plus `UnknownGroup`, and `Conflict` if the queue is updated
+    /// concurrently.
     pub fn update_queue(
         &self,
         context: &RequestContext,
@@ -137,7 +140,7 @@ impl Queues {
         })
     }
 
-    /// Removes a queue, with what it knows of records. The records stay.
+    /// Deletes a queue and its acknowledgement state. The records remain in their topics.
     ///
     /// # Errors
     /// `UnknownGroup`; `OutcomeUnknown`.
@@ -156,10 +159,10 @@ impl Queues {
         })
     }
 
-    /// Lets a queue hand out nothing, or go on. Records that are with workers can be settled all the same.
+    /// Pauses or resumes a queue. Records that are already leased can still be settled while it is paused.
     ///
     /// # Errors
-    /// As [`Queues::update_queue`].
+    /// Same as [`Queues::update_queue`].
     pub fn pause_queue(
         &self,
         context: &RequestContext,
@@ -174,10 +177,10 @@ impl Queues {
         })
     }
 
-    /// Pauses a queue because its endpoint is gone.
+    /// Pauses a webhook subscription because its endpoint is gone.
     ///
     /// # Errors
-    /// As [`Queues::update_queue`].
+    /// Same as [`Queues::update_queue`].
     pub fn pause_pushed(&self, queue: &Arc<Queue>, reason: String) -> BoxFuture<'_, Result<(), ApiError>> {
         let queue = queue.clone();
         Box::pin(async move {
@@ -200,10 +203,11 @@ impl Queues {
         self.put_queue(Queue { version: known.version + 1, settings, ..(**known).clone() }, deadline).await
     }
 
-    /// Signs requests with a new secret as well; the ones before are valid for a while.
+    /// Adds a new signing secret for webhook requests. The previous secrets stay valid for the overlap
+    /// period.
     ///
     /// # Errors
-    /// As [`Queues::update_queue`]; `InvalidRequest` if the queue has no endpoint.
+    /// Same as [`Queues::update_queue`]; `InvalidRequest` if the queue has no webhook endpoint.
     pub fn rotate_secret(
         &self,
         context: &RequestContext,
@@ -231,10 +235,11 @@ impl Queues {
         })
     }
 
-    /// Sends one made-up record to the endpoint of a queue.
+    /// Sends a synthetic test record to the webhook endpoint of a queue.
     ///
     /// # Errors
-    /// `UnknownGroup`; `InvalidRequest` if it has no endpoint. What the endpoint does wrong stands in the answer.
+    /// `UnknownGroup`; `InvalidRequest` if the queue has no webhook endpoint. Endpoint failures are reported
+    /// in the returned attempt.
     pub fn test_endpoint(
         &self,
         context: &RequestContext,
@@ -251,13 +256,13 @@ impl Queues {
         })
     }
 
-    /// A queue that users may change.
+    /// Looks up a user-created queue. Internal queues are reported as not found.
     pub(super) async fn users_queue(&self, name: &str, deadline: Instant) -> Result<Arc<Queue>, ApiError> {
         let queue = self.known_queue(name, deadline).await?;
         if queue.name.0.starts_with(INTERNAL_PREFIX) { Err(check::unknown(name)) } else { Ok(queue) }
     }
 
-    /// Stores a queue; this broker's image shows it when this returns.
+    /// Stores a queue in the metadata. The local metadata image includes it when this returns.
     async fn put_queue(&self, queue: Queue, deadline: Instant) -> Result<Arc<Queue>, ApiError> {
         let stored = StoredQueue::new(&queue);
         let stored = stored.map_err(|error| ApiError::new(ErrorCode::Internal, error.to_string()))?;
@@ -283,18 +288,19 @@ impl Queues {
         deadline: Instant,
     ) -> Result<(), ApiError> {
         if settings.to_topic().is_none() {
-            // Its dead-letter topic can close a cycle too.
+            // A dead-letter topic can also create a cycle.
             return route::check(&self.parts().metadata.image(), name, settings);
         }
         let lacks = "some brokers do not support topic-to-topic routes yet";
         self.knows_level(level::ROUTES, lacks, deadline).await?;
-        // Somebody may have made the topic, or another way, at another broker. Without a majority nothing is changed anyway.
+        // The target topic or another route may have just been created through another broker. A failed
+        // refresh is ignored, because the change cannot be committed without a quorum anyway.
         let metadata = &self.parts().metadata;
         drop(metadata.refresh(deadline.min(Instant::now() + BEGUN_WITHIN)).await);
         route::check(&metadata.image(), name, settings)
     }
 
-    /// Makes a secret for an HTTP endpoint that has none; true if it did.
+    /// Generates a signing secret if the queue has a webhook endpoint without one. Returns true if it did.
     fn add_secret(&self, settings: &mut QueueSettings) -> bool {
         let has_none = settings.to_topic().is_none();
         let push = settings.push.as_mut().filter(|push| has_none && push.secrets.is_empty());
@@ -312,12 +318,13 @@ impl Queues {
         SigningSecret { secret: Secret(format!("whsec_{}", STANDARD.encode(key))), until_ms: None }
     }
 
-    /// Fails while there are brokers that know no queues.
+    /// Fails until all brokers support queues.
     pub(super) async fn knows_queues(&self, deadline: Instant) -> Result<(), ApiError> {
         self.knows_level(level::QUEUES, "the cluster does not support queues yet", deadline).await
     }
 
-    /// Fails while there are brokers that would forget how the endpoint is to be reached.
+    /// Fails if the settings have non-default connection options that some brokers do not support yet and
+    /// would drop.
     async fn knows_terms(&self, settings: &QueueSettings, deadline: Instant) -> Result<(), ApiError> {
         if settings.push.as_ref().is_none_or(|push| push.terms.is_usual()) {
             return Ok(());
@@ -327,8 +334,9 @@ impl Queues {
         self.knows_level(level::PUSH_TERMS, lacks, deadline).await
     }
 
-    /// A queue gives its workers what it reads, so whoever makes it must be allowed to read that, to write its dead letters, and to
-    /// have brokers call its endpoint.
+    /// Authorizes the settings of a queue. A queue exposes its topics to its workers, so the caller needs
+    /// permission to read them, to write to the dead-letter and target topics, and to manage the subscription
+    /// if there is one.
     fn may_read_for_queue(
         &self,
         context: &RequestContext,
@@ -354,7 +362,7 @@ impl Queues {
         }
     }
 
-    /// Waits until the leaders know where the queue begins.
+    /// Waits until all partition leaders have initialized the queue, or until the deadline.
     pub(super) async fn wait_begun(&self, queue: &Queue, until: Instant) {
         loop {
             let standing = self.standing_of(queue, until).await;
@@ -376,7 +384,7 @@ fn no_endpoint(name: &str) -> ApiError {
 }
 
 impl QueueDescription {
-    /// A queue of which only the settings are told.
+    /// Creates a description that contains only the queue's settings, without status.
     pub(super) fn of(queue: Arc<Queue>, new_secrets: bool) -> Self {
         Self { queue, new_secrets, partitions: Vec::new(), endpoint: None, dead: 0 }
     }

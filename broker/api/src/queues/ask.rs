@@ -1,4 +1,4 @@
-//! What the task of a queue is asked, and where.
+//! Commands for a queue task, and the handle that sends them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,67 +15,68 @@ use crate::queues::requests::{LeasedRecord, QueueStanding, Settlement};
 /// A partition that this broker leads.
 pub(super) type LedPartition = (TopicIdPartition, Arc<str>, Arc<Replica>);
 
-/// What a task is asked.
+/// A command for a queue task.
 pub(super) enum Ask {
-    /// A worker wants records.
+    /// Leases records to a worker.
     Receive(Waiter),
-    /// Somebody wants to know when there are records.
+    /// Notifies the sender when records are ready for delivery.
     Ready(oneshot::Sender<()>),
-    /// Workers say what became of records.
+    /// Applies settlements (acknowledge, release, nack, extend or reject) from workers.
     Settle(Vec<(Lease, Settlement)>, Reply),
-    /// How far the queue is here, if wanted with what is done, and how many records it gave up.
+    /// Returns the status of the local partitions, with their acknowledged ranges if the flag is set, and the
+    /// dead-letter count.
     Standing(bool, oneshot::Sender<(Standings, u64)>),
-    /// Goes on from another offset in a partition.
+    /// Resets the queue to an offset in one partition.
     Seek(TopicPartition, u64, Reply),
-    /// These records are done, whoever has them.
+    /// Acknowledges these offsets without a lease, even if a worker holds them.
     Mark(TopicPartition, Vec<u64>, Reply),
-    /// A record waits until this topic comes back or is gone for good.
+    /// Parks a leased record until this deleted topic is restored or purged.
     SetAside(Lease, TopicId),
-    /// Records that waited for these topics come again.
+    /// Releases the records that were parked for these topics.
     Resume(Vec<TopicId>),
-    /// What the desk knows of a record.
+    /// Returns the attempt count, state description, and due or lease expiry time of one record.
     Word(TopicPartition, u64, oneshot::Sender<Option<(u32, &'static str, Option<i64>)>>),
-    /// Somebody wants to know which records wait for their time.
+    /// Lists delayed records.
     Soon(Looker),
-    /// The partitions that this broker leads.
+    /// Replaces the set of partitions that this broker leads.
     Places(Vec<LedPartition>),
-    /// The queue has other settings.
+    /// Applies updated queue settings.
     Changed(Arc<Queue>),
 }
 
-/// Where a queue stands in partitions, and which records above the floor are done.
+/// The status of a queue in each partition, with the acknowledged offsets above the ack floor.
 pub(super) type Standings = BTreeMap<TopicPartition, (QueueStanding, Ranges)>;
 
-/// When a record is due, and where it is.
+/// The due time (Unix milliseconds), partition and offset of a delayed record.
 pub(crate) type Waiting = (i64, PartitionIndex, u64);
 
-/// Somebody who wants to know which records wait for their time.
+/// A request to list delayed records.
 pub(super) struct Looker {
-    /// A moment and an offset: those before are not wanted.
+    /// Inclusive lower bound of the listing, as (due time, offset).
     pub(super) from: (i64, u64),
     pub(super) most: usize,
     pub(super) reply: oneshot::Sender<Vec<Waiting>>,
 }
 
-/// A worker who waits for records.
+/// A worker's pending request for records.
 pub(super) struct Waiter {
     pub(super) most: usize,
     pub(super) bytes: usize,
-    /// How long the worker may take; `None` = as the queue says.
+    /// Lease duration in milliseconds, or `None` for the queue's default.
     pub(super) lease_ms: Option<u32>,
-    /// As in [`super::ReceiveRequest`].
+    /// See [`super::ReceiveRequest::in_order`].
     pub(super) in_order: bool,
-    /// It does not wait for records that are still to come.
+    /// True if the request returns immediately instead of waiting for new records.
     pub(super) at_once: bool,
     pub(super) reply: oneshot::Sender<Vec<LeasedRecord>>,
 }
 
-/// Where a task is asked.
+/// Sends commands to a queue task.
 #[derive(Clone)]
 pub(super) struct QueueHandle(pub(super) mpsc::Sender<Ask>);
 
 impl QueueHandle {
-    /// False if the task is closed.
+    /// Sends a command. Returns false if the task has stopped.
     pub(super) async fn ask(&self, command: QueueCommand) -> bool {
         self.0.send(command).await.is_ok()
     }

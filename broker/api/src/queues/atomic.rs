@@ -1,4 +1,5 @@
-//! Writes records to several partitions, and commits offsets with them, all or none: in a transaction that the broker runs itself.
+//! Atomic produce: writes records to several partitions and commits offsets in one transaction that the
+//! broker manages itself.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -26,21 +27,23 @@ use crate::{
     ProduceRequest, Reach, Receipt, RequestContext, invalid,
 };
 
-/// What a broker that dies in the middle leaves open holds up readers until it is aborted: this long after whoever asked has given up.
-/// Unit: ms.
+/// Added to the request deadline to get the transaction timeout, in milliseconds. If the broker crashes
+/// mid-request, the open transaction blocks consumers until it times out.
 const TIMEOUT_MS: u32 = 1_000;
-/// Time to take back what cannot be committed; what is left open longer times out.
+/// Timeout for aborting a transaction that cannot be committed. If the abort fails, the transaction times out
+/// instead.
 const ABORT_WITHIN: Duration = Duration::from_secs(5);
 
 impl Queues {
-    /// Appends all records of a request or none, and commits offsets with them.
+    /// Atomically appends all records of a request and commits the given offsets.
     ///
     /// # Errors
-    /// Those of [`Queues::produce`] and [`crate::ConsumerGroups::commit_offsets`]: nothing was written or committed then, unless it is
-    /// `OutcomeUnknown`. After that the same request may be repeated if it has an idempotency key.
+    /// Same as [`Queues::produce`] and [`crate::ConsumerGroups::commit_offsets`]. Nothing was written or
+    /// committed unless the error is `OutcomeUnknown`, after which the request can be retried safely if it
+    /// has an idempotency key.
     ///
     /// # Cancel safety
-    /// The records may be written even if the caller goes away.
+    /// The records may be written even if the future is dropped.
     pub fn produce_atomically(
         &self,
         context: &RequestContext,
@@ -136,7 +139,8 @@ impl Queues {
         metadata.refresh(deadline).await?;
         let image = metadata.image();
         let checked = IdempotencyKey::of(key, principal, &image)?;
-        // The checksum is taken first: each attempt can belong to another trace.
+        // Compute the checksum before adding trace headers, because each attempt can belong to a different
+        // trace.
         let keyed = KeyedTransaction::new(&image, (principal, key), &request.items, commit.as_ref());
         trace_records(context, &mut request);
         if !keyed.is_used {
@@ -201,13 +205,13 @@ impl Queues {
         let error = match written.await {
             Ok(outcomes) => match self.end_now((id, by), (End::Commit, false), deadline).await {
                 Ok(_) => return Ok(outcomes),
-                // It may be committed: whoever repeats the request learns that.
+                // The commit may have succeeded. A client that retries the request finds out.
                 Err(error) if !error.definite() => return Err(error),
                 Err(error) => error,
             },
             Err(error) => error,
         };
-        // Else it times out.
+        // If the abort fails, the transaction times out.
         let aborted = self.end_now((id, by), (End::Abort, false), Instant::now() + ABORT_WITHIN).await;
         let is_fenced = |error: &ApiError| error.code == ErrorCode::ProducerFenced;
         if request.is_some() && (is_fenced(&error) || aborted.is_err_and(|error| is_fenced(&error))) {
@@ -220,7 +224,7 @@ impl Queues {
         if error.definite() {
             return Err(error);
         }
-        // Some records may be there, and nobody ever sees them.
+        // Some records may be in the log, but the transaction is never committed, so they stay invisible.
         let message = "failed to write the records; none of them were committed";
         Err(ApiError::new(ErrorCode::Unavailable, message).reason(error.to_string()))
     }

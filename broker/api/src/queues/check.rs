@@ -1,4 +1,4 @@
-//! What a queue may be told to be. Everything here is definite: nothing was changed.
+//! Validates queue settings. All errors from this module are definite: nothing was changed.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -17,17 +17,17 @@ use crate::groups;
 use crate::queues::requests::{PushWishes, QueueWishes};
 use crate::records::filtered::filter_of;
 
-/// How long a worker may have a record.
+/// Allowed lease durations.
 const LEASE: std::ops::RangeInclusive<Duration> = Duration::from_secs(1)..=Duration::from_hours(12);
-/// How long an endpoint may take for its answer.
+/// Allowed response and connect timeouts for a webhook endpoint.
 const ANSWER: std::ops::RangeInclusive<Duration> = Duration::from_millis(100)..=Duration::from_mins(5);
-/// How often an endpoint without records is connected to.
+/// Allowed intervals between connection probes of an idle endpoint.
 const PROBES: std::ops::RangeInclusive<Duration> = Duration::from_secs(1)..=Duration::from_hours(24);
-/// Longest pause between two attempts.
+/// Maximum backoff between two delivery attempts.
 pub(super) const PAUSE_MAX: Duration = Duration::from_hours(24 * 7);
-/// Most records in one request to an endpoint.
+/// Maximum number of records in one push request.
 const BATCH_MAX: u32 = 1_000;
-/// Most headers that requests to an endpoint carry, and the bytes of all.
+/// Maximum number of custom headers in a webhook request, and their maximum total size.
 const HEADERS_MAX: usize = 50;
 const HEADER_BYTES_MAX: usize = 16 << 10;
 
@@ -35,7 +35,7 @@ fn invalid(message: impl Into<String>) -> ApiError {
     ApiError::new(ErrorCode::InvalidRequest, message)
 }
 
-/// A group's name.
+/// Validates a queue name, which must be a valid group id.
 pub(super) fn name(text: &str) -> Result<GroupId, ApiError> {
     groups::group_id(text)
 }
@@ -50,7 +50,7 @@ pub(super) fn is_stream(name: &str) -> ApiError {
         .reason("its members are assigned whole partitions")
 }
 
-/// How long a worker wants a record for.
+/// Validates a lease duration.
 pub(super) fn lease(time: Duration) -> Result<Duration, ApiError> {
     if LEASE.contains(&time) {
         return Ok(time);
@@ -70,7 +70,7 @@ fn millis_32(time: Duration) -> u32 {
     u32::try_from(time.as_millis()).unwrap_or(u32::MAX)
 }
 
-/// Puts wishes over settings, and checks the whole.
+/// Applies an update to the settings and validates the result.
 pub(super) fn settings(
     image: &MetadataImage,
     mut settings: QueueSettings,
@@ -138,14 +138,14 @@ pub(super) fn settings(
         settings.push = Some(endpoint(settings.push.unwrap_or_default(), push)?);
     }
     if is_new && !has_mode && settings.to_topic().is_some() {
-        // Records of a key shall not change their order by the way.
+        // Routes default to keyed mode, so that records with the same key keep their order.
         settings.mode = Mode::KeyedQueue;
     }
     dead_letters(image, &settings)?;
     Ok(settings)
 }
 
-/// The mode of this name; `known` is that of a queue that is there.
+/// Parses a queue mode. `current` is the mode of the existing queue, which cannot be changed.
 fn mode(text: &str, known: Option<Mode>) -> Result<Mode, ApiError> {
     let mode = match text {
         "queue" => Mode::Queue,
@@ -179,7 +179,8 @@ fn subscription(names: Vec<String>) -> Result<Subscription, ApiError> {
     Ok(Subscription { topics: topics.into_iter().collect(), patterns })
 }
 
-/// Records that are given up need somewhere to go that is not where they come from.
+/// Validates the dead-letter topic. It is required if `max_attempts` is set, and it must exist, not be
+/// compacted, and not be read by the queue itself.
 fn dead_letters(image: &MetadataImage, settings: &QueueSettings) -> Result<(), ApiError> {
     let Some(topic) = &settings.dead_letters else {
         if settings.max_attempts == 0 {
@@ -208,11 +209,11 @@ fn dead_letters(image: &MetadataImage, settings: &QueueSettings) -> Result<(), A
     Ok(())
 }
 
-/// What can be said of an endpoint without looking its name up.
+/// Applies an update to the push settings and performs the checks that need no DNS lookup.
 fn endpoint(mut push: PushSettings, wishes: PushWishes) -> Result<PushSettings, ApiError> {
     let was_topic = push.url.starts_with(TO_TOPIC);
     match wishes.url.as_ref().map(|url| url.starts_with(TO_TOPIC)) {
-        // Nobody has to read such a request.
+        // Routes use the maximum batch size, because no external endpoint has to parse the request.
         Some(true) if !was_topic => push.batch = BATCH_MAX,
         Some(false) if was_topic => push.batch = PushSettings::default().batch,
         _ => {}

@@ -1,7 +1,8 @@
-//! Writes records of a queue to another topic.
+//! Topic-to-topic routes: writes the records of a queue to another topic.
 //!
-//! Each has a key made of the queue and its own place, by which the partition that takes it finds it again: however often it comes, and
-//! whichever broker writes it, it is stored once.
+//! Each record gets an idempotency key derived from the queue and its source position. The target partition
+//! deduplicates on that key, so a record is stored exactly once, however often it is redelivered and
+//! whichever broker writes it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,20 +24,23 @@ use crate::records::keyed::IdempotencyKey;
 use crate::records::produce::CheckedBatches;
 use crate::{Acks, PlainRecord, ProduceItem, ProduceOutcome, ProducePayload, Reach};
 
-/// What an entry holds beside each batch, at most.
+/// Upper bound on the per-batch overhead in a Raft log entry, in bytes.
 const AROUND_BATCH: usize = 64;
-/// Records without key that lie as close together go to one partition: a write of many costs little more than one of a single record.
+/// Keyless records in the same window of this many offsets go to one partition, because a large write costs
+/// little more than a small one.
 const CLOSE: u64 = 1_024;
 
-/// Records with their places among those that were given.
+/// Validated batches, with the indexes of their records in the input.
 type Placed = (Vec<usize>, CheckedBatches);
 
 impl Queues {
-    /// Writes records of a queue to a topic, each once however often it is tried. They keep their keys, values, headers and times, and
-    /// those of one key their order: behind one that cannot be written none of its key is. Says of each what came of it.
+    /// Writes records of a queue to a topic, exactly once even if retried. Returns one result per record.
+    ///
+    /// Keys, values, headers and timestamps are preserved, and so is the order per key: once a record fails,
+    /// no later record with the same key is written.
     ///
     /// # Cancel safety
-    /// The records may be written even if the caller goes away.
+    /// The records may be written even if the future is dropped.
     pub fn copy_to(
         &self,
         queue: &Queue,
@@ -73,7 +77,8 @@ impl Queues {
         })
     }
 
-    /// Writes records of one partition, as far as it takes them. Each part is in one entry, and so there as a whole before the next one.
+    /// Writes batches to one partition in order, and stops at the first failure. Each part is one log entry,
+    /// so it is complete before the next is written.
     async fn write_row(
         &self,
         image: &MetadataImage,
@@ -99,7 +104,7 @@ impl Queues {
     ) -> Result<CheckedBatches, ApiError> {
         let source = self.topic(image, topic)?;
         let replica = self.parts().partitions.get(source.id, *partition).ok_or_else(not_here)?;
-        // Whoever moves the queue back wants the records once more.
+        // The key includes the seek count, so that records are copied again after a seek.
         let seeks = replica.look_at_ledger(queue.id, |ledger| ledger.seeks).ok_or_else(not_here)?;
         let (offset, group) = (record.offset.0, replica.group());
         let key = IdempotencyKey::check(&format!("copy:{}:{group}:{offset}:{seeks}", queue.id.0))?;
@@ -129,12 +134,12 @@ impl Queues {
     }
 }
 
-/// A record with the same key before it has to be written first.
+/// The error for a record that is blocked by an earlier failure with the same key.
 fn behind() -> ApiError {
     ApiError::new(ErrorCode::Unavailable, "an earlier record with the same key could not be written")
 }
 
-/// Joins batches of one partition, as many as fit into an entry of its log.
+/// Merges batches for one partition into parts that each fit into one Raft log entry.
 fn in_entries(row: Vec<Placed>) -> Vec<Placed> {
     let (mut parts, mut room) = (Vec::<Placed>::new(), 0);
     for (places, one) in row {

@@ -1,4 +1,4 @@
-//! The way of records from the desks to a worker.
+//! Delivers leased records to a worker: confirms leadership, loads the records and builds their leases.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,13 +17,13 @@ use crate::queues::lease::Lease;
 use crate::queues::partition::{Proof, ServedPartition, not_here, read_some};
 use crate::queues::requests::LeasedRecord;
 
-/// Records of one partition on their way to a worker.
+/// Leased records from one partition that are about to be sent to a worker.
 pub(super) struct Handed {
     at: TopicIdPartition,
     queue: QueueId,
-    /// What its leases prove.
+    /// The topic id that the lease checksums cover, or `None` if they cover the topic name.
     proven: Option<TopicId>,
-    /// True if its leases name the delivered offsets.
+    /// True if the leases include the range of delivered offsets.
     names_offsets: bool,
     round: u64,
     epoch: LeaderEpoch,
@@ -33,13 +33,13 @@ pub(super) struct Handed {
     records: Vec<HandedOut>,
 }
 
-/// What can be given to the worker, and the offsets of what cannot.
+/// The records that can be sent to the worker, and the offsets of those that cannot.
 struct Loaded {
     ready: Vec<LeasedRecord>,
     bytes: usize,
-    /// Retention removed them meanwhile.
+    /// Offsets that were removed from the log after they were leased.
     removed: BTreeSet<u64>,
-    /// The answer is full without them.
+    /// Offsets that did not fit into the response.
     left: BTreeSet<u64>,
 }
 
@@ -63,17 +63,18 @@ impl Handed {
         }
     }
 
-    /// Makes sure that no other leader confirmed the end of these records since the desk was begun.
+    /// Confirms that this broker has led the partition since the dispatcher was created, so no other leader
+    /// can have acknowledged these records.
     async fn prove(&self) -> Result<(), ApiError> {
         self.proof.get(&self.replica).await?;
         if self.replica.leader_epoch() == self.epoch { Ok(()) } else { Err(not_here()) }
     }
 
-    /// The records themselves, up to about `room` bytes, and at least one if any is left.
+    /// Loads up to about `budget` bytes of records, and at least one record if any still exists.
     async fn load(&self, room: usize) -> Result<Loaded, ApiError> {
         let is_missing = |out: &&HandedOut| out.record.is_none();
         let mut missing: Vec<u64> = self.records.iter().filter(is_missing).map(|out| out.offset).collect();
-        // Those of one key stand together, and are read in the order of the log all the same.
+        // Records are grouped by key, but must be read in offset order.
         missing.sort_unstable();
         let kept = self.records.iter().filter(|out| out.record.is_some()).map(|out| out.bytes).sum::<usize>();
         let (again, looked) = read_some(&self.replica, &missing, room.saturating_sub(kept)).await?;
@@ -81,7 +82,7 @@ impl Handed {
         let again: BTreeMap<u64, Arc<OwnedRecord>> =
             again.into_iter().map(|record| (record.offset.0, record)).collect();
         let (looked, left) = missing.split_at(looked);
-        // Whatever lies behind one that is left may be of its key, and must not go before it.
+        // A record after a deferred one may have the same key and must not overtake it.
         let upto = left.first().copied().unwrap_or(u64::MAX);
         let sent: Vec<(&HandedOut, Arc<OwnedRecord>)> = (self.records.iter().filter(|out| out.offset < upto))
             .filter_map(|out| Some((out, out.record.as_ref().or_else(|| again.get(&out.offset))?.clone())))
@@ -111,7 +112,7 @@ impl Handed {
         })
     }
 
-    /// Those of the records that are meant did not reach the worker.
+    /// Reports the selected records as not delivered to the worker.
     fn unheard(&self, is_meant: impl Fn(u64) -> bool, why: Why) -> Unheard {
         let leases = self.records.iter().map(|out| (out.offset, out.lease));
         let records = leases.filter(|(offset, _)| is_meant(*offset)).collect();
@@ -119,7 +120,8 @@ impl Handed {
     }
 }
 
-/// Hands records over once it is sure that no other leader confirmed their end. No more are read when the answer has `bytes`.
+/// Sends leased records to a worker after confirming leadership of each partition. Stops loading once the
+/// response reaches `max_bytes`.
 pub(super) async fn deliver(
     handed: Vec<Handed>,
     bytes: usize,

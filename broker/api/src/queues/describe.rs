@@ -1,4 +1,4 @@
-//! Queues as their owners see them.
+//! Lists and describes queues, combining the status reported by their partition leaders.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,22 +22,22 @@ use crate::queues::requests::{ListQueuesRequest, QueueDescription, QueuePartitio
 use crate::routes::route;
 use crate::{Operation, RequestContext};
 
-/// Time to count the dead letters of a queue.
+/// Timeout for counting the dead letters of a queue.
 const COUNTED_WITHIN: Duration = Duration::from_secs(2);
-/// Requests to an endpoint that one answer names.
+/// Maximum number of recent webhook attempts in a queue description.
 const ATTEMPTS_MAX: usize = 20;
 
-/// What one leader says of a queue.
+/// One broker's report on a queue, covering the partitions that it leads.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct QueueWord {
     pub(crate) partitions: BTreeMap<TopicPartition, (QueueStanding, Ranges)>,
     pub(crate) endpoint: Option<EndpointReport>,
     pub(crate) dead: u64,
-    /// What its desk knows of the record that was asked for: attempts, words, and until when.
+    /// Status of the requested record: attempt count, state description, and due or lease expiry time.
     pub(crate) record: Option<(u32, String, Option<i64>)>,
 }
 
-/// What a leader is asked beside where the queue stands.
+/// Optional details to include in a [`LeaderQueueReport`].
 #[derive(Debug, Clone, Default)]
 pub(crate) struct QueueQuestion {
     pub(crate) record: Option<(TopicPartition, Offset)>,
@@ -45,10 +45,10 @@ pub(crate) struct QueueQuestion {
 }
 
 impl Queues {
-    /// Queues by name, without their partitions.
+    /// Lists queues in name order, without partition status.
     ///
     /// # Errors
-    /// Those of every request.
+    /// Only the errors common to all requests.
     pub fn list_queues(
         &self,
         context: &RequestContext,
@@ -68,7 +68,7 @@ impl Queues {
         })
     }
 
-    /// A queue with where it stands in each partition, by the word of their leaders.
+    /// Describes a queue, including its status in each partition as reported by the partition leaders.
     ///
     /// # Errors
     /// `UnknownGroup`, `GroupModeDiffers`.
@@ -101,7 +101,8 @@ impl Queues {
                     });
                 }
             }
-            // Leaders only count what they gave up themselves.
+            // Each leader counts only the records that it dead-lettered itself, so prefer the count from the
+            // dead-letter topic.
             let until = deadline.min(Instant::now() + COUNTED_WITHIN);
             if let Ok(Some(letters)) = timeout_at(until, self.letters_from(&queue, until)).await {
                 description.dead = letters;
@@ -111,8 +112,8 @@ impl Queues {
         })
     }
 
-    /// A queue as the one who asks may see it: only a right on the subscription shows the whole address of its endpoint, which may hold a
-    /// secret, and what that answers.
+    /// Redacts a description for the caller. Without permission on the subscription, the endpoint's full URL,
+    /// which may contain a secret, and its responses are hidden.
     pub(super) fn shown(&self, context: &RequestContext, description: QueueDescription) -> QueueDescription {
         let QueueDescription { queue, .. } = &description;
         let Some(push) = &queue.settings.push else { return description };
@@ -126,7 +127,7 @@ impl Queues {
         QueueDescription { queue, endpoint, ..description }
     }
 
-    /// How old the first open record of each partition is.
+    /// Fills in the age of the oldest unacknowledged record of each partition.
     async fn add_ages(&self, image: &MetadataImage, partitions: &mut [QueuePartition], deadline: Instant) {
         let open = |partition: &&mut QueuePartition| {
             partition.result.as_ref().is_ok_and(|standing| standing.open > 0)
@@ -146,7 +147,7 @@ impl Queues {
         }
     }
 
-    /// Where a queue stands in the partitions whose leaders answer.
+    /// The status of a queue in each partition whose leader responds.
     pub(super) async fn standing_of(
         &self,
         queue: &Queue,
@@ -157,7 +158,7 @@ impl Queues {
         words.into_iter().flat_map(|word| word.partitions).map(|(of, (standing, _))| (of, standing)).collect()
     }
 
-    /// What the leaders that answer say of a queue.
+    /// Collects reports on a queue from all of its partition leaders that respond.
     pub(super) async fn words_of(
         &self,
         image: &MetadataImage,
@@ -175,7 +176,7 @@ impl Queues {
         join_all(asked).await.into_iter().flatten().collect()
     }
 
-    /// What this broker knows of a queue.
+    /// Builds this broker's report on a queue.
     pub(crate) async fn queue_word(&self, queue: &Queue, question: &QueueQuestion) -> QueueWord {
         let endpoint = self.hub.pusher().and_then(|pusher| pusher.report(queue));
         let mut word = QueueWord { endpoint, ..QueueWord::default() };
@@ -197,26 +198,27 @@ impl Queues {
     }
 }
 
-/// Scheme and host of an address. What is left out is marked by a sign that no address has, so that nobody takes this for the whole.
+/// Reduces a URL to its scheme and host. An ellipsis, which no valid URL contains, marks the omission, so
+/// that the result is not mistaken for the full URL.
 fn place(url: &str) -> String {
     let (scheme, rest) = url.split_once("://").unwrap_or(("", url));
     let host = rest.split(['/', '?']).next().unwrap_or_default();
     if host.len() == rest.len() { url.to_owned() } else { format!("{scheme}://{host}/…") }
 }
 
-/// Adds what another broker says of an endpoint.
+/// Merges another broker's report on an endpoint into `merged`.
 fn merge(known: &mut Option<EndpointReport>, other: Option<EndpointReport>) {
     let Some(other) = other else { return };
     let Some(known) = known else {
         *known = Some(other);
         return;
     };
-    // The word of a broker that gets no answers is the one to tell.
+    // Prefer the fault reported by a broker whose circuit breaker is open.
     if known.last_fault.is_empty() || (other.is_open && !known.is_open) {
         known.last_fault = other.last_fault;
     }
     known.is_open |= other.is_open;
-    // Only one broker probes.
+    // Only one broker probes the endpoint.
     known.silent_since_ms = known.silent_since_ms.or(other.silent_since_ms);
     known.open_since_ms = known.open_since_ms.into_iter().chain(other.open_since_ms).min();
     known.in_flight += other.in_flight;

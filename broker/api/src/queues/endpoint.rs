@@ -1,4 +1,4 @@
-//! What the core knows of HTTP endpoints: who sends to them, and how they do.
+//! The interface to webhook delivery, and the types that report endpoint health.
 
 use std::sync::Arc;
 
@@ -6,80 +6,82 @@ use engine::queue::Queue;
 use futures::future::BoxFuture;
 use wire::api_error::ApiError;
 
-/// One request to an endpoint.
+/// The result of one request to a webhook endpoint.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Attempt {
-    /// When it was sent. Unit: ms since 1970.
+    /// When the request was sent, in Unix milliseconds.
     pub time_ms: i64,
-    /// Its `webhook-id`.
+    /// The value of the request's `webhook-id` header.
     pub id: String,
-    /// Status of the answer; 0 = there was none.
+    /// HTTP status of the response, or 0 if there was no response.
     pub status: u16,
-    /// Time until the answer. Unit: ms.
+    /// Response time, in milliseconds.
     pub took_ms: u32,
-    /// What went wrong; empty = nothing.
+    /// Description of the failure; empty on success.
     pub error: String,
-    /// The same as one word, such as `refused`, `dns`, `timeout`, `tls_expired` or `status_503`; empty = nothing.
+    /// Short failure code, such as `refused`, `dns`, `timeout`, `tls_expired` or `status_503`; empty on
+    /// success.
     pub fault: String,
-    /// The beginning of the answer, as text.
+    /// The start of the response body, as text.
     pub answer: String,
 }
 
-/// How an endpoint does, by the word of one broker or of all.
+/// The health of a webhook endpoint, as seen by one broker or merged across all brokers.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct EndpointReport {
-    /// No requests are sent but a probe now and then.
+    /// True if the circuit breaker is open: only occasional probe requests are sent.
     pub is_open: bool,
-    /// Since when. Unit: ms since 1970.
+    /// When the circuit breaker opened, in Unix milliseconds.
     pub open_since_ms: Option<i64>,
-    /// It gets no records, and accepts no connections since then. Unit: ms since 1970.
+    /// Since when an idle endpoint has not accepted probe connections, in Unix milliseconds.
     pub silent_since_ms: Option<i64>,
-    /// [`Attempt::fault`] of the last request that failed since the last good answer, or of the last connection that was not made; empty =
-    /// none did.
+    /// The [`WebhookAttempt::fault`] of the last request that failed since the last success, or of the last
+    /// failed connection. Empty if there is none.
     pub last_fault: String,
-    /// Requests that wait for an answer.
+    /// Number of requests awaiting a response.
     pub in_flight: u32,
-    /// How many may.
+    /// Current limit on concurrent requests.
     pub window: u32,
-    /// The last requests, newest first.
+    /// The most recent requests, newest first.
     pub attempts: Vec<Attempt>,
-    /// Requests that were answered well since the broker started.
+    /// Number of successful requests since the broker started.
     pub delivered: u64,
-    /// Requests that were not.
+    /// Number of failed requests since the broker started.
     pub failed: u64,
-    /// It asked for a pause that lasts for so long yet. Unit: ms.
+    /// Remaining time of a backoff that the endpoint requested, in milliseconds.
     pub pause_ms: u64,
 }
 
-/// What a broker sends to all endpoints.
+/// One broker's delivery statistics across all webhook endpoints.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct PushStanding {
-    /// Endpoints of queues of which it leads partitions.
+    /// Number of endpoints whose queues have partitions that this broker leads.
     pub endpoints: u64,
-    /// Those that fail.
+    /// Number of those endpoints that are failing.
     pub failing: u64,
-    /// Requests that wait for an answer.
+    /// Number of requests awaiting a response.
     pub in_flight: u64,
-    /// Requests that had an end since the broker's start.
+    /// Number of requests completed since the broker started.
     pub requests: u64,
-    /// Those that were answered well.
+    /// Number of completed requests that succeeded.
     pub done: u64,
 }
 
-/// Sends requests to endpoints. SEAM: the crate `push` does, and tests of the core do without.
+/// Sends requests to webhook endpoints. An injected dependency: the `push` crate implements it, and tests of
+/// this crate run without one.
 pub trait Pusher: Send + Sync + 'static {
-    /// Whether requests of this queue may be sent.
+    /// Validates that requests can be sent to the endpoint of this queue.
     ///
     /// # Errors
-    /// `InvalidEndpoint`, with the reason; `InvalidRequest` if they cannot be as the settings say.
+    /// `InvalidEndpoint` with the reason, or `InvalidRequest` if requests cannot be built from the settings.
     fn check(&self, queue: &Queue) -> BoxFuture<'_, Result<(), ApiError>>;
 
-    /// Sends one made-up record, and tells the answer.
+    /// Sends a synthetic test record and returns the result.
     fn test(&self, queue: Arc<Queue>) -> BoxFuture<'_, Attempt>;
 
-    /// How the endpoint does, as far as this broker sends to it.
+    /// The health of the queue's endpoint, as seen by this broker.
     fn report(&self, queue: &Queue) -> Option<EndpointReport>;
 
-    /// How all endpoints do, as far as this broker sends to them.
+    /// This broker's delivery statistics across all endpoints.
     fn standing(&self) -> PushStanding;
 }

@@ -1,4 +1,4 @@
-//! What goes on beside a task, and how it ends.
+//! Completion events of the asynchronous operations that a queue task runs.
 
 use engine::queue::Dead;
 use futures::future::BoxFuture;
@@ -8,42 +8,43 @@ use wire::ids::TopicIdPartition;
 
 use crate::queues::partition::{Begun, Chunk, Told};
 
-/// Everything that a task has begun.
+/// The operations that a queue task has in flight.
 pub(super) type Work = FuturesUnordered<BoxFuture<'static, Event>>;
 
-/// Something that was under way and is finished. The number behind a partition is the round that it was begun in.
+/// The completion of an operation. The number after the partition id is the dispatcher generation in which
+/// the operation started.
 pub(super) enum Event {
     Began(TopicIdPartition, u64, Result<Begun, ApiError>),
     Read(TopicIdPartition, u64, Result<Chunk, ApiError>),
     More(TopicIdPartition),
     Written(TopicIdPartition, u64, Written, Result<(), ApiError>),
-    /// Records that did not reach their worker, and partitions that could not hand out any.
+    /// A delivery finished. Lists the records that did not reach the worker.
     Delivered(Vec<Unheard>),
-    /// What came of the letters of records that were given up.
+    /// Dead letters were written, with the result for each record.
     Buried(TopicIdPartition, u64, Vec<(Dead, Result<(), ApiError>)>),
 }
 
-/// What a write to a ledger was about.
+/// The offset ranges that an ack state write acknowledges, and the responses that wait for it.
 pub(super) struct Written {
     pub(super) done: Vec<(u64, u64)>,
     pub(super) told: Vec<Told>,
 }
 
-/// Records of one partition that were handed out for nothing.
+/// Records from one partition that were leased but did not reach the worker.
 pub(super) struct Unheard {
     pub(super) at: TopicIdPartition,
     pub(super) round: u64,
-    /// Their offsets and leases.
+    /// The offset and lease number of each record.
     pub(super) records: Vec<(u64, u64)>,
     pub(super) why: Why,
 }
 
-/// Why records did not reach a worker.
+/// Why leased records did not reach a worker.
 pub(super) enum Why {
-    /// The worker was gone, or its answer was full.
+    /// The worker disconnected, or the response was full.
     NotSent,
-    /// Retention removed them.
+    /// Retention removed the records.
     Removed,
-    /// The partition could not hand them out.
+    /// The leadership check or the read from the partition failed.
     Failed(ApiError),
 }

@@ -1,4 +1,4 @@
-//! The queues of this broker: where each is asked, and what they share.
+//! The registry of this broker's queue tasks and the resources that they share.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -13,10 +13,11 @@ use crate::queues::ask::{LedPartition, QueueHandle};
 use crate::queues::endpoint::Pusher;
 use crate::queues::partition::ReadAhead;
 
-/// Most memory for records that queues read ahead; with little memory, a sixteenth of it.
+/// Maximum memory for records that queues read ahead, in bytes. The budget is also capped at a sixteenth of
+/// the memory limit.
 const READ_AHEAD_MAX: usize = 256 << 20;
 
-/// The queues of this broker.
+/// This broker's queue tasks and their shared resources.
 pub(crate) struct Hub {
     pub(super) queue_tasks: Mutex<BTreeMap<QueueId, Open>>,
     pub(super) pushed: watch::Sender<Arc<Vec<Arc<Queue>>>>,
@@ -26,7 +27,7 @@ pub(crate) struct Hub {
     turn: AtomicUsize,
 }
 
-/// An open task, and what it was told.
+/// A running queue task, with the settings and partitions that were last sent to it.
 #[derive(Clone)]
 pub(super) struct Open {
     pub(super) handle: QueueHandle,
@@ -53,27 +54,28 @@ impl Hub {
         self.queue_tasks.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Where the task of a queue is asked, if this broker leads something of it.
+    /// The handle of a queue's task, or `None` if this broker runs no task for the queue.
     pub(super) fn task_of(&self, queue: QueueId) -> Option<QueueHandle> {
         self.queue_tasks().get(&queue).map(|open| open.handle.clone())
     }
 
-    /// The queues with partitions that this broker leads.
+    /// The queues that have a task on this broker.
     pub(super) fn open(&self) -> Vec<Arc<Queue>> {
         self.queue_tasks().values().map(|open| open.queue.clone()).collect()
     }
 
-    /// A number that is another one each time.
+    /// Returns the next value of a counter for round-robin selection.
     pub(super) fn next_turn(&self) -> usize {
         self.turn.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// Scope of what goes on for workers; `None` until the queues are served.
+    /// The task scope for background work on behalf of workers; `None` until [`super::Queues::serve_queues`]
+    /// is called.
     pub(super) fn tasks(&self) -> Option<&Tasks> {
         self.tasks.get()
     }
 
-    /// Who sends to endpoints, if anybody does.
+    /// The webhook sender, if one is installed.
     pub(super) fn pusher(&self) -> Option<&Arc<dyn Pusher>> {
         self.pusher.get()
     }

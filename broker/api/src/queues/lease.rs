@@ -1,7 +1,9 @@
-//! The text of a lease: `orders/3@4711:1f000000025e6c1a2b`, and of a range of them: `orders/3@4711-4790:1f000000025e6c1a2b`.
+//! The text format of a lease (`orders/3@4711:1f000000025e6c1a2b`) and of a range of leases
+//! (`orders/3@4711-4790:1f000000025e6c1a2b`).
 //!
-//! Behind the colon stand the number of the lease and eight digits that prove whose it is: a new leader knows no leases of the
-//! one before, and has to tell them from those of other queues, and of an earlier topic of the same name.
+//! The colon is followed by the lease number and an eight-digit checksum that ties the lease to its queue and
+//! topic. A new leader does not know its predecessor's leases, and must distinguish them from leases of other
+//! queues or of an earlier topic with the same name.
 //!
 //! From [`engine::metadata::level::LEASE_OFFSETS`] on, a lease ends with the run of consecutive offsets that were delivered with it, as
 //! first offset and count in hex: `orders/3@4711:1f000000025e6c1a2b.1267.50`. The checksum covers the run, so a new leader can tell
@@ -16,30 +18,31 @@ use wire::error_code::ErrorCode;
 use wire::ids::{PartitionIndex, TopicId, TopicPartition};
 use wire::limits::TOPIC_NAME_LEN_MAX;
 
-/// Longest range that one text may name.
+/// Maximum number of offsets in one lease range.
 const RANGE_MAX: u64 = 10_000;
 
-/// Consecutive offsets: the first one, and how many.
+/// A run of consecutive offsets, as (first offset, count).
 pub(super) type Run = (u64, u64);
 
-/// The leases of one or more records that were handed out together.
+/// A lease on one record, or on a range of records that were delivered together.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Lease {
-    /// Their partition.
+    /// The partition of the leased records.
     pub(super) of: TopicPartition,
-    /// The first record.
+    /// Offset of the first record.
     pub(super) first: u64,
-    /// The last one.
+    /// Offset of the last record, inclusive.
     pub(super) last: u64,
-    /// Number of the lease.
+    /// The lease number.
     pub(super) number: u64,
-    /// `None` for a lease in the format that names no offsets.
+    /// The run of offsets delivered with this lease, or `None` for the older format that omits it.
     delivered: Option<Run>,
     proof: u32,
 }
 
 impl Lease {
-    /// The lease of one record: its offset, and the number of the lease. Without a topic it proves the name, as older brokers do.
+    /// Creates the lease for one record from its offset and lease number. Without a topic id, the checksum
+    /// covers the topic name, as on older brokers.
     pub(super) fn new(
         (queue, topic): (QueueId, Option<TopicId>),
         of: TopicPartition,
@@ -56,7 +59,8 @@ impl Lease {
         self.delivered.is_none_or(|(first, count)| offset >= first && offset - first < count)
     }
 
-    /// True if the queue gave it out, perhaps before all brokers knew proofs of a topic's identity.
+    /// True if this queue issued the lease for this topic. Also accepts a checksum over the topic name, as
+    /// issued before all brokers supported topic ids in leases.
     pub(super) fn is_of(&self, queue: QueueId, topic: TopicId) -> bool {
         let topics = [topic.0.as_bytes().as_slice(), self.of.topic.as_bytes()];
         topics
@@ -133,12 +137,12 @@ impl FromStr for Lease {
     }
 }
 
-/// A number without sign or spaces.
+/// Parses a decimal number that has no sign or whitespace.
 fn digits(text: &str) -> Option<u64> {
     text.bytes().all(|byte| byte.is_ascii_digit()).then(|| text.parse().ok()).flatten()
 }
 
-/// A hexadecimal number without sign or spaces.
+/// Parses a hexadecimal number that has no sign or whitespace.
 fn hex(text: &str) -> Option<u64> {
     text.bytes().all(|byte| byte.is_ascii_hexdigit()).then(|| u64::from_str_radix(text, 16).ok()).flatten()
 }

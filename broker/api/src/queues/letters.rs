@@ -1,6 +1,7 @@
-//! Dead letters: records that were given up, in a topic of their own.
+//! Dead letters: writes records to a dead-letter topic (DLQ), and lists, redrives and drops them.
 //!
-//! The brokers keep a queue over each such topic. Letters that were sent again or dropped are done in it, and stay in the topic.
+//! The brokers keep an internal queue on each dead-letter topic. A dead letter that was redriven or dropped
+//! is acknowledged in that queue and remains in the topic.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -35,115 +36,116 @@ const ORIGIN: &str = "altair-dlq-origin";
 const QUEUE: &str = "altair-dlq-queue";
 const TIME: &str = "altair-dlq-time";
 const LEFT_OUT: &str = "altair-dlq-left-out";
-/// What all these headers begin with.
+/// Common prefix of the dead-letter headers.
 const PREFIX: &str = "altair-dlq-";
 
-/// Names of the queues over dead letter topics begin with it.
+/// Name prefix of the internal queues on dead-letter topics.
 const NAME: &str = "__letters/";
-/// Makes the id of such a queue out of the topic's.
+/// XOR mask that derives the id of the internal queue from the id of its dead-letter topic.
 const ID: u128 = 0x6c65_7474_6572_7300_0000_0000_0000_0001;
 
-/// Letters in one answer, if nobody says.
+/// Default number of dead letters per page.
 const LIMIT: usize = 100;
 const LIMIT_MAX: usize = 10_000;
-/// Bytes that are read at once.
+/// Maximum number of bytes per fetch.
 const READ_BYTES: usize = 1 << 20;
-/// Letters that are written to their topics at a time.
+/// Number of dead letters that are redriven concurrently.
 const AT_ONCE: usize = 256;
-/// The same where the values of some are read from their origins.
+/// Redrive concurrency when some values are so large that they must be read from the original topic.
 const LARGE_AT_ONCE: usize = 4;
-/// Bytes of records that are read at once to become letters, and how many of those are written at a time.
+/// Bytes of source records that are read at a time for dead-lettering, and the number of dead letters written
+/// concurrently.
 const BURIED_BYTES: usize = 4 << 20;
 const BURIED_AT_ONCE: usize = 64;
 
-/// Which dead letters are meant.
+/// Selects dead letters to list, redrive or drop.
 #[derive(Debug, Clone, Default)]
 pub struct LetterQuery {
-    /// The topic that has them; empty = a summary of all such topics.
+    /// The dead-letter topic. If empty, a summary of all dead-letter topics is returned.
     pub topic: String,
-    /// `attempts`, `expired` or `rejected`; empty = all.
+    /// Filter by reason: `attempts`, `expired` or `rejected`. Empty matches all.
     pub reason: String,
-    /// Only those of this key.
+    /// Filter by record key.
     pub key: Option<Vec<u8>>,
-    /// Only those that were given up from then on. Unit: ms since 1970; 0 = no bound.
+    /// Only records dead-lettered at or after this time, in Unix milliseconds; 0 means no bound.
     pub from_ms: i64,
-    /// Only those before. Unit: ms since 1970; 0 = no bound.
+    /// Only records dead-lettered before this time, in Unix milliseconds; 0 means no bound.
     pub until_ms: i64,
-    /// Most letters in the answer; 0 = 100.
+    /// Maximum number of dead letters to return; 0 means 100.
     pub limit: usize,
-    /// Where the page before ended; empty = the first page.
+    /// Pagination cursor from the previous page; empty for the first page.
     pub after: String,
 }
 
-/// Dead letters, or the topics that have some.
+/// A page of dead letters, or a summary of the dead-letter topics.
 #[derive(Debug, Clone, Default)]
 pub struct DeadLetters {
-    /// Only where no topic was named.
+    /// The dead-letter topics. Only set if the query names no topic.
     pub topics: Vec<DeadLetterTopic>,
-    /// The oldest first.
+    /// The dead letters, oldest first within each partition.
     pub letters: Vec<DeadLetter>,
-    /// Where the next page begins; empty = that was all.
+    /// Cursor for the next page; empty on the last page.
     pub next: String,
 }
 
-/// What became of a dead letter.
+/// Whether a dead letter is still pending or has been redriven or dropped.
 pub(super) enum Fate {
-    /// It waits for somebody to decide.
+    /// Neither redriven nor dropped yet.
     Open,
-    /// Its record was written again, there and then. Unit: ms since 1970.
+    /// Redriven to this position at this time, in Unix milliseconds.
     SentAgain(String, i64),
-    /// It was sent again or dropped, and nothing tells which.
+    /// Either redriven or dropped; it is not known which.
     Settled,
 }
 
-/// A topic for dead letters.
+/// Summary of a dead-letter topic.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DeadLetterTopic {
-    /// Its name.
+    /// The topic name.
     pub topic: String,
-    /// Letters that were neither sent again nor dropped.
+    /// Number of dead letters that have been neither redriven nor dropped.
     pub letters: u64,
-    /// Queues that give up to it.
+    /// Names of the queues that use this dead-letter topic.
     pub queues: Vec<String>,
 }
 
-/// A record that was given up.
+/// A record in a dead-letter topic, with its failure details.
 #[derive(Debug, Clone, PartialEq)]
 pub struct DeadLetter {
-    /// Its place, as `orders.dlq/0@12`.
+    /// Position of the dead letter, such as `orders.dlq/0@12`.
     pub id: String,
-    /// The partition of it.
+    /// The partition that stores the dead letter.
     pub of: TopicPartition,
-    /// The record as it was, without what the broker added.
+    /// The original record, without the headers that the broker added.
     pub record: OwnedRecord,
-    /// `attempts`, `expired` or `rejected`.
+    /// Why the record was dead-lettered: `attempts`, `expired` or `rejected`.
     pub reason: String,
-    /// How often it was handed out.
+    /// Number of times the record was delivered.
     pub attempts: u32,
-    /// What its last worker said.
+    /// The last error that a worker reported.
     pub error: String,
-    /// Where the record is from, as `orders/3@4711`.
+    /// Position of the original record, such as `orders/3@4711`.
     pub origin: String,
-    /// The queue that gave it up.
+    /// The queue that dead-lettered the record.
     pub queue: String,
-    /// When. Unit: ms since 1970.
+    /// When the record was dead-lettered, in Unix milliseconds.
     pub time_ms: i64,
 }
 
-/// Sends dead letters to their topics again, or drops them.
+/// A request to redrive dead letters to their original topics, or to drop them.
 #[derive(Debug, Clone, Default)]
 pub struct SettleLettersRequest {
-    /// Which; `limit` and `after` say nothing here.
+    /// Selects the dead letters. Its `limit` and `after` are ignored.
     pub query: LetterQuery,
-    /// Only these; empty = all that the query means.
+    /// Restricts the selection to these ids. Empty selects all that match the query.
     pub ids: Vec<String>,
-    /// True = send them again, false = drop them.
+    /// True to redrive the dead letters, false to drop them.
     pub redrive: bool,
-    /// Say how many there are, and change nothing.
+    /// Only count the matching dead letters; change nothing.
     pub dry_run: bool,
 }
 
-/// The queues over the topics that other queues give up to.
+/// The internal queues of all dead-letter topics that are in use.
 pub(super) fn queues(image: &MetadataImage) -> Vec<Arc<Queue>> {
     let mut names: Vec<&String> =
         image.queues.values().filter_map(|queue| queue.settings.dead_letters.as_ref()).collect();
@@ -152,7 +154,8 @@ pub(super) fn queues(image: &MetadataImage) -> Vec<Arc<Queue>> {
     names.into_iter().filter_map(|name| image.topic(name)).map(|topic| queue(topic)).collect()
 }
 
-/// The queue over the letters in a topic. It knows which were settled for as long as the topic is there.
+/// The internal queue on a dead-letter topic. It tracks which dead letters are settled for as long as the
+/// topic exists.
 pub(super) fn queue(topic: &Topic) -> Arc<Queue> {
     let topics = Subscription { topics: [topic.name.clone()].into(), ..Subscription::default() };
     Arc::new(Queue {
@@ -164,20 +167,20 @@ pub(super) fn queue(topic: &Topic) -> Arc<Queue> {
     })
 }
 
-/// Identity of the queue over the letters in a topic.
+/// The id of the internal queue on a dead-letter topic.
 pub(super) fn queue_id(topic: TopicId) -> QueueId {
     QueueId(Uuid::from_u128(topic.0.as_u128() ^ ID))
 }
 
-/// The queue over letters that has this name.
+/// Looks up the internal queue on a dead-letter topic by its queue name.
 pub(super) fn named(image: &MetadataImage, name: &str) -> Option<Arc<Queue>> {
     image.topic(name.strip_prefix(NAME)?).map(|topic| queue(topic))
 }
 
-/// Where a record is from that was given up: its partition, the replica that leads it, and how often the queue was moved.
+/// The source of a dead-lettered record: its partition, the leader replica, and the queue's seek count.
 pub(super) type Source<'a> = (&'a TopicPartition, &'a Replica, u32);
 
-/// Writes the letters of records that a queue gave up; each once, however often it is tried. Says of each what came of it.
+/// Writes dead letters for these records, exactly once even if retried. Returns the result for each record.
 pub(super) async fn write(
     api: &Queues,
     queue: &Queue,
@@ -219,7 +222,7 @@ async fn write_one(
 ) -> Result<(), ApiError> {
     let Some(topic) = &queue.settings.dead_letters else { return Ok(()) };
     let text = |name: &str, value: String| (name.to_owned(), Bytes::from(value));
-    // A letter lives as long as its topic says.
+    // Drop the expiry header: the dead-letter topic's retention decides how long a dead letter is kept.
     let mut headers: Vec<(String, Bytes)> =
         record.into_iter().flat_map(own_headers).filter(|(name, _)| name != EXPIRES).collect();
     headers.push(text(REASON, dead.cause.name().to_owned()));
@@ -240,7 +243,8 @@ async fn write_one(
     let again = if mutant::on(Mutant::DeadLettersRepeat) { replica.leader_epoch().0 } else { 0 };
     let key = format!("letter:{}:{}:{}:{seeks}:{again}", queue.id.0, replica.group(), dead.offset);
     match api.write_once(topic, None, letter.clone(), &key).await {
-        // It came compressed, or the topic takes less than that of the record. Where the value is stands in the letter.
+        // The record was compressed, or the dead-letter topic has a lower size limit than the source topic.
+        // Omit the value; the origin header says where to find it.
         Err(error) if is_too_large(&error) && record.is_some() => {
             letter.value = None;
             letter.headers.push(text(LEFT_OUT, "value".to_owned()));
@@ -250,7 +254,7 @@ async fn write_one(
     }
 }
 
-/// True for the letter of a record that was given up.
+/// True if the record is a dead letter.
 pub(super) fn is_letter(record: &OwnedRecord) -> bool {
     record.headers.iter().any(|(name, _)| name == REASON)
 }
@@ -259,17 +263,18 @@ fn is_too_large(error: &ApiError) -> bool {
     matches!(error.code, ErrorCode::RecordTooLarge | ErrorCode::RequestTooLarge)
 }
 
-/// The headers that a record had before it was given up.
+/// The headers that a record had before it was dead-lettered.
 fn own_headers(record: &OwnedRecord) -> impl Iterator<Item = (String, Bytes)> + '_ {
     record.headers.iter().filter(|(name, _)| !name.starts_with(PREFIX)).cloned()
 }
 
-/// True if the value was too large for the letter, or the record was already removed.
+/// True if the value was too large for the dead letter, or the record was already removed.
 fn lacks_value(letter: &DeadLetter) -> bool {
     letter.record.headers.iter().any(|(name, _)| name == LEFT_OUT)
 }
 
-/// Headers of a letter that are shown with its record. That the value is missing is one of them.
+/// True for headers that are shown with a dead letter's record: the original ones, and the marker for an
+/// omitted value.
 fn is_told(name: &str) -> bool {
     !name.starts_with(PREFIX) || name == LEFT_OUT
 }
@@ -306,15 +311,15 @@ impl DeadLetter {
     }
 }
 
-/// The topic, if one is named.
+/// The topic as a one-element list, or an empty list if the name is empty.
 fn if_named(topic: &str) -> Vec<&str> {
     Some(topic).filter(|topic| !topic.is_empty()).into_iter().collect()
 }
 
-/// A place among the letters of a topic: partition and offset.
+/// A position in a dead-letter topic: partition and offset.
 type Place = (PartitionIndex, u64);
 
-/// Topic and partition that a letter says it is from.
+/// The topic and partition named in a dead letter's origin header.
 fn origin(letter: &DeadLetter) -> Result<(&str, &str), ApiError> {
     let origin = letter.origin.rsplit_once('@').and_then(|(of, _)| of.rsplit_once('/'));
     origin.ok_or_else(|| {
@@ -323,10 +328,11 @@ fn origin(letter: &DeadLetter) -> Result<(&str, &str), ApiError> {
 }
 
 impl Queues {
-    /// Dead letters that were neither sent again nor dropped, or a summary of the topics that have some.
+    /// Lists the dead letters that have been neither redriven nor dropped, or a summary of the dead-letter
+    /// topics.
     ///
     /// # Errors
-    /// `UnknownTopic`; `NoDeadLetterTopic` if no queue gives up to it.
+    /// `UnknownTopic`; `NoDeadLetterTopic` if no queue uses the topic as its dead-letter topic.
     pub fn dead_letters(
         &self,
         context: &RequestContext,
@@ -347,8 +353,8 @@ impl Queues {
         })
     }
 
-    /// The letter of a record that a queue gave up, and what became of it. All letters are looked at: those that were settled stay in their
-    /// topic.
+    /// Finds the dead letter for a record of a queue, and its state. Scans all dead letters, because settled
+    /// ones remain in the topic.
     pub(super) async fn letter_of(
         &self,
         queue: &Queue,
@@ -388,7 +394,8 @@ impl Queues {
         None
     }
 
-    /// What became of a letter that was settled: whether a record like it was written behind its own one, later than the letter.
+    /// Determines whether a settled dead letter was redriven, by searching the original partition for an
+    /// identical record that follows the original and is not older than the dead letter.
     async fn fate_of(
         &self,
         letter: &DeadLetter,
@@ -419,8 +426,9 @@ impl Queues {
         Fate::Settled
     }
 
-    /// How many dead letters of a queue were neither sent again nor dropped. `None` if nobody can tell: it gives up to no topic, or to one
-    /// with too many letters of several queues.
+    /// Counts the dead letters of a queue that have been neither redriven nor dropped. `None` if the count is
+    /// unavailable: the queue has no dead-letter topic, or shares one that holds too many dead letters to
+    /// scan.
     pub(super) async fn letters_from(&self, queue: &Queue, deadline: Instant) -> Option<u64> {
         let image = self.parts().metadata.image();
         let topic = image.topic(queue.settings.dead_letters.as_ref()?)?;
@@ -456,10 +464,11 @@ impl Queues {
         topics
     }
 
-    /// Writes dead letters to the topics that they are from, or drops them. Returns how many.
+    /// Redrives dead letters to their original topics, or drops them. Returns the number of dead letters
+    /// affected.
     ///
     /// # Errors
-    /// As [`Queues::dead_letters`]. Letters that were settled before an error stay settled.
+    /// Same as [`Queues::dead_letters`]. Dead letters that were settled before an error stay settled.
     pub fn settle_dead_letters(
         &self,
         context: &RequestContext,
@@ -470,14 +479,15 @@ impl Queues {
             let (mut from, mut settled) = ((PartitionIndex(0), 0), 0);
             let (mut request, mut value_gone) = (request, None);
             if request.query.until_ms == 0 {
-                // Those that are given up again meanwhile are letters of their own.
+                // Exclude records that are dead-lettered again during this request; they are new dead
+                // letters.
                 request.query.until_ms = self.now_ms().saturating_add(1);
             }
             let queue = queue(self.topic(&self.parts().metadata.image(), &request.query.topic)?);
             loop {
                 let page = (request.ids.as_slice(), from, LIMIT_MAX);
                 let (letters, next) = self.open_letters(&request.query, page, deadline).await?;
-                // Where a letter says that it is from, whoever wrote it may have made up.
+                // The origin header may be forged, so authorize the write to the topic that it names.
                 for letter in letters.iter().filter(|_| request.redrive) {
                     let (topic, _) = origin(letter)?;
                     check_is_users(topic)?;
@@ -500,7 +510,8 @@ impl Queues {
         })
     }
 
-    /// Settles letters of one topic. Those that could be sent are done even if others could not.
+    /// Settles dead letters of one topic. Those that were redriven successfully are acknowledged even if
+    /// others failed.
     async fn settle_letters(
         &self,
         queue: &Queue,
@@ -525,8 +536,8 @@ impl Queues {
         failure.map_or(Ok(()), Err)
     }
 
-    /// Writes a letter to the partition that its record is from, or to the topic if that has changed. Its time to live is over: it
-    /// is for whoever sends it again to say that it is still wanted.
+    /// Redrives a dead letter to its original partition, or to any partition of the topic if that one no
+    /// longer exists. The expiry header is removed, because a redrive means that the record is still wanted.
     async fn send_again(
         &self,
         queue: &Queue,
@@ -544,12 +555,12 @@ impl Queues {
         }
         headers.retain(|(name, _)| name != EXPIRES && name != LEFT_OUT);
         let record = PlainRecord { key, value, headers, ..PlainRecord::default() };
-        // A topic that is deleted and created again has letters of the same places.
+        // The key includes the queue id, because a recreated dead-letter topic reuses the same offsets.
         let once = format!("again:{}:{}@{offset}", queue.id.0, letter.of.partition);
         self.write_once(topic, partition, record, &once).await.map(drop)
     }
 
-    /// The value that was too large for a letter, from where its record is.
+    /// Reads a value that was omitted from a dead letter from the original record.
     async fn left_out(&self, letter: &DeadLetter, deadline: Instant) -> Result<Option<Bytes>, ApiError> {
         let gone = || {
             let message = format!(
@@ -565,7 +576,7 @@ impl Queues {
         };
         let offset: u64 = letter.origin.rsplit('@').next().and_then(|at| at.parse().ok()).ok_or_else(gone)?;
         let (records, _) = self.read_open(&of, (offset, &Ranges::default()), deadline).await?;
-        // A topic that was deleted and created again has others at the same places.
+        // Compare the contents too, because a recreated topic has different records at the same offsets.
         let is_same = |record: &OwnedRecord| {
             let headers = own_headers(record).filter(|(name, _)| name != EXPIRES);
             record.offset.0 == offset
@@ -576,7 +587,7 @@ impl Queues {
         Ok(record.value)
     }
 
-    /// Letters that are open, from a place on, and where to go on.
+    /// Reads pending dead letters from a cursor. Also returns the cursor of the next page, if there is one.
     async fn open_letters(
         &self,
         query: &LetterQuery,
@@ -602,7 +613,7 @@ impl Queues {
             let of = TopicPartition { topic: topic.name.clone(), partition };
             let Some((standing, done)) = known.get(&of) else {
                 if !is_given {
-                    // The partition is younger than the last letter.
+                    // The partition was created after the last dead letter was written.
                     continue;
                 }
                 let message = format!("the leader of {of} is not responding");
@@ -630,7 +641,8 @@ impl Queues {
         Ok((letters, None))
     }
 
-    /// Reads some records that are not done, and says where to read on.
+    /// Fetches one chunk of records, skipping the offsets in `acked`. Also returns the offset to read from
+    /// next.
     pub(super) async fn read_open(
         &self,
         of: &TopicPartition,
@@ -672,7 +684,7 @@ impl Queues {
     }
 }
 
-/// The place that the page before ended at.
+/// Parses a pagination cursor.
 fn place(after: &str) -> Result<Place, ApiError> {
     if after.is_empty() {
         return Ok((PartitionIndex(0), 0));

@@ -1,4 +1,4 @@
-//! Questions about queues, for the leaders of their partitions.
+//! Peer RPCs that forward queue requests to partition leaders, and their protobuf conversions.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,7 +27,7 @@ pub(crate) const STANDING: u8 = 13;
 pub(crate) const SOON: u8 = 14;
 pub(crate) const MARK: u8 = 15;
 
-/// Answers a question about a queue.
+/// Handles a queue RPC from another broker.
 pub(crate) async fn answer(api: &Queues, question: u8, body: Bytes) -> Result<Bytes, String> {
     let wrong = |error: prost::DecodeError| error.to_string();
     Ok(match question {
@@ -105,7 +105,7 @@ async fn list_waiting(
     Ok(internal::QueueSoonResponse { records: soon.into_iter().map(record).collect() })
 }
 
-/// The queue of a name. This broker may be behind the one that asks.
+/// Looks up a queue by name. This broker's metadata may lag behind the caller's, so a miss is retriable.
 fn queue(api: &Queues, name: &str) -> Result<Arc<Queue>, ApiError> {
     let known = api.queue_in(&api.parts().metadata.image(), name);
     known.ok_or_else(|| {
@@ -316,7 +316,7 @@ impl TryFrom<pb::Settlement> for Settlement {
     }
 }
 
-/// The answers to settlements: only refusals are sent.
+/// Converts settlement results to a response, which lists only the rejected settlements.
 fn settled_out(results: Vec<Result<(), ApiError>>) -> pb::SettleResponse {
     let refused = (0..).zip(results).filter_map(|(at, result)| {
         result.err().map(|error| pb::SettleError { at, error: Some(error.into()) })

@@ -1,4 +1,4 @@
-//! Queues in `/metrics`: each broker tells of the partitions that it leads.
+//! Queue metrics for `/metrics`. Each broker reports on the partitions that it leads.
 
 use std::collections::BTreeMap;
 
@@ -10,11 +10,12 @@ use crate::groups::age;
 use crate::metrics::{QueueLabel, QueueMetrics};
 use crate::queues::{QueueQuestion, QueueWord, Queues, schedule};
 
-/// Queues that are shown; those with the oldest records come first.
+/// Maximum number of queues that get metric series. Queues with the oldest unacknowledged records take
+/// priority.
 const SERIES_MAX: usize = 1_000;
 
 impl Queues {
-    /// Looks at the queues of the partitions that this broker leads.
+    /// Updates the queue metrics from the partitions that this broker leads.
     pub(crate) async fn measure_queues(&self, metrics: &QueueMetrics) {
         let open = self.hub.open();
         let count = |n: u64| i64::try_from(n).unwrap_or(i64::MAX);
@@ -48,7 +49,8 @@ impl Queues {
         }
     }
 
-    /// Age of the oldest record that a queue has not done here. `ages` are those that others were asked for. Unit: ms.
+    /// Age in milliseconds of the oldest unacknowledged record in the reported partitions. `ages` caches
+    /// lookups across queues.
     async fn oldest_here(&self, word: &QueueWord, ages: &mut BTreeMap<(TopicPartition, u64), u64>) -> u64 {
         let image = self.parts().metadata.image();
         let mut oldest = 0;

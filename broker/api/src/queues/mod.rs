@@ -1,11 +1,13 @@
-//! Queues: groups that share out records. Any broker answers; the leader of each partition hands out what is in it.
+//! Work queues: groups that distribute individual records among workers. Any broker accepts requests; the
+//! leader of each partition delivers that partition's records.
 //!
 //! ```text
-//! worker ─► api of any broker ─► (peer link) ─► task of the queue at the partition's leader ─► desk, ledger
+//! worker ─► API of any broker ─► (peer link) ─► queue task on the partition leader ─► dispatcher, ack state
 //! ```
 //!
-//! A [`task`] is the one task of a queue on a broker. It has a desk for each partition that the broker leads, and everybody
-//! who waits for records stands in its line. HTTP endpoints and the schedule are workers like others.
+//! Each queue has one `QueueTask` per broker. The task owns a dispatcher for each partition that the broker
+//! leads, and serves waiting workers in FIFO order. Webhook delivery and the release of delayed records act
+//! as ordinary workers.
 
 mod admin;
 mod ask;
@@ -66,12 +68,12 @@ pub use engine::queue::{
     Start,
 };
 
-/// The floor of queues, and of records that wait for their time. Cheap to clone.
+/// The API layer for queues and delayed records. Cheap to clone.
 #[derive(Clone)]
 pub struct Queues {
     groups: ConsumerGroups,
     hub: Arc<Hub>,
-    /// Under which this broker writes requests all or none.
+    /// The transactional ids under which this broker runs atomic produce requests.
     own_ids: Arc<OwnIds>,
 }
 

@@ -1,10 +1,11 @@
-//! Transactional ids of the broker itself.
+//! A pool of transactional ids that the broker uses for atomic produce requests.
 
 use std::sync::{Mutex, PoisonError};
 
 use engine::transaction::ONCE;
 
-/// Transactional ids that this broker writes under, one request at a time each.
+/// The broker's internal transactional ids: the number created so far, and those that are free. Each id
+/// serves one request at a time.
 #[derive(Debug, Default)]
 pub(crate) struct OwnIds(Mutex<(u32, Vec<String>)>);
 

@@ -1,4 +1,5 @@
-//! One partition of a queue at its leader: the desk, and what is on its way to the ledger.
+//! The leader's state for one partition of a queue: its dispatcher and the changes waiting to be written to
+//! its ack state.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -19,13 +20,13 @@ use wire::record::{BatchHeader, OwnedRecord, decode_records};
 use crate::queues::lease::Lease;
 use crate::queues::requests::Outcome;
 
-/// Time for a majority to confirm this leader.
+/// Timeout for a quorum to confirm that this replica is still the leader.
 const PROVEN_WITHIN: Duration = Duration::from_secs(2);
-/// Bytes that are read at once.
+/// Maximum number of bytes per read from the log.
 const READ_BYTES: usize = 512 << 10;
-/// What one batch may take unpacked: as much as producers may send.
+/// Maximum decompressed size of one batch. Equal to the limit for producers.
 const INFLATED_MAX: usize = wire::limits::INFLATED_BYTES_MAX;
-/// No more batches are unpacked at once when there is as much.
+/// A read stops decoding further batches once it has decompressed this many bytes.
 const INFLATED_ENOUGH: usize = 16 << 20;
 
 /// One partition of a queue that this broker leads.
@@ -35,43 +36,47 @@ pub(super) struct ServedPartition {
     pub(super) topic: Arc<str>,
     pub(super) replica: Arc<Replica>,
     pub(super) proof: Arc<Proof>,
-    /// `None` until the ledger was read, and again after anything that leaves in doubt what it says.
+    /// `None` until the ack state has been loaded, and again after any failure that leaves the ack state
+    /// uncertain.
     pub(super) desk: Option<Desk>,
-    /// Number of the desk: what was begun for an earlier one is of no use to this one.
+    /// Generation of the dispatcher. Results of operations that started in an earlier generation are
+    /// discarded.
     pub(super) round: u64,
-    /// The next number.
+    /// Source of generation numbers, shared by all partitions of the queue task.
     rounds: Arc<AtomicU64>,
-    /// The leader's epoch that the desk was begun in.
+    /// The leader epoch in which the dispatcher was created.
     pub(super) epoch: LeaderEpoch,
-    /// How often the queue was moved, by the ledger that the desk was begun from.
+    /// The seek count of the ack state that the dispatcher was created from.
     pub(super) seeks: u32,
     pub(super) busy: Busy,
-    /// True if the desk could not be begun at the last attempt: nobody waits for this partition.
+    /// True if the last attempt to create the dispatcher failed. Requests then do not wait for this
+    /// partition.
     pub(super) is_stuck: bool,
-    /// After a failure nothing is tried before.
+    /// After a failure, no operation is started before this time.
     pub(super) rests_until: Option<Instant>,
-    /// No dead letter is written before.
+    /// After a failed dead-letter write, none is retried before this time.
     pub(super) letters_rest: Option<Instant>,
     pub(super) outbox: Outbox,
     pub(super) dead: VecDeque<Dead>,
-    /// What workers said while there was no desk.
+    /// Settlements that arrived while there was no dispatcher.
     pub(super) late: Vec<(Lease, Outcome, Told)>,
-    /// True once the ledger is known to be there.
+    /// True once the queue's ack state is known to exist in this partition.
     pub(super) has_ledger: bool,
-    /// Bytes of the desk that are counted in the broker's room.
+    /// Bytes of cached records that are currently charged to the broker's read-ahead budget.
     pub(super) counted: usize,
-    /// Ends when the place does.
+    /// Cancelled when this struct is dropped.
     pub(super) gone: CancellationToken,
 }
 
 impl ServedPartition {
-    /// True if there is such a record, and it is not done.
+    /// True if the offset is in the log and is not acknowledged.
     pub(super) fn is_open(&self, queue: QueueId, offset: u64) -> bool {
         let is_done = self.replica.look_at_ledger(queue, |ledger| ledger.is_done(offset)).unwrap_or(false);
         !is_done && (self.replica.log_start().0..self.replica.high_watermark().0).contains(&offset)
     }
 
-    /// What is known of a record: by the desk, or by the ledger if the desk has not read it yet.
+    /// The status of a record from the dispatcher, or from the ack state if the dispatcher has not read the
+    /// record yet.
     pub(super) fn word(&self, queue: QueueId, offset: u64) -> Option<(u32, &'static str, Option<i64>)> {
         let word = self.desk.as_ref().and_then(|desk| desk.word(offset));
         let tried = |ledger: &Ledger| ledger.tried.get(&offset).copied();
@@ -88,13 +93,13 @@ impl Drop for ServedPartition {
     }
 }
 
-/// What a desk goes on from.
+/// The ack state and leader epoch that a new dispatcher starts from.
 pub(super) struct Begun {
     pub(super) ledger: Ledger,
     pub(super) epoch: LeaderEpoch,
 }
 
-/// What is under way for a place.
+/// Which operations are in flight for a partition.
 #[derive(Debug, Default, Clone, Copy)]
 pub(super) struct Busy {
     pub(super) begins: bool,
@@ -103,13 +108,13 @@ pub(super) struct Busy {
     pub(super) buries: bool,
 }
 
-/// Changes that wait until the ones before them are written.
+/// Ack state changes that are buffered until the previous write completes.
 #[derive(Default)]
 pub(super) struct Outbox {
     pub(super) done: Ranges,
     pub(super) put_back: BTreeMap<u64, Tried>,
     pub(super) seek: Option<u64>,
-    /// Who is told once they are.
+    /// Responses to complete once these changes are written.
     pub(super) told: Vec<Told>,
 }
 
@@ -118,7 +123,7 @@ impl Outbox {
         self.done.is_empty() && self.put_back.is_empty() && self.seek.is_none()
     }
 
-    /// The changes, in an order that has the same effect as they had here.
+    /// The buffered changes, ordered so that applying them has the same effect as their original order.
     pub(super) fn changes(&self) -> Vec<Change> {
         let mut changes = Vec::with_capacity(2);
         if !self.put_back.is_empty() {
@@ -135,23 +140,23 @@ impl Outbox {
         changes
     }
 
-    /// Tells everybody that nothing is certain.
+    /// Discards the buffered changes and fails all pending responses with `error`.
     pub(super) fn fail(&mut self, error: &ApiError) {
         std::mem::take(self).told.into_iter().for_each(|told| told.end(Err(error.clone())));
     }
 }
 
-/// Where one answer for each thing that was asked goes.
+/// Reply channel that carries one result per item of a request.
 pub(super) type Reply = oneshot::Sender<Vec<Result<(), ApiError>>>;
 
-/// Answers of one request, sent when the last of them is known.
+/// Collects the results of one request, and sends them when the last reference is dropped.
 pub(super) struct Answers {
     results: Mutex<Vec<Result<(), ApiError>>>,
     reply: Mutex<Option<Reply>>,
 }
 
 impl Answers {
-    /// One answer for each of `count`: unknown until somebody says better.
+    /// Creates a collector for `count` results, each of which is `OutcomeUnknown` until it is set.
     pub(super) fn new(count: usize, reply: Reply) -> Arc<Self> {
         let unknown =
             ApiError::new(ErrorCode::OutcomeUnknown, "it is unknown whether the queue recorded the change")
@@ -169,7 +174,7 @@ impl Drop for Answers {
     }
 }
 
-/// One answer that is still to be given.
+/// One result of a request that has not been set yet.
 pub(super) struct Told {
     pub(super) answers: Arc<Answers>,
     pub(super) at: usize,
@@ -184,11 +189,12 @@ impl Told {
     }
 }
 
-/// Proves that a replica leads, once for all who ask while a proof is under way.
+/// Confirms with a quorum that a replica is still the leader. Callers that arrive during a check share the
+/// next one.
 #[derive(Debug, Default)]
 pub(super) struct Proof {
     asked: AtomicU64,
-    /// Everybody up to this number has a proof that was begun after they asked.
+    /// Highest ticket covered by a successful check that started after the ticket was taken.
     proven: tokio::sync::Mutex<u64>,
 }
 
@@ -208,7 +214,7 @@ impl Proof {
     }
 }
 
-/// Memory for records that all queues of a broker read ahead.
+/// The memory budget for records that are read ahead, shared by all queues of a broker.
 #[derive(Debug)]
 pub(super) struct ReadAhead {
     used: AtomicUsize,
@@ -255,27 +261,27 @@ impl ServedPartition {
         }
     }
 
-    /// True if it is this partition.
+    /// True if this is the given topic partition.
     pub(super) fn is(&self, of: &TopicPartition) -> bool {
         self.at.partition == of.partition && *self.topic == *of.topic
     }
 
-    /// Forgets the desk: what the ledger says is in doubt.
+    /// Discards the dispatcher because the ack state is uncertain, and fails the buffered changes.
     pub(super) fn close_desk(&mut self, error: &ApiError) {
         self.desk = None;
         self.round = self.rounds.fetch_add(1, Ordering::Relaxed);
-        // What is under way is of the earlier desk.
+        // In-flight operations belong to the old dispatcher, except for the log watch.
         self.busy = Busy { watches: self.busy.watches, ..Busy::default() };
         self.dead.clear();
         self.outbox.fail(error);
     }
 
-    /// Tells those who came while there was no desk that there will be none soon.
+    /// Fails the settlements that were deferred while there was no dispatcher.
     pub(super) fn refuse_late(&mut self, error: &ApiError) {
         self.late.drain(..).for_each(|(_, _, told)| told.end(Err(error.clone())));
     }
 
-    /// Counts what the desk holds by now in the broker's room.
+    /// Updates the read-ahead budget with the dispatcher's current cache size.
     pub(super) fn count(&mut self, room: &ReadAhead) {
         let held = self.desk.as_ref().map_or(0, Desk::held_bytes);
         room.used.fetch_add(held, Ordering::Relaxed);
@@ -283,19 +289,19 @@ impl ServedPartition {
     }
 }
 
-/// The partition's leader is another broker.
+/// The `NotLeader` error for a partition that this broker does not lead.
 pub(super) fn not_here() -> ApiError {
     ApiError::new(ErrorCode::NotLeader, "this broker is no longer the leader of the partition")
         .retry_after_ms(50)
 }
 
-/// Records from an offset on, and where to read next.
+/// Records read from the log, and the offset to read from next.
 pub(super) struct Chunk {
     pub(super) records: Vec<OwnedRecord>,
     pub(super) next: u64,
 }
 
-/// Reads what is committed from an offset on. What retention removed is passed over.
+/// Reads committed records starting at `from`, or at the log start offset if retention has removed `from`.
 pub(super) async fn read(replica: &Replica, from: u64) -> Result<Chunk, ApiError> {
     let from = from.max(replica.log_start().0);
     let fetched = replica.fetch(Offset(from), READ_BYTES).await?;
@@ -315,8 +321,8 @@ pub(super) async fn read(replica: &Replica, from: u64) -> Result<Chunk, ApiError
     Ok(Chunk { records, next })
 }
 
-/// Reads single records by their offsets, which ascend; those that are gone are left out. It looks for no more once it has `most`
-/// bytes, and says how many offsets it looked for.
+/// Reads the records at the given ascending offsets, skipping those that no longer exist. Stops once it has
+/// read `max_bytes`. Also returns the number of offsets that it processed.
 pub(super) async fn read_some(
     replica: &Replica,
     offsets: &[u64],

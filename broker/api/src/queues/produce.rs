@@ -1,4 +1,5 @@
-//! A produce as clients send it: who may write is asked, and records whose time has not come wait for it.
+//! The entry point for client produce requests: authorizes them, appends their records, and holds back
+//! delayed records.
 
 use bytes::Bytes;
 use engine::security::{Meter, ResourceKind};
@@ -16,23 +17,27 @@ use crate::records::keyed::{IdempotencyKey, key_reused};
 use crate::records::topics::check_is_users;
 use crate::{Acks, CreateTopicRequest, Operation, Principal, Reach, RequestContext};
 
-/// A longer `tracestate` is not kept: the standard asks for no more. Unit: bytes.
+/// Maximum length of a `tracestate` header that is kept, in bytes. The W3C standard requires no more.
 const TRACE_STATE_MAX: usize = 512;
-/// For so long after keys became their users' own, a request may come again that was sent before. Unit: ms.
+/// For this long after idempotency keys became scoped per user, a request may still be a retry of one sent
+/// with a shared key. In milliseconds.
 const SENT_BEFORE_MS: i64 = 24 * 3_600_000;
 
 impl Queues {
-    /// Appends to partitions that this broker leads, or to any with [`Reach::Cluster`]; one outcome for each partition of each
-    /// item, in their order. Of batches that were appended when the deadline came the outcome is unknown.
+    /// Appends to partitions that this broker leads, or to any partition with [`Reach::Cluster`]. Returns one
+    /// outcome per partition of each item, in order. The outcome of batches that are in flight at the
+    /// deadline is unknown.
     ///
-    /// With [`Reach::Broker`] everything up to a replica's queue happens at the first poll, unless a topic must be created first:
-    /// a caller that polls two of these in order has their batches in order.
+    /// With [`Reach::Broker`], the first poll enqueues the batches at their replicas, unless a topic must be
+    /// created first. A caller that polls two of these futures in order therefore gets its batches appended
+    /// in order.
     ///
     /// # Errors
-    /// Those of every request, for all of it; what is wrong with one partition stands in its outcome.
+    /// The errors common to all requests, which fail the whole request. Partition-level errors are reported
+    /// in the outcomes.
     ///
     /// # Cancel safety
-    /// Batches that were handed over are written even if the caller goes away.
+    /// Batches that were already submitted are written even if the future is dropped.
     pub fn produce(
         &self,
         context: &RequestContext,
@@ -43,7 +48,8 @@ impl Queues {
             trace_records(context, &mut request);
         }
         let begun = self.spans().begin(|| context.trace);
-        // Only who waits until the records are applied hears that they came before.
+        // Duplicates are only detected when the records are applied, so an idempotent request must wait for
+        // that.
         let acks = if request.idempotency_key.is_some() { Acks::All } else { request.acks };
         let options = WriteOptions { acks, reach: context.reach, deadline: context.deadline };
         let (principal, asking) = (context.principal.clone(), context.clone());
@@ -105,7 +111,8 @@ impl Queues {
         })
     }
 
-    /// For each item, why the caller must not write it now. Empty if nothing needs to be checked.
+    /// For each item, the authorization or quota error that rejects it, if any. Empty if nothing needs to be
+    /// checked.
     fn authorize_items(&self, context: &RequestContext, items: &[ProduceItem]) -> Vec<Option<ApiError>> {
         if self.asks_nothing() && !items.iter().any(|item| topic_name::is_own(&item.topic)) {
             return Vec::new();
@@ -131,7 +138,7 @@ impl Queues {
             )
     }
 
-    /// Appends items, and lets records wait whose time has not come.
+    /// Appends items, and stores delayed records in the schedule topic.
     pub(crate) async fn append_all(
         &self,
         items: Vec<(usize, ProduceItem)>,
@@ -145,11 +152,12 @@ impl Queues {
         }
     }
 
-    /// The key of a request. One that was written before the cluster's upgrade was finished keeps the key that it had then, when all users
-    /// shared them: the same request is found again.
+    /// Resolves the idempotency key of a request. A request first written before the cluster upgrade
+    /// finished, when all users shared one key space, keeps its shared key so that its retry is deduplicated.
     ///
     /// # Errors
-    /// Why it is not known whether that is so; nothing was written then.
+    /// Fails if it cannot be determined whether the shared key was used. Nothing has been written in that
+    /// case.
     pub(crate) async fn key_of(
         &self,
         text: &str,
@@ -167,7 +175,8 @@ impl Queues {
         let mut asked = items.to_vec();
         for (_, item) in &mut asked {
             if let ProducePayload::Records(records) = &mut item.payload {
-                // The question is replicated before it is answered, and values do not matter to it.
+                // The probe is replicated before it is evaluated and does not depend on the values, so strip
+                // them.
                 records.iter_mut().for_each(|record| record.value = Some(Bytes::new()));
             }
         }
@@ -176,7 +185,7 @@ impl Queues {
         if refusals.iter().any(|error| error.code == ErrorCode::OutOfOrderSequence) {
             return Ok(shared);
         }
-        // What is wrong with the records is told when they are written.
+        // Errors in the records themselves are reported by the actual write.
         let unsure = refusals.into_iter().find(|error| error.retriable() || !error.definite());
         unsure.map_or(Ok(key), Err)
     }
@@ -200,7 +209,8 @@ impl Queues {
         for name in missing {
             let wait = context.deadline.saturating_duration_since(Instant::now());
             let args = CreateTopicRequest { name: name.to_owned(), wait: Some(wait), ..Default::default() };
-            // Another producer may have been faster; whatever else went wrong, the produce itself will say.
+            // Another producer may have created the topic first. After any other failure, the produce itself
+            // reports an error.
             let Err(error) = self.create_topic(context, args).await else { continue };
             match error.code {
                 ErrorCode::TopicExists => {}
@@ -216,7 +226,7 @@ impl Queues {
     }
 }
 
-/// Lets records that have no place in a trace take that of the request which brings them.
+/// Adds the request's trace context to each record that has no `traceparent` header.
 pub(super) fn trace_records(context: &RequestContext, request: &mut ProduceRequest) {
     let Some(trace) = context.trace else { return };
     let parent = Bytes::from(trace.to_string());
@@ -232,7 +242,7 @@ pub(super) fn trace_records(context: &RequestContext, request: &mut ProduceReque
     }
 }
 
-/// What is told of a write.
+/// Builds the span attributes of a produce request from its outcomes.
 pub(super) fn written(outcomes: &[ProduceOutcome]) -> SpanFacts {
     let one = if let [one] = outcomes { Some(one) } else { None };
     let count = |outcome: &ProduceOutcome| match &outcome.result {
@@ -251,7 +261,7 @@ pub(super) fn written(outcomes: &[ProduceOutcome]) -> SpanFacts {
     }
 }
 
-/// The outcome of an item that the one who asks may not write.
+/// The outcome of an item that the caller is not allowed to write.
 fn refusal((at, item): (usize, ProduceItem), error: ApiError, taken_ms: i64) -> ProduceOutcome {
     let count = if let ProducePayload::Records(records) = &item.payload { records.len() } else { 0 };
     ProduceOutcome {

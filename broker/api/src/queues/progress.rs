@@ -1,4 +1,5 @@
-//! Which records are done for a queue, told and set: so that it can go on elsewhere where it was.
+//! Exports and imports which records a queue has acknowledged, so that the queue can resume at the same
+//! position in another cluster.
 
 use std::collections::BTreeMap;
 
@@ -11,39 +12,39 @@ use crate::queues::{Mark, QueueQuestion, Queues};
 use crate::routes::route;
 use crate::{Operation, RequestContext};
 
-/// Records that one request may name as done.
+/// Maximum number of offsets that one request can acknowledge.
 const DONE_MAX: u64 = 100_000;
-/// Records in one change of a ledger.
+/// Maximum number of offsets in one ack state change.
 const DONE_AT_ONCE: usize = 10_000;
 
-/// What is done of a partition for a queue.
+/// The records of one partition that a queue has acknowledged.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PartitionProgress {
     /// The partition.
     pub of: TopicPartition,
-    /// All records below are done.
+    /// The ack floor: all records below this offset are acknowledged.
     pub floor: u64,
-    /// Records above the floor that are done: of each range the first offset, and the one behind its last.
+    /// Acknowledged offset ranges above the floor, as (inclusive start, exclusive end).
     pub done: Vec<(u64, u64)>,
 }
 
-/// A queue that is to go on where it was elsewhere.
+/// A request to set a queue's progress in one partition, for example from a backup.
 #[derive(Debug, Clone)]
 pub struct SetProgressRequest {
-    /// The group's name.
+    /// The queue name.
     pub name: String,
-    /// What is done of one partition.
+    /// The acknowledged records of one partition.
     pub progress: PartitionProgress,
-    /// Keep what was done before, and add these records to it.
+    /// If true, adds these acknowledgements to the existing ones instead of replacing them.
     pub add: bool,
 }
 
 impl Queues {
-    /// What is done for a queue in each partition that it reads.
+    /// Returns the acknowledged records of a queue in each partition that it reads.
     ///
     /// # Errors
-    /// `UnknownGroup`, `GroupModeDiffers`; `NoLeader` or `NotLeader` if somebody who leads a partition does not answer: then nothing
-    /// is told of the others either.
+    /// `UnknownGroup`, `GroupModeDiffers`; `NoLeader` or `NotLeader` if any partition leader does not
+    /// respond. Partial results are never returned.
     pub fn queue_progress(
         &self,
         context: &RequestContext,
@@ -69,14 +70,15 @@ impl Queues {
         })
     }
 
-    /// Sets what is done for a queue in one partition. Leases that are out there end with it.
+    /// Sets the acknowledged records of a queue in one partition. This invalidates outstanding leases in that
+    /// partition.
     ///
     /// # Errors
-    /// `UnknownGroup`, `GroupModeDiffers`, `UnknownTopic`, `UnknownPartition`, `InvalidRequest`; `NotLeader` or `NoLeader` while the
-    /// partition's leader has not taken up the queue; `OutcomeUnknown`.
+    /// `UnknownGroup`, `GroupModeDiffers`, `UnknownTopic`, `UnknownPartition`, `InvalidRequest`; `NotLeader`
+    /// or `NoLeader` until the partition leader serves the queue; `OutcomeUnknown`.
     ///
     /// # Cancel safety
-    /// A part may be set. The same request again sets the whole.
+    /// The progress may be partially applied. Repeating the request applies all of it.
     pub fn set_queue_progress(
         &self,
         context: &RequestContext,
@@ -102,7 +104,7 @@ impl Queues {
     }
 }
 
-/// Every offset of these ranges.
+/// Validates the ranges and expands them into individual offsets.
 fn offsets(ranges: &[(u64, u64)]) -> Result<Vec<u64>, ApiError> {
     let count = ranges.iter().fold(0_u64, |sum, (first, end)| sum.saturating_add(end.saturating_sub(*first)));
     if count > DONE_MAX {

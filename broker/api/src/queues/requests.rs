@@ -1,4 +1,4 @@
-//! What is asked of queues, and what they answer.
+//! Request and response types of the queue API.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -13,58 +13,59 @@ use wire::record::OwnedRecord;
 use crate::access::spans::SpanFacts;
 use crate::queues::endpoint::EndpointReport;
 
-/// What its owner wants of a queue. Fields that are `None` keep their value, or have their default in a new queue.
+/// Settings to apply to a queue. A field that is `None` keeps its current value, or takes its default in a
+/// new queue.
 #[derive(Debug, Clone, Default)]
 pub struct QueueWishes {
-    /// Topics by name or pattern; empty = as before.
+    /// Topic names or patterns. Empty keeps the current topics.
     pub topics: Vec<String>,
-    /// `queue` or `keyed-queue`.
+    /// The queue mode: `queue` or `keyed-queue`.
     pub mode: Option<String>,
-    /// `earliest` or `latest`; only for a new queue.
+    /// The start position: `earliest` or `latest`. Only allowed for a new queue.
     pub start: Option<String>,
-    /// How long a worker has for a record.
+    /// Default lease duration (visibility timeout).
     pub lease: Option<Duration>,
-    /// A record that failed this often is given up; 0 = never.
+    /// Number of failed deliveries after which a record is dead-lettered; 0 means unlimited.
     pub max_attempts: Option<u32>,
-    /// The pause after the first failure.
+    /// Retry backoff after the first failure.
     pub backoff_first: Option<Duration>,
-    /// The longest pause.
+    /// Maximum retry backoff.
     pub backoff_most: Option<Duration>,
-    /// A record that is older is given up; zero = never.
+    /// Time to live, after which a record expires instead of being delivered. Zero disables expiry.
     pub ttl: Option<Duration>,
-    /// Topic for records that were given up; empty = none.
+    /// The dead-letter topic. An empty string removes it.
     pub dead_letters: Option<String>,
-    /// Only records that pass are handed out; empty = all.
+    /// Filter expression that records must match to be delivered. An empty string removes it.
     pub filter: Option<String>,
-    /// An HTTP endpoint that the records go to.
+    /// Settings for pushing the records to a webhook endpoint or another topic.
     pub push: Option<PushWishes>,
 }
 
-/// What its owner wants of an endpoint; as [`QueueWishes`].
+/// Push settings to apply to a queue. As in [`QueueUpdate`], a field that is `None` keeps its current value.
 #[derive(Clone, Default)]
 pub struct PushWishes {
-    /// Where requests go.
+    /// The endpoint URL.
     pub url: Option<String>,
-    /// Headers that each request carries; `None` = as before.
+    /// Headers added to each request. `None` keeps the current headers.
     pub headers: Option<BTreeMap<String, String>>,
-    /// Records in one request.
+    /// Maximum number of records per request.
     pub batch: Option<u32>,
-    /// Requests a second; 0 = as many as the endpoint takes.
+    /// Rate limit in requests per second; 0 means unlimited.
     pub rate: Option<u32>,
-    /// Time for an answer.
+    /// Response timeout.
     pub timeout: Option<Duration>,
-    /// Requests that wait for an answer at a time; 0 = as the brokers find right.
+    /// Maximum number of concurrent requests; 0 lets the brokers choose.
     pub max_in_flight: Option<u32>,
-    /// Time to find the endpoint, to connect and to make the connection safe.
+    /// Timeout for DNS resolution, connecting and the TLS handshake.
     pub connect_timeout: Option<Duration>,
-    /// How often an endpoint without records is connected to; zero = never.
+    /// Interval between connection probes of an idle endpoint. Zero disables probing.
     pub probe_every: Option<Duration>,
 }
 
 impl fmt::Debug for PushWishes {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { url, headers, batch, rate, timeout, max_in_flight, connect_timeout, probe_every } = self;
-        // Values of headers may be secrets.
+        // Header values may be secrets, so only the names are shown.
         let headers: Option<Vec<_>> = headers.as_ref().map(|headers| headers.keys().collect());
         let mut shown = f.debug_struct("PushUpdate");
         shown.field("url", url).field("headers", &headers).field("batch", batch);
@@ -74,7 +75,7 @@ impl fmt::Debug for PushWishes {
 }
 
 impl SpanFacts {
-    /// What is told of a record of a queue.
+    /// Builds the span attributes for a record leased from a queue.
     #[must_use]
     pub fn of(leased: &LeasedRecord, queue: &str) -> Self {
         Self {
@@ -87,47 +88,48 @@ impl SpanFacts {
     }
 }
 
-/// Creates a queue, or changes one.
+/// A request to create or update a queue.
 #[derive(Debug, Clone)]
 pub struct PutQueueRequest {
-    /// The group's name.
+    /// The queue name.
     pub name: String,
-    /// What is wanted of it.
+    /// The settings to apply.
     pub wishes: QueueWishes,
-    /// Check everything, change nothing.
+    /// Only validate the request; change nothing.
     pub dry_run: bool,
 }
 
-/// A queue by name.
+/// A request to delete a queue.
 #[derive(Debug, Clone)]
 pub struct NamedQueue {
-    /// The group's name.
+    /// The queue name.
     pub name: String,
-    /// Check everything, change nothing.
+    /// Only validate the request; change nothing.
     pub dry_run: bool,
 }
 
-/// Which queues are listed.
+/// A request to list queues.
 #[derive(Debug, Clone, Default)]
 pub struct ListQueuesRequest {
-    /// Only those whose name contains this.
+    /// Only list queues whose name contains this string.
     pub filter: String,
-    /// Only those with an endpoint.
+    /// Only list subscriptions: queues that push to a webhook endpoint or a topic.
     pub push_only: bool,
 }
 
-/// A queue as its owner sees it.
+/// The settings and status of a queue.
 #[derive(Debug, Clone)]
 pub struct QueueDescription {
-    /// The queue with its settings. Secrets are in it: doors show them only where [`QueueDescription::new_secrets`] is set.
+    /// The queue and its settings. Includes signing secrets, which frontends reveal only if
+    /// [`QueueDescription::new_secrets`] is set.
     pub queue: Arc<Queue>,
-    /// True in the answer to the change that made the signing secrets.
+    /// True only in the response to the request that generated the signing secrets.
     pub new_secrets: bool,
-    /// One for each partition that it reads, by topic and number; none in lists.
+    /// One entry per partition that the queue reads, ordered by topic and partition. Empty in list responses.
     pub partitions: Vec<QueuePartition>,
-    /// How its endpoint does.
+    /// The health of the queue's webhook endpoint.
     pub endpoint: Option<EndpointReport>,
-    /// Dead letters that were neither sent again nor dropped.
+    /// Number of dead letters that have been neither redriven nor dropped.
     pub dead: u64,
 }
 
@@ -138,117 +140,118 @@ pub struct QueuePartition {
     pub topic: String,
     /// The partition.
     pub partition: PartitionIndex,
-    /// Where it stands, or why nobody can tell.
+    /// The queue's status in this partition, or the reason why it is unavailable.
     pub result: Result<QueueStanding, ApiError>,
 }
 
-/// Where a queue stands in a partition.
+/// The status of a queue in one partition.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct QueueStanding {
-    /// All records below are done.
+    /// The ack floor: all records below this offset are acknowledged.
     pub floor: u64,
-    /// The offset behind the last committed record.
+    /// The offset after the last committed record.
     pub high_watermark: u64,
-    /// Records that are not done.
+    /// Number of unacknowledged records.
     pub open: u64,
-    /// Those with workers.
+    /// Number of records currently leased to workers.
     pub leased: u64,
-    /// Those that wait to come again.
+    /// Number of records that are delayed or await a retry.
     pub waiting: u64,
-    /// Age of the oldest that is not done; 0 = there is none.
+    /// Age of the oldest unacknowledged record in milliseconds, or 0 if there is none.
     pub oldest_ms: u64,
-    /// Records that were removed before they were done, since the partition's leader began to lead.
+    /// Number of records removed from the log unacknowledged since the current leader took over.
     pub lost: u64,
-    /// When the last of them were. Unit: ms since 1970.
+    /// When records were last lost, in Unix milliseconds.
     pub lost_ms: i64,
-    /// False until the partition's leader has noted where the queue begins.
+    /// False until the partition leader has recorded the queue's start offset.
     pub has_begun: bool,
 }
 
-/// A queue that hands out nothing, or goes on.
+/// A request to pause or resume a queue.
 #[derive(Debug, Clone)]
 pub struct PauseQueueRequest {
-    /// The group's name.
+    /// The queue name.
     pub name: String,
-    /// False = it goes on.
+    /// True to pause the queue, false to resume it.
     pub paused: bool,
 }
 
-/// A queue whose endpoint gets requests with another signature.
+/// A request to rotate the signing secret of a webhook subscription.
 #[derive(Debug, Clone)]
 pub struct RotateSecretRequest {
-    /// The group's name.
+    /// The queue name.
     pub name: String,
-    /// How long the secret before stays valid.
+    /// How long the previous secret stays valid.
     pub overlap: Duration,
 }
 
-/// A worker asks for records.
+/// A worker's request to lease records.
 #[derive(Debug, Clone)]
 pub struct ReceiveRequest {
-    /// The group's name.
+    /// The queue name.
     pub queue: String,
-    /// Most records in the answer; 0 = 1.
+    /// Maximum number of records to return; 0 means 1.
     pub max_records: usize,
-    /// Bound of the answer; one record comes even if it is larger. 0 = 4 MiB.
+    /// Size limit of the response in bytes; 0 means 4 MiB. A single larger record is still returned.
     pub max_bytes: usize,
-    /// How long the worker may take; `None` = as the queue says.
+    /// Lease duration (visibility timeout), or `None` for the queue's default.
     pub lease: Option<Duration>,
     /// How long to wait for a record.
     pub wait: Duration,
-    /// The worker begins no record before those with the same key are done that stand before it in the answer. So it gets several of a key
-    /// at once where the queue keeps their order; others get one of each.
+    /// True if the worker finishes each record before it starts a later one with the same key. A keyed queue
+    /// then delivers several records per key in one response; otherwise it delivers at most one per key.
     pub in_order: bool,
 }
 
 /// A record with its lease.
 #[derive(Debug, Clone)]
 pub struct LeasedRecord {
-    /// Name of its topic.
+    /// The name of the record's topic.
     pub topic: String,
-    /// Its partition.
+    /// The record's partition.
     pub partition: PartitionIndex,
     /// The record.
     pub record: Arc<OwnedRecord>,
-    /// To be sent back with what became of it.
+    /// The lease, which the worker sends back to settle the record.
     pub lease: String,
-    /// Which attempt this is, from 1.
+    /// Number of this delivery attempt, starting at 1.
     pub attempt: u32,
-    /// How many of those before failed; 0 where another broker leads the partition.
+    /// Number of earlier attempts that failed. Always 0 if another broker leads the partition.
     pub failures: u32,
-    /// When the lease ends. Unit: ms since 1970.
+    /// When the lease expires, in Unix milliseconds.
     pub lease_until_ms: i64,
 }
 
-/// A worker says what became of records.
+/// A worker's request to settle leased records.
 #[derive(Debug, Clone)]
 pub struct SettleRequest {
-    /// The group's name.
+    /// The queue name.
     pub queue: String,
-    /// Each is taken or refused by itself.
+    /// The settlements. Each is accepted or rejected independently.
     pub settlements: Vec<Settlement>,
 }
 
-/// What became of a record, or of a range of them.
+/// The outcome of processing a leased record or a range of them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Settlement {
-    /// As it came with the record.
+    /// The lease, as received with the record.
     pub lease: String,
-    /// What became of it.
+    /// The outcome to apply to the leased records.
     pub outcome: Outcome,
 }
 
-/// What a worker says of a record.
+/// How a worker settles a leased record.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Outcome {
-    /// Done, for good.
+    /// Acknowledges the record. It is not delivered again.
     Done,
-    /// Another worker shall have it, after this time.
+    /// Releases the record for redelivery after this delay, without counting a failure.
     Release(Duration),
-    /// It failed, for this reason, and comes again after the queue's pause.
+    /// Negatively acknowledges (nacks) the record with this reason. It is redelivered after the queue's
+    /// backoff.
     Failed(String),
-    /// The worker keeps it for this long from now.
+    /// Extends the lease so that it expires this long from now.
     Extend(Duration),
-    /// It will never succeed, for this reason.
+    /// Rejects the record permanently with this reason. It is dead-lettered.
     Rejected(String),
 }

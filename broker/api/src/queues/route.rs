@@ -1,4 +1,4 @@
-//! Whether a queue may write its records to a topic.
+//! Validates the topics that a queue writes to: the route target and the dead-letter topic.
 
 use std::sync::Arc;
 
@@ -10,7 +10,8 @@ use wire::error_code::ErrorCode;
 use crate::invalid;
 use crate::records::topics::check_is_users;
 
-/// Refuses a target that is not there, and a target or dead-letter topic from which records would come back to where they were read.
+/// Rejects a target topic that does not exist, and a target or dead-letter topic that would create a cycle
+/// back to the queue's source topics.
 pub(super) fn check(image: &MetadataImage, name: &str, settings: &QueueSettings) -> Result<(), ApiError> {
     if let Some(target) = settings.to_topic() {
         check_is_users(target)?;
@@ -77,7 +78,7 @@ mod tests {
     #[test]
     fn applying_a_queue_that_closes_a_cycle_fails() {
         let mut cluster = Cluster::of(1);
-        // Below the level the command must have the effect that it has on older brokers.
+        // Below this feature level, the command must have the same effect as on older brokers.
         cluster.fine(put("x", 1, route("old.a", "old.b")));
         cluster.fine(put("y", 1, route("old.b", "old.a")));
         cluster.fine(Command::RaiseLevel { level: level::CYCLE_CHECK });

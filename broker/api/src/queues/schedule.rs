@@ -1,8 +1,9 @@
-//! Records that appear in their topics later.
+//! Delayed records, which appear in their target topic at a later time.
 //!
-//! They wait in a topic of the brokers' own, under a queue whose worker is the broker that leads the partition. When one is due, it
-//! is written to its topic, once however often that is tried, and then it is done. So it has its place there only from then on, for
-//! every reader alike.
+//! They are stored in an internal schedule topic, which is read by an internal queue whose worker is the
+//! partition leader. When a record is due, the leader writes it to its target topic, exactly once even if
+//! retried, and then acknowledges it. The record only gets its offset at that point, so all consumers see it
+//! at the same position.
 
 pub(crate) use crate::invalid;
 pub(crate) use crate::records::item::DELIVER_AT;
@@ -37,32 +38,33 @@ use crate::records::item::WriteOptions;
 use crate::records::keyed::IdempotencyKey;
 use crate::{Acks, PlainRecord, ProduceItem, ProduceOutcome, ProducePayload, Reach};
 
-/// Where a waiting record is to appear.
+/// Headers that name the target topic and partition of a delayed record.
 const TOPIC_OF: &str = "altair-schedule-topic";
 const PARTITION_OF: &str = "altair-schedule-partition";
 
-/// The topic in which records wait.
+/// The internal topic that stores delayed records.
 pub(crate) const TOPIC: &str = topic_name::SCHEDULE;
-/// Its partitions: enough for the brokers of a large cluster to share the work.
+/// Partition count of the schedule topic: enough to spread the work over the brokers of a large cluster.
 pub(crate) const PARTITIONS: u32 = wire::limits::SCHEDULE_PARTITIONS;
-/// Its segments are small, since they go from the front, as far as everything in them is done.
+/// Segment size of the schedule topic. It is small because only leading segments whose records are all
+/// acknowledged can be deleted.
 const SEGMENT_BYTES: u64 = 64 << 20;
 pub(crate) const ID: QueueId = QueueId(Uuid::from_u128(0x7363_6865_6475_6c65_0000_0000_0000_0001));
 
-/// Records that one broker brings to their topics at the same time.
+/// Maximum number of due records that one broker writes to their topics concurrently.
 const AT_ONCE: usize = 256;
-/// Longest wait for partitions of the schedule before the next look.
+/// Maximum wait for a metadata change before checking again whether this broker leads schedule partitions.
 const LOOK_AGAIN: Duration = Duration::from_millis(500);
-/// Time for a record to be written before another broker may try.
+/// Lease duration for writing a due record, after which the write is attempted again.
 const LEASE: Duration = Duration::from_secs(30);
-/// Time to learn what became of a topic that is unknown here.
+/// Timeout for the metadata refresh when a target topic is unknown to this broker.
 const KNOWN_WITHIN: Duration = Duration::from_secs(2);
-/// Longest time that a record can wait.
+/// Maximum delay of a record, in milliseconds (about ten years).
 const WAIT_MAX_MS: i64 = 10 * 366 * 24 * 3_600_000;
-/// No more records are added to an answer that has as much.
+/// A list response takes no more records once it reaches this size, in bytes.
 pub(crate) const ANSWER_BYTES_MAX: usize = 2 << 20;
 
-/// The queue over the records that wait, if there ever were any.
+/// The internal queue on the schedule topic, or `None` if that topic has not been created.
 pub(crate) fn queue(image: &MetadataImage) -> Option<Arc<Queue>> {
     let created_ms = image.topic(TOPIC)?.created_ms;
     let topics = Subscription { topics: [TOPIC.to_owned()].into(), ..Subscription::default() };
@@ -70,24 +72,24 @@ pub(crate) fn queue(image: &MetadataImage) -> Option<Arc<Queue>> {
     Some(Arc::new(Queue { id: ID, name: GroupId(TOPIC.to_owned()), version: 1, created_ms, settings }))
 }
 
-/// A header that holds a number.
+/// Parses the last header with this name as an integer.
 pub(crate) fn number(record: &OwnedRecord, name: &str) -> Option<i64> {
     let found = record.headers.iter().rev().find(|(known, _)| known == name)?;
     std::str::from_utf8(&found.1).ok()?.parse().ok()
 }
 
-/// When a record of this topic may be handed out. Only those that wait for their time have one.
+/// The earliest delivery time of a record in `topic`. It is 0 except in the schedule topic.
 pub(super) fn due_ms(record: &OwnedRecord, topic: &str) -> i64 {
     if topic == TOPIC { number(record, DELIVER_AT).unwrap_or_default() } else { 0 }
 }
 
-/// Why records cannot be cancelled.
+/// The error for offsets that cannot be cancelled.
 pub(super) fn unknown(of: &TopicPartition, offsets: &[u64]) -> ApiError {
     let ids: Vec<String> = offsets.iter().map(|offset| format!("{}@{offset}", of.partition)).collect();
     nothing_waits(&ids.join(", "))
 }
 
-/// Nothing can be done about a record that is not there, or that may be in its topic already.
+/// The error for a delayed record that does not exist or may already be in its target topic.
 pub(crate) fn nothing_waits(id: &str) -> ApiError {
     let shown: String = id.chars().take(60).collect();
     ApiError::new(ErrorCode::UnknownSchedule, format!("no pending delayed record has the id {shown:?}"))
@@ -100,15 +102,16 @@ fn records(item: &ProduceItem) -> &[PlainRecord] {
     }
 }
 
-/// True if a request has records with a time or a time to live.
+/// True if any record has a delivery time, a delay or a TTL.
 pub(crate) fn is_wanted(items: &[ProduceItem]) -> bool {
     let has_time =
         |record: &PlainRecord| record.deliver_at_ms != 0 || !record.delay.is_zero() || !record.ttl.is_zero();
     items.iter().flat_map(records).any(has_time)
 }
 
-/// When a record is to appear; `None` = now. A request that may come again under its key says the same each time, so that a record
-/// whose time has come meanwhile is found where it waited.
+/// The time at which a record is due, or `None` to write it now. With an idempotency key, a record that has a
+/// time is always scheduled, even if that time has passed, so that a retry is deduplicated against the first
+/// attempt.
 fn time_of(record: &PlainRecord, comes_again: bool, now_ms: i64) -> Result<Option<i64>, ApiError> {
     let delay_ms = i64::try_from(record.delay.as_millis()).unwrap_or(i64::MAX);
     let at_ms = match (record.deliver_at_ms, delay_ms) {
@@ -128,29 +131,29 @@ fn time_of(record: &PlainRecord, comes_again: bool, now_ms: i64) -> Result<Optio
     Ok((comes_again || at_ms > now_ms).then_some(at_ms))
 }
 
-/// Records of one item that go the same way.
+/// The records of one produce item that are either all immediate or all delayed.
 struct Part {
-    /// The item's place in the request.
+    /// Index of the item in the request.
     at: usize,
     item: ProduceItem,
-    /// The records' places in the item.
+    /// Indexes of the records in the original item.
     places: Vec<usize>,
-    /// Where they are to appear, if they wait.
+    /// The target topic and partition, if the records are delayed.
     waits_for: Option<(String, Option<PartitionIndex>)>,
 }
 
-/// A deleted topic, and the name that its records were sent to.
+/// The id of a deleted topic, and the topic name that the delayed records were sent to.
 type Awaited = (TopicId, String);
 
-/// What became of a record whose time has come.
+/// The outcome of trying to write a due record to its target topic.
 enum Brought {
-    /// This is to be noted.
+    /// Settle the record's lease with this outcome.
     Ended(Outcome),
-    /// It waits for a topic that is deleted and can come back.
+    /// Park the record, because its target topic is deleted but can still be restored.
     Waits(Awaited),
 }
 
-/// The record as it is written, with the time after which it is given up.
+/// Converts a record's TTL, counted from `from_ms`, into an expiry header.
 fn with_end(mut record: PlainRecord, from_ms: i64) -> PlainRecord {
     if !record.ttl.is_zero() {
         let ttl_ms = i64::try_from(record.ttl.as_millis()).unwrap_or(i64::MAX);
@@ -160,7 +163,8 @@ fn with_end(mut record: PlainRecord, from_ms: i64) -> PlainRecord {
 }
 
 impl Queues {
-    /// Appends records, and lets those wait whose time has not come. Of an item, all or none is refused beforehand.
+    /// Appends immediate records to their topics and delayed records to the schedule topic. Validation
+    /// accepts or rejects each item as a whole.
     pub(crate) async fn append_in_time(
         &self,
         items: Vec<(usize, ProduceItem)>,
@@ -192,7 +196,7 @@ impl Queues {
                 scheduled: Vec::new(),
             }));
         }
-        // Polled for the first time in order.
+        // `join_all` first polls the futures in order, which preserves the order of the items.
         let written = ready.into_iter().map(|parts| async {
             match parts {
                 Ok(parts) => {
@@ -204,7 +208,7 @@ impl Queues {
         join_all(written).await.into_iter().flatten().flatten().collect()
     }
 
-    /// Parts the records of an item into those for now and those for later.
+    /// Splits the records of an item into an immediate part and a delayed part.
     fn parted(
         &self,
         (at, item): (usize, ProduceItem),
@@ -237,7 +241,7 @@ impl Queues {
             Part { at, item, places, waits_for: None }
         };
         let mut parts = Vec::new();
-        // An item without records is refused where all are.
+        // Keep an empty item, so that the normal append path rejects it.
         if !now.0.is_empty() || later.0.is_empty() {
             parts.push(part(&topic, partition, now));
         }
@@ -266,7 +270,7 @@ impl Queues {
         outcomes.into_iter().map(|outcome| as_scheduled(outcome, &topic, partition)).collect()
     }
 
-    /// Creates the topic in which records wait, if there is none.
+    /// Creates the schedule topic if it does not exist.
     async fn make_schedule(&self, deadline: Instant) -> Result<(), ApiError> {
         if self.parts().metadata.image().topic(TOPIC).is_some() {
             return Ok(());
@@ -283,8 +287,8 @@ impl Queues {
         self.make_own_topic("delayed records", (TOPIC, PARTITIONS), config, &overridden, deadline).await
     }
 
-    /// Brings one record to its topic. What is not noted then is tried again, and recognised where it was written. Returns the
-    /// deleted topic that the record waits for.
+    /// Writes one due record to its topic and settles it. If the settlement is lost, the write is retried and
+    /// deduplicated. Returns the deleted target topic if the record was parked.
     async fn bring(self, leased: LeasedRecord) -> Option<Awaited> {
         let outcome = match self.write_due(&leased).await {
             Brought::Ended(outcome) => outcome,
@@ -302,13 +306,13 @@ impl Queues {
         None
     }
 
-    /// Records that are due in partitions that this broker leads. Without any it waits until it might lead some; `None` once the broker
-    /// has ended.
+    /// Leases due records from the partitions that this broker leads. If it leads none, waits briefly for a
+    /// metadata change and returns no records. Returns `None` once the broker has shut down.
     async fn due(self, request: ReceiveRequest) -> Option<Vec<LeasedRecord>> {
         let mut images = self.parts().metadata.watch();
         match self.receive_here(ID, &request).await {
             Ok(due) => Some(due),
-            // The queues may see the same image a little later than this.
+            // The queue tasks may process this metadata image slightly later, so the wait has a timeout.
             Err(_) => match timeout(LOOK_AGAIN, images.changed()).await {
                 Ok(Err(_)) => None,
                 Ok(Ok(())) | Err(_) => Some(Vec::new()),
@@ -316,13 +320,14 @@ impl Queues {
         }
     }
 
-    /// Writes a record to its topic. It counts as failed only if it may have been written: it cannot be cancelled any more then.
+    /// Writes a due record to its target topic. The attempt counts as a failure only if the write may have
+    /// succeeded, because a failure makes the record impossible to cancel.
     async fn write_due(&self, leased: &LeasedRecord) -> Brought {
         let metadata = &self.parts().metadata;
         let image = metadata.image();
         let (topic, partition, record) = unwrapped(&image, &leased.record);
         if topic.is_empty() {
-            // Somebody wrote it here by hand.
+            // The record has no target, so it was written to the schedule topic directly.
             return Brought::Ended(Outcome::Done);
         }
         if let Some(deleted) = deleted_topic_of(&image, &leased.record) {
@@ -339,7 +344,7 @@ impl Queues {
             let again = if is_unknown { Outcome::Failed(error.to_string()) } else { Outcome::Release(pause) };
             return Brought::Ended(again);
         }
-        // This broker may be behind the others.
+        // This broker's metadata may be stale.
         let is_current = metadata.refresh(Instant::now() + KNOWN_WITHIN).await.is_ok();
         let image = metadata.image();
         if let Some(deleted) = deleted_topic_of(&image, &leased.record) {
@@ -354,10 +359,11 @@ impl Queues {
         Brought::Ended(Outcome::Done)
     }
 
-    /// Lets the records of deleted topics go on that came back, or are gone for good. Keeps those that are still deleted.
+    /// Unparks the records whose deleted target topic was restored, purged or replaced. Topics that are still
+    /// deleted remain in `parked_topics`.
     async fn look_at_deleted(&self, waited_for: &mut BTreeSet<Awaited>) {
         let image = self.parts().metadata.image();
-        // Records for its name go to another topic that has it by now.
+        // If another topic has taken the name, the records go to that topic.
         let waits = |(id, name): &Awaited| {
             let is_deleted = image.topic_by_id(*id).is_some_and(|topic| topic.deleted_ms.is_some());
             is_deleted && image.topic(name).is_none()
@@ -372,7 +378,8 @@ impl Queues {
     }
 }
 
-/// Brings what is due to its topic, from the partitions that this broker leads, until the scope ends.
+/// Spawns the task that writes due records to their topics, for the schedule partitions that this broker
+/// leads. It runs until the scope is cancelled.
 pub(super) fn serve(api: &Queues, tasks: &Tasks) {
     let (api, stop) = (api.clone(), tasks.token());
     tasks.spawn("schedule", 0, async move {
@@ -398,7 +405,7 @@ pub(super) fn serve(api: &Queues, tasks: &Tasks) {
                 Some(waits_for) = bringing.next() => {
                     if let Some(topic) = waits_for {
                         waited_for.insert(topic);
-                        // It may have come back since it was looked for.
+                        // The topic may have been restored since it was last checked.
                         images.mark_changed();
                     }
                 }
@@ -413,7 +420,7 @@ pub(super) fn serve(api: &Queues, tasks: &Tasks) {
     });
 }
 
-/// A record as it waits.
+/// Adds the headers with which a delayed record is stored in the schedule topic.
 fn waiting(
     mut record: PlainRecord,
     (topic, id, partition): (&str, Option<TopicId>, Option<PartitionIndex>),
@@ -433,14 +440,15 @@ fn text(record: &OwnedRecord, name: &str) -> Option<String> {
     found.map(|(_, value)| String::from_utf8_lossy(value).into_owned())
 }
 
-/// The topic that a waiting record is for: the one that it was sent to, whatever its name is by now, else the one that has its name.
+/// The target topic of a delayed record: the live topic with the recorded id, even if it was renamed, or else
+/// the topic with the recorded name.
 fn topic_of<'a>(image: &'a MetadataImage, waited: &OwnedRecord) -> Option<&'a Arc<Topic>> {
     let id = text(waited, TOPIC_ID_OF).and_then(|id| id.parse().ok());
     let same = id.and_then(|id| image.topic_by_id(id)).filter(|topic| topic.deleted_ms.is_none());
     same.or_else(|| image.topic(&text(waited, TOPIC_OF)?))
 }
 
-/// The topic that it is for if that is deleted and can come back, and no other one has its name.
+/// The target topic of a delayed record if it is deleted but restorable, and no other topic has its name.
 fn deleted_topic_of(image: &MetadataImage, waited: &OwnedRecord) -> Option<Awaited> {
     if topic_of(image, waited).is_some() {
         return None;
@@ -454,7 +462,7 @@ fn deleted_topic_of(image: &MetadataImage, waited: &OwnedRecord) -> Option<Await
     topic.map(|topic| (topic.id, name))
 }
 
-/// The record that waited, and the name and partition of its topic.
+/// Extracts the target topic, target partition and original record from a stored delayed record.
 pub(crate) fn unwrapped(
     image: &MetadataImage,
     waited: &OwnedRecord,
@@ -472,7 +480,8 @@ pub(crate) fn unwrapped(
     (topic, partition, record)
 }
 
-/// The outcome of records that wait: their ids, and no place in the topic yet.
+/// Converts the outcome of a write to the schedule topic for the client: the records get schedule ids, but no
+/// offsets in the target topic yet.
 fn as_scheduled(
     mut outcome: ProduceOutcome,
     topic: &str,

@@ -1,4 +1,4 @@
-//! Records that wait for their time, told and cancelled.
+//! Lists and cancels delayed records.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -24,46 +24,47 @@ pub(crate) use crate::queues::schedule::{
     ANSWER_BYTES_MAX, DELIVER_AT, ID, PARTITIONS, TOPIC, nothing_waits, number, queue, unwrapped,
 };
 
-/// Records in one answer, if nobody says.
+/// Default number of records per page.
 const LIMIT: usize = 100;
 const LIMIT_MAX: usize = 10_000;
-/// Waiting records that are looked at together where only some of them are wanted.
+/// Number of delayed records scanned at a time when a topic filter or permissions may exclude some.
 const LOOKED_AT: usize = 20_000;
-/// Size of the records that are kept meanwhile; others are read again if it is their turn.
+/// Maximum total size of the records cached during a scan. Records beyond it are read again when needed.
 const KEPT_BYTES_MAX: usize = 16 << 20;
-/// After this time the answer has what was found so far.
+/// Time limit for a listing, after which the records found so far are returned.
 const LIST_WITHIN: Duration = Duration::from_secs(3);
 
-/// Which waiting records are listed.
+/// Selects the delayed records to list.
 #[derive(Debug, Clone, Default)]
 pub struct ScheduledQuery {
-    /// Only those for this topic; empty = all.
+    /// Only list records for this target topic. Empty lists all.
     pub topic: String,
-    /// Most records in the answer; 0 = 100.
+    /// Maximum number of records to return; 0 means 100.
     pub limit: usize,
-    /// Where the page before ended; empty = the first page.
+    /// Pagination cursor from the previous page; empty for the first page.
     pub after: String,
 }
 
-/// Waiting records, those that come first at the beginning.
+/// A page of delayed records, ordered by due time.
 #[derive(Debug, Clone, Default)]
 pub struct ScheduledRecords {
-    /// The records.
+    /// The delayed records on this page.
     pub records: Vec<ScheduledRecord>,
-    /// Where the next page begins; empty = that was all. A page may have few records or none, and another behind it.
+    /// Cursor for the next page; empty on the last page. A page can be short or empty and still have a
+    /// successor.
     pub next: String,
-    /// How many wait in all.
+    /// Total number of pending delayed records.
     pub waiting: u64,
 }
 
-/// A record that waits for its time.
+/// A delayed record that has not been written to its target topic yet.
 #[derive(Debug, Clone)]
 pub struct ScheduledRecord {
-    /// What it is cancelled by.
+    /// The id with which the record can be cancelled.
     pub id: String,
-    /// The topic that it is for.
+    /// The target topic.
     pub topic: String,
-    /// When it appears there. Unit: ms since 1970.
+    /// When the record is due, in Unix milliseconds.
     pub deliver_at_ms: i64,
     /// The record.
     pub record: PlainRecord,
@@ -71,14 +72,15 @@ pub struct ScheduledRecord {
     pub error: Option<ApiError>,
 }
 
-/// Records of a page that are wanted, by partition and offset. One that is too much to keep is `None`.
+/// The records of a scan that pass the topic filter, by partition and offset. A record that did not fit into
+/// the cache is `None`.
 type Wanted = BTreeMap<(PartitionIndex, u64), Option<ScheduledRecord>>;
 
 impl Queues {
-    /// Records that wait for their time, those that come first at the beginning.
+    /// Lists delayed records, ordered by due time.
     ///
     /// # Errors
-    /// Those of every request.
+    /// Only the errors common to all requests.
     pub fn scheduled(
         &self,
         context: &RequestContext,
@@ -166,7 +168,7 @@ impl Queues {
         ScheduledRecord { error, ..record }
     }
 
-    /// The next records that are due, by the word of all leaders.
+    /// The next delayed records after `last`, merged from all partition leaders in due order.
     async fn soon(
         &self,
         image: &MetadataImage,
@@ -174,7 +176,8 @@ impl Queues {
         (last, limit): (Last, usize),
         deadline: Instant,
     ) -> Vec<Waiting> {
-        // Records of several partitions may share a moment and an offset with the last one.
+        // Request extra entries, because records in several partitions may have the same due time and offset
+        // as the cursor.
         let (from, most) = ((last.0, last.1), limit + usize::try_from(PARTITIONS).unwrap_or(usize::MAX));
         let asked = self.leaders_of_queue(image, queue).into_iter().map(|leader| async move {
             if leader == self.me {
@@ -198,8 +201,8 @@ impl Queues {
         answer.await.unwrap_or_default()
     }
 
-    /// Reads the records of a page and keeps those for wanted topics. Each batch is read once, however many of its records are on the
-    /// page.
+    /// Reads the records of a page and keeps those whose target topic is included. Each batch is read once,
+    /// however many of its records are on the page.
     async fn read_wanted(
         &self,
         image: &MetadataImage,
@@ -214,7 +217,7 @@ impl Queues {
         while let Some((partition, from)) = left.first().copied() {
             let of = TopicPartition { topic: TOPIC.to_owned(), partition };
             let (records, next) = self.read_open(&of, (from, &Ranges::default()), deadline).await?;
-            // Where nothing could be read, the record is gone.
+            // Always advance past `from`: if nothing could be read there, the record no longer exists.
             let behind = left.partition_point(|place| *place < (partition, next.max(from + 1)));
             let (read, rest) = left.split_at(behind);
             left = rest;
@@ -246,10 +249,11 @@ impl Queues {
         Ok(record.map(|record| scheduled(image, partition, record)))
     }
 
-    /// Takes a record back that waits for its time.
+    /// Cancels a delayed record.
     ///
     /// # Errors
-    /// `UnknownSchedule` if none waits under the id, or if its time has come: then it may be in its topic already.
+    /// `UnknownSchedule` if no pending record has this id, or if the record is already due and may be in its
+    /// target topic.
     pub fn cancel_scheduled(
         &self,
         context: &RequestContext,
@@ -291,10 +295,10 @@ fn scheduled(image: &MetadataImage, partition: PartitionIndex, waited: &OwnedRec
     }
 }
 
-/// The last record of a page: when it is due, its offset and partition.
+/// Pagination cursor: the due time, offset and partition of the last record of a page.
 type Last = (i64, u64, PartitionIndex);
 
-/// Where the page before ended.
+/// Parses a pagination cursor.
 fn after(text: &str) -> Result<Last, ApiError> {
     if text.is_empty() {
         return Ok((i64::MIN, 0, PartitionIndex(0)));
@@ -309,7 +313,7 @@ fn after(text: &str) -> Result<Last, ApiError> {
     }
 }
 
-/// The same as text.
+/// Formats a pagination cursor.
 fn next((due_ms, offset, partition): Last) -> String {
     format!("{due_ms}-{offset}-{partition}")
 }

@@ -1,4 +1,4 @@
-//! Moves a queue to another place.
+//! Resets the offsets of a queue (seek), and acknowledges records without a lease.
 
 use std::sync::Arc;
 
@@ -17,44 +17,46 @@ use crate::queues::partition::not_here;
 use crate::routes::route;
 use crate::{Operation, RequestContext, ResetOffset, ResetTarget};
 
-/// Everything from a place on is handed out once more, or nothing before it is.
+/// A request to reset a queue to a position. Records from that position on are delivered, even if they were
+/// acknowledged before; earlier records are skipped.
 #[derive(Debug, Clone)]
 pub struct SeekQueueRequest {
-    /// The group's name.
+    /// The queue name.
     pub name: String,
-    /// Only this topic; empty = all that the queue reads.
+    /// Only reset this topic. Empty resets all topics that the queue reads.
     pub topic: String,
-    /// Where to.
+    /// The position to reset to.
     pub to: ResetTarget,
-    /// Say what would happen, and change nothing.
+    /// Only report the resulting offsets; change nothing.
     pub dry_run: bool,
 }
 
-/// One partition of a queue that was moved.
+/// The result of a seek in one partition.
 #[derive(Debug, Clone)]
 pub struct SoughtPartition {
     /// Name of the topic.
     pub topic: String,
     /// The partition.
     pub partition: PartitionIndex,
-    /// The first record that was not done, and the one that is handed out first now.
+    /// The ack floor before the seek, and the offset at which delivery resumes.
     pub result: Result<ResetOffset, ApiError>,
 }
 
-/// A change of a queue's ledger in one partition, which its leader makes.
+/// An administrative change to a queue's ack state in one partition, applied by the partition leader.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Mark {
-    /// Go on from this offset.
+    /// Resets the queue to this offset.
     Seek(u64),
-    /// These records are done.
+    /// Acknowledges these offsets without a lease.
     Done(Vec<u64>),
 }
 
 impl Queues {
-    /// Moves a queue. Leases that are out end with it.
+    /// Resets the offsets of a queue. This invalidates outstanding leases.
     ///
     /// # Errors
-    /// `UnknownGroup`, `GroupModeDiffers`, `UnknownTopic`; what is wrong with one partition stands in its answer.
+    /// `UnknownGroup`, `GroupModeDiffers`, `UnknownTopic`. Partition-level errors are reported in the
+    /// results.
     pub fn seek_queue(
         &self,
         context: &RequestContext,
@@ -103,7 +105,7 @@ impl Queues {
         })
     }
 
-    /// Records are done, whoever has them.
+    /// Acknowledges records without a lease, even if a worker holds them.
     pub(super) async fn mark_done(
         &self,
         queue: &str,
@@ -114,7 +116,7 @@ impl Queues {
         self.mark(queue, of, Mark::Done(offsets), deadline).await
     }
 
-    /// Changes the ledger of a partition at its leader.
+    /// Applies an update to the ack state of a partition, forwarding it to the leader if necessary.
     pub(super) async fn mark(
         &self,
         queue: &str,
@@ -134,7 +136,7 @@ impl Queues {
         }
     }
 
-    /// Changes the ledger of a partition that this broker leads.
+    /// Applies an update to the ack state of a partition that this broker leads.
     pub(crate) async fn mark_here(
         &self,
         queue: &str,

@@ -1,4 +1,5 @@
-//! Opens a task for each queue that reads partitions which this broker leads, and closes it when the queue is gone.
+//! Supervises queue tasks: starts one for each queue that reads partitions led by this broker, and stops it
+//! when the queue is deleted.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,27 +21,29 @@ use crate::queues::hub::Open;
 use crate::queues::task::QueueTask;
 use crate::queues::{Queues, letters, schedule};
 
-/// Time to note that a queue is gone; the next look tries again.
+/// Timeout for removing the ack state of a deleted queue. The next reconciliation retries.
 const CLOSED_WITHIN: Duration = Duration::from_secs(5);
 
 impl Queues {
-    /// Says who sends to endpoints. The first word counts.
+    /// Installs the webhook sender. Only the first call has an effect.
     pub fn set_pusher(&self, pusher: Arc<dyn Pusher>) {
         drop(self.hub.pusher.set(pusher));
     }
 
-    /// Queues with an endpoint of which this broker leads partitions. A queue that changed is another [`Arc`].
+    /// Watches the push queues that have partitions led by this broker. A changed queue is published as a new
+    /// [`Arc`].
     #[must_use]
     pub fn pushed_queues(&self) -> watch::Receiver<Arc<Vec<Arc<Queue>>>> {
         self.hub.pushed.subscribe()
     }
 
-    /// How the endpoints of this broker do.
+    /// This broker's webhook delivery statistics.
     pub(crate) fn push_standing(&self) -> PushStanding {
         self.hub.pusher().map(|pusher| pusher.standing()).unwrap_or_default()
     }
 
-    /// True if this broker leads the first partition of a queue: it alone does what is to be done once.
+    /// True if this broker leads the first partition of a queue, and so performs the work that only one
+    /// broker should do.
     #[must_use]
     pub fn leads_first(&self, queue: &Queue) -> bool {
         let image = self.parts().metadata.image();
@@ -49,9 +52,9 @@ impl Queues {
         first.and_then(|partition| partition.leader_broker()) == Some(self.me)
     }
 
-    /// Serves the queues of all partitions that this broker leads, until the scope ends.
+    /// Serves the queues of all partitions that this broker leads, until the scope is cancelled.
     pub fn serve_queues(&self, tasks: &Tasks) {
-        // The first scope counts: there is one for each start of the broker.
+        // Only the first scope is kept: there is one per broker start.
         let _ = self.hub.tasks.set(tasks.clone());
         let (api, scope, stop) = (self.clone(), tasks.clone(), tasks.token());
         let mut images = self.parts().metadata.watch();
@@ -74,8 +77,8 @@ impl Queues {
         schedule::serve(self, tasks);
     }
 
-    /// True if queues may have other partitions, or other leaders, than before. Most topics have no queue: a new one costs as much however
-    /// many there are.
+    /// True if a metadata change may affect the partitions or leaders of any queue. Most topics have no
+    /// queue, so this check keeps the cost of creating a topic independent of the number of topics.
     fn concerns_queues(&self, before: &MetadataImage, now: &MetadataImage) -> bool {
         if !Arc::ptr_eq(&before.queues, &now.queues) {
             return true;
@@ -94,7 +97,8 @@ impl Queues {
     async fn place_queues(&self, image: &Arc<MetadataImage>, tasks: &Tasks) {
         let mut queues = all_queues(image);
         let led = self.led_partitions(image);
-        // Letters are settled for good, also when no queue gives up to their topic any more.
+        // Keep serving a dead-letter topic's internal queue even if no queue uses the topic any more, so that
+        // settled dead letters stay settled.
         for (at, topic, replica) in &led {
             let id = letters::queue_id(at.topic);
             if !queues.contains_key(&id) && replica.has_ledger(id) {
@@ -131,7 +135,7 @@ impl Queues {
         close_old_ledgers(image, &queues, &led, tasks);
     }
 
-    /// Tells a task what it has to serve, and opens it if need be.
+    /// Sends a queue's current settings and partitions to its task, starting the task if necessary.
     async fn place_queue(&self, queue: &Arc<Queue>, led: Vec<LedPartition>, tasks: &Tasks) {
         let known = self.hub.queue_tasks().get(&queue.id).cloned();
         let Some(mut open) = known.or_else(|| (!led.is_empty()).then(|| self.open_task(queue, tasks))) else {
@@ -176,7 +180,7 @@ impl Queues {
         })
     }
 
-    /// A queue by its name, also one that the brokers keep for themselves.
+    /// Looks up a queue by name, including internal queues.
     pub(crate) fn queue_in(&self, image: &MetadataImage, name: &str) -> Option<Arc<Queue>> {
         let known = image.queues.get(&GroupId(name.to_owned())).cloned();
         known
@@ -197,13 +201,14 @@ impl Queues {
         leaders
     }
 
-    /// Version of the metadata that this broker has.
+    /// The version of the local metadata image.
     pub(super) fn metadata_version(&self) -> u64 {
         self.parts().metadata.image().version
     }
 }
 
-/// The partitions of the topics that a queue reads. Only for patterns all topics are looked at.
+/// Selects the led partitions of the topics that a queue reads. All topics are scanned only if the
+/// subscription has patterns.
 fn covered(topics: &Subscription, by_topic: &BTreeMap<&str, &[LedPartition]>) -> Vec<LedPartition> {
     let partitions: Vec<&[LedPartition]> = if topics.patterns.is_empty() {
         topics.topics.iter().filter_map(|name| by_topic.get(name.as_str()).copied()).collect()
@@ -218,13 +223,13 @@ fn all_queues(image: &MetadataImage) -> BTreeMap<QueueId, Arc<Queue>> {
     image.queues.values().cloned().chain(own_queues(image)).map(|queue| (queue.id, queue)).collect()
 }
 
-/// Queues that the brokers keep for themselves: of what waits for its time, and of dead letters.
+/// The internal queues: the one for delayed records, and one per dead-letter topic.
 fn own_queues(image: &MetadataImage) -> impl Iterator<Item = Arc<Queue>> {
     schedule::queue(image).into_iter().chain(letters::queues(image))
 }
 
-/// Closes the ledgers of queues that are gone, or read the topic no longer. Absence alone is no permission: an old image lacks
-/// queues that are newer than it.
+/// Removes the ack states of queues that were deleted or no longer read the topic. Absence from the image is
+/// not enough, because a stale image lacks queues that were created after it.
 fn close_old_ledgers(
     image: &Arc<MetadataImage>,
     queues: &BTreeMap<QueueId, Arc<Queue>>,

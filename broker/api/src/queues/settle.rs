@@ -1,4 +1,4 @@
-//! What a worker says of a record, at its leader.
+//! Applies a worker's settlement on the partition leader.
 
 use engine::queue::{Desk, LeaseFault, Queue};
 use wire::api_error::ApiError;
@@ -9,18 +9,19 @@ use crate::queues::lease::Lease;
 use crate::queues::partition::{ServedPartition, not_here};
 use crate::queues::requests::Outcome;
 
-/// Longest reason that is kept. Unit: characters.
+/// Maximum length of a stored failure reason, in characters.
 const REASON_MAX: usize = 300;
 
-/// How a settlement goes on.
+/// Whether a settlement is finished or still has to be written.
 pub(super) enum Taken {
-    /// There is nothing to write.
+    /// The settlement finished with this result; nothing needs to be written.
     Ended(Result<(), ApiError>),
-    /// It stands in the outbox.
+    /// The settlement is in the outbox and completes when that is written.
     Noted,
 }
 
-/// Takes what a worker says of the records of a lease; for a range, of all or of none. `now_ms` and a number to spread pauses.
+/// Applies a settlement to the records of a lease. A range is accepted or rejected as a whole. `jitter`
+/// randomizes the retry backoff.
 pub(super) fn take(
     place: &mut ServedPartition,
     queue: &Queue,
@@ -38,7 +39,7 @@ pub(super) fn take(
     }
     let later = |pause_ms: u64| now_ms.saturating_add(i64::try_from(pause_ms).unwrap_or(i64::MAX));
     let millis = |time: std::time::Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
-    // What was not read since a change of the leader comes again by itself.
+    // Records that have not been read since a leader change are redelivered anyway.
     let seen = desk.next();
     let shortened = |text: String| text.chars().take(REASON_MAX).collect::<String>().into();
     match outcome {
@@ -66,7 +67,8 @@ pub(super) fn take(
             )
             .hint("acknowledge the record instead, or set a dead-letter topic for the queue")));
         }
-        // It is not here yet: the worker got it from an earlier leader, and will get it again.
+        // The dispatcher has not read the record yet. The worker received it from an earlier leader, and it
+        // will be redelivered.
         Outcome::Rejected(_) if lease.last >= seen => {
             return Taken::Ended(Err(refused(lease, LeaseFault::RanOut)));
         }
@@ -97,17 +99,17 @@ pub(super) fn take(
     if place.outbox.is_empty() { Taken::Ended(Ok(())) } else { Taken::Noted }
 }
 
-/// Why this cannot be said of a record.
+/// Returns the reason why the lease does not permit this outcome for the record, if any.
 fn fault(desk: &Desk, (offset, lease): (u64, &Lease), outcome: &Outcome) -> Option<LeaseFault> {
     let Err(fault) = desk.check(offset, lease.number) else {
-        // The desk does not know which records an earlier leader delivered; only the lease does.
+        // The dispatcher does not know which records an earlier leader delivered; only the lease does.
         let was_delivered = lease.covers(offset) || desk.is_leased(offset, lease.number);
         return (!was_delivered).then_some(LeaseFault::Unknown);
     };
     match (fault, outcome) {
-        // Said twice, since the first answer got lost.
+        // A repeated acknowledgement, because the first response was lost.
         (LeaseFault::Done, Outcome::Done) => None,
-        // It came back already.
+        // The record has already been requeued.
         (LeaseFault::Behind, Outcome::Release(_) | Outcome::Failed(_)) => None,
         (fault, _) => Some(fault),
     }

@@ -1,4 +1,5 @@
-//! What a task does with one partition: begins its desk, fills it, and writes what is done, beside everything else.
+//! The asynchronous I/O of a queue task for one partition: loading the ack state, reading records, and
+//! writing acknowledgements and dead letters.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -18,24 +19,25 @@ use crate::queues::partition::{Begun, Chunk, ReadAhead, ServedPartition, not_her
 use crate::queues::{Queues, letters, schedule};
 use crate::records::item::EXPIRES;
 
-/// Time for a ledger to be read or written.
+/// Timeout for reading or writing the ack state.
 const LEDGER_WITHIN: Duration = Duration::from_secs(10);
-/// Dead letters that are written at a time, for each partition: their batches are read once for all of them.
+/// Maximum number of dead letters per write operation and partition. Their source batches are read once for
+/// all of them.
 const BURIED_AT_ONCE: usize = 1_000;
 
-/// Begins the desk of a partition.
+/// Starts loading the ack state from which the partition's dispatcher is created.
 pub(super) fn begin(place: &mut ServedPartition, queue: &Arc<Queue>, born: u64, work: &Work) {
     place.busy.begins = true;
     let (at, round, replica, queue) = (place.at, place.round, place.replica.clone(), queue.clone());
     work.push(Box::pin(async move { Event::Began(at, round, begun(&replica, &queue, born).await) }));
 }
 
-/// Reads the ledger of a queue, and begins it if it is new.
+/// Loads the ack state of a queue, and initializes it first if the queue is new to this partition.
 async fn begun(replica: &Replica, queue: &Queue, born: u64) -> Result<Begun, ApiError> {
     let deadline = Instant::now() + LEDGER_WITHIN;
     let mut changes = Vec::new();
     if !replica.has_ledger(queue.id) {
-        // A partition that came after the queue is read from its beginning.
+        // A partition that was created after the queue is read from its start.
         let is_older = replica.group().0 < queue.settings.next_group;
         let first = match queue.settings.start {
             Start::Latest if is_older => replica.read_index(deadline).await?.0,
@@ -44,7 +46,8 @@ async fn begun(replica: &Replica, queue: &Queue, born: u64) -> Result<Begun, Api
         changes.push((queue.id, Change::Open { born, first }));
     }
     if !changes.is_empty() || !mutant::on(Mutant::DeskFromOldLedger) {
-        // Even an empty change stands behind all that this replica proposed before, with whatever outcome.
+        // Even an empty change acts as a barrier: it is ordered after all earlier proposals of this replica,
+        // whatever their outcome.
         replica.change_ledgers(&changes, deadline).await?;
     }
     let epoch = replica.leader_epoch();
@@ -52,7 +55,7 @@ async fn begun(replica: &Replica, queue: &Queue, born: u64) -> Result<Begun, Api
     if replica.leader_epoch() == epoch { Ok(Begun { ledger, epoch }) } else { Err(not_here()) }
 }
 
-/// Puts what was read on the desk. What the filter does not let pass is done.
+/// Adds a chunk of records to the dispatcher. Records that do not match the filter are acknowledged.
 pub(super) fn fill(
     place: &mut ServedPartition,
     chunk: Chunk,
@@ -63,7 +66,7 @@ pub(super) fn fill(
     for record in chunk.records {
         let offset = record.offset.0;
         if offset > desk.next() {
-            // Compaction removed what was there, or it is done already.
+            // The skipped offsets were removed by compaction or are already acknowledged.
             skip_gap(desk, &mut place.outbox.done, offset, now_ms);
         }
         if !desk.wants(offset) {
@@ -85,13 +88,14 @@ pub(super) fn fill(
         desk.take_in(arrival, now_ms);
     }
     if chunk.next > desk.next() {
-        // Records of aborted transactions, and the ends of others.
+        // The remaining offsets hold records of aborted transactions or transaction markers.
         skip_gap(desk, &mut place.outbox.done, chunk.next, now_ms);
     }
     desk.seen_until(chunk.next);
 }
 
-/// Marks the offsets before `end` as done, since the log has no records there. Those that still need a dead letter get it first.
+/// Acknowledges the offsets before `end`, since the log has no records there. Offsets that still need a dead
+/// letter get it first.
 fn skip_gap(desk: &mut Desk, done: &mut Ranges, end: u64, now_ms: i64) {
     for offset in desk.pending_dead_letters(end) {
         done.add(desk.next(), offset);
@@ -101,8 +105,9 @@ fn skip_gap(desk: &mut Desk, done: &mut Ranges, end: u64, now_ms: i64) {
     done.add(desk.next(), end);
 }
 
-/// When a record is given up: by its own word, or by its age. One that waits for its time has to appear in its topic first, and the time
-/// to live of a dead letter ended with the record that it is of.
+/// The time at which a record expires: the earlier of its expiry header and the queue's TTL. A delayed record
+/// does not expire before it reaches its target topic. A dead letter's expiry header is ignored, because it
+/// applied to the original record.
 fn expires_ms(
     record: &OwnedRecord,
     (topic, replica): (&str, &Replica),
@@ -118,7 +123,7 @@ fn expires_ms(
     own.into_iter().chain(ttl).min().unwrap_or(i64::MAX)
 }
 
-/// Reads on, or waits until there is something to read.
+/// Starts the next read, or waits for new records if the dispatcher has reached the high watermark.
 pub(super) fn look_ahead(place: &mut ServedPartition, work: &Work) {
     let Some(from) = place.desk.as_ref().and_then(Desk::reads_from) else { return };
     if place.busy.reads {
@@ -141,14 +146,14 @@ pub(super) fn look_ahead(place: &mut ServedPartition, work: &Work) {
     }
 }
 
-/// Writes what is in the outbox, unless a write for the partition is under way: `writing` has those.
+/// Starts writing the outbox, unless `writing` shows that a write for this partition is already in flight.
 pub(super) fn write(
     place: &mut ServedPartition,
     queue: QueueId,
     writing: &mut BTreeSet<TopicIdPartition>,
     work: &Work,
 ) {
-    // A desk that begins would not know of it.
+    // A dispatcher that is being initialized would miss these changes.
     if place.busy.begins || place.outbox.is_empty() || !writing.insert(place.at) {
         return;
     }
@@ -157,7 +162,7 @@ pub(super) fn write(
     let is_sought = outbox.seek.is_some();
     let written = Written { done: outbox.done.iter().collect(), told: outbox.told };
     if is_sought {
-        // The desk begins again from what the ledger says then.
+        // The dispatcher is recreated from the ack state after the seek.
         let error = ApiError::new(ErrorCode::LeaseLost, "the queue's offsets were reset concurrently");
         place.close_desk(&error);
     }
@@ -168,7 +173,8 @@ pub(super) fn write(
     }));
 }
 
-/// Writes the letters of records that were given up.
+/// Starts writing pending dead letters. If the queue has no dead-letter topic, the records are acknowledged
+/// instead.
 pub(super) fn write_dead_letters(place: &mut ServedPartition, queue: &Arc<Queue>, api: &Queues, work: &Work) {
     let now = Instant::now();
     if place.letters_rest.is_some_and(|until| until > now) {

@@ -1,7 +1,8 @@
-//! The task of a queue on one broker: everybody asks it who wants records, or says what became of them.
+//! The task that serves one queue on one broker. All receive and settle requests for the local partitions go
+//! through it.
 //!
-//! It never waits for anything but the next thing to do: reads, proofs of leadership and writes to ledgers run beside it, one of
-//! each for a partition, and what comes meanwhile travels with the next.
+//! The event loop never blocks on I/O. Reads, leadership checks and ack state writes run concurrently, at
+//! most one of each per partition, and requests that arrive in the meantime are batched into the next one.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -27,51 +28,52 @@ use crate::queues::requests::{Outcome, QueueStanding, Settlement};
 use crate::queues::settle::{Taken, take};
 use crate::queues::{Queues, schedule, steps};
 
-/// Questions that wait for the task. Whoever asks beyond them waits with its own request.
+/// Capacity of the command channel. When it is full, senders wait (backpressure).
 const ASKS_MAX: usize = 1_024;
-/// Questions that are taken before the task goes on, so that their changes travel together.
+/// Maximum number of additional commands handled per loop iteration, so that their changes are written
+/// together.
 const AT_ONCE: usize = 256;
-/// Pause after a partition could not do something.
+/// Backoff after an operation on a partition fails.
 const REST: Duration = Duration::from_millis(100);
-/// How often to look whether a topic that is being restored is whole.
+/// Interval between checks of whether a topic restore has completed.
 const RESTORED_LOOK: Duration = Duration::from_millis(500);
-/// Pause after a dead letter could not be written.
+/// Backoff after a dead letter could not be written.
 const LETTERS_REST: Duration = Duration::from_secs(5);
-/// Records that were read ahead are kept this long while nobody asks.
+/// Cached read-ahead records are freed after this long without a request for records.
 const KEPT_FOR: Duration = Duration::from_secs(5);
 
-/// The task of a queue.
+/// The actor that serves one queue for the partitions that this broker leads.
 pub(super) struct QueueTask {
     api: Queues,
     queue: Arc<Queue>,
     filter: Option<Filter>,
     places: BTreeMap<TopicIdPartition, ServedPartition>,
-    /// Numbers for desks.
+    /// Source of dispatcher generation numbers.
     rounds: Arc<AtomicU64>,
-    /// Partitions with a write to their ledger under way, also those that were led before.
+    /// Partitions with an ack state write in flight, including those that this broker no longer leads.
     writing: BTreeSet<TopicIdPartition>,
-    /// Where the next worker gets its first record, so that no partition is served last for ever.
+    /// Index of the partition that is served first. It rotates so that no partition is starved.
     turn: usize,
     line: VecDeque<Waiter>,
-    /// The line is searched for those who went when it is longer than this.
+    /// When `waiters` grows beyond this length, disconnected workers are removed from it.
     line_checked: usize,
     curious: VecDeque<oneshot::Sender<()>>,
-    /// Who wants to know what waits for its time, once everything was looked at.
+    /// Queries for delayed records, which are served once all partitions have been read to the end.
     lookers: Vec<Looker>,
-    /// Records that are to be taken back before their time comes, once they were looked at.
+    /// Requests to cancel delayed records, which are processed once the dispatcher has read those records.
     cancels: Vec<(TopicPartition, Vec<u64>, Told)>,
     asks: mpsc::Receiver<Ask>,
     work: Work,
     read_ahead: Arc<ReadAhead>,
     last_asked: Instant,
-    /// Records that were given up here.
+    /// Number of dead letters that this task has written.
     dead: u64,
-    /// A number that changes with each use, to spread pauses.
+    /// Pseudo-random state for backoff jitter, advanced on each use.
     chance: u64,
 }
 
 impl QueueTask {
-    /// A task, and where it is asked.
+    /// Creates a task and the handle that sends commands to it.
     pub(super) fn new(api: Queues, queue: Arc<Queue>, read_ahead: Arc<ReadAhead>) -> (Self, QueueHandle) {
         let (asking, asks) = mpsc::channel(ASKS_MAX);
         let mut task = Self {
@@ -98,8 +100,8 @@ impl QueueTask {
         (task, QueueHandle(asking))
     }
 
-    /// Serves until the token ends it. Leases that are out are forgotten: their records come again, or their workers end them at
-    /// the next leader.
+    /// Runs until `stop` is cancelled. Outstanding leases are then forgotten: their records are redelivered,
+    /// unless their workers settle them with the next leader.
     pub(super) async fn run(mut self, stop: CancellationToken) {
         loop {
             let alarm = self.next_alarm();
@@ -168,7 +170,7 @@ impl QueueTask {
             }
             Ask::Word(of, offset, reply) => {
                 let id = self.queue.id;
-                // Who asked may be gone.
+                // The requester may have disconnected.
                 let _ = reply.send(self.named(&of).and_then(|place| place.word(id, offset)));
             }
             Ask::Soon(looker) => self.lookers.push(looker),
@@ -177,7 +179,8 @@ impl QueueTask {
         }
     }
 
-    /// Takes records back that wait for their time. One that is with a worker, or was, may be in its topic already.
+    /// Processes pending cancellations of delayed records. A record that is or was leased may already be in
+    /// its target topic and cannot be cancelled.
     fn cancel(&mut self) {
         let id = self.queue.id;
         for (of, offsets, told) in std::mem::take(&mut self.cancels) {
@@ -195,7 +198,7 @@ impl QueueTask {
                     told.end(Err(schedule::unknown(&of, &offsets).reason("the record is already due")))
                 }
                 None if place.is_stuck || place.rests_until.is_some() => told.end(Err(not_here())),
-                // Nobody can say when it reads on.
+                // The dispatcher is full, and it is unknown when it will resume reading.
                 None if place.desk.as_ref().is_some_and(Desk::is_full) => told.end(Err(not_looked_at())),
                 None => self.cancels.push((of, offsets, told)),
             }
@@ -203,7 +206,7 @@ impl QueueTask {
     }
 
     fn change(&mut self, queue: Arc<Queue>) {
-        // It was understood when the queue was created.
+        // The filter was validated when it was set.
         self.filter = queue.settings.filter.as_deref().and_then(|text| Filter::parse(text).ok());
         let now_ms = self.now_ms();
         let desks = self.places.values_mut().filter_map(|place| place.desk.as_mut());
@@ -237,7 +240,7 @@ impl QueueTask {
         let answers = Answers::new(settlements.len(), reply);
         let now_ms = self.now_ms();
         let mut settlements: Vec<_> = settlements.into_iter().enumerate().collect();
-        // What became of a record counts for those of its key behind it.
+        // Settle in offset order, because the outcome of a record affects later records with the same key.
         settlements.sort_by_key(|(_, (lease, _))| lease.first);
         for (number, (lease, settlement)) in settlements {
             let told = Told { answers: answers.clone(), at: number };
@@ -256,7 +259,7 @@ impl QueueTask {
         self.places.values_mut().find(|place| place.is(of))
     }
 
-    /// The next records of each partition that wait for their time.
+    /// Up to `limit` delayed records from each partition, starting at `from`.
     fn soon(&self, from: (i64, u64), most: usize) -> Vec<Waiting> {
         let of = |place: &ServedPartition| -> Vec<Waiting> {
             let waits = place.desk.iter().flat_map(|desk| desk.soon(from).take(most));
@@ -308,7 +311,8 @@ impl QueueTask {
                         let given = place.replica.last_lease.load(Ordering::Relaxed);
                         let last_lease = given.max(u64::from(epoch.0) << 32);
                         let mut desk = Desk::new(&ledger, terms, last_lease);
-                        // What was cancelled meanwhile is not written yet, and the ledger knows nothing of it.
+                        // Cancellations that are still in the outbox are not in the ack state yet, so apply
+                        // them to the new dispatcher.
                         let cancelled = place.outbox.done.iter().flat_map(|(first, end)| first..end);
                         cancelled.for_each(|offset| desk.cancel(offset));
                         place.desk = Some(desk);
@@ -341,7 +345,8 @@ impl QueueTask {
                             rest(place, &error);
                         }
                         (Why::NotSent, Some(desk)) => {
-                            // The last one first: what lies behind a record that comes back is called back with it.
+                            // Undo in reverse order, because requeuing a record also revokes the leases of
+                            // later records with the same key.
                             let back = records.iter().rev();
                             back.for_each(|(offset, lease)| desk.take_back(*offset, *lease, now_ms));
                         }
@@ -380,7 +385,8 @@ impl QueueTask {
         self.dead += written;
     }
 
-    /// The place of something that was under way, if it still has the desk that it was begun for.
+    /// The partition that an operation was started for, or `None` if its dispatcher generation has changed
+    /// since.
     fn place(&mut self, at: TopicIdPartition, round: u64) -> Option<&mut ServedPartition> {
         self.places.get_mut(&at).filter(|place| place.round == round)
     }
@@ -421,7 +427,7 @@ impl QueueTask {
         self.filter = filter;
     }
 
-    /// Begins whatever can be begun now.
+    /// Advances timers, serves waiting requests, and starts every operation that can run now.
     fn go_on(&mut self) {
         let now_ms = self.now_ms();
         for place in self.places.values_mut() {
@@ -461,7 +467,8 @@ impl QueueTask {
                 continue;
             }
             place.rests_until = None;
-            // A queue that begins at the end of its topics has to begin at once.
+            // A queue that starts at the latest offset must be initialized immediately, even while it is
+            // idle.
             if place.desk.is_none() && !place.busy.begins && !self.writing.contains(&place.at) {
                 place.has_ledger = place.has_ledger || place.replica.has_ledger(id);
                 if !place.has_ledger || !is_idle || !place.late.is_empty() {
@@ -476,7 +483,7 @@ impl QueueTask {
         }
     }
 
-    /// Gives what is ready to those who wait, in their order.
+    /// Delivers ready records to the waiting workers in FIFO order.
     fn serve(&mut self, now_ms: i64) {
         while let Some(waiter) = self.line.front() {
             if waiter.reply.is_closed() {
@@ -497,7 +504,7 @@ impl QueueTask {
             !place.replica.is_restoring() && place.desk.as_ref().is_some_and(Desk::is_ready)
         };
         if !self.curious.is_empty() && self.places.values().any(is_ready) {
-            // Who is gone does not mind.
+            // A send fails only if the watcher has disconnected, which is harmless.
             self.curious.drain(..).for_each(|curious| _ = curious.send(()));
         }
     }
@@ -540,7 +547,7 @@ impl QueueTask {
         if self.queue.id == schedule::ID { time.for_release() } else { time.now_ms() }
     }
 
-    /// When to look again if nothing happens.
+    /// When the task must wake up if no command or event arrives.
     fn next_alarm(&self) -> Option<Instant> {
         let now = Instant::now();
         let now_ms = self.now_ms();
@@ -558,25 +565,25 @@ impl QueueTask {
     }
 }
 
-/// True if what an endpoint refused before may succeed now: it has another address, or its owner lets it go on.
+/// True if failed pushes may succeed now, because the endpoint URL changed or the subscription was resumed.
 fn is_mended(before: &Queue, now: &Queue) -> bool {
     let url = |queue: &Queue| queue.settings.push.as_ref().map(|push| push.url.clone());
     now.settings.push.is_some()
         && (url(before) != url(now) || before.settings.paused.is_some() && now.settings.paused.is_none())
 }
 
-/// The next of a row of numbers that look like chance.
+/// Advances the linear congruential generator used for jitter.
 fn next_chance(last: u64) -> u64 {
     last.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407)
 }
 
-/// True if the partition has nothing for a worker, and nothing that was not looked at.
+/// True if the partition has no ready records and nothing left to read.
 fn is_exhausted(place: &ServedPartition) -> bool {
     place.replica.is_restoring()
         || has_seen_all(place) && place.desk.as_ref().is_none_or(|desk| !desk.is_ready())
 }
 
-/// True if the desk has looked at everything that it can for now.
+/// True if the dispatcher has read everything that it currently can.
 fn has_seen_all(place: &ServedPartition) -> bool {
     let end = place.replica.high_watermark().0;
     let has_read = |desk: &Desk| desk.reads_from().is_none_or(|from| from >= end);
@@ -591,7 +598,7 @@ fn not_looked_at() -> ApiError {
         .retry_after_ms(1_000)
 }
 
-/// Notes that records are done, whoever has them.
+/// Acknowledges records without a lease, even if a worker holds them.
 fn mark_done(place: &mut ServedPartition, offsets: Vec<u64>, told: Told) {
     for offset in offsets {
         place.desk.iter_mut().for_each(|desk| desk.cancel(offset));
@@ -600,7 +607,7 @@ fn mark_done(place: &mut ServedPartition, offsets: Vec<u64>, told: Told) {
     place.outbox.told.push(told);
 }
 
-/// Notes what a worker said, and who wants to hear that it is written.
+/// Applies a settlement, and completes its response immediately or once the change is written.
 fn note(
     place: &mut ServedPartition,
     queue: &Queue,

@@ -1,4 +1,4 @@
-//! The life of one record.
+//! Traces one record: when it was written, and how each consumer group and queue has processed it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,33 +18,33 @@ use crate::queues::{Queues, schedule};
 use crate::routes::route;
 use crate::{Operation, RequestContext};
 
-/// What is said of a record that a queue will not hand out again.
+/// The trace description of a record that a queue has acknowledged.
 const DONE: &str = "acknowledged";
-/// Time to look for the dead letter of such a record.
+/// Timeout for finding the dead letter of an acknowledged record.
 const LETTER_WITHIN: Duration = Duration::from_secs(5);
 
-/// A record, and what became of it.
+/// A record and its processing history.
 #[derive(Debug, Clone)]
 pub struct TracedRecord {
     /// The record.
     pub record: Arc<OwnedRecord>,
-    /// In the order of time, as far as it is known.
+    /// The steps in chronological order, as far as that is known.
     pub steps: Vec<TraceStep>,
 }
 
-/// Something that happened to a record.
+/// One event in the history of a record.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TraceStep {
-    /// When. Unit: ms since 1970; 0 = not known.
+    /// When the event happened, in Unix milliseconds; 0 if unknown.
     pub time_ms: i64,
-    /// The group that did it; empty = the topic itself.
+    /// The group or queue that the event belongs to; empty for events of the topic itself.
     pub group: String,
-    /// What happened, in one sentence.
+    /// A one-sentence description of the event.
     pub what: String,
 }
 
 impl Queues {
-    /// Finds a record, and asks every group what became of it.
+    /// Reads a record and reports its status in every consumer group and queue that the caller may see.
     ///
     /// # Errors
     /// `UnknownTopic`, `UnknownPartition`, `OffsetOutOfRange`.
@@ -74,7 +74,7 @@ impl Queues {
             let sees = |name: &str| self.sees(&context, ResourceKind::Group, name);
             for (name, entry) in image.consumer_groups.all().iter().filter(|(name, _)| sees(&name.0)) {
                 if let Some(committed) = entry.committed(at) {
-                    // When that was nobody knows: the group remembers its newest commit only.
+                    // The time is unknown, because a group stores only its latest commit.
                     let has_read = committed.offset > offset;
                     let what = if has_read { "consumed and committed" } else { "not consumed yet" };
                     steps.push(step(0, &name.0, what.to_owned()));
@@ -115,7 +115,7 @@ impl Queues {
     }
 }
 
-/// What a queue did with a record, by the words of its leaders.
+/// The time and description of a record's status in a queue, from the reports of the partition leaders.
 fn became(words: &[QueueWord], of: &TopicPartition, offset: Offset) -> (i64, String) {
     let Some((standing, done)) = words.iter().find_map(|word| word.partitions.get(of)) else {
         return (0, "unknown: the partition leader is not responding".to_owned());

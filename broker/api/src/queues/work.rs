@@ -1,4 +1,4 @@
-//! Receiving and settling at any broker: it asks the leaders.
+//! Receive and settle requests. Any broker accepts them and forwards them to the partition leaders.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -29,33 +29,37 @@ use crate::queues::{Queues, check};
 use crate::routes::route;
 use crate::{Operation, RequestContext};
 
-/// How long a broker tries to reach the leaders of a partition: a failover takes less than a second.
+/// How long a broker keeps trying to reach a partition leader. A failover takes less than a second.
 const LEADER_WITHIN: Duration = Duration::from_secs(5);
-/// Pause between two attempts.
+/// Backoff between two attempts to reach a leader.
 const PAUSE: Duration = Duration::from_millis(50);
-/// Records and bytes of one answer, if the worker does not say.
+/// Default and maximum number of records and bytes in a receive response.
 const RECORDS: usize = 1;
 const RECORDS_MAX: usize = 10_000;
 const BYTES: usize = 4 << 20;
 const BYTES_MAX: usize = 8 << 20;
-/// Most settlements in one request, and most records in all of them.
+/// Maximum number of settlements in one request, and of records that they cover in total.
 const SETTLEMENTS_MAX: usize = 10_000;
 const SETTLED_MAX: u64 = 100_000;
-/// Longest wait for records.
+/// Maximum long-poll time of a receive request.
 const WAIT_MAX: Duration = Duration::from_secs(60);
-/// A broker that was told to wait answers this much earlier than it is given up.
+/// Timeout for requests that should return without waiting: a receive without long polling, or a metadata
+/// refresh.
 const AT_ONCE: Duration = Duration::from_secs(3);
-/// Another broker waits this long for records before it is asked anew: who left meanwhile is not heard there.
+/// Duration of one readiness poll on a remote leader. It is short because that leader cannot detect that the
+/// worker has disconnected.
 const READY_WITHIN: Duration = Duration::from_secs(1);
 
 impl Queues {
-    /// Leases records to a worker, whichever broker has them; none if there were none in time.
+    /// Leases records to a worker from any partition leader. Returns no records if none become available
+    /// within the wait time.
     ///
     /// # Errors
-    /// `UnknownGroup`, `GroupModeDiffers`; and if no leader answered.
+    /// `UnknownGroup`, `GroupModeDiffers`, or the last error if a leader is unavailable and no records were
+    /// received.
     ///
     /// # Cancel safety
-    /// Records that were leased already come again when their lease ends.
+    /// Records that were already leased are redelivered when their lease expires.
     pub fn receive(
         &self,
         context: &RequestContext,
@@ -92,7 +96,7 @@ impl Queues {
             }
             let request = checked(request)?;
             let until = deadline.min(Instant::now() + request.wait.min(WAIT_MAX));
-            // From before the first look, so that no change is missed.
+            // Subscribe before the first check, so that no metadata change is missed.
             let mut images = self.parts().metadata.watch();
             loop {
                 let image = images.borrow_and_update().clone();
@@ -100,10 +104,11 @@ impl Queues {
                     return Err(check::unknown(&request.queue));
                 }
                 let mut leaders = self.leaders_of_queue(&image, &queue);
-                // Another one is asked first each time.
+                // Rotate the leaders, so that a different one is polled first each time.
                 let count = leaders.len().max(1);
                 leaders.rotate_left(self.hub.next_turn() % count);
-                // Where nobody leads there may be records all the same.
+                // A partition without a leader may still have records, so an empty result is reported as an
+                // error.
                 let mut failure = leaderless(&image, &queue);
                 for leader in &leaders {
                     match self.receive_at(*leader, &queue, &request).await {
@@ -132,7 +137,7 @@ impl Queues {
         })
     }
 
-    /// Notes in a record's trace that a worker has it.
+    /// Records a span for the delivery in the record's trace.
     fn tell_handed_out(&self, queue: &Queue, leased: &LeasedRecord) {
         if let Some(begun) = self.spans().begin(|| trace_of(&leased.record.headers)) {
             let facts = SpanFacts { deed: Deed::HandOut, ..SpanFacts::of(leased, &queue.name.0) };
@@ -140,7 +145,7 @@ impl Queues {
         }
     }
 
-    /// What a leader has right now.
+    /// Leases the records that a leader has ready, without waiting.
     async fn receive_at(
         &self,
         leader: BrokerId,
@@ -152,7 +157,8 @@ impl Queues {
             return self.receive_here(queue.id, &request).await;
         }
         let Some(tasks) = self.hub.tasks() else { return Err(not_here()) };
-        // A task of its own, so that records on their way to a worker who leaves go to another one at once.
+        // Use a separate task, so that records in flight to a worker that disconnects are released
+        // immediately.
         let (api, queue) = (self.clone(), queue.clone());
         let (told, answer) = oneshot::channel();
         tasks.spawn("receive", 0, async move {
@@ -164,7 +170,7 @@ impl Queues {
         answer.await.unwrap_or_else(|_| Err(not_here()))
     }
 
-    /// Lets others have records that no worker has heard of.
+    /// Releases leased records that never reached a worker.
     async fn give_back(&self, queue: &Queue, records: Vec<LeasedRecord>) {
         let release = |record: LeasedRecord| Settlement {
             lease: record.lease,
@@ -172,12 +178,12 @@ impl Queues {
         };
         let settlements: Vec<Settlement> = records.into_iter().map(release).collect();
         let all: Vec<usize> = (0..settlements.len()).collect();
-        // Where it fails, they come again when their leases end.
+        // If the release fails, the records are redelivered when their leases expire.
         let mut answers = vec![Err(not_here()); settlements.len()];
         self.settle_at_leaders(queue, (&settlements, &all), &mut answers).await;
     }
 
-    /// Waits until a leader has something for a worker, or there may be other leaders.
+    /// Waits until any leader has records ready, or until the metadata changes.
     async fn ready_anywhere(
         &self,
         (leaders, images): (&[BrokerId], &mut watch::Receiver<Arc<MetadataImage>>),
@@ -195,7 +201,8 @@ impl Queues {
                     if self.ask_ready(*leader, &queue.name.0, last).await.is_err() {
                         return tokio::time::sleep_until(until.min(Instant::now() + PAUSE)).await;
                     }
-                    // Its time ran out: there was nothing.
+                    // A return before `poll_until` means that records are ready. Otherwise poll again until
+                    // the overall deadline.
                     if Instant::now() < last || last >= until {
                         return;
                     }
@@ -204,16 +211,17 @@ impl Queues {
             .collect();
         tokio::select! {
             _ = waits.next(), if !waits.is_empty() => {}
-            // Somebody may lead other partitions, or the queue may be gone.
+            // Partition leaders may have changed, or the queue may have been deleted.
             _ = timeout_at(until, images.changed()) => {}
             () = self.stopping() => {}
         }
     }
 
-    /// Leases records of partitions that this broker leads. Without a wait it answers once it knows whether there are some.
+    /// Leases records from the partitions that this broker leads. With a zero wait, returns as soon as it is
+    /// known whether any are ready.
     ///
     /// # Errors
-    /// `NotLeader` if it leads none.
+    /// `NotLeader` if this broker leads no partition of the queue.
     pub fn receive_here(
         &self,
         queue: QueueId,
@@ -240,7 +248,7 @@ impl Queues {
         })
     }
 
-    /// Waits until this broker has something for a worker of the queue.
+    /// Waits until this broker has records of the queue ready for delivery.
     pub(crate) async fn ready_here(&self, queue: QueueId, until: Instant) {
         let Some(task) = self.hub.task_of(queue) else {
             return tokio::time::sleep_until(until.min(Instant::now() + PAUSE)).await;
@@ -251,14 +259,14 @@ impl Queues {
         }
     }
 
-    /// Takes what workers say became of records: one answer for each settlement, in their order. What is taken is on the disks of
-    /// a majority.
+    /// Settles leased records and returns one result per settlement, in order. An accepted settlement is on
+    /// the disks of a quorum.
     ///
     /// # Errors
-    /// `UnknownGroup`, `GroupModeDiffers`; what is wrong with one settlement stands in its answer.
+    /// `UnknownGroup`, `GroupModeDiffers`. Errors of individual settlements are reported in their results.
     ///
     /// # Cancel safety
-    /// What was handed over is noted all the same.
+    /// Settlements that were already submitted are still applied.
     pub fn settle(
         &self,
         context: &RequestContext,
@@ -279,7 +287,9 @@ impl Queues {
             let mut left: Vec<usize> = (0..count).collect();
             loop {
                 self.settle_at_leaders(&queue, (&request.settlements, &left), &mut answers).await;
-                // Only "done" can be said twice, and not of a record whose key has one before it that is in doubt.
+                // Only an acknowledgement is safe to repeat, and in a keyed queue only if no other kind of
+                // settlement has an unknown outcome, since that one may be for an earlier record with the
+                // same key.
                 let is_done = |at: &usize| request.settlements[*at].outcome == Outcome::Done;
                 let in_doubt = |at: &usize| answers[*at].as_ref().is_err_and(|error| !error.definite());
                 let may_repeat = queue.settings.mode != Mode::KeyedQueue
@@ -330,7 +340,7 @@ impl Queues {
         }
     }
 
-    /// As [`Queues::settle`], for records of partitions that this broker leads.
+    /// Like [`Queues::settle`], for records in partitions that this broker leads.
     pub fn settle_here(
         &self,
         queue: QueueId,
@@ -361,7 +371,8 @@ impl Queues {
         })
     }
 
-    /// The queue of a name. Another broker may just have created it.
+    /// Looks up a queue by name. Refreshes the metadata on a miss, because another broker may have just
+    /// created the queue.
     pub(super) async fn known_queue(&self, name: &str, deadline: Instant) -> Result<Arc<Queue>, ApiError> {
         let metadata = &self.parts().metadata;
         if let Some(queue) = self.queue_in(&metadata.image(), name) {
@@ -379,7 +390,8 @@ impl Queues {
     }
 }
 
-/// A request keeps all others of the queue waiting while its records are looked at.
+/// Limits the size of a settle request, because the queue task handles no other request while it processes
+/// these records.
 fn check_size(settlements: &[Settlement]) -> Result<(), ApiError> {
     let count = settlements.len();
     if count > SETTLEMENTS_MAX {
@@ -397,14 +409,14 @@ fn check_size(settlements: &[Settlement]) -> Result<(), ApiError> {
     Ok(())
 }
 
-/// Bytes of the key, the value and the headers.
+/// Total size of a record's key, value and headers, in bytes.
 fn bytes_of(record: &OwnedRecord) -> usize {
     let length = |part: &Option<Bytes>| part.as_ref().map_or(0, Bytes::len);
     let headers = record.headers.iter().map(|(name, value)| name.len() + value.len()).sum::<usize>();
     length(&record.key) + length(&record.value) + headers
 }
 
-/// Why not everything that a queue reads can be looked at.
+/// The error for the first partition of a queue that has no leader, if there is one.
 fn leaderless(image: &MetadataImage, queue: &Queue) -> Option<ApiError> {
     image.covered_topics(&queue.settings.topics).into_iter().find_map(|topic| {
         let silent = topic.partitions.iter().find(|partition| partition.leader_broker().is_none())?;
@@ -428,7 +440,7 @@ fn checked(request: ReceiveRequest) -> Result<ReceiveRequest, ApiError> {
     })
 }
 
-/// The broker that leads the partition of a lease.
+/// The broker that leads the partition named in a lease.
 fn leader_of(image: &MetadataImage, queue: &Queue, lease: &str) -> Result<BrokerId, ApiError> {
     let lease: Lease = lease.parse()?;
     let name = &lease.of.topic;
@@ -445,7 +457,8 @@ fn leader_of(image: &MetadataImage, queue: &Queue, lease: &str) -> Result<Broker
     })
 }
 
-/// Takes the answer to a further attempt. If the one before may have been noted, a refusal of this one does not say that it was not.
+/// Merges the result of a retry into the current result. If an earlier attempt may have been applied, a later
+/// error does not prove otherwise, so the outcome stays unknown.
 fn hear(known: &mut Result<(), ApiError>, answer: Result<(), ApiError>) {
     let is_in_doubt = known.as_ref().is_err_and(|error| !error.definite());
     if answer.is_ok() || !is_in_doubt {
@@ -453,7 +466,7 @@ fn hear(known: &mut Result<(), ApiError>, answer: Result<(), ApiError>) {
     }
 }
 
-/// True if the partition has, or will soon have, another leader.
+/// True if the error indicates a leader change that has happened or is in progress.
 fn is_moving(error: &ApiError) -> bool {
     use ErrorCode::{NoLeader, NotLeader, NotReady, NotReplica, ShuttingDown, Unavailable};
     matches!(error.code, NoLeader | NotLeader | NotReady | NotReplica | ShuttingDown | Unavailable)

@@ -1,4 +1,4 @@
-//! Which record batches are taken: what is acknowledged, every reader can read.
+//! Validates produced record batches, so that every acknowledged batch can be decoded by every consumer.
 
 use bytes::Bytes;
 use engine::metadata::image::Topic;
@@ -12,14 +12,15 @@ use wire::record::{BatchHeader, Compression, RecordError, admit_split, keys, spl
 
 use crate::invalid;
 
-/// Compressed batches of one item that are inflated where the request runs: below a millisecond of honest records. More would
-/// hold up whatever else waits for the same thread.
+/// Maximum compressed bytes per item that are decompressed directly on the async worker, which takes less
+/// than a millisecond for typical records. More would delay the other tasks on that thread.
 const INFLATED_IN_PLACE: usize = 64 << 10;
 
-/// Cuts concatenated batches and checks each of them, records included. `left` is what the batches of the request may still
-/// inflate to.
+/// Splits concatenated batches and validates each one, including its records. `decompress_budget` is the
+/// number of bytes that the request's batches may still decompress to.
 ///
-/// It does not yield: what a connection sends in order is handed over in order.
+/// This function does not yield, so the requests of one connection are submitted in the order in which they
+/// arrived.
 pub(crate) fn admitted(
     topic: &Topic,
     bytes: Bytes,
@@ -52,13 +53,15 @@ pub(crate) fn admitted(
     if compressed > INFLATED_IN_PLACE { beside_the_workers(check) } else { check() }
 }
 
-/// Checks what its topic asks of a batch that this broker has just encoded: its checksum and its records are right.
+/// Checks the topic's constraints on a batch that this broker has just encoded. Its checksum and records are
+/// known to be valid.
 pub(crate) fn admitted_own(topic: &Topic, batch: Bytes) -> Result<(BatchHeader, Bytes), ApiError> {
     check_size(topic, batch.len())?;
     with_keys(topic, (BatchHeader::parse(&batch)?, batch))
 }
 
-/// Refuses records that would stay for ever in a compacted topic: no later one takes the place of a record without a key.
+/// Rejects records without a key in a compacted topic. No later record could supersede them, so they would be
+/// kept forever.
 fn with_keys(topic: &Topic, admitted: (BatchHeader, Bytes)) -> Result<(BatchHeader, Bytes), ApiError> {
     if !topic.is_compacted() || topic.is_restoring() {
         return Ok(admitted);
@@ -74,11 +77,11 @@ fn with_keys(topic: &Topic, admitted: (BatchHeader, Bytes)) -> Result<(BatchHead
         .hint("give every record a key, or set cleanup_policy to delete"))
 }
 
-/// Runs `work` here, and lets another thread take over the tasks that this one serves.
+/// Runs `work` on the current thread after handing this thread's other tasks to another worker.
 fn beside_the_workers<T>(work: impl FnOnce() -> T) -> T {
     match Handle::try_current().map(|runtime| runtime.runtime_flavor()) {
         Ok(RuntimeFlavor::MultiThread) => tokio::task::block_in_place(work),
-        // A simulation has one thread.
+        // Simulations use a single-threaded runtime.
         _ => work(),
     }
 }
@@ -90,11 +93,12 @@ fn check_size(topic: &Topic, bytes: usize) -> Result<(), ApiError> {
     }
     let message = format!("a batch of {bytes} bytes exceeds the topic's max_batch_bytes of {largest}");
     let error = ApiError::new(ErrorCode::RecordTooLarge, message);
-    // The table's advice is to raise the limit.
+    // The default hint suggests raising the limit, which is impossible once it is at the maximum.
     Err(if largest < BATCH_BYTES_MAX { error } else { error.hint("send smaller batches or records") })
 }
 
-/// A batch that inflates too far is whole, so its sender is told what would be taken.
+/// Converts a validation error to an API error. A batch that decompresses beyond a limit is not corrupt, so
+/// the error explains the limit.
 fn refusal(error: RecordError, left: usize) -> ApiError {
     let RecordError::InflatedTooLarge { limit } = error else { return error.into() };
     if limit == left {

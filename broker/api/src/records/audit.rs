@@ -1,4 +1,5 @@
-//! Writes the audit trail to its topic, which only brokers write.
+//! The background task that writes audit log entries to the internal audit topic, which only brokers can
+//! write to.
 
 use std::path::Path;
 use std::time::Duration;
@@ -22,21 +23,23 @@ use crate::records::item::{PlainRecord, ProduceItem, ProducePayload, WriteOption
 use crate::records::keyed::IdempotencyKey;
 use crate::records::unwritten::{self, Batch};
 
-/// Time for one attempt to write, and the pause before the next.
+/// The timeout of one write attempt, and the backoff before the next.
 const ATTEMPT_WITHIN: Duration = Duration::from_secs(10);
 const AGAIN_AFTER: Duration = Duration::from_millis(500);
-/// A broker that stops tries for so long to write what is not written yet. Then it leaves that to its next start.
+/// How long a stopping broker keeps trying to write pending entries. After that, it spools them to disk for
+/// the next start.
 const LAST_WITHIN: Duration = Duration::from_secs(1);
-/// How often it is looked for what came again.
+/// How often the audit buffer is checked for repeated events.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// How long entries are kept. Unit: ms.
+/// The retention of the audit topic.
 const KEPT_MS: u64 = 365 * 24 * 3_600_000;
 
-/// Ends once a broker that stops has tried for long enough.
+/// A future that completes `SHUTDOWN_FLUSH_TIMEOUT` after shutdown begins.
 type Over = Shared<BoxFuture<'static, ()>>;
 
 impl Records {
-    /// Keeps the audit trail, and whatever else requests need that ask for a login.
+    /// Starts the audit log writer and the other background tasks that authentication needs. Does nothing if
+    /// security is disabled.
     pub fn serve_security(&self, tasks: &Tasks) {
         if self.is_secured() {
             tasks.spawn("audit-trail", 0, self.clone().write_trail(tasks.clone()));
@@ -44,7 +47,7 @@ impl Records {
         }
     }
 
-    /// Writes the trail until the broker stops.
+    /// Writes audit log entries until the broker stops, beginning with those spooled by the previous run.
     pub(crate) async fn write_trail(self, tasks: Tasks) {
         let stop = tasks.token();
         let over = {
@@ -89,7 +92,7 @@ impl Records {
         }
     }
 
-    /// Does something with the data directory.
+    /// Runs blocking I/O on the data directory.
     async fn on_disk<T: Send + 'static>(
         &self,
         work: impl FnOnce(&dyn Disk, &Path) -> T + Send + 'static,
@@ -99,7 +102,7 @@ impl Records {
         seams.io.run(move || work(&*disk, &root)).await
     }
 
-    /// Leaves entries to the next start of the broker.
+    /// Saves unwritten entries to disk for the next start of the broker.
     async fn leave(&self, batches: Vec<Batch>) {
         let entries: usize = batches.iter().map(|batch| batch.entries.len()).sum();
         match self.on_disk(move |disk, root| unwritten::leave(disk, root, &batches)).await {
@@ -114,20 +117,22 @@ impl Records {
         }
     }
 
-    /// Writes entries; returns them if the broker stops before.
+    /// Writes entries as one batch and notifies their waiters. Returns the batch if the broker stops before
+    /// it is written.
     async fn write_entries(&self, entries: Vec<Waiting>, over: &Over) -> Option<Batch> {
         let key = format!("audit-{}", self.parts().seams.random.uuid());
         let (entries, waiting): (Vec<_>, Vec<_>) =
             entries.into_iter().map(|Waiting { entry, written }| (entry, written)).unzip();
         let left = self.write_batch(Batch { key, entries }, over).await;
         for written in waiting.into_iter().flatten() {
-            // Whoever waited may have gone.
+            // The waiter may have been dropped.
             let _ = written.send(());
         }
         left
     }
 
-    /// Writes entries once, however often that is tried; returns them if the broker stops before.
+    /// Writes a batch exactly once, retrying transient errors. Returns the batch if the broker stops before
+    /// it is written.
     async fn write_batch(&self, batch: Batch, over: &Over) -> Option<Batch> {
         loop {
             let written = tokio::select! {

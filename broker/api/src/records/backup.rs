@@ -1,4 +1,5 @@
-//! What whoever copies topics to another cluster, or back into this one, needs beside all other requests.
+//! Requests that only backup and restore tools need: setting a partition's start offset and writing restored
+//! batches.
 
 use bytes::Bytes;
 use engine::metadata::image::Topic;
@@ -18,24 +19,24 @@ use crate::records::topics::{NO_COMPACTION, check_is_users};
 use crate::routes::route;
 use crate::{Operation, RequestContext};
 
-/// The offset behind the last that a record can have.
+/// The exclusive upper bound of record offsets.
 const OFFSET_END: u64 = i64::MAX.cast_unsigned();
 
-/// A partition that begins at an offset above 0.
+/// A request to make an empty partition start at an offset above 0.
 #[derive(Debug, Clone)]
 pub struct BeginPartitionRequest {
-    /// The partition.
+    /// The topic and partition.
     pub of: TopicPartition,
-    /// Offset of its first record to come.
+    /// The offset that the partition's first record will get.
     pub at: Offset,
 }
 
-/// Records for a partition of a topic that is being restored.
+/// A request to append records to a partition of a topic that is being restored.
 #[derive(Debug, Clone)]
 pub struct RestoreRecordsRequest {
-    /// The partition.
+    /// The topic and partition.
     pub of: TopicPartition,
-    /// Concatenated record batches, not yet checked.
+    /// Concatenated record batches, not yet validated.
     pub batches: Bytes,
 }
 
@@ -50,15 +51,15 @@ fn check_restoring(topic: &Topic) -> Result<(), ApiError> {
 }
 
 impl Records {
-    /// Lets a partition that never had a record begin at another offset than 0, in a topic that is being restored. Only its leader
-    /// does.
+    /// Sets the start offset of a partition that has never had a record, in a topic that is being restored.
+    /// Must be called on the partition leader.
     ///
     /// # Errors
-    /// `UnknownTopic`, `UnknownPartition`, `NotLeader`; `Conflict` if it has had records, or its topic is not being restored;
-    /// `OutcomeUnknown`.
+    /// `UnknownTopic`, `UnknownPartition`, `NotLeader` or `OutcomeUnknown`; `Conflict` if the partition has
+    /// had records or the topic is not being restored.
     ///
     /// # Cancel safety
-    /// What was proposed may still take effect.
+    /// A change that was already proposed may still take effect.
     pub fn begin_partition(
         &self,
         context: &RequestContext,
@@ -83,14 +84,15 @@ impl Records {
         })
     }
 
-    /// Appends to a partition of a topic that is being restored. Only its leader does; the receipt comes once a majority has the
-    /// records.
+    /// Appends to a partition of a topic that is being restored. Must be called on the partition leader.
+    /// Returns the receipt once a majority of the replicas has the records.
     ///
     /// # Errors
-    /// `Conflict` if the topic is not being restored; otherwise as [`Queues::produce`](crate::Queues::produce).
+    /// `Conflict` if the topic is not being restored; otherwise the same as
+    /// [`Queues::produce`](crate::Queues::produce).
     ///
     /// # Cancel safety
-    /// Batches that were handed over are written even if the caller goes away.
+    /// Batches that were already submitted are written even if the future is dropped.
     pub fn restore_records(
         &self,
         context: &RequestContext,
@@ -112,7 +114,7 @@ impl Records {
             route::partition(topic, of.partition)?;
             let batches = admitted(topic, batches, &mut { INFLATED_REQUEST_BYTES_MAX })?;
             if batches.iter().any(|(header, _)| header.has_gaps()) {
-                // Older brokers would not apply them.
+                // Older brokers cannot apply batches with offset gaps.
                 self.knows_level(level::COMPACTED, NO_COMPACTION, deadline).await?;
             }
             let produce = ProduceBatches { batches, acks: Acks::All, deadline };

@@ -1,4 +1,4 @@
-//! The map of the cluster by which clients find topics and brokers.
+//! The metadata request, which clients use to discover brokers, topics and partition leaders.
 
 use engine::security::ResourceKind;
 use uuid::Uuid;
@@ -9,34 +9,35 @@ use crate::access::rights::CLUSTER;
 use crate::records::Records;
 use crate::{BrokerDescription, NamedTopic, Operation, RequestContext};
 
-/// Where everything is.
+/// The brokers, topics and partition leaders of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClusterMap {
-    /// The cluster.
+    /// The cluster id.
     pub cluster_id: Uuid,
-    /// Its name.
+    /// The cluster name.
     pub cluster_name: String,
-    /// Grows with every change of the metadata.
+    /// The metadata version, which increases with every change.
     pub version: u64,
     /// All brokers.
     pub brokers: Vec<BrokerDescription>,
-    /// The topics that were asked for.
+    /// The requested topics.
     pub topics: Vec<NamedTopic>,
     /// The broker that leads the metadata group, if one is known.
     pub controller: Option<BrokerId>,
 }
 
 impl Records {
-    /// Topics, partitions, leaders and brokers; all topics if none is named.
+    /// Returns the brokers and the given topics with their partitions and leaders. Returns all topics if
+    /// `topics` is empty.
     ///
     /// # Errors
-    /// Those of every request.
+    /// Only the errors common to all requests.
     pub fn metadata(&self, context: &RequestContext, topics: &[String]) -> Result<ClusterMap, ApiError> {
         self.admit(context, Operation::GetMetadata, &[])?;
         let image = self.parts().metadata.image();
         let mut brokers = self.all_brokers(&image);
         if !self.sees(context, ResourceKind::Cluster, CLUSTER) {
-            // Where brokers are is all that a client needs.
+            // A client without cluster permissions needs only the brokers' addresses.
             for broker in &mut brokers {
                 (broker.rack, broker.version) = (String::new(), String::new());
             }

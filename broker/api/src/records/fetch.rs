@@ -1,4 +1,5 @@
-//! Fetch: several partitions in one answer, waiting for bytes up to a deadline.
+//! Fetch: reads several partitions in one request, long-polling until enough bytes are available or a
+//! deadline passes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,57 +25,59 @@ use crate::records::filtered::thin_out;
 use crate::records::restoring::not_while_restoring;
 use crate::{Operation, Reach, RequestContext};
 
-/// One fetch over any number of partitions.
+/// A request to fetch from any number of partitions.
 #[derive(Debug, Clone)]
 pub struct FetchRequest {
-    /// What is read.
+    /// The partitions to read.
     pub items: Vec<FetchItem>,
-    /// Answer as soon as this many bytes are there, or more than the answer may take.
+    /// Respond as soon as this many bytes are available, or more than fit into the response.
     pub min_bytes: usize,
-    /// Bound of the whole answer; the first batch comes even if it is larger.
+    /// The size limit of the whole response. The first batch is returned even if it is larger.
     pub max_bytes: usize,
-    /// How long to wait for `min_bytes`; the request's deadline is a bound, too.
+    /// How long to wait for `min_bytes`. Capped by the request's deadline.
     pub wait: Duration,
-    /// What it gets of transactions.
+    /// The transaction isolation level.
     pub isolation: Isolation,
-    /// Only records that pass are in the answer. What does not pass is no reason to answer before the wait is over.
+    /// If set, only matching records are returned. Records that do not match do not end the wait early.
     pub filter: Option<Arc<Filter>>,
 }
 
 /// One partition to read.
 #[derive(Debug, Clone)]
 pub struct FetchItem {
-    /// Name of the topic.
+    /// The topic name.
     pub topic: String,
     /// The partition.
     pub partition: PartitionIndex,
-    /// First offset wanted.
+    /// The first offset to read.
     pub offset: Offset,
-    /// Bound of this partition's part.
+    /// The size limit for this partition.
     pub max_bytes: usize,
-    /// The leader epoch that the reader knows; a newer one here fences it.
+    /// The leader epoch known to the consumer. The fetch is fenced if the replica has a newer one.
     pub leader_epoch: Option<LeaderEpoch>,
 }
 
-/// What was read from one partition.
+/// The fetch result of one partition.
 #[derive(Debug, Clone)]
 pub struct FetchedItem {
-    /// Name of the topic.
+    /// The topic name.
     pub topic: String,
     /// The partition.
     pub partition: PartitionIndex,
-    /// The topic that has the name; `None` = there is none. Readers compare it with the one that their offset belongs to.
+    /// The topic that currently has this name, or `None` if there is none. Consumers compare it with the
+    /// topic that their offset belongs to, to detect a recreated topic.
     pub shape: Option<TopicShape>,
-    /// Batches and watermarks, or why there are none.
+    /// The batches and watermarks, or the partition's error.
     pub result: Result<Fetched, ApiError>,
 }
 
-/// One partition of a request, as it was read last.
+/// The latest read of one partition during a long-polling fetch.
 struct Part {
-    /// Who was asked; `None` if there is no replica here.
+    /// The replica that was read, or `None` if this broker has none.
     replica: Option<Arc<Replica>>,
     result: Result<Fetched, ApiError>,
-    /// The next look begins here: behind what the filter left out, as long as nothing passed.
+    /// The offset at which the next read starts. It advances past filtered-out records as long as no record
+    /// has matched.
     looked: Offset,
 }
 
@@ -88,18 +91,19 @@ impl Part {
         batches.map(|batch| u64::from(records_in(batch))).sum()
     }
 
-    /// The offset behind its last record, if it has any; `None` = it was not read.
+    /// Returns `None` if the read failed. Otherwise returns the offset after the last record, if there are
+    /// any records.
     fn next(&self) -> Option<Option<Offset>> {
         let last = self.result.as_ref().ok()?.batches.last();
         Some(last.and_then(|batch| BatchHeader::parse(batch).ok()).map(|last| last.next_offset()))
     }
 
-    /// True if the filter has left out all that was read.
+    /// Returns true if the filter dropped every record that was read.
     fn has_passed_over(&self, item: &FetchItem) -> bool {
         self.looked > item.offset && self.result.as_ref().is_ok_and(|seen| seen.batches.is_empty())
     }
 
-    /// Lets the reader go on behind that.
+    /// If the filter dropped every record, inserts an empty batch that advances the consumer past them.
     fn pass_over(&mut self, item: &FetchItem) {
         let has_passed_over = self.has_passed_over(item);
         if let Ok(fetched) = &mut self.result
@@ -109,19 +113,19 @@ impl Part {
         }
     }
 
-    /// True if so, and there is more.
+    /// Returns true if the filter dropped every record so far and the log has more to scan.
     fn goes_on(&self, item: &FetchItem) -> bool {
         self.has_passed_over(item) && self.result.as_ref().is_ok_and(|seen| self.looked < seen.high_watermark)
     }
 
-    /// True if a bound left out records that are there: waiting would bring no more of them.
+    /// Returns true if a size limit excluded available records, so waiting longer would not add any.
     fn is_cut(&self, item: &FetchItem) -> bool {
         let Ok(fetched) = &self.result else { return false };
         let last = fetched.batches.last().and_then(|batch| BatchHeader::parse(batch).ok());
         last.map_or(item.offset, |last| last.next_offset()) < fetched.high_watermark
     }
 
-    /// True if this replica would answer the same once more.
+    /// Returns true if reading from `replica` again would give the same result.
     fn is_current(&self, replica: &Arc<Replica>, isolation: Isolation) -> bool {
         let is_same = self.replica.as_ref().is_some_and(|asked| Arc::ptr_eq(asked, replica));
         is_same
@@ -138,15 +142,15 @@ fn bytes_of(fetched: &Fetched) -> usize {
 }
 
 impl Records {
-    /// Reads committed records; one answer for each item, in their order. An error of one partition ends the wait, so
-    /// that the reader can turn to another broker. With [`Reach::Cluster`] it is the partitions' leaders who answer: whatever was
-    /// acknowledged before the call is there.
+    /// Reads committed records. Returns one result per item, in request order. An error in any partition ends
+    /// the wait, so that the consumer can switch to another broker. With [`Reach::Cluster`], the reads go to
+    /// the partition leaders and include every record that was acknowledged before the call.
     ///
     /// # Errors
-    /// Those of every request; what is wrong with one partition stands in its answer.
+    /// Only the errors common to all requests. Errors of a single partition are returned in its result.
     ///
     /// # Cancel safety
-    /// Reading changes nothing.
+    /// Cancel safe: this only reads.
     pub fn fetch(
         &self,
         context: &RequestContext,
@@ -170,7 +174,7 @@ impl Records {
                 Reach::Broker => self.fetch_until(&request, until, Some(&context)).await,
                 Reach::Cluster => {
                     if request.filter.is_some() {
-                        // Their leaders would answer with everything.
+                        // Older leaders would ignore the filter and return every record.
                         let lacks = "some brokers do not support fetch filters yet";
                         self.knows_level(level::FILTERED_READS, lacks, deadline).await?;
                     }
@@ -180,7 +184,7 @@ impl Records {
                 }
             };
             if vault.is_some_and(|vault| !Arc::ptr_eq(&vault, &self.vault())) {
-                // Rights may have gone while this waited.
+                // Permissions may have been revoked during the wait.
                 for item in &mut read {
                     if let Err(error) = self.may(&context, Operation::Fetch, &item.topic) {
                         item.result = Err(error);
@@ -195,15 +199,16 @@ impl Records {
         })
     }
 
-    /// Fails if the caller may not fetch from the topic: for whoever answers before there is something to fetch.
+    /// Fails unless the caller may fetch from the topic. For frontends that start a response before their
+    /// first fetch.
     ///
     /// # Errors
-    /// Those of every request.
+    /// Only the errors common to all requests.
     pub fn begin_reading(&self, context: &RequestContext, topic: &str) -> Result<(), ApiError> {
         self.admit(context, Operation::BeginReading, &[topic]).map(drop)
     }
 
-    /// As [`Records::fetch`], from replicas here that lead.
+    /// Like [`Records::fetch`], but reads only from local replicas that are leaders.
     pub(crate) async fn fetch_led(&self, request: &FetchRequest, until: Instant) -> Vec<FetchedItem> {
         let mut fetched = self.fetch_until(request, until, None).await;
         let image = self.parts().metadata.image();
@@ -211,14 +216,14 @@ impl Records {
             if let Ok(replica) = self.replica_of(&image, item)
                 && !replica.is_leader()
             {
-                // It may lack what its leader has acknowledged.
+                // A follower may be missing records that its leader has acknowledged.
                 answer.result = Err(replica.not_leader());
             }
         }
         fetched
     }
 
-    /// `asking`: whose request it is, if this broker knows.
+    /// Long-polls the local replicas. `caller` is the context of the client's request, if this broker has it.
     async fn fetch_until(
         &self,
         request: &FetchRequest,
@@ -239,7 +244,7 @@ impl Records {
                 break (image, bytes);
             }
             if request.items.iter().zip(&parts).any(|(item, part)| part.goes_on(item)) {
-                // Others on this thread have their turn, too.
+                // Let the other tasks on this thread run.
                 tokio::task::yield_now().await;
             } else {
                 self.wait_for_more(&parts, request.isolation, until).await;
@@ -273,7 +278,8 @@ impl Records {
         fetched
     }
 
-    /// Reads the partitions of which there is something new. Returns the bytes of the whole answer.
+    /// Re-reads the partitions that have changed since their last read. Returns the total size of the
+    /// response in bytes.
     async fn read_changed(
         &self,
         image: &MetadataImage,
@@ -308,7 +314,7 @@ impl Records {
         self.readable_replica(image, topic, item.partition)
     }
 
-    /// Waits until one of the partitions has more than was just seen, or until the time is over.
+    /// Waits until a partition has new readable records, the deadline passes or the broker stops.
     async fn wait_for_more(&self, parts: &[Part], isolation: Isolation, until: Instant) {
         let waits = parts.iter().filter_map(|part| {
             let (replica, seen) = (part.replica.as_ref()?, part.result.as_ref().ok()?);
@@ -323,7 +329,7 @@ impl Records {
     }
 }
 
-/// Reads one partition from an offset on, with `taken` of the answer's bytes gone to others.
+/// Reads one partition starting at `from`. Other partitions already use `used_bytes` of the response.
 async fn read(
     (item, from): (&FetchItem, Offset),
     replica: Result<Arc<Replica>, ApiError>,
@@ -335,7 +341,8 @@ async fn read(
         Err(error) => return Part { replica: None, result: Err(error), looked: from },
     };
     let left = request.max_bytes.saturating_sub(taken);
-    // The first batch of an answer comes whatever its size. For a full one nothing is read that would have to wait.
+    // The first batch of a response is returned whatever its size. If the response is already full, no
+    // records are read.
     let wanted = if left == 0 && taken > 0 { 0 } else { item.max_bytes.min(left).max(1) };
     let mut result = replica.fetch_as(from, wanted, request.isolation).await;
     let mut looked = from;
@@ -349,7 +356,7 @@ async fn read(
             fetched.batches = batches.into();
         }
         if taken > 0 && bytes_of(fetched) > left {
-            // Its first batch alone is larger than what is left; it comes first in a later answer.
+            // The first batch alone exceeds the remaining space. A later response returns it.
             fetched.batches = ReadBatches::default();
         }
         let name = || format!("{}/{}", item.topic, item.partition);
@@ -360,7 +367,7 @@ async fn read(
     Part { replica: Some(replica), result, looked }
 }
 
-/// Refuses whoever knows another epoch of a partition than the one that it has here.
+/// Rejects a request whose leader epoch differs from the local replica's.
 pub(crate) fn fence(
     name: impl FnOnce() -> String,
     known: Option<LeaderEpoch>,
@@ -387,7 +394,7 @@ pub(crate) fn fence(
     Ok(())
 }
 
-/// Takes out the items that may not be read, each with its place.
+/// Removes the denied items from the request and returns them as errors, each with its index in the request.
 fn parted(
     mut request: FetchRequest,
     refused: Vec<Option<ApiError>>,
@@ -409,7 +416,7 @@ fn parted(
     (request, out)
 }
 
-/// Puts refused items back in their places.
+/// Inserts the denied items at their original indexes.
 fn joined(mut read: Vec<FetchedItem>, refused: Vec<(usize, FetchedItem)>) -> Vec<FetchedItem> {
     refused.into_iter().for_each(|(at, item)| read.insert(at.min(read.len()), item));
     read

@@ -1,4 +1,5 @@
-//! What a reader's filter leaves of batches. Those whose records all pass stay as they are stored.
+//! Applies a consumer's filter to fetched batches. A batch in which every record matches is returned
+//! unchanged.
 
 use std::sync::Arc;
 
@@ -9,7 +10,7 @@ use wire::error_code::ErrorCode;
 use wire::ids::{LeaderEpoch, Offset};
 use wire::record::{BatchHeader, RecordError, keys, passed_over, thinned};
 
-/// A filter as somebody wrote it; without one, everything passes.
+/// Parses a filter expression. Returns `None`, which matches every record, if the text is blank.
 ///
 /// # Errors
 /// `InvalidFilter`.
@@ -22,8 +23,9 @@ pub fn filter_of(text: &str) -> Result<Option<Arc<Filter>>, ApiError> {
     Ok(Some(Arc::new(filter)))
 }
 
-/// Takes records out of batches that were read from an offset on, and lets readers go on behind them. If none is left, no batch is:
-/// returns where to look further then.
+/// Removes non-matching records from `batches`, which were read starting at `from`, and appends an empty
+/// batch so that the consumer advances past trailing removed records. If no record matches, `batches` is left
+/// empty and the offset at which to resume scanning is returned.
 pub(super) fn thin_out(
     batches: &mut Vec<Bytes>,
     (filter, from): (&Filter, Offset),
@@ -47,7 +49,7 @@ pub(super) fn thin_out(
     Ok(None)
 }
 
-/// The records of a batch that pass; `None` if there are none from this offset on.
+/// Reduces a batch to its matching records. Returns `None` if no record at or after `from` matches.
 fn passing(batch: Bytes, filter: &Filter, from: Offset) -> Result<Option<Bytes>, RecordError> {
     let (mut verdicts, mut is_wanted) = (Vec::new(), false);
     keys(&batch, |record| {
@@ -73,7 +75,7 @@ mod tests {
 
     use super::*;
 
-    /// A batch of records with these keys.
+    /// Builds a batch with one record per key.
     fn batch(first: u64, keys: &[&str]) -> Bytes {
         let mut builder = RecordBatchBuilder::new(Compression::Lz4);
         keys.iter().for_each(|key| builder.push(1, Some(key.as_bytes()), Some(b"value"), &[]));

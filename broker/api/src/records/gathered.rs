@@ -1,4 +1,5 @@
-//! Single records that wait to leave together: [`together`](super::together) writes them.
+//! The queues in which single records wait to be coalesced into one batch. [`coalesce`](super::coalesce)
+//! writes them.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::AtomicU64;
@@ -14,11 +15,12 @@ use wire::ids::{PartitionIndex, TopicId};
 
 use crate::records::item::PlainRecord;
 
-/// At most what a record takes beside its key, value and headers, and each header beside its name and value.
+/// Upper bounds on the encoding overhead in bytes: of a record beyond its key, value and headers, and of a
+/// header beyond its name and value.
 const AROUND: usize = 40;
 const AROUND_HEADER: usize = 10;
 
-/// Where records gather.
+/// Identifies a coalescing queue. Records are coalesced only if they have the same partition and acks level.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Line {
     pub(crate) topic: TopicId,
@@ -26,17 +28,19 @@ pub(crate) struct Line {
     pub(crate) acks: Acks,
 }
 
-/// The lines of which something is being written, and what gathers there meanwhile.
+/// Holds a queue for each key that has a write in flight. Records that arrive during that write wait in the
+/// queue.
 #[derive(Debug, Default)]
 pub(crate) struct Together {
-    /// Scope of the writes; empty until they are served.
+    /// The task scope for the coalesced writes. Coalescing is disabled until this is set.
     pub(crate) tasks: OnceLock<Tasks>,
     pub(crate) lines: Mutex<BTreeMap<Line, Gathered>>,
-    /// Number of the next record that waits.
+    /// The id of the next queued record.
     pub(crate) next_number: AtomicU64,
 }
 
-/// At most one batch: who comes when that is full goes alone.
+/// The records queued behind an in-flight write. Holds at most one batch; when it is full, further records
+/// are written separately.
 #[derive(Debug, Default)]
 pub(crate) struct Gathered {
     pub(crate) waiting: VecDeque<Waiting>,
@@ -51,11 +55,11 @@ pub(crate) struct Waiting {
     pub(crate) reply: oneshot::Sender<Written>,
 }
 
-/// What became of a record, and the time that it got from a topic that wants that of the broker.
+/// The result of writing a record, and its timestamp if the topic uses the broker's append time.
 pub(crate) type Written = (Result<Receipt, ApiError>, Option<i64>);
 
 impl Together {
-    /// Ends a line where nobody waits; false if somebody does.
+    /// Removes the queue if it is empty. Returns false if records are waiting in it.
     pub(crate) fn leave(&self, line: Line) -> bool {
         let mut lines = locked(&self.lines);
         let is_empty = lines.get(&line).is_none_or(|gathered| gathered.waiting.is_empty());
@@ -65,7 +69,7 @@ impl Together {
         is_empty
     }
 
-    /// Takes a record out of its line again, unless it has left.
+    /// Removes a record from its queue. Returns `None` if the record was already taken for writing.
     pub(crate) fn withdraw(&self, line: Line, number: u64) -> Option<PlainRecord> {
         let mut lines = locked(&self.lines);
         let gathered = lines.get_mut(&line)?;
@@ -75,12 +79,12 @@ impl Together {
         Some(record)
     }
 
-    /// The records that leave together now; none ends the line.
+    /// Takes all queued records for the next batch. If there are none, removes the queue.
     pub(crate) fn next(&self, line: Line) -> VecDeque<Waiting> {
         let mut lines = locked(&self.lines);
         let Some(gathered) = lines.get_mut(&line) else { return VecDeque::new() };
         let Gathered { waiting: mut next, .. } = std::mem::take(gathered);
-        // Nobody would hear of those who are gone.
+        // Skip records whose request was cancelled.
         next.retain(|waiting| !waiting.reply.is_closed());
         if next.is_empty() {
             lines.remove(&line);
@@ -89,7 +93,7 @@ impl Together {
     }
 }
 
-/// At most what a record takes in a batch.
+/// An upper bound on the encoded size of a record in a batch.
 pub(crate) fn size(record: &PlainRecord) -> usize {
     record.bytes() + AROUND + record.headers.len() * AROUND_HEADER
 }

@@ -1,5 +1,5 @@
-//! What a partition knows of its past: where the records of each leader end, which record is the newest, who wrote. And the end of its
-//! oldest records, where somebody wants that.
+//! Queries about a partition's log (the end offset of a leader epoch, the record with the highest timestamp,
+//! the active producers), and the requests to adopt a producer and to delete old records.
 
 use engine::metadata::error::MetaError;
 use engine::metadata::level;
@@ -15,28 +15,28 @@ use crate::records::fetch::fence;
 use crate::records::topics::check_is_users;
 use crate::{Operation, RequestContext};
 
-/// A question about the records of a leader.
+/// A query for the end offset of a leader epoch.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EpochQuery {
-    /// Name of the topic.
+    /// The topic name.
     pub topic: String,
     /// The partition.
     pub partition: PartitionIndex,
-    /// The leader's epoch.
+    /// The leader epoch to look up.
     pub epoch: LeaderEpoch,
-    /// The newest epoch that the reader knows; a newer one here fences it.
+    /// The current leader epoch as known to the consumer. The query is fenced if the replica has a newer one.
     pub known: Option<LeaderEpoch>,
 }
 
 impl Records {
-    /// The epoch that was asked for, or the last one before it that wrote something, and the offset behind its last record. A reader
-    /// whose offset lies behind that has read records that are no longer there.
+    /// Returns the latest epoch at or before the requested one that wrote records, and the offset after its
+    /// last record. A consumer whose position is beyond that offset has read records that were truncated.
     ///
     /// # Errors
     /// `NotLeader` if this broker does not lead the partition; `FencedLeaderEpoch`, `UnknownLeaderEpoch`.
     ///
     /// # Cancel safety
-    /// Reading changes nothing.
+    /// Cancel safe: this only reads.
     pub fn epoch_end(
         &self,
         context: &RequestContext,
@@ -55,13 +55,14 @@ impl Records {
         })
     }
 
-    /// The offset and the time of the record with the latest time; `None` if there is no record.
+    /// Returns the offset and timestamp of the record with the highest timestamp, or `None` if the partition
+    /// is empty.
     ///
     /// # Errors
     /// `NotLeader` if this broker does not lead the partition; `StorageFault`.
     ///
     /// # Cancel safety
-    /// Reading changes nothing.
+    /// Cancel safe: this only reads.
     pub fn newest_record(
         &self,
         context: &RequestContext,
@@ -76,7 +77,8 @@ impl Records {
         })
     }
 
-    /// Producers that number their batches, by their ids; those that were silent for long are forgotten.
+    /// Returns the idempotent producers of a partition, ordered by id. Producers that have been idle for a
+    /// long time have expired and are not included.
     ///
     /// # Errors
     /// `NotLeader` if this broker has no replica of the partition. Followers respond too, because `kafka-transactions.sh find-hanging`
@@ -92,14 +94,15 @@ impl Records {
         Ok(replica.producers())
     }
 
-    /// Lets a producer go on in the middle of its numbers where the partition knows nothing of it: because its topic was deleted and made
-    /// again, or because it was silent for long. Whoever asks for that says that an earlier batch cannot be on its way.
+    /// Lets a producer continue from a nonzero sequence number in a partition that has no state for it,
+    /// because the topic was recreated or the producer expired. The caller must guarantee that no earlier
+    /// batch is still in flight.
     ///
     /// # Errors
     /// `NotLeader` if this broker does not lead the partition; `NotSupported` before the cluster's upgrade is finished.
     ///
     /// # Cancel safety
-    /// What was proposed may still take effect.
+    /// A change that was already proposed may still take effect.
     pub fn adopt_producer(
         &self,
         context: &RequestContext,
@@ -123,15 +126,15 @@ impl Records {
         })
     }
 
-    /// Removes the records of a partition below an offset, or all of them if there is none. Returns the first offset that is
-    /// stored then.
+    /// Deletes the records of a partition below the offset `before`, or all records if it is `None`. Returns
+    /// the new log start offset.
     ///
     /// # Errors
     /// `NotLeader` if this broker does not lead the partition; `OffsetOutOfRange`; `TopicProtected` if the topic is
     /// protected, or its cleanup policy does not include `delete`.
     ///
     /// # Cancel safety
-    /// What was proposed may still take effect.
+    /// A change that was already proposed may still take effect.
     pub fn delete_records(
         &self,
         context: &RequestContext,
@@ -160,10 +163,11 @@ impl Records {
         })
     }
 
-    /// The name of each topic of these ids; `None` where there is none that the caller may see.
+    /// Resolves topic ids to names. An entry is `None` if the topic does not exist or is not visible to the
+    /// caller.
     ///
     /// # Errors
-    /// Those of every request.
+    /// Only the errors common to all requests.
     pub fn name_topics(
         &self,
         context: &RequestContext,

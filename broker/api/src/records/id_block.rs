@@ -1,10 +1,10 @@
-//! Producer ids that this broker may give without asking.
+//! A block of producer ids that this broker can issue without contacting the metadata group.
 
 use std::sync::{Mutex, PoisonError};
 
 use wire::ids::ProducerId;
 
-/// The ids this broker may still give.
+/// The unused ids of this broker's current block.
 #[derive(Debug, Default)]
 pub(crate) struct IdBlock(Mutex<std::ops::Range<u64>>);
 
@@ -14,7 +14,7 @@ impl IdBlock {
         left.next().map(ProducerId)
     }
 
-    /// Puts a block in; if another call was faster, the shorter rest is dropped.
+    /// Installs a new block. If a concurrent call already refilled, the new block is discarded.
     pub(crate) fn refill(&self, block: std::ops::Range<u64>) {
         let mut left = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if left.is_empty() {

@@ -1,4 +1,4 @@
-//! Records as a producer sends them, and what becomes of them.
+//! The request and result types of a produce.
 
 use std::time::Duration;
 
@@ -10,31 +10,34 @@ use wire::ids::PartitionIndex;
 
 use crate::Reach;
 
-/// When the record was to appear. Unit: ms since 1970.
+/// The header that holds a delayed record's delivery time, in Unix milliseconds.
 pub(crate) const DELIVER_AT: &str = "altair-deliver-at";
-/// When queues and endpoints give the record up. Unit: ms since 1970.
+/// The header that holds the time at which the record expires for queues and webhook subscriptions, in Unix
+/// milliseconds.
 pub(crate) const EXPIRES: &str = "altair-expires-at";
-/// Identity of that topic: its name may change or belong to another one by then.
+/// The header that holds the id of a delayed record's target topic. By the delivery time, the topic may be
+/// renamed or its name reused.
 pub(crate) const TOPIC_ID_OF: &str = "altair-schedule-topic-id";
 
-/// One produce over any number of partitions.
+/// A request to produce to any number of partitions.
 #[derive(Debug, Clone)]
 pub struct ProduceRequest {
-    /// When to answer.
+    /// The acknowledgement level to wait for before responding.
     pub acks: Acks,
-    /// What goes where.
+    /// The records and their destinations.
     pub items: Vec<ProduceItem>,
-    /// A text that the client sends again with the same request: the plain records of it are written once. 1 to 255 visible
-    /// characters of ASCII.
+    /// A key that the client repeats when it retries the request, so that its plain records are written only
+    /// once. 1 to 255 visible ASCII characters.
     pub idempotency_key: Option<String>,
 }
 
-/// Records for one partition, or records whose partitions the broker picks.
+/// Records for one partition, or records that the broker partitions.
 #[derive(Debug, Clone)]
 pub struct ProduceItem {
-    /// Name of the topic.
+    /// The topic name.
     pub topic: String,
-    /// `None` = by the hash of the key, and where the others of this moment go without one; only for plain records.
+    /// If `None`, records are partitioned by the hash of their key, and records without a key go to the
+    /// current sticky partition. `None` is allowed only for plain records.
     pub partition: Option<PartitionIndex>,
     /// The records.
     pub payload: ProducePayload,
@@ -43,14 +46,14 @@ pub struct ProduceItem {
 /// Records as a producer sends them.
 #[derive(Debug, Clone)]
 pub enum ProducePayload {
-    /// Concatenated record batches, not yet checked.
+    /// Concatenated record batches, not yet validated.
     Batches(Bytes),
     /// Plain records that the broker puts into a batch.
     Records(Vec<PlainRecord>),
 }
 
 impl ProducePayload {
-    /// Bytes of the batches, or of keys, values and headers.
+    /// The size in bytes of the batches, or of the records' keys, values and headers.
     pub(crate) fn bytes(&self) -> usize {
         match self {
             Self::Batches(bytes) => bytes.len(),
@@ -59,22 +62,23 @@ impl ProducePayload {
     }
 }
 
-/// One record in plain form.
+/// A record that is not yet encoded in a batch.
 #[derive(Debug, Clone, Default)]
 pub struct PlainRecord {
-    /// `None` = null key.
+    /// The key, or `None` for a null key.
     pub key: Option<Bytes>,
-    /// `None` = null value.
+    /// The value, or `None` for a null value.
     pub value: Option<Bytes>,
-    /// In the order given.
+    /// The headers, in the order given by the producer.
     pub headers: Vec<(String, Bytes)>,
-    /// Milliseconds since 1970; 0 = now.
+    /// The timestamp in Unix milliseconds. 0 means the current time.
     pub timestamp_ms: i64,
-    /// It appears in its topic only then. Unit: ms since 1970; 0 = at once.
+    /// The time at which the record is appended to its topic, in Unix milliseconds. 0 means immediately.
     pub deliver_at_ms: i64,
-    /// It appears in its topic only after this time; zero = at once.
+    /// The delay before the record is appended to its topic. Zero means immediately.
     pub delay: Duration,
-    /// Queues and endpoints give it up once it is older; zero = as they say.
+    /// The age at which the record expires for queues and webhook subscriptions. Zero means that their own
+    /// setting applies.
     pub ttl: Duration,
 }
 
@@ -85,28 +89,28 @@ impl PlainRecord {
     }
 }
 
-/// What became of the records of one partition.
+/// The result of a produce for one partition.
 #[derive(Debug, Clone)]
 pub struct ProduceOutcome {
-    /// Name of the topic.
+    /// The topic name.
     pub topic: String,
-    /// The partition; 0 where it was never picked.
+    /// The partition, or 0 if the item failed before one was chosen.
     pub partition: PartitionIndex,
-    /// The item's place in the request.
+    /// The index of the item in the request.
     pub item: usize,
-    /// Which of the item's plain records these are, by their places; empty for batches.
+    /// The indexes of the item's plain records that this result covers. Empty for batches.
     pub places: Vec<usize>,
-    /// The time of those among them that came without one. Unit: ms since 1970.
+    /// The timestamp given to records that arrived without one, in Unix milliseconds.
     pub taken_ms: i64,
-    /// The time that all records got where the topic wants that of the broker. Unit: ms since 1970.
+    /// The timestamp given to all records if the topic uses the broker's append time, in Unix milliseconds.
     pub append_ms: Option<i64>,
-    /// The receipt, or why there is none.
+    /// The receipt, or the error.
     pub result: Result<Receipt, ApiError>,
-    /// Ids of records that wait for their time, in their order: they have no place in the topic yet.
+    /// The ids of delayed records, in request order. They have no offset in the topic yet.
     pub scheduled: Vec<String>,
 }
 
-/// How the records of a request are to be written.
+/// The options that apply to all writes of one request.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct WriteOptions {
     pub(crate) acks: Acks,

@@ -1,13 +1,15 @@
-//! Idempotency keys: a request that comes again under its key is answered with what came of it the first time.
+//! Idempotency keys: a request that is retried with the same key returns the result of the first attempt.
 //!
-//! A key stands for a producer that writes a single batch to a partition. Its id is made from the key, so that the partition
-//! finds the batch among those that it remembers of its producers, whichever broker gets the request and whoever leads by then.
-//! A partition remembers a producer for at least a day, or 15 minutes while the broker knows more than four million, unless
-//! 61,440 others write to the partition in the meantime.
+//! A key acts as a producer that writes a single batch to a partition. The producer id is derived from the
+//! key, so the partition's normal producer deduplication finds the batch, whichever broker receives the retry
+//! and whichever replica is leader by then. A partition remembers a producer for at least a day (15 minutes
+//! while the broker tracks more than four million), unless 61,440 other producers write to the partition in
+//! the meantime.
 //!
-//! What a user sends again is compared with what was written: other records under a used key are refused, and not taken for written.
-//! The partition compares a checksum, which outlives the records. This module also compares the records that are still in the log,
-//! which is the only check for batches written below [`level::KEY_CHECKSUMS`].
+//! A client's retry is compared with what was written: different records under a used key are rejected
+//! instead of being acknowledged as duplicates. The partition compares a checksum, which outlives the
+//! records. This module also compares the records that are still in the log, which is the only check for
+//! batches written below [`level::KEY_CHECKSUMS`].
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -31,39 +33,42 @@ use crate::{
     FetchItem, FetchRequest, Isolation, PlainRecord, Principal, ProduceItem, ProducePayload, Receipt,
 };
 
-/// Number of a record that no batch of a key comes near to.
+/// The sequence number of a probe. It is far beyond any sequence number that the batch of a key can reach.
 const NEVER_NEXT: u32 = 1 << 30;
-/// Longest key. Unit: bytes.
+/// Maximum length of a key, in bytes.
 const KEY_BYTES_MAX: usize = 255;
-/// Time to read what stands under a key, which takes a new leader a moment, and the pause between two attempts.
+/// The timeout for reading the records stored under a key, which can take a moment on a new leader, and the
+/// backoff between attempts.
 const READ_WITHIN: Duration = Duration::from_secs(5);
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// A checked idempotency key.
+/// A validated idempotency key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct IdempotencyKey {
     text: String,
-    /// The user whose it is, empty for those without a login; `None` = the broker's own.
+    /// The user who owns the key; empty for unauthenticated clients. `None` for the broker's internal writes.
     user: Option<String>,
-    /// It only asks whether a partition knows the key, and writes nothing.
+    /// If true, the write only checks whether a partition knows the key, and stores nothing.
     asks: bool,
 }
 
-/// How records that come again under a key are told from others.
+/// How a retried write is recognized as a duplicate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Again {
-    /// They have no key.
+    /// The write has no idempotency key and is not deduplicated.
     Never,
-    /// They are not written: who sends them wants to know whether there are others under their key.
+    /// Nothing is written: the sender only checks whether the key was already used.
     Asked,
-    /// By the key alone: the broker writes the same records under it, though times and reasons in them may differ.
+    /// By the key alone. Used for internal writes, whose retries carry the same records but may differ in
+    /// timestamps and reasons.
     ByKey,
-    /// By the key and all that is in them; by their times only if those do not count from now.
+    /// By the key and the records' contents. Delivery times are compared only if `compare_times` is set,
+    /// because a relative delay gives a different time on each attempt.
     ByContent { with_times: bool },
 }
 
 impl IdempotencyKey {
-    /// Takes 1 to 255 visible characters of ASCII, for what the broker itself writes.
+    /// Creates a key for an internal write. The text must be 1 to 255 visible ASCII characters.
     pub(crate) fn check(text: &str) -> Result<Self, ApiError> {
         let fits =
             (1..=KEY_BYTES_MAX).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_graphic());
@@ -76,28 +81,28 @@ impl IdempotencyKey {
         ))
     }
 
-    /// The key of a client's request.
+    /// Creates the key of a client's request, scoped to its user if the feature level allows.
     pub(crate) fn of(text: &str, principal: &Principal, image: &MetadataImage) -> Result<Self, ApiError> {
         let name = if image.feature_level >= level::KEYS_OF_USERS { principal.name() } else { "" };
         Ok(Self { user: Some(name.to_owned()), ..Self::check(text)? })
     }
 
-    /// True if it belongs to a user.
+    /// Returns true if the key is scoped to a user.
     pub(crate) fn has_owner(&self) -> bool {
         self.user.as_ref().is_some_and(|user| !user.is_empty())
     }
 
-    /// The same key of everybody.
+    /// Returns the same key in the namespace that all users share.
     pub(crate) fn shared(&self) -> Self {
         Self { user: Some(String::new()), ..self.clone() }
     }
 
-    /// Asks only whether a partition knows the key.
+    /// Returns a key that only probes whether a partition knows this key.
     pub(crate) fn asking(&self) -> Self {
         Self { asks: true, ..self.clone() }
     }
 
-    /// How these records are recognised when they come again.
+    /// Returns how a retry of these records is recognized.
     pub(crate) fn again(&self, records: &[PlainRecord]) -> Again {
         match self.user {
             _ if self.asks => Again::Asked,
@@ -106,12 +111,14 @@ impl IdempotencyKey {
         }
     }
 
-    /// Where records without a key of their own go: a repeated request must find the partition that it wrote to.
+    /// The partition for records without a record key. It is derived from the idempotency key, so that a
+    /// retry reaches the same partition.
     pub(crate) fn partition(&self, partitions: u32) -> PartitionIndex {
         partition_for_key(self.text.as_bytes(), partitions)
     }
 
-    /// Sets the producer of a batch that holds `records`, which belong to the request's item at index `item`.
+    /// Sets the producer id, epoch and base sequence of a batch that holds `records`, which belong to the
+    /// request's item at `item_index`.
     pub(crate) fn stamp<'a>(
         &self,
         batch: RecordBatchBuilder,
@@ -131,8 +138,9 @@ impl IdempotencyKey {
         batch.producer(self.producer(item), epoch, first)
     }
 
-    /// FNV-1a of 128 bits over the user with a byte that no name has, the key, a byte that no key has, and the item's place. One key
-    /// in 10¹³ gets the id of another one that its partition remembers.
+    /// Derives the producer id: a 128-bit FNV-1a hash of the user, a separator byte that no user name
+    /// contains, the key, a separator byte that no key contains, and the item's index. About one key in 10¹³
+    /// collides with another key that its partition remembers.
     fn producer(&self, item: usize) -> ProducerId {
         const BASIS: u128 = 0x6c62_272e_07bb_0142_62b8_2175_6295_c58d;
         const PRIME: u128 = 0x0100_0000_0000_0000_0000_013b;
@@ -193,7 +201,8 @@ impl Records {
         known.collect()
     }
 
-    /// What came of a batch that was sent under a key: a receipt only if the records that stand under it are these.
+    /// Resolves the result of a write with an idempotency key. A duplicate is acknowledged only if the
+    /// records stored under the key match the ones sent.
     pub(crate) async fn told_under_key(
         &self,
         (topic, partition, again): (&str, PartitionIndex, Again),
@@ -202,7 +211,7 @@ impl Records {
         deadline: Instant,
     ) -> Result<Receipt, ApiError> {
         let receipt = match result {
-            // What the partition calls a gap in a producer's numbers is another number of records.
+            // A sequence gap means that the key was used before with a different number of records.
             Err(error) if error.code == ErrorCode::OutOfOrderSequence => return Err(key_reused()),
             result => result?,
         };
@@ -224,10 +233,11 @@ impl Records {
         Ok(receipt)
     }
 
-    /// The records of the first batch at or after an offset; none if there is no such batch any more.
+    /// Reads the records of the first batch at or after an offset. Returns no records if the batch no longer
+    /// exists.
     ///
     /// # Errors
-    /// `OutcomeUnknown` if nobody can read them now.
+    /// `OutcomeUnknown` if the partition cannot be read in time.
     async fn records_from(
         &self,
         (topic, partition, first): (&str, PartitionIndex, Offset),
@@ -241,7 +251,7 @@ impl Records {
             min_bytes: 0,
             max_bytes,
             wait: Duration::ZERO,
-            // They count although an earlier transaction is open.
+            // The batch must be visible even if an earlier transaction is still open.
             isolation: Isolation::Uncommitted,
             filter: None,
         };
@@ -253,7 +263,7 @@ impl Records {
                     return Ok(decode_records(&found.batches[0], INFLATED_BYTES_MAX)?);
                 }
                 Some(Err(error)) if error.code == ErrorCode::OffsetOutOfRange => return Ok(Vec::new()),
-                // A leader that is new may not know yet how far it can be read.
+                // A new leader may not know its high watermark yet.
                 _ if Instant::now() + PAUSE < patience => tokio::time::sleep(PAUSE).await,
                 _ => {
                     let message = "failed to read the records stored under the idempotency key";
@@ -269,15 +279,17 @@ pub(crate) fn key_reused() -> ApiError {
         .hint("use a unique key for each request")
 }
 
-/// Whether a header must be equal in all attempts of a request. Times that count from a request's arrival are not.
+/// Returns true if a header must be equal in all attempts of a request. Times that are relative to the
+/// request's arrival can differ.
 fn is_compared(name: &str, with_times: bool) -> bool {
-    // Which topic is meant stands there by its name as well, and older brokers wrote nothing but that.
-    // Each attempt may have another place in the client's trace.
+    // The target topic is also stored by name, which is all that older brokers wrote. Trace headers can
+    // differ between attempts.
     let aside = [EXPIRES, TOPIC_ID_OF, TRACEPARENT, TRACESTATE];
     !aside.contains(&name) && (with_times || name != DELIVER_AT)
 }
 
-/// A checksum of everything that [`is_same`] compares, in the 31 bits of a sequence number. It is stored, so it must never change.
+/// A checksum of everything that [`is_same_record`] compares, reduced to the 31 bits of a sequence number. It
+/// is stored, so it must never change.
 fn checksum<'a>(records: impl Iterator<Item = &'a PlainRecord>, with_times: bool) -> u32 {
     let mut sum = 0;
     let mut add = |tag: u8, part: Option<&[u8]>| {
@@ -310,7 +322,8 @@ fn is_same(one: &OwnedRecord, other: &OwnedRecord, with_times: bool) -> bool {
 mod tests {
     use super::*;
 
-    /// Goal: brokers of two versions find the same batch under a key. Method: ids computed elsewhere.
+    /// Brokers of different versions must derive the same producer id from a key. The expected ids were
+    /// computed independently.
     #[test]
     fn the_id_of_a_key_never_changes() {
         let id = |key, item| IdempotencyKey::check(key).unwrap().producer(item).0;

@@ -1,7 +1,7 @@
-//! Requests for partitions of any broker: this one passes them on to the leaders.
+//! Forwards produce, fetch and offset requests to the partition leaders.
 //!
-//! While a leadership moves, a request that certainly had no effect is tried again. It is passed on only once: a broker that gets
-//! it from another one answers from its own replicas.
+//! During a leader change, a request that definitely had no effect is retried. A request is forwarded at most
+//! one hop: a broker that receives it from another broker serves it from its own replicas.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -26,18 +26,18 @@ use crate::{
     ProduceOutcome, Receipt,
 };
 
-/// How long to try while no leader of the partition can be reached; a failover takes less than a second.
+/// How long to retry while the partition has no reachable leader. A failover takes less than a second.
 const LEADER_WITHIN: Duration = Duration::from_secs(5);
-/// Pause between two attempts.
+/// Backoff between two attempts.
 const PAUSE: Duration = Duration::from_millis(50);
-/// Time for this broker to catch up with the metadata.
+/// Time for this broker to catch up with the metadata leader.
 const KNOWN_WITHIN: Duration = Duration::from_secs(2);
 
-/// The items of a request that each leader is asked for, by their places.
+/// The indexes of a request's items, grouped by partition leader.
 type Shares = BTreeMap<BrokerId, Vec<usize>>;
 
 impl Records {
-    /// Catches up with the metadata if one of these topics is unknown: another broker may just have created it.
+    /// Refreshes the metadata if one of these topics is unknown: another broker may have just created it.
     pub(crate) async fn catch_up_for(&self, topics: BTreeSet<&str>, deadline: Instant) {
         let metadata = &self.parts().metadata;
         let are_known = {
@@ -45,12 +45,13 @@ impl Records {
             topics.iter().all(|name| image.topic(name).is_some())
         };
         if !are_known {
-            // Without the metadata leader this broker answers with what it knows.
+            // If the metadata leader is unreachable, continue with the local image.
             drop(metadata.refresh(deadline.min(Instant::now() + KNOWN_WITHIN)).await);
         }
     }
 
-    /// Writes each partition's batches one after the other: on their way to another broker, later ones could overtake.
+    /// Writes each partition's batches sequentially, because concurrent requests to another broker could be
+    /// reordered. Different partitions are written concurrently.
     pub(crate) async fn hand_over_in_rows(
         &self,
         image: &MetadataImage,
@@ -79,7 +80,7 @@ impl Records {
         outcomes.into_iter().map(|(_, outcome)| outcome).collect()
     }
 
-    /// Appends batches that were checked to a partition, at its leader.
+    /// Appends validated batches to a partition through its leader, retrying during a leader change.
     pub(crate) async fn produce_at_leader(
         &self,
         topic: &str,
@@ -87,7 +88,8 @@ impl Records {
         produce: &ProduceBatches,
     ) -> Result<Receipt, ApiError> {
         let patience = produce.deadline.min(Instant::now() + LEADER_WITHIN);
-        // The partition recognises batches that it has, so another attempt tells an unknown outcome.
+        // The partition deduplicates batches that have a producer id, so retrying them resolves an unknown
+        // outcome.
         let is_recognised = produce.batches.iter().all(|(header, _)| header.producer().is_some());
         let mut unknown = None;
         loop {
@@ -98,7 +100,7 @@ impl Records {
                 return tried.map_err(|error| unknown.unwrap_or(error));
             }
             if is_unknown {
-                // A refusal says nothing about an earlier attempt that had no answer.
+                // Keep this error: a later rejection does not prove that this attempt had no effect.
                 unknown = tried.err();
             }
             tokio::time::sleep(PAUSE).await;
@@ -131,7 +133,8 @@ impl Records {
         self.leader_of(partition).ok_or_else(|| route::elsewhere(image, topic, partition))
     }
 
-    /// Groups partitions by their leaders. For those without one, it returns the error.
+    /// Groups partition indexes by leader. Partitions without a leader are returned separately, each with its
+    /// error.
     fn shares<'a>(
         &self,
         image: &MetadataImage,
@@ -147,7 +150,9 @@ impl Records {
         (shares, lost)
     }
 
-    /// Reads partitions at their leaders. It waits for all of them together, and a single leader waits by itself.
+    /// Fetches partitions from their leaders. A single leader long-polls directly. With several leaders, all
+    /// are first read without waiting; if none has records, all are long-polled and the first response is
+    /// used.
     pub(crate) async fn fetch_at_leaders(&self, request: &FetchRequest, until: Instant) -> Vec<FetchedItem> {
         let image = self.parts().metadata.image();
         let of = request.items.iter().map(|item| (item.topic.as_str(), item.partition));
@@ -188,7 +193,7 @@ impl Records {
         answers
     }
 
-    /// Reads partitions at one broker; one answer for each, in their order.
+    /// Fetches partitions from one broker. Returns one result per item, in request order.
     async fn fetch_from(
         &self,
         leader: BrokerId,
@@ -204,7 +209,7 @@ impl Records {
         }
     }
 
-    /// Finds offsets at the partitions' leaders.
+    /// Looks up offsets at the partition leaders, retrying during a leader change.
     pub(crate) async fn list_offsets_at_leaders(
         &self,
         request: &ListOffsetsRequest,
@@ -252,7 +257,7 @@ impl Records {
     }
 }
 
-/// True if the partition has, or will soon have, another leader that may do what was asked.
+/// Returns true if the error indicates a leader change, so that a retry may succeed on the new leader.
 fn is_moving(error: &ApiError) -> bool {
     use ErrorCode::{NoLeader, NotLeader, NotReady, NotReplica, ShuttingDown, Unavailable};
     matches!(error.code, NoLeader | NotLeader | NotReady | NotReplica | ShuttingDown | Unavailable)

@@ -1,4 +1,4 @@
-//! Records and questions about them on the way between brokers.
+//! The inter-broker RPCs for produce, fetch and offset requests, and their protobuf conversions.
 
 use std::time::Duration;
 
@@ -26,12 +26,13 @@ const PRODUCE: u8 = 5;
 const FETCH: u8 = 6;
 const OFFSETS: u8 = 7;
 const COUNT_EXPIRED: u8 = 22;
-/// Time that a request waits for room before it is refused.
+/// How long a produce waits for forwarding capacity before it is rejected.
 const ROOM_WITHIN: Duration = Duration::from_millis(500);
-/// The other broker gives up this much earlier, so that its answer still comes.
+/// The remote broker's timeout is shorter by this margin, so that its response arrives before the local
+/// timeout.
 const ON_THE_WAY: Duration = Duration::from_millis(200);
 
-/// Answers a question about records; `None` if it is about something else.
+/// Handles an RPC from another broker. Returns `None` if `rpc_kind` does not belong to this layer.
 pub(crate) async fn answer(api: &Records, question: u8, body: Bytes) -> Option<Result<Bytes, String>> {
     Some(match question {
         PRODUCE => produce_for(api, body).await,
@@ -65,7 +66,7 @@ async fn offsets_for(api: &Records, body: Bytes) -> Result<Bytes, String> {
 }
 
 impl Records {
-    /// Hands batches over to the broker that leads their partition.
+    /// Forwards batches to the broker that leads their partition.
     pub(crate) async fn ask_produce(
         &self,
         broker: BrokerId,
@@ -85,7 +86,8 @@ impl Records {
         self.ask_beside(broker, PRODUCE, &request, within).await.map(|receipt| receipt_in(&receipt))
     }
 
-    /// Reads partitions at the broker that leads them; one answer for each, in their order.
+    /// Forwards a fetch to the broker that leads the partitions. Returns one result per item, in request
+    /// order.
     pub(crate) async fn ask_fetch(
         &self,
         broker: BrokerId,
@@ -110,7 +112,8 @@ impl Records {
         self.ask(broker, COUNT_EXPIRED, request, deadline).await
     }
 
-    /// Finds offsets at the broker that leads the partitions; one answer for each question, in their order.
+    /// Forwards an offset lookup to the broker that leads the partitions. Returns one result per query, in
+    /// request order.
     pub(crate) async fn ask_offsets(
         &self,
         broker: BrokerId,
@@ -189,7 +192,7 @@ fn acks_in(acks: i32) -> Option<Acks> {
     }
 }
 
-/// The receipt of one partition, which it does not name.
+/// Converts a receipt to its protobuf form. The topic and partition fields are left unset.
 #[must_use]
 pub fn produce_result(receipt: &Receipt) -> pb::ProduceResult {
     pb::ProduceResult {
@@ -207,7 +210,8 @@ pub fn produce_result(receipt: &Receipt) -> pb::ProduceResult {
 
 pub(crate) fn receipt_in(answer: &pb::ProduceResult) -> Receipt {
     let level = acks_in(answer.level).unwrap_or_default();
-    // Terms and indexes count from 1.
+    // With `Acks::None`, the batch has no known position in the Raft log, so the term and index fields are
+    // unset.
     let is_placed = level != Acks::None;
     Receipt {
         level,
@@ -297,7 +301,7 @@ pub(crate) fn offsets_out(request: &ListOffsetsRequest) -> pb::ListOffsetsReques
         partition: query.partition.0,
         at: Some(match query.at {
             OffsetSpec::Earliest => At::Earliest(true),
-            // Only doors ask for the end that ask their own broker.
+            // `End` is only requested by frontends that query their own broker, so it is never forwarded.
             OffsetSpec::Latest | OffsetSpec::End => At::Latest(true),
             OffsetSpec::Timestamp(ms) | OffsetSpec::UncommittedTimestamp(ms) => At::TimestampMs(ms),
         }),
@@ -325,7 +329,7 @@ pub(crate) fn found_out(found: Vec<OffsetItem>) -> pb::ListOffsetsResponse {
         match item.result {
             Ok(found) => pb::PartitionOffset {
                 offset: found.offset.0,
-                // 0 is the time of no record.
+                // 0 means that there is no timestamp.
                 timestamp_ms: found.timestamp_ms.unwrap_or(0),
                 leader_epoch: found.leader_epoch.0,
                 ..blank

@@ -1,4 +1,4 @@
-//! Topics and what is in them: written, read, found, copied.
+//! The records layer: topic management, produce, fetch, offset lookup, and support for backup and restore.
 
 pub(crate) mod admission;
 pub(crate) mod audit;
@@ -32,12 +32,12 @@ use crate::records::id_block::IdBlock;
 use crate::records::turn::Turn;
 use crate::routes::Routes;
 
-/// The floor that writes and reads topics. Cheap to clone.
+/// The API layer that manages, writes and reads topics. Cheap to clone.
 #[derive(Clone)]
 pub struct Records {
     routes: Routes,
     pub(crate) producer_ids: Arc<IdBlock>,
-    /// Whose turn it is to take records without key.
+    /// Chooses the partition for records without a key.
     pub(crate) turn: Arc<Turn>,
     pub(crate) together: Arc<Together>,
 }

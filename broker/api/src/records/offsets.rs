@@ -1,4 +1,4 @@
-//! First, last and by time: which offset is where.
+//! Looks up the earliest offset, the latest offset or the offset for a timestamp.
 
 use engine::metadata::image::MetadataImage;
 use engine::partition::OffsetSpec;
@@ -10,58 +10,58 @@ use wire::ids::{LeaderEpoch, Offset, PartitionIndex, TopicId};
 use crate::records::Records;
 use crate::{Operation, Reach, RequestContext};
 
-/// Which offsets are asked for.
+/// A request to look up offsets.
 #[derive(Debug, Clone)]
 pub struct ListOffsetsRequest {
-    /// One question for each partition.
+    /// One query per partition.
     pub queries: Vec<OffsetQuery>,
-    /// Prove first that the answer counts every record that was acknowledged before the call.
+    /// If true, the response reflects every record that was acknowledged before the call.
     pub linearizable: bool,
 }
 
-/// One partition's question.
+/// The offset query for one partition.
 #[derive(Debug, Clone)]
 pub struct OffsetQuery {
-    /// Name of the topic.
+    /// The topic name.
     pub topic: String,
     /// The partition.
     pub partition: PartitionIndex,
-    /// Which offset.
+    /// The offset to look up.
     pub at: OffsetSpec,
 }
 
-/// One partition's answer.
+/// The result of an [`OffsetQuery`].
 #[derive(Debug, Clone)]
 pub struct OffsetItem {
-    /// Name of the topic.
+    /// The topic name.
     pub topic: String,
     /// The partition.
     pub partition: PartitionIndex,
-    /// The topic that has the name; `None` = there is none.
+    /// The id of the topic that currently has this name, or `None` if there is none.
     pub topic_id: Option<TopicId>,
-    /// The offset, or why there is none.
+    /// The offset, or the partition's error.
     pub result: Result<FoundOffset, ApiError>,
 }
 
-/// An offset that was asked for.
+/// The offset that an [`OffsetQuery`] resolved to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FoundOffset {
-    /// The offset; for a time after the last record the high watermark.
+    /// The offset. For a timestamp after the last record, this is the high watermark.
     pub offset: Offset,
-    /// Time of the record there, where a time was asked for and there is one.
+    /// The record's timestamp, if the query was by timestamp and a record was found.
     pub timestamp_ms: Option<i64>,
-    /// Epoch of the leader that this broker follows.
+    /// The leader epoch known to the responding replica.
     pub leader_epoch: LeaderEpoch,
 }
 
 impl Records {
-    /// Answers each question, in their order.
+    /// Looks up offsets. Returns one result per query, in request order.
     ///
     /// # Errors
-    /// Those of every request; what is wrong with one partition stands in its answer.
+    /// Only the errors common to all requests. Errors of a single partition are returned in its result.
     ///
     /// # Cancel safety
-    /// Reading changes nothing.
+    /// Cancel safe: this only reads.
     pub fn list_offsets(
         &self,
         context: &RequestContext,
@@ -88,7 +88,7 @@ impl Records {
         )
     }
 
-    /// As [`Records::list_offsets`], from replicas on this broker.
+    /// Like [`Records::list_offsets`], but uses only the replicas on this broker.
     pub(crate) async fn list_offsets_here(
         &self,
         request: &ListOffsetsRequest,
@@ -115,12 +115,13 @@ impl Records {
     ) -> Result<FoundOffset, ApiError> {
         let replica = self.readable_replica(image, self.topic(image, &query.topic)?, query.partition)?;
         match (query.at, linearizable) {
-            // What this broker knows, without a question to the others.
+            // Respond from local state, without contacting other replicas.
             (OffsetSpec::Latest, false) => {
                 let (offset, leader_epoch) = (replica.high_watermark(), replica.leader_epoch());
                 return Ok(FoundOffset { offset, timestamp_ms: None, leader_epoch });
             }
-            // Takes a read index itself.
+            // No read index is needed here: either the query is not linearizable, or `list_offset` obtains
+            // one itself.
             (OffsetSpec::Latest | OffsetSpec::End, true) | (_, false) => {}
             (OffsetSpec::Earliest | OffsetSpec::Timestamp(_) | OffsetSpec::UncommittedTimestamp(_), true) => {
                 replica.read_index(deadline).await?;

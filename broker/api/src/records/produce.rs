@@ -1,4 +1,5 @@
-//! Produce: check at the edge, find the replica, hand over, give the receipt.
+//! The produce path: validates records, splits them by partition, submits them to the replica and returns the
+//! receipts.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -32,17 +33,17 @@ use crate::records::restoring::not_while_restoring;
 use crate::records::together::Way;
 use crate::routes::route;
 
-/// How long a broker that does not know a producer's id asks whether it was given out meanwhile.
+/// Timeout for the metadata refresh that checks whether an unknown producer id was issued recently.
 const PRODUCER_KNOWN_WITHIN: Duration = Duration::from_secs(2);
-/// Time for a record that the broker itself writes; it tries again later.
+/// Timeout for an internal write by the broker. The caller retries later.
 const OWN_WITHIN: Duration = Duration::from_secs(10);
 
-/// Batches of one partition, checked.
+/// Validated batches for one partition.
 pub(crate) struct CheckedBatches {
     pub(crate) topic: String,
     pub(crate) partition: PartitionIndex,
     batches: Vec<(BatchHeader, Bytes)>,
-    /// As in [`ProduceOutcome`].
+    /// This field and the next three are copied to [`ProduceOutcome`].
     item: usize,
     places: Vec<usize>,
     taken_ms: i64,
@@ -51,33 +52,34 @@ pub(crate) struct CheckedBatches {
 }
 
 impl CheckedBatches {
-    /// The partition.
+    /// The destination topic and partition.
     pub(crate) fn of(&self) -> TopicPartition {
         TopicPartition { topic: self.topic.clone(), partition: self.partition }
     }
 
-    /// Number of records.
+    /// The total number of records.
     pub(crate) fn records(&self) -> u64 {
         self.batches.iter().map(|(header, _)| u64::try_from(header.record_count).unwrap_or(0)).sum()
     }
 
-    /// Bytes of its batches.
+    /// The total size of the batches in bytes.
     pub(crate) fn bytes(&self) -> usize {
         self.batches.iter().map(|(_, batch)| batch.len()).sum()
     }
 
-    /// Takes the batches of another part of the same partition behind its own.
+    /// Appends the batches of `other`, which must be for the same partition.
     pub(crate) fn add(&mut self, other: Self) {
         self.batches.extend(other.batches);
     }
 
-    /// The same as part of a larger item, in which its first record has this place.
+    /// Makes the record indexes relative to a larger item in which these records start at `first_index`.
     pub(crate) fn from(mut self, first: usize) -> Self {
         self.places.iter_mut().for_each(|place| *place += first);
         self
     }
 
-    /// Lets its batches belong to a transaction. `next` is the number of the producer's next record in the partition.
+    /// Marks the batches as part of a producer's transaction. `next_sequence` is the producer's next sequence
+    /// number in the partition, and is advanced past the batches.
     pub(crate) fn join(&mut self, by: Identity, next: &mut u32) -> Result<(), ApiError> {
         for (header, batch) in &mut self.batches {
             let mut joined = BytesMut::from(&batch[..]);
@@ -88,7 +90,7 @@ impl CheckedBatches {
         Ok(())
     }
 
-    /// What became of it.
+    /// Combines these batches with the result of their write.
     pub(crate) fn outcome(self, result: Result<Receipt, ApiError>) -> ProduceOutcome {
         let Self { topic, partition, item, places, taken_ms, append_ms, .. } = self;
         let scheduled = Vec::new();
@@ -97,7 +99,7 @@ impl CheckedBatches {
 }
 
 impl Records {
-    /// Writes records that the broker itself has to write, once however often it tries: `key` says which they are.
+    /// Writes an internal record of the broker. Retries with the same idempotency `key` write it only once.
     pub(crate) async fn write_once(
         &self,
         topic: &str,
@@ -117,7 +119,7 @@ impl Records {
         )
     }
 
-    /// Appends items, each with its place in the request.
+    /// Appends items, each given with its index in the request.
     pub(crate) async fn append(
         &self,
         items: impl IntoIterator<Item = (usize, ProduceItem)> + Send,
@@ -145,7 +147,7 @@ impl Records {
                 Err(refused) => refused,
             }
         });
-        // Polled for the first time in order.
+        // `join_all` first polls the futures in order, so the batches are submitted in request order.
         join_all(handed).await
     }
 
@@ -205,7 +207,7 @@ impl Records {
         outcome(result)
     }
 
-    /// Appends batches that were checked to a replica on this broker.
+    /// Appends validated batches to a replica on this broker.
     pub(crate) async fn produce_here(
         &self,
         image: &MetadataImage,
@@ -219,13 +221,14 @@ impl Records {
             None => replica.produce(produce).await?,
         };
         if self.parts().config.storage.mode == StorageMode::Memory {
-            // The brokers' disks are memory, too.
+            // In memory mode, no broker has the records on a real disk.
             receipt.on_disk.clear();
         }
         Ok(receipt)
     }
 
-    /// Appends batches of a producer's open transaction, to which the partition must belong.
+    /// Appends batches to a producer's open transaction. The partition must already have been added to the
+    /// transaction.
     async fn produce_in_transaction(
         &self,
         replica: &Replica,
@@ -237,7 +240,8 @@ impl Records {
         let metadata = &self.parts().metadata;
         let mut number = metadata.image().transactions.number_of(by, &at);
         if number.is_err() {
-            // Another broker told the producer that it may, and this one may not have heard of it.
+            // The partition may have been added through another broker, and the local image may not show that
+            // yet.
             metadata.refresh(deadline).await?;
             number = metadata.image().transactions.number_of(by, &at);
         }
@@ -247,11 +251,13 @@ impl Records {
         }
         let opened = replica.open_transaction(by, number, deadline);
         if produce.acks != Acks::All {
-            // Nobody would hear that they were refused.
+            // Open the transaction first: without `Acks::All`, the producer would never learn that its
+            // batches were rejected.
             opened.await?;
             return replica.produce(produce).await;
         }
-        // Mostly both are on disk in one round. Records that come first are refused, and written again.
+        // Usually both entries are committed in one Raft round. If the records are applied first, they are
+        // rejected and written again.
         match tokio::join!(opened, replica.produce(produce.clone())) {
             (opened, Err(error)) if error.code == ErrorCode::TransactionNotOpen => {
                 opened?;
@@ -261,7 +267,8 @@ impl Records {
         }
     }
 
-    /// A producer id that was never given out is refused: whoever guesses one could fence the producer that gets it later.
+    /// Rejects producer ids that were never issued. A client that guessed one could fence the producer that
+    /// receives the id later.
     pub(crate) async fn known_producers(
         &self,
         image: &MetadataImage,
@@ -283,7 +290,7 @@ impl Records {
         if untag_producer_id(id) < image.next_producer {
             return Ok(());
         }
-        // Given out by another broker a moment ago, perhaps.
+        // Another broker may have issued the id a moment ago.
         let metadata = &self.parts().metadata;
         metadata.refresh(deadline.min(Instant::now() + PRODUCER_KNOWN_WITHIN)).await.map_err(not_yet)?;
         if untag_producer_id(id) < metadata.image().next_producer {
@@ -293,7 +300,7 @@ impl Records {
             .hint("request a producer id with InitProducer; the SDK does this automatically"))
     }
 
-    /// Checks an item and cuts it into partitions, or says why not.
+    /// Validates an item and splits it by partition. If validation fails, returns a single failed outcome.
     pub(crate) fn prepare(
         &self,
         image: &MetadataImage,
@@ -371,10 +378,10 @@ impl Records {
         }
     }
 
-    /// Whether a topic takes a record.
+    /// Checks whether a topic would accept a record, without writing it.
     ///
     /// # Errors
-    /// As it would be refused later.
+    /// The error that writing the record would return.
     pub(crate) fn would_take(
         &self,
         topic: &Topic,
@@ -384,7 +391,7 @@ impl Records {
         self.pack(topic, partition, vec![record.clone()], None).map(drop)
     }
 
-    /// Puts plain records into one batch a partition.
+    /// Encodes plain records into one batch per partition.
     pub(crate) fn pack(
         &self,
         topic: &Topic,
@@ -399,7 +406,8 @@ impl Records {
             route::partition(topic, partition)?;
         }
         let count = u32::try_from(topic.partitions.len()).unwrap_or(u32::MAX).max(1);
-        // Records without key of one request stay together: a batch of many is cheaper than many of one.
+        // All records without a key in one request go to the same partition, because one large batch is
+        // cheaper than many small ones.
         let keyless = match key {
             Some((key, _)) => key.partition(count),
             None => PartitionIndex(self.turn.at(self.started.elapsed()) % count),
@@ -440,7 +448,8 @@ impl Records {
     }
 }
 
-/// Refuses records of a transaction where some brokers know none, and beside others: whoever stores them would have to tell them apart.
+/// Rejects transactional batches if the cluster does not support transactions yet, or if they are mixed with
+/// batches from outside that transaction, which the replica would have to separate.
 fn check_transaction(image: &MetadataImage, batches: &[(BatchHeader, Bytes)]) -> Result<(), ApiError> {
     if !batches.iter().any(|(header, _)| header.is_transactional()) {
         return Ok(());
@@ -461,13 +470,14 @@ fn check_transaction(image: &MetadataImage, batches: &[(BatchHeader, Bytes)]) ->
     ))
 }
 
-/// Who writes in a transaction, if somebody does.
+/// Returns the producer's id and epoch if the batches are transactional.
 fn transaction_of(produce: &ProduceBatches) -> Option<Identity> {
     let (first, _) = produce.batches.first().filter(|(first, _)| first.is_transactional())?;
     first.producer().map(|stamp| Identity { id: stamp.id, epoch: stamp.epoch })
 }
 
-/// Gives records the broker's time if their topic wants that; the time that they got.
+/// Stamps the batches with `now_ms` if the topic uses the broker's append time. Also returns that time if it
+/// was applied.
 fn timed(
     topic: &Topic,
     batches: Vec<(BatchHeader, Bytes)>,
@@ -485,7 +495,8 @@ fn timed(
     (timed.collect(), Some(now_ms))
 }
 
-/// Nothing was written, and another attempt may find the metadata leader.
+/// Converts a failed metadata refresh to a retriable error: nothing was written, and a retry may reach the
+/// metadata leader.
 fn not_yet(error: ApiError) -> ApiError {
     ApiError::new(ErrorCode::NotReady, "this broker cannot verify the producer id yet")
         .reason(error.message)

@@ -59,7 +59,7 @@ impl Records {
             return Ok(());
         }
         let mut previous = None;
-        // A malformed batch ends the loop; admission rejects all of the batches then.
+        // A malformed batch ends the loop. Validation rejects all of the batches in that case.
         for (header, _) in split_batches(batches.clone()).map_while(Result::ok) {
             let Some(stamp) = header.producer() else { continue };
             let producer = (stamp.id, header.is_transactional());

@@ -1,4 +1,5 @@
-//! Producer ids, taken from the metadata group in blocks so that a new producer seldom waits for it.
+//! Issues producer ids. They are allocated from the metadata group in blocks, so a new producer rarely waits
+//! for a metadata commit.
 
 use engine::metadata::command::{Command, CommandReply};
 use engine::transaction::tag_producer_id;
@@ -12,14 +13,16 @@ use crate::records::Records;
 use crate::records::producer_access::producer_owner;
 use crate::{Operation, RequestContext};
 
-/// Ids in a block. Those left over when a broker stops are never used: 2^64 last.
+/// The number of ids in a block. Ids that are left when a broker stops are never used, which is harmless with
+/// 2^64 ids.
 const BLOCK: u32 = 1000;
 
 impl Records {
-    /// A fresh producer id with epoch 0.
+    /// Returns a new producer id, to be used with epoch 0.
     ///
     /// # Errors
-    /// As a change of the metadata fails; `NoQuorum` at once if there has been none for a while.
+    /// Any error of a metadata change. Fails immediately with `NoQuorum` if the metadata group has had no
+    /// quorum for a while.
     pub fn init_producer(&self, context: &RequestContext) -> BoxFuture<'_, Result<ProducerId, ApiError>> {
         let admitted = self.admit(context, Operation::InitProducer, &[]);
         let admitted = admitted.and_then(|pass| self.needs_login(context).map(|()| pass));
@@ -35,7 +38,8 @@ impl Records {
         let reply = tokio::select! {
             biased;
             reply = self.change(Command::AllocateProducerIds { count: BLOCK }, deadline) => reply?,
-            // Producers give a broker little time, and shall hear why there is no id. A block that comes later is not used.
+            // Producers use short timeouts, so fail fast and report the cause. A block that is allocated
+            // later is not used.
             error = self.parts().metadata.lost_quorum() => return Err(error),
         };
         let CommandReply::ProducerIds { first, count } = reply else {

@@ -1,15 +1,15 @@
-//! Topics that are filled out of a backup.
+//! Checks for topics that are being restored from a backup.
 
 use engine::metadata::image::{MetadataImage, Topic};
 use engine::metadata::level;
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 
-/// Pause of whoever waits for a topic that is being restored. Unit: ms.
+/// The retry delay suggested to clients of a topic that is being restored.
 const RESTORED_AFTER_MS: u32 = 1_000;
 
-/// Fails while a topic is filled out of a backup: who would write would take an offset that belongs to an old record, and who would
-/// read would take a part for the whole.
+/// Fails while a topic is being restored from a backup. A producer would take offsets that belong to restored
+/// records, and a consumer would mistake partial data for the whole topic.
 pub(crate) fn not_while_restoring(topic: &Topic) -> Result<(), ApiError> {
     if !topic.is_restoring() {
         return Ok(());
@@ -20,7 +20,7 @@ pub(crate) fn not_while_restoring(topic: &Topic) -> Result<(), ApiError> {
         .retry_after_ms(RESTORED_AFTER_MS))
 }
 
-/// Fails while there are brokers that do not know what restoring is.
+/// Fails if the cluster's feature level does not support restoring topics.
 pub(crate) fn check_level(image: &MetadataImage) -> Result<(), ApiError> {
     if image.feature_level >= level::MOVES {
         return Ok(());

@@ -1,7 +1,8 @@
-//! Single records of many requests, written as one batch.
+//! Coalesces single-record requests into one batch.
 //!
-//! The first record for a partition leaves at once. Those that come before its answer gather, and leave together after it: the more come,
-//! the less each costs, and nobody waits for others who may never come.
+//! The first record for a partition is written immediately. Records that arrive while that write is in flight
+//! are queued, then written together once it completes. The cost per record falls as load rises, and no
+//! record lingers for others that may never arrive.
 
 use std::collections::btree_map::Entry;
 use std::sync::atomic::Ordering;
@@ -25,14 +26,17 @@ use crate::records::gathered::{Gathered, Line, Waiting, Written, size};
 use crate::records::item::{PlainRecord, ProduceItem, ProduceOutcome, ProducePayload, WriteOptions};
 use crate::routes::route;
 
-/// Larger records gain nothing from company. Unit: bytes.
+/// Maximum size of a record that is coalesced. Larger records gain nothing from batching.
 const RECORD_MAX: usize = 16 << 10;
-/// Bytes that leave together. Topics that may refuse such a batch take each record by itself.
+/// Maximum size of a coalesced batch. Records are not coalesced for topics whose `max_batch_bytes` is below
+/// `MIN_TOPIC_BATCH_LIMIT`, because those could reject such a batch.
 const BATCH_MAX: usize = 64 << 10;
 const TAKEN_BY_TOPIC: u32 = 2 * (64 << 10);
-/// Whoever has waited for so long goes alone: what is before it may be stuck.
+/// A record that has been queued for this long is written separately, because the write ahead of it may be
+/// stuck.
 const WAITS_MAX: Duration = Duration::from_millis(500);
-/// Whoever has this writes alone. Then it is the turn of those who wait, also if the writer is gone.
+/// Held while a single-record write is in flight. Dropping it flushes the records queued behind it, even if
+/// the request was cancelled.
 pub(crate) struct Ahead(Records, Line);
 
 impl Drop for Ahead {
@@ -52,22 +56,23 @@ impl Drop for Ahead {
     }
 }
 
-/// How a single record goes on.
+/// The result of trying to coalesce a record.
 pub(crate) enum Way {
-    /// By itself, and others may wait for that.
+    /// The caller must write the record itself. While it holds the guard, other records queue behind that
+    /// write.
     Alone(Option<Ahead>),
-    /// With others; this is what became of it.
+    /// The record was handled as part of a coalesced batch, with this outcome.
     WithOthers(ProduceOutcome),
 }
 
 impl Records {
-    /// Lets single records be written together from now on.
+    /// Enables write coalescing, with its background writes running in `tasks`.
     pub fn serve_writes(&self, tasks: &Tasks) {
         drop(self.together.tasks.set(tasks.clone()));
     }
 
-    /// Lets the record of a request that brings a single one wait for its turn, if such are written together. Otherwise it has to be written
-    /// as ever.
+    /// If the request has a single eligible record and another write to its partition is in flight, queues
+    /// the record and waits for the coalesced write. Otherwise the caller must write the request itself.
     pub(crate) async fn write_with_others(
         &self,
         image: &MetadataImage,
@@ -128,7 +133,8 @@ impl Records {
         })
     }
 
-    /// The only record of a request, and where it gathers with others. Its partition is chosen by then.
+    /// If the request has exactly one record that can be coalesced, fixes its partition and returns its queue
+    /// key, item index, topic name and the record.
     fn single<'a>(
         &self,
         image: &MetadataImage,
@@ -159,7 +165,7 @@ impl Records {
         Some((Line { topic: topic.id, partition: chosen, acks: options.acks }, *at, name.clone(), record))
     }
 
-    /// Writes what waits in a line until nothing does.
+    /// Writes the queued records batch by batch until the queue is empty.
     async fn write_line(self, line: Line) {
         loop {
             let waiting = self.together.next(line);

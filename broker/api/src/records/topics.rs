@@ -1,4 +1,4 @@
-//! Topics: create, delete, change, describe.
+//! Topic management: create, delete, update and describe.
 
 pub(crate) mod data_loss;
 mod deleted;
@@ -37,88 +37,91 @@ use crate::{Operation, RequestContext};
 pub use deleted::{DeletedTopicDescription, UndeleteTopicRequest};
 pub use describe::{NamedTopic, PartitionDescription, TopicChanges, TopicDescription};
 
-/// Partitions of one broker above which a warning is given: each costs memory and a share of the heartbeats.
+/// A dry run warns if the cluster would have more partitions than this. Each partition costs memory and
+/// heartbeat traffic.
 const MANY_PARTITIONS: usize = 4_000;
 
-/// Why records keep their producers' times.
+/// The error message if the feature level does not support broker-assigned timestamps.
 const NO_APPEND_TIME: &str = "the cluster does not support log append time yet";
-/// Why records are not compacted.
+/// The error message if the feature level does not support compaction.
 pub(crate) const NO_COMPACTION: &str = "the cluster does not support topic compaction yet";
-/// Warning where only settings are left out that matter to compaction.
+/// The warning if settings that only affect compaction were ignored.
 const NO_CLEANUP: &str =
     "the compaction settings were ignored: finalize the cluster upgrade, then set them again";
-/// New partitions of a topic have leaders within this time, unless brokers are down.
+/// How long to wait for added partitions to elect leaders, which is enough unless brokers are down.
 const LED_WITHIN: Duration = Duration::from_secs(5);
 const NOT_LED: &str = "not every partition has a leader yet";
-/// Longest wait for founders of a cluster that are not registered yet.
+/// How long to wait for the initial voters of a new cluster to register as brokers.
 const FOUNDING: Duration = Duration::from_secs(5);
 
-/// A topic to create.
+/// A request to create a topic.
 #[derive(Debug, Clone, Default)]
 pub struct CreateTopicRequest {
-    /// Its name.
+    /// The topic name.
     pub name: String,
-    /// 0 = `topics.default_partitions`.
+    /// The number of partitions. 0 uses `topics.default_partitions`.
     pub partitions: u32,
-    /// 0 = `topics.default_rf`, or as many as can be placed if that is less.
+    /// The replication factor. 0 uses `topics.default_rf`, or as many replicas as can be placed if that is
+    /// fewer.
     pub replication_factor: u32,
-    /// Settings as text.
+    /// The topic settings, with their values as text.
     pub config: BTreeMap<String, String>,
-    /// Labels.
+    /// The topic's labels.
     pub labels: BTreeMap<String, String>,
-    /// It cannot be deleted, nor told to keep less, until that is lifted.
+    /// If true, the topic cannot be deleted and its retention cannot be reduced until the protection is
+    /// removed.
     pub protected: bool,
-    /// Check everything, change nothing.
+    /// Validate the request without creating the topic.
     pub dry_run: bool,
-    /// Wait at most this long until every partition has a leader.
+    /// If set, wait up to this long for every partition to have a leader.
     pub wait: Option<Duration>,
 }
 
-/// A topic that was created.
+/// The result of creating or updating a topic.
 #[derive(Debug, Clone)]
 pub struct CreatedTopic {
-    /// The topic as the cluster has it.
+    /// The resulting topic.
     pub topic: TopicDescription,
-    /// What the user should know.
+    /// Warnings to show to the user.
     pub warnings: Vec<String>,
-    /// How long until every partition had a leader; `None` if nobody waited or the wait ended first.
+    /// The time until every partition had a leader. `None` if the request did not wait or the wait timed out.
     pub ready: Option<Duration>,
 }
 
-/// A topic to delete.
+/// A request to delete a topic.
 #[derive(Debug, Clone, Default)]
 pub struct DeleteTopicRequest {
-    /// Its name.
+    /// The topic name.
     pub name: String,
-    /// Check everything, change nothing.
+    /// Validate the request without deleting the topic.
     pub dry_run: bool,
 }
 
-/// A topic that was deleted.
+/// The result of deleting a topic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DeletedTopic {
-    /// The topic that had the name.
+    /// The id of the deleted topic.
     pub id: TopicId,
-    /// How long its data stays, unless a disk that has it runs short of room. Unit: ms.
+    /// How long the topic's data is kept, unless a disk that holds it runs low on space.
     pub removed_after_ms: u64,
 }
 
-/// A topic to change.
+/// A request to update a topic.
 #[derive(Debug, Clone, Default)]
 pub struct UpdateTopicRequest {
-    /// Its name.
+    /// The topic name.
     pub name: String,
-    /// New number of partitions; 0 = leave.
+    /// The new number of partitions. 0 leaves it unchanged.
     pub partitions: u32,
-    /// Settings to put in place, as text.
+    /// The settings to set, with their values as text.
     pub set: BTreeMap<String, String>,
-    /// Settings that go back to their default.
+    /// The settings to reset to their defaults.
     pub reset: Vec<String>,
-    /// Labels to put in place; `None` removes one.
+    /// The labels to set. A value of `None` removes the label.
     pub labels: BTreeMap<String, Option<String>>,
-    /// Whether it can be deleted, or told to keep less; `None` = leave.
+    /// Whether the topic is protected from deletion and from reduced retention. `None` leaves it unchanged.
     pub protected: Option<bool>,
-    /// Check everything, change nothing.
+    /// Validate the request without changing the topic.
     pub dry_run: bool,
 }
 
@@ -126,8 +129,8 @@ impl Records {
     /// Creates a topic.
     ///
     /// # Errors
-    /// `TopicExists`, `InvalidTopicName`, `InvalidPartitionCount`, `InvalidReplicationFactor`, `NotEnoughBrokers`,
-    /// `InvalidConfig`, or as a change of the metadata fails.
+    /// `TopicExists`, `InvalidTopicName`, `InvalidPartitionCount`, `InvalidReplicationFactor`,
+    /// `NotEnoughBrokers`, `InvalidConfig`, or any error of a metadata change.
     ///
     /// # Cancel safety
     /// A proposal that was sent may still take effect.
@@ -140,7 +143,8 @@ impl Records {
         self.serve(self.admit(context, Operation::CreateTopic, &[&args.name]), async move {
             let started = Instant::now();
             if args.replication_factor == 0 {
-                // While a cluster is founded the first brokers would get topics with fewer replicas than usual.
+                // While a new cluster bootstraps, wait for its brokers to register. Otherwise the topic would
+                // get fewer replicas than the default.
                 let (metadata, wanted) = (&self.parts().metadata, self.parts().config.topics.default_rf);
                 let is_settled = |image: &MetadataImage| {
                     carriers::factor(image, wanted) == wanted || metadata.joining().is_empty()
@@ -185,7 +189,8 @@ impl Records {
         })
     }
 
-    /// The topic once it has so many partitions, and each of them a leader.
+    /// Waits until the topic has at least `partitions` partitions and each has a leader. Returns `None` on
+    /// timeout.
     async fn led(&self, (id, partitions): (TopicId, u32), until: Instant) -> Option<Arc<Topic>> {
         let is_led = |topic: &&Arc<Topic>| {
             let led = topic.partitions.iter().filter(|partition| partition.leader.is_some()).count();
@@ -194,7 +199,8 @@ impl Records {
         self.wait_image(until, |image| image.topic_by_id(id).filter(is_led).cloned()).await
     }
 
-    /// True if all brokers know the rules for old records. Those that only matter to compaction may be left out where it is not known.
+    /// Checks that the cluster supports the cleanup settings. If it does not, fails for a compacted topic and
+    /// otherwise returns false, because the settings then have no effect and can be dropped.
     async fn knows_cleanup(
         &self,
         settings: &BTreeSet<String>,
@@ -210,7 +216,8 @@ impl Records {
         }
     }
 
-    /// Leaves out changes that only matter to compaction, where that is not known. Returns whether it did.
+    /// Drops the settings that only affect compaction if the cluster does not support it. Returns true if it
+    /// dropped them.
     async fn leave_out_unknown(
         &self,
         set: &mut Vec<TopicSetting>,
@@ -223,12 +230,12 @@ impl Records {
         Ok(leaves_out)
     }
 
-    /// The defaults of settings that a topic shall have no more.
+    /// Returns the default values of the settings that are being reset.
     fn defaults_of(&self, topic: &Topic, names: &[String]) -> Result<Vec<TopicSetting>, ApiError> {
         let (defaults, mut reset) = (self.topic_defaults(), Vec::new());
         for name in names {
             let key = canonical_key(name).map_err(bad_setting)?;
-            // What a topic does not have, older brokers need not hear of.
+            // Skip cleanup settings that the topic does not override, so that older brokers never see them.
             let is_set = topic.overridden.iter().any(|entry| name_of(entry) == key);
             let is_known = |setting: &TopicSetting| is_set || !matches!(setting, TopicSetting::Cleanup(..));
             reset.extend(defaults.get(key).filter(is_known));
@@ -236,7 +243,8 @@ impl Records {
         Ok(reset)
     }
 
-    /// Refuses names that older brokers would take for those of their own topics.
+    /// Rejects names that older brokers would mistake for internal topics, until the feature level allows
+    /// them.
     async fn may_be_called(&self, name: &str, deadline: Instant) -> Result<(), ApiError> {
         if !name.starts_with(topic_name::INTERNAL_PREFIX) {
             return Ok(());
@@ -245,8 +253,8 @@ impl Records {
         self.knows_level(level::UNDERSCORES, lacks, deadline).await
     }
 
-    /// Makes a topic of the brokers' own, unless it is there: its name and partitions, its settings, and which of them are no defaults.
-    /// Errors describe the topic by its `purpose`.
+    /// Creates an internal topic unless it already exists. `overridden` lists the settings in `config` that
+    /// are not defaults. Errors describe the topic by its `purpose`.
     pub(crate) async fn make_own_topic(
         &self,
         purpose: &str,
@@ -269,7 +277,7 @@ impl Records {
             time_ms: self.now_ms(),
         };
         match self.change(Command::CreateTopic(create), deadline).await {
-            // Another broker was faster, and this one may not know of it yet.
+            // Another broker created the topic first, and the local image may not show it yet.
             Err(error) if error.code == ErrorCode::TopicExists => {
                 self.wait_image(deadline, |image| image.topic(name).map(drop)).await;
                 Ok(())
@@ -285,7 +293,7 @@ impl Records {
         }
     }
 
-    /// Checks what can be checked before the metadata group decides.
+    /// Validates the request as far as possible without the metadata group, and builds the command.
     fn plan_topic(&self, image: &MetadataImage, args: &CreateTopicRequest) -> Result<CreateTopic, ApiError> {
         topic_name::validate(&args.name)?;
         let defaults = &self.parts().config.topics;
@@ -297,7 +305,8 @@ impl Records {
             );
             return Err(ApiError::new(ErrorCode::InvalidPartitionCount, message));
         }
-        // Only a dry run takes this broker's word for it: its image may be behind a deletion.
+        // Only a dry run relies on the local image for this check, because the image may not show a recent
+        // deletion yet.
         if args.dry_run && image.topic(&args.name).is_some() {
             return Err(ApiError::new(
                 ErrorCode::TopicExists,
@@ -320,7 +329,7 @@ impl Records {
             check_level(image)?;
         }
         if overridden.contains(TIMESTAMP_TYPE) && image.feature_level < level::APPEND_TIME {
-            // Brokers that do not know the setting would leave the times as they are.
+            // Brokers that do not support the setting would leave the timestamps unchanged.
             return Err(
                 ApiError::new(ErrorCode::NotSupported, NO_APPEND_TIME).hint("finalize the cluster upgrade")
             );
@@ -350,10 +359,10 @@ impl Records {
         }
     }
 
-    /// Deletes a topic; its data stays for a while.
+    /// Deletes a topic. Its data is kept for a while, so the deletion can be undone.
     ///
     /// # Errors
-    /// `UnknownTopic`, or as a change of the metadata fails.
+    /// `UnknownTopic`, or any error of a metadata change.
     pub fn delete_topic(
         &self,
         context: &RequestContext,
@@ -365,7 +374,8 @@ impl Records {
             check_is_users(&name)?;
             let image = self.parts().metadata.image();
             let id = self.topic(&image, &name)?.id;
-            // Only a dry run takes this broker's word for it: its image may be behind the end of a protection.
+            // Only a dry run relies on the local image for this check, because the image may not show yet
+            // that the protection was removed.
             if dry_run && image.topic_by_id(id).is_some_and(|topic| topic.marks.protected) {
                 return Err(MetaError::TopicProtected { name, keeps_less: false }.into());
             }
@@ -383,7 +393,8 @@ impl Records {
             }
             let time_ms = self.now_ms();
             self.change(Command::DeleteTopic { id, time_ms }, deadline).await?;
-            // The caller's next look at this broker should not show it any more.
+            // Wait for the local image, so that the caller's next request to this broker no longer sees the
+            // topic.
             let gone = |image: &MetadataImage| match image.topic(&name) {
                 Some(topic) if topic.id == id => None,
                 _ => Some(()),
@@ -402,10 +413,10 @@ impl Records {
         if is_purged { 0 } else { self.parts().config.topics.delete_retention_ms }
     }
 
-    /// Changes settings of a topic and lets it grow.
+    /// Updates a topic's settings, labels and protection, and adds partitions.
     ///
     /// # Errors
-    /// `UnknownTopic`, `InvalidConfig`, `InvalidPartitionCount`, or as a change of the metadata fails.
+    /// `UnknownTopic`, `InvalidConfig`, `InvalidPartitionCount`, or any error of a metadata change.
     pub fn update_topic(
         &self,
         context: &RequestContext,
@@ -484,7 +495,7 @@ impl Records {
         ))
     }
 
-    /// Waits until the image shows something; `None` at the deadline.
+    /// Waits until `check` returns `Some` for the local metadata image. Returns `None` at the deadline.
     pub(crate) async fn wait_image<T>(
         &self,
         deadline: Instant,
@@ -544,7 +555,7 @@ fn dry_run_of(
     CreatedTopic { topic, warnings, ready: None }
 }
 
-/// Says which brokers get replicas although they are away.
+/// Returns a warning that lists the unavailable brokers that will be assigned replicas, if there are any.
 fn away(image: &MetadataImage, rf: u32) -> Option<String> {
     let away = carriers::carriers(image, rf).into_iter().filter(|broker| !broker.is_eligible());
     let away: Vec<String> = away.map(|broker| broker.id.to_string()).collect();
@@ -568,7 +579,7 @@ fn warnings_of(rf: u32, min_isr: u32) -> impl Iterator<Item = String> {
     [one, even, strict].into_iter().flatten()
 }
 
-/// The settings that a topic is to have from now on.
+/// Parses and validates the settings that an update sets.
 fn changed(args: &UpdateTopicRequest) -> Result<Vec<TopicSetting>, ApiError> {
     let invalid = |message| ApiError::new(ErrorCode::InvalidConfig, message);
     let (mut set, mut later) = (Vec::new(), BTreeSet::new());
@@ -594,12 +605,12 @@ fn bad_setting(error: SettingError) -> ApiError {
     ApiError::new(ErrorCode::InvalidConfig, error.to_string()).hint(error.hint())
 }
 
-/// The brokers' own topics are not for users to write or change.
+/// Rejects the names of internal topics, which users may not write to or change.
 pub(crate) fn check_is_users(name: &str) -> Result<(), ApiError> {
     if topic_name::is_own(name) { topic_name::validate(name) } else { Ok(()) }
 }
 
-/// Refuses to compact a topic that takes dead letters: one of each key would be left.
+/// Rejects enabling compaction on a dead-letter topic, because only one dead letter per key would be kept.
 fn keeps_letters(image: &MetadataImage, before: &Topic, change: &ChangeTopic) -> Result<(), ApiError> {
     let (_, overridden, _) = altered(before, change)?;
     let after = Topic { overridden, ..before.clone() };

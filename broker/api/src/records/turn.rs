@@ -1,20 +1,24 @@
-//! Which partition takes the records without key: each in its turn, and what comes close together goes to one.
+//! The sticky partitioner for records without a key. It rotates through the partitions, and records that
+//! arrive close together go to the same one.
 //!
-//! One batch of many records costs little more than one of a single record. Requests that come at the same time share an entry of
-//! the log only if they are for the same partition.
+//! A batch of many records costs little more than a batch of one. Concurrent requests can share a log entry
+//! only if they go to the same partition.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// How long a turn lasts if there is something to write all the time: several writes, so that most records find others to go with.
+/// How long the partitioner sticks to one partition under continuous load. This spans several writes, so most
+/// records can be batched with others.
 const LASTS_MS: u32 = 20;
 
-/// The present turn: its number in the upper half, when it began in the lower one, in ms.
+/// The current window: its number in the upper 32 bits, and its start time in milliseconds in the lower 32
+/// bits.
 #[derive(Debug, Default)]
 pub(crate) struct Turn(AtomicU64);
 
 impl Turn {
-    /// Number of the turn for a record that comes now, counted from some moment in the past.
+    /// Returns the number of the window for a record that arrives at `now`, starting a new window if the
+    /// current one has expired. `now` is measured from any fixed point in the past.
     pub(crate) fn at(&self, now: Duration) -> u32 {
         let (_, now) = halves(u64::try_from(now.as_millis()).unwrap_or_default());
         let next = |turn: u64| {

@@ -1,5 +1,6 @@
-//! The file `audit-trail` in a data directory: entries that could not be written before a broker stopped. The next start writes them.
-//! Framed; the payload is JSON.
+//! The `audit-trail` file in the data directory, which spools audit log entries that could not be written
+//! before the broker stopped. The next start writes them to the audit topic. The file is framed, with a JSON
+//! payload.
 
 use std::path::Path;
 
@@ -13,15 +14,15 @@ use crate::access::trail::Written;
 const MAGIC: [u8; 8] = *b"ALTRAUDT";
 const VERSION: u16 = 1;
 
-/// Entries that are written at once.
+/// Audit log entries that are written together.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Batch {
-    /// Under which they are written once, however often that is tried.
+    /// The idempotency key, which ensures that retries write the entries only once.
     pub(crate) key: String,
     pub(crate) entries: Vec<Written>,
 }
 
-/// Reads what is left of the last start.
+/// Loads the batches spooled by the previous run. Logs an error and returns none if the file is unreadable.
 pub(crate) fn read(disk: &dyn Disk, root: &Path) -> Vec<Batch> {
     let read = match read_framed(disk, &audit_trail_file(root), MAGIC) {
         Err(FrameError::Missing { .. }) => return Vec::new(),
@@ -34,14 +35,14 @@ pub(crate) fn read(disk: &dyn Disk, root: &Path) -> Vec<Batch> {
     })
 }
 
-/// Leaves entries to the next start, in place of those that are there.
+/// Replaces the spool file's contents with `batches`. Removes the file if there are none.
 ///
 /// # Errors
-/// Those of the disk.
+/// If a disk operation fails.
 pub(crate) fn leave(disk: &dyn Disk, root: &Path, batches: &[Batch]) -> Result<(), DiskError> {
     let file = audit_trail_file(root);
     if !batches.is_empty() {
-        // Plain text can always be written.
+        // Serializing strings and integers cannot fail.
         let payload = serde_json::to_vec(batches).unwrap_or_default();
         return write_framed(disk, &file, MAGIC, VERSION, &payload);
     }

@@ -1,4 +1,4 @@
-//! Items that are written all or none: each may be larger than a batch.
+//! Prepares the batches of an atomic produce request, whose items may each be larger than one batch.
 
 use bytes::Bytes;
 use wire::api_error::ApiError;
@@ -9,15 +9,16 @@ use crate::records::keyed::IdempotencyKey;
 use crate::records::produce::CheckedBatches;
 use crate::{PlainRecord, ProduceItem, ProducePayload, invalid};
 
-/// More than a batch and a record have beside keys, values and headers.
+/// Upper bounds on the encoding overhead of a batch and of a record, beyond keys, values and headers.
 const AROUND_BATCH: usize = 128;
 const AROUND_RECORD: usize = 32;
 
 impl Records {
-    /// Checks items that are written all or none, and cuts them into partitions, and into batches that their topics take.
+    /// Validates the items of an atomic request, and splits them by partition and into batches within each
+    /// topic's size limit.
     ///
     /// # Errors
-    /// The first one that cannot be written.
+    /// The error of the first item that cannot be written.
     pub(crate) fn prepare_all(
         &self,
         items: Vec<ProduceItem>,
@@ -30,7 +31,8 @@ impl Records {
             let count = u32::try_from(topic.partitions.len()).unwrap_or(u32::MAX).max(1);
             let is_keyless = matches!(&item.payload, ProducePayload::Records(records)
                 if records.iter().all(|record| record.key.is_none()));
-            // A repetition is told of the partition that the first attempt wrote to.
+            // Derive the partition from the key, so that a retry reports the partition that the first attempt
+            // wrote to.
             item.partition = item.partition.or(key.filter(|_| is_keyless).map(|key| key.partition(count)));
             for (first, piece) in
                 cut(item, usize::try_from(topic.config.max_batch_bytes).unwrap_or(usize::MAX))
@@ -48,7 +50,8 @@ impl Records {
     }
 }
 
-/// Pieces of an item that fit into a batch each, with the place of their first record.
+/// Splits an item into chunks that each fit into one batch. Returns each chunk with the index of its first
+/// record.
 fn cut(item: ProduceItem, batch_bytes: usize) -> Vec<(usize, ProduceItem)> {
     let ProduceItem { topic, partition, payload: ProducePayload::Records(records) } = item else {
         return vec![(0, item)];

@@ -1,4 +1,4 @@
-//! Brokers, and what each carries.
+//! Listing and describing brokers and the replicas that they host.
 
 use std::collections::BTreeMap;
 
@@ -13,42 +13,42 @@ use crate::access::rights::CLUSTER;
 use crate::routes::Routes;
 use crate::{Operation, RequestContext};
 
-/// A broker and what it carries.
+/// A broker's registration, state and replica counts.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BrokerDescription {
-    /// Its `node.id`.
+    /// The broker's `node.id`.
     pub id: BrokerId,
-    /// Where its clients reach it, by the name of the listener.
+    /// The advertised addresses, by listener name.
     pub listeners: Listeners,
-    /// Failure domain; empty = none told.
+    /// The rack (failure domain), or empty if none is configured.
     pub rack: String,
-    /// Whether it takes part.
+    /// The broker's state in the cluster.
     pub state: BrokerState,
-    /// Its data directory.
+    /// Identifies the broker's data directory.
     pub incarnation: Uuid,
-    /// Version of its software.
+    /// The broker's software version.
     pub version: String,
-    /// Replicas on it.
+    /// Number of replicas that the broker hosts.
     pub replicas: u32,
-    /// Partitions that it leads.
+    /// Number of partitions that the broker leads.
     pub leaders: u32,
-    /// What it is to the metadata group.
+    /// The broker's role in the metadata Raft group.
     pub metadata_role: MetadataRole,
 }
 
-/// What a broker is to the metadata group.
+/// A broker's role in the metadata Raft group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MetadataRole {
-    /// It votes.
+    /// A voting member.
     Voter,
-    /// It follows, and may become a voter.
+    /// A non-voting member that replicates the log and may be promoted to voter.
     Learner,
-    /// It is no member.
+    /// Not a member.
     None,
 }
 
 impl MetadataRole {
-    /// The word that users see.
+    /// The name shown to users.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -59,19 +59,20 @@ impl MetadataRole {
     }
 }
 
-/// A broker with the partitions that it has replicas of.
+/// A broker and the partitions of which it hosts a replica.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BrokerPartitions {
     /// The broker.
     pub broker: BrokerDescription,
-    /// Partitions that it leads.
+    /// The partitions that the broker leads.
     pub leads: Vec<TopicPartition>,
-    /// Partitions that it follows.
+    /// The partitions for which the broker is a follower.
     pub follows: Vec<TopicPartition>,
 }
 
 impl Routes {
-    /// All brokers of an image, by id. A silent one counts as fenced, even if the metadata does not say so yet.
+    /// All brokers in `image`, ordered by ID. A broker that the failure detector considers dead is reported
+    /// as fenced, even if the metadata does not say so yet.
     pub(crate) fn all_brokers(&self, image: &MetadataImage) -> Vec<BrokerDescription> {
         let loads = Loads::of(image);
         image.brokers.values().map(|entry| self.describe(image, &loads, entry)).collect()
@@ -85,7 +86,7 @@ impl Routes {
         described
     }
 
-    /// True if some broker tells its clients to come to this host.
+    /// True if any broker advertises this host name to clients.
     pub fn is_advertised(&self, host: &str) -> bool {
         let image = self.parts().metadata.image();
         let mut told = image.brokers.values().flat_map(|broker| broker.listeners.iter());
@@ -94,16 +95,16 @@ impl Routes {
         })
     }
 
-    /// All brokers.
+    /// Lists all brokers.
     ///
     /// # Errors
-    /// Those of every request.
+    /// Only the errors common to all requests.
     pub fn list_brokers(&self, context: &RequestContext) -> Result<Vec<BrokerDescription>, ApiError> {
         self.admit(context, Operation::ListBrokers, &[CLUSTER])?;
         Ok(self.all_brokers(&self.parts().metadata.image()))
     }
 
-    /// One broker and the partitions it leads and follows.
+    /// Describes one broker and the partitions that it leads and follows.
     ///
     /// # Errors
     /// `UnknownBroker`.
@@ -131,17 +132,18 @@ impl Routes {
     }
 }
 
-/// No broker has this id.
+/// The error for a broker ID that does not exist.
 pub(crate) fn unknown_broker(id: BrokerId) -> ApiError {
     ApiError::new(ErrorCode::UnknownBroker, format!("broker {id} does not exist"))
 }
 
-/// A partition by name.
+/// Identifies a partition by topic name and index.
 pub(crate) fn name_of(topic: &Topic, partition: &Partition) -> TopicPartition {
     TopicPartition { topic: topic.name.clone(), partition: partition.index }
 }
 
-/// True if fewer replicas are in sync than the topic wants, be it that some were given up and are not replaced yet.
+/// True if the partition has fewer in-sync replicas than it should, including when replicas were removed and
+/// not yet replaced.
 pub(crate) fn lacks_replicas(topic: &Topic, partition: &Partition) -> bool {
     let wanted = usize::try_from(topic.replication_factor).unwrap_or(usize::MAX);
     partition.isr.len() < partition.replicas.len().max(wanted)
@@ -172,7 +174,7 @@ fn metadata_role(image: &MetadataImage, broker: BrokerId) -> MetadataRole {
     }
 }
 
-/// Replicas and leaderships of each broker.
+/// The number of replicas and of partition leaders on each broker.
 struct Loads(BTreeMap<BrokerId, (u32, u32)>);
 
 impl Loads {

@@ -1,4 +1,4 @@
-//! Where things are: topics, partitions and their leaders, and the way to the other brokers.
+//! The routing layer: locates topics, partitions and their leaders, and forwards requests to other brokers.
 
 pub(crate) mod brokers;
 pub(crate) mod relay;
@@ -11,16 +11,16 @@ use tokio::sync::Semaphore;
 
 use crate::access::Access;
 
-/// Bytes of records that may be on their way to other brokers: as many as one connection of a client may have in progress. They
-/// are counted in pieces of [`ROOM_UNIT`].
+/// Maximum size of the records being forwarded to other brokers, equal to the default in-flight limit of one
+/// client connection. It is counted in units of [`FORWARD_PERMIT_BYTES`].
 pub(crate) const ROOM: usize = 64 << 20;
 pub(crate) const ROOM_UNIT: usize = 1 << 10;
 
-/// The floor that finds partitions and asks other brokers. Cheap to clone.
+/// The API layer that locates partitions and calls other brokers. Cheap to clone.
 #[derive(Clone)]
 pub struct Routes {
     access: Access,
-    /// Bounds what other brokers are sent for clients of this one.
+    /// Limits the bytes forwarded to other brokers on behalf of this broker's clients.
     pub(crate) room: Arc<Semaphore>,
 }
 

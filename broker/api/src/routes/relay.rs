@@ -1,40 +1,40 @@
-//! What brokers ask each other so that any of them can answer for all.
+//! Broker-to-broker RPCs, which let any broker serve a request on behalf of the whole cluster.
 //!
-//! | byte | content                                                                  |
-//! |------|--------------------------------------------------------------------------|
-//! | 0    | the question                                                             |
-//! | 1…   | its request, as protobuf                                                 |
+//! | byte | content                       |
+//! |------|-------------------------------|
+//! | 0    | the RPC method number         |
+//! | 1…   | the request, as protobuf      |
 //!
-//! | question | messages                                                             |
-//! |----------|----------------------------------------------------------------------|
-//! | 1        | `DescribePartitions` of `altair.v1.Admin`                            |
-//! | 2        | `TransferLeader` of `altair.v1.Admin`                                |
-//! | 3        | `Bounds` of `altair.internal.v1`                                     |
-//! | 4        | `Word` of `altair.internal.v1`: how a broker is                      |
-//! | 5        | `Produce` of `altair.v1.Broker`, for one partition                   |
-//! | 6        | `Fetch` of `altair.v1.Broker`                                        |
-//! | 7        | `ListOffsets` of `altair.v1.Broker`                                  |
-//! | 8        | `Traffic` of `altair.internal.v1`                                    |
-//! | 9        | `Health` of `altair.internal.v1`                                     |
-//! | 10       | `Receive` of `altair.v1.Queues`                                      |
-//! | 11       | `Receive` of `altair.v1.Queues`, answered without records once there are some |
-//! | 12       | `Settle` of `altair.v1.Queues`                                       |
-//! | 13       | `QueueStanding` of `altair.internal.v1`                              |
-//! | 14       | `QueueSoon` of `altair.internal.v1`                                  |
-//! | 15       | `QueueMark` of `altair.internal.v1`                                  |
-//! | 16       | `Load` of `altair.internal.v1`                                       |
-//! | 17       | `Inspection` of `altair.internal.v1`: settings, metrics and log      |
-//! | 18       | `CompactTopic` of `altair.v1.Admin`                                  |
-//! | 19       | `Facts` of `altair.internal.v1`: what `explain` rests on             |
-//! | 20       | `Ping` of `altair.internal.v1`                                       |
-//! | 21       | `Hour` of `altair.internal.v1`: counts of the last hour              |
-//! | 22       | `CountExpired` of `records::topics::data_loss`                       |
+//! | method | messages                                                                   |
+//! |--------|----------------------------------------------------------------------------|
+//! | 1      | `DescribePartitions` of `altair.v1.Admin`                                  |
+//! | 2      | `TransferLeader` of `altair.v1.Admin`                                      |
+//! | 3      | `altair.internal.v1.Bounds`: partition offsets                             |
+//! | 4      | `altair.internal.v1.Word`: a broker's status                               |
+//! | 5      | `Produce` of `altair.v1.Broker`, for one partition                         |
+//! | 6      | `Fetch` of `altair.v1.Broker`                                              |
+//! | 7      | `ListOffsets` of `altair.v1.Broker`                                        |
+//! | 8      | `altair.internal.v1.Traffic`                                               |
+//! | 9      | `altair.internal.v1.Health`                                                |
+//! | 10     | `Receive` of `altair.v1.Queues`                                            |
+//! | 11     | `Receive` of `altair.v1.Queues`; returns empty once records are available  |
+//! | 12     | `Settle` of `altair.v1.Queues`                                             |
+//! | 13     | `altair.internal.v1.QueueStanding`                                         |
+//! | 14     | `altair.internal.v1.QueueSoon`                                             |
+//! | 15     | `altair.internal.v1.QueueMark`                                             |
+//! | 16     | `altair.internal.v1.Load`                                                  |
+//! | 17     | `altair.internal.v1.Inspection`: settings, metrics and log                 |
+//! | 18     | `CompactTopic` of `altair.v1.Admin`                                        |
+//! | 19     | `altair.internal.v1.Facts`: the input for `explain`                        |
+//! | 20     | `altair.internal.v1.Ping`                                                  |
+//! | 21     | `altair.internal.v1.Hour`: time series of the last hour                    |
+//! | 22     | `CountExpired` of `records::topics::data_loss`                             |
 //!
-//! The answer is one byte, 0 = the call's response follows, 1 = an `ErrorDetail` follows, and that message. A broker that is too
-//! old for a question refuses it in the words of [`UNKNOWN_QUESTION`].
+//! A response is a status byte followed by a message: 0 for the method's response, or 1 for an `ErrorDetail`.
+//! A broker that is too old to support a method rejects it with the text [`UNKNOWN_METHOD_ERROR`].
 //!
-//! Only this module and the `messages` of each floor know these messages: brokers of several versions exchange them, so their bytes never
-//! change.
+//! Only this module and the `rpc` module of each layer use these messages. Brokers of different versions
+//! exchange them, so their encoding must never change.
 
 use std::time::Duration;
 
@@ -49,14 +49,14 @@ use wire::pb;
 
 use crate::routes::Routes;
 
-/// Number of this service among the calls of peers.
+/// The ID of this service in the peer RPC protocol.
 pub(crate) const SERVICE: u8 = 2;
-/// A question to another broker gets this much time, and no more than the caller has.
+/// Default timeout of an RPC to another broker. The caller's deadline applies if it is earlier.
 pub(crate) const ANSWER_WITHIN: Duration = Duration::from_secs(3);
 
 const GOOD: u8 = 0;
 const FAILED: u8 = 1;
-/// The exact words of released brokers.
+/// The exact error text that released brokers send for an unknown method. It must not change.
 pub(crate) const UNKNOWN_QUESTION: &str = "this broker does not know the question";
 
 pub(crate) fn encode<M: Message>(answer: Result<M, ApiError>) -> Bytes {
@@ -66,11 +66,11 @@ pub(crate) fn encode<M: Message>(answer: Result<M, ApiError>) -> Bytes {
     }
 }
 
-/// A message behind the byte that says what it is.
+/// Encodes a message, prefixed with a method or status byte.
 fn behind(what: u8, message: &impl Message) -> Bytes {
     let mut out = BytesMut::with_capacity(1 + message.encoded_len());
     out.put_u8(what);
-    // Memory that grows has room for any message.
+    // Encoding cannot fail, because the buffer grows as needed.
     let _ = message.encode(&mut out);
     out.freeze()
 }
@@ -108,7 +108,8 @@ impl Routes {
         self.call(broker, question, request, within).await.map_err(|error| unreached(broker, &error))?
     }
 
-    /// The answer of another broker, or why there is none.
+    /// Calls another broker. The outer error is a transport failure, and the inner result is the broker's
+    /// response.
     pub(crate) async fn call<M: Message + Default>(
         &self,
         broker: BrokerId,
@@ -122,7 +123,7 @@ impl Routes {
     }
 }
 
-/// What carries records goes beside the connection of votes and beats.
+/// RPCs that carry records use a separate connection, so that they do not delay Raft votes and heartbeats.
 impl Routes {
     pub(crate) async fn ask_beside<M: Message + Default>(
         &self,
@@ -137,7 +138,8 @@ impl Routes {
     }
 }
 
-/// Reading changes nothing, so nobody needs to wonder whether it happened.
+/// Maps `OutcomeUnknown` to `Unavailable` for read requests, which have no effect whose outcome could be
+/// unknown.
 pub(crate) fn unread(error: ApiError) -> ApiError {
     if error.code != ErrorCode::OutcomeUnknown {
         return error;

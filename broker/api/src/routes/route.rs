@@ -1,4 +1,5 @@
-//! From a topic's name and a partition's number to the replica here, or to the broker that has it.
+//! Resolves a topic name and partition index to the local replica, or to an error that redirects the client
+//! to the leader.
 
 use std::sync::Arc;
 
@@ -11,19 +12,19 @@ use wire::ids::{BrokerId, PartitionIndex};
 
 use crate::routes::Routes;
 
-/// There is no such topic.
+/// The error for a topic that does not exist.
 pub(crate) fn unknown_topic(name: &str) -> ApiError {
-    // The name comes from outside and may be long.
+    // The name comes from the client and may be arbitrarily long.
     let shown: String = name.chars().take(wire::limits::TOPIC_NAME_LEN_MAX).collect();
     ApiError::new(ErrorCode::UnknownTopic, format!("topic {shown:?} does not exist"))
 }
 
-/// The topic of a name.
+/// Looks up a topic by name.
 pub(crate) fn topic<'a>(image: &'a MetadataImage, name: &str) -> Result<&'a Arc<Topic>, ApiError> {
     image.topic(name).ok_or_else(|| unknown_topic(name))
 }
 
-/// The partition of a topic.
+/// Looks up a partition of a topic by index.
 pub(crate) fn partition(topic: &Topic, index: PartitionIndex) -> Result<&Arc<Partition>, ApiError> {
     topic.partition(index).ok_or_else(|| {
         let (name, count) = (&topic.name, topic.partitions.len());
@@ -32,13 +33,13 @@ pub(crate) fn partition(topic: &Topic, index: PartitionIndex) -> Result<&Arc<Par
     })
 }
 
-/// Where the leader of a partition is, as this broker's image has it.
+/// The partition leader's address and epoch, according to this broker's metadata image.
 pub(crate) fn leader_hint(image: &MetadataImage, partition: &Partition) -> Option<LeaderHint> {
     let broker = image.leader_broker(partition)?;
     Some(broker.hint(GRPC, partition.leader_epoch))
 }
 
-/// This broker has no replica of the partition: go to its leader.
+/// The error that redirects a client to the partition leader, or `NoLeader` if there is none.
 pub(crate) fn elsewhere(image: &MetadataImage, topic: &Topic, partition: &Partition) -> ApiError {
     let name = format!("{}/{}", topic.name, partition.index);
     match leader_hint(image, partition) {
@@ -53,19 +54,20 @@ pub(crate) fn elsewhere(image: &MetadataImage, topic: &Topic, partition: &Partit
 }
 
 impl Routes {
-    /// The leader by this broker's own Raft state, else by the image.
+    /// The partition leader according to the local Raft state, falling back to the metadata image.
     pub(crate) fn leader_of(&self, partition: &Partition) -> Option<BrokerId> {
         let by_raft = self.parts().groups.status(partition.group).and_then(|status| status.leader);
         by_raft.map(|(_, broker)| broker).or_else(|| partition.leader_broker())
     }
 
-    /// The topic of a name, as far as this broker can tell.
+    /// Looks up a topic by name. If it is missing and the metadata is stale, returns `NotReady` instead of
+    /// `UnknownTopic`.
     pub(crate) fn topic<'a>(&self, image: &'a MetadataImage, name: &str) -> Result<&'a Arc<Topic>, ApiError> {
         topic(image, name).map_err(|error| self.in_doubt(error))
     }
 
-    /// The replica of a partition on this broker, for readers. One that is still being copied sends them to the leader: it would
-    /// tell of a partition that is empty, or has records that were deleted.
+    /// The local replica of a partition, for reads. A replica that is still catching up redirects to the
+    /// leader, because it could appear empty or return deleted records.
     pub(crate) fn readable_replica(
         &self,
         image: &MetadataImage,
@@ -74,11 +76,12 @@ impl Routes {
     ) -> Result<Arc<Replica>, ApiError> {
         let replica = self.replica(image, topic, index)?;
         let is_copied = partition(topic, index)?.adding.is_some_and(|adding| adding.id == replica.id());
-        // The image hears last that a copy has become a voter.
+        // The image may still list the replica as being added after it has become a voter, or even the
+        // leader.
         if is_copied && !replica.is_leader() { Err(replica.not_leader()) } else { Ok(replica) }
     }
 
-    /// The replica of a partition on this broker.
+    /// The local replica of a partition.
     pub(crate) fn replica(
         &self,
         image: &MetadataImage,
@@ -97,7 +100,7 @@ impl Routes {
                 let message = format!("the replica of {}/{index} on this broker is unavailable", topic.name);
                 return Err(ApiError::new(ErrorCode::NotReady, message).reason(why).retry_after_ms(1000));
             }
-            // The registry follows the image with a small delay.
+            // Replicas are opened shortly after they appear in the metadata image.
             return Err(ApiError::new(
                 ErrorCode::NotReady,
                 format!("the replica of {}/{index} on this broker is starting", topic.name),

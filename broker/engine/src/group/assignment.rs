@@ -6,23 +6,25 @@ use disk::mutant::{self, Mutant};
 use serde::{Deserialize, Serialize};
 use wire::ids::{MemberEpoch, MemberId, PartitionIndex, TopicId, TopicIdPartition};
 
-/// The member that may read a partition. Field order is part of the stored format.
+/// The member that currently owns a partition and may read it. Field order is part of the stored format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Owner {
-    /// The member.
+    /// The ID of the owning member.
     pub member: MemberId,
-    /// Epoch at which it got the partition. It may commit only after it was told this epoch or a later one.
+    /// The epoch at which the partition was assigned to the member. The member may commit only after it has
+    /// received this epoch or a later one.
     pub since: MemberEpoch,
-    /// Epoch at which it was asked to release the partition; it remains the owner until it does.
+    /// The epoch at which the member was asked to release the partition. The member remains the owner until
+    /// it does.
     pub revoking: Option<MemberEpoch>,
 }
 
-/// One partition. Field order is part of the stored format.
+/// The assignment state of one partition. Field order is part of the stored format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Slot {
     /// Current owner.
     pub owner: Option<Owner>,
-    /// Intended owner; `None` if no member reads the partition.
+    /// Intended owner, or `None` if no member subscribes to the partition's topic.
     pub target: Option<MemberId>,
 }
 
@@ -39,7 +41,7 @@ impl Assignment {
         &self.slots
     }
 
-    /// The owner of a partition.
+    /// Returns the current owner of a partition.
     pub fn owner(&self, at: TopicIdPartition) -> Option<&Owner> {
         self.slots.get(&at)?.owner.as_ref()
     }
@@ -50,19 +52,20 @@ impl Assignment {
         self.slots.range(at(0)..=at(u32::MAX)).next().is_some()
     }
 
-    /// What a member owns, including partitions that it was asked to release.
+    /// Returns the partitions that a member owns, including those that it has been asked to release.
     pub fn owned_by(&self, member: MemberId) -> impl Iterator<Item = (TopicIdPartition, &Owner)> {
         self.slots.iter().filter_map(move |(at, slot)| {
             Some((*at, slot.owner.as_ref().filter(|owner| owner.member == member)?))
         })
     }
 
-    /// True if every partition belongs to its target.
+    /// Returns true if every partition is owned by its target.
     pub fn is_settled(&self) -> bool {
         self.slots.values().all(|slot| slot.owner.map(|owner| owner.member) == slot.target)
     }
 
-    /// Input of a sticky assignment: who owns each partition, or was about to.
+    /// Returns each partition's owner, or its target if it has no owner. This is the input for the sticky
+    /// assignor.
     pub(super) fn holders(&self) -> BTreeMap<TopicIdPartition, MemberId> {
         let holder = |slot: &Slot| slot.owner.map(|owner| owner.member).or(slot.target);
         self.slots.iter().filter_map(|(at, slot)| Some((*at, holder(slot)?))).collect()
@@ -93,8 +96,9 @@ impl Assignment {
         concerned
     }
 
-    /// A member released partitions that it was asked for at epoch `told` or before. Anything else is a late
-    /// message about an earlier assignment and is ignored. Returns the members to notify.
+    /// Releases the partitions that `member` was asked to release at or before `member_epoch`. Other
+    /// partitions are ignored, because the request is then a delayed one that refers to an earlier
+    /// assignment. Returns the members to notify.
     pub(super) fn release(
         &mut self,
         member: MemberId,
@@ -120,7 +124,7 @@ impl Assignment {
         concerned
     }
 
-    /// A member left: it loses all partitions and targets.
+    /// Removes a member as owner and as target of all partitions.
     pub(super) fn remove_member(&mut self, member: MemberId) {
         for slot in self.slots.values_mut() {
             slot.owner = slot.owner.filter(|owner| owner.member != member);
@@ -128,13 +132,13 @@ impl Assignment {
         }
     }
 
-    /// A static member returned with a new id: it inherits everything from the old id, whose commits are now
-    /// stale.
+    /// Transfers all partitions and targets from a static member's old ID to the new ID that it rejoined
+    /// with. Commits under the old ID become stale.
     pub(super) fn hand_over(&mut self, old: MemberId, new: MemberId, epoch: MemberEpoch) {
         assert_ne!(old, new, "the old and new member IDs must differ");
         for slot in self.slots.values_mut() {
             if let Some(owner) = slot.owner.as_mut().filter(|owner| owner.member == old) {
-                // The old id no longer reads, but the new one must confirm the release itself.
+                // The old ID has stopped reading, but the new member must still confirm a pending release.
                 *owner = Owner { member: new, since: epoch, revoking: owner.revoking.map(|_| epoch) };
             }
             if slot.target == Some(old) {
@@ -143,7 +147,8 @@ impl Assignment {
         }
     }
 
-    /// Restarts a partition with the same owner: commits sent before are stale. Returns the owner.
+    /// Reassigns a partition to its current owner at a new epoch, so that commits sent earlier become stale.
+    /// Returns the owner.
     pub(super) fn renew(&mut self, at: TopicIdPartition, epoch: MemberEpoch) -> Option<MemberId> {
         let owner = self.slots.get_mut(&at)?.owner.as_mut()?;
         assert!(owner.since <= epoch, "a partition's assignment epoch must not decrease");
@@ -153,7 +158,7 @@ impl Assignment {
 }
 
 impl Slot {
-    /// Moves one partition a step towards its target. Returns the member to notify.
+    /// Moves the partition one step towards its target. Returns the member to notify.
     fn move_on(&mut self, epoch: MemberEpoch) -> Option<MemberId> {
         match (&mut self.owner, self.target) {
             (None, None) => None,

@@ -1,4 +1,5 @@
-//! Computes who should read which partition. All three strategies are pure functions.
+//! Partition assignors, which compute the target member of each partition. All three strategies are pure
+//! functions.
 
 mod input;
 mod range;
@@ -16,7 +17,7 @@ use wire::ids::{MemberId, TopicIdPartition};
 
 pub(super) use input::Input;
 
-/// How partitions are distributed. Order is part of the stored format.
+/// A partition assignment strategy. Variant order is part of the stored format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
 pub enum Assignor {
     /// Balanced, with as few moves as possible.
@@ -39,7 +40,7 @@ impl Assignor {
         }
     }
 
-    /// The target of every partition that has a reader.
+    /// Computes the target member of every partition whose topic has a subscriber.
     pub(super) fn assign(self, input: &Input<'_>) -> BTreeMap<TopicIdPartition, MemberId> {
         match self {
             Self::Sticky => sticky::assign(input),

@@ -1,24 +1,24 @@
-//! What groups need to know about topics.
+//! The read-only view of topics that the group state machine needs.
 
 use wire::ids::{TopicId, TopicIdPartition};
 
-/// A topic as a group sees it.
+/// A topic's ID and partition count.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TopicShape {
-    /// The topic.
+    /// The topic ID.
     pub id: TopicId,
     /// Number of partitions; they are numbered from 0.
     pub partitions: u32,
 }
 
-/// All topics that exist and are not deleted. Every replica sees the same ones when it applies a given
-/// command.
-// SEAM: implemented by the metadata image, and by a table in the tests.
+/// Lookup of all topics that exist and are not deleted. Every replica sees the same topics when it applies a
+/// given command.
+// SEAM: implemented by the metadata image, and by an in-memory map in tests.
 pub trait TopicCatalog {
-    /// The topic with this name.
+    /// Looks up a topic by name.
     fn by_name(&self, name: &str) -> Option<TopicShape>;
 
-    /// The topic with this id.
+    /// Looks up a topic by ID.
     fn by_id(&self, id: TopicId) -> Option<TopicShape>;
 
     /// Visits every topic, ordered by name.

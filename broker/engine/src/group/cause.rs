@@ -1,35 +1,35 @@
-//! Why a group rebalanced.
+//! The reasons for a consumer group rebalance.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// Why a group rebalanced. Order is part of the stored format.
+/// The event that triggered a rebalance. Variant order is part of the stored format.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Cause {
     /// A member joined.
     Joined {
-        /// Its client id.
+        /// The member's client ID.
         client_id: String,
     },
     /// A member changed its topics or its preferred assignor.
     Changed {
-        /// Its client id.
+        /// The member's client ID.
         client_id: String,
     },
     /// A member left.
     Left {
-        /// Its client id.
+        /// The member's client ID.
         client_id: String,
     },
     /// A member's session timed out.
     Expired {
-        /// Its client id.
+        /// The member's client ID.
         client_id: String,
     },
-    /// A topic appeared, grew or was deleted.
+    /// A topic was created, gained partitions or was deleted.
     Topic {
-        /// Its name.
+        /// The topic name.
         name: String,
     },
 }

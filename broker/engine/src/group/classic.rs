@@ -1,12 +1,15 @@
-//! Groups of Kafka's classic protocol, in which members meet at a barrier and one of them shares out the work.
+//! Consumer groups that use Kafka's classic protocol, in which members wait at a join barrier and the group
+//! leader assigns the partitions.
 //!
-//! All members ask to join and wait. Once everybody is there, or the time for it is over, each is told the new generation, and one
-//! of them, the leader, also what all others said of themselves. It sends what each shall do; the others wait for that. What they say
-//! and what they are told is theirs: it is kept as it came.
+//! In the join phase, all members send `JoinGroup` and wait. When all have joined or the rebalance timeout
+//! expires, each receives the new generation, and the leader also receives the metadata of all members. The
+//! leader sends the assignment in `SyncGroup` while the other members wait for it. Member metadata and
+//! assignments are opaque to the broker and are stored unchanged.
 //!
-//! [`LiveGroup`] is a pure state machine of one group: calls and the time go in, answers and changes to be stored come out. What is
-//! stored is a [`ClassicGroup`]: whoever coordinates next goes on from there. [`member_topics`] reads what consumers say to each other, for
-//! people who look at a group.
+//! [`LiveGroup`] is the pure state machine of one group: it takes requests and the current time, and produces
+//! responses and changes to persist. The persisted state is a [`ClassicGroup`], from which the next
+//! coordinator resumes. [`member_topics`] decodes consumer metadata so that a group can be described to
+//! operators.
 
 mod consumer;
 mod live;

@@ -1,7 +1,7 @@
-//! Commands of a group and their results.
+//! Commands of the consumer group state machine, and their replies.
 //!
-//! New variants and fields are only ever appended, since their order is the stored format. Golden bytes in
-//! the tests of `metadata` check it.
+//! Variant and field order is part of the stored format, so new variants and fields may only be appended.
+//! Golden tests in `metadata` check the encoding.
 
 use serde::{Deserialize, Serialize};
 use wire::ids::{Generation, LeaderEpoch, MemberEpoch, MemberId, Offset, TopicIdPartition};
@@ -12,129 +12,132 @@ use super::classic::ClassicGroup;
 use super::error::GroupError;
 use super::member::Subscription;
 
-/// A member joins or changes its subscription.
+/// Adds a member to a group, or changes its subscription.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Join {
-    /// Chosen at random by the client or the proposer. A retry carries the same id and so finds its own
-    /// member.
+    /// The member ID, chosen at random by the client or the proposer. A retry carries the same ID, so it does
+    /// not add a second member.
     pub member: MemberId,
     /// `group.instance.id` of a static member.
     pub instance: Option<String>,
-    /// The client's own name for itself.
+    /// The client ID that the client reported.
     pub client_id: String,
-    /// Address that it connects from.
+    /// The client's address.
     pub host: String,
-    /// Topics that it reads.
+    /// The topics that the member subscribes to.
     pub subscription: Subscription,
-    /// Its preferred assignor.
+    /// The member's preferred assignor.
     pub assignor: Option<Assignor>,
-    /// Session timeout. Unit: ms.
+    /// Session timeout, in milliseconds.
     pub session_timeout_ms: u32,
-    /// The coordinator found that the current holder of the instance id is silent, so it may be replaced.
+    /// True if the coordinator found that the current holder of the instance ID has stopped sending
+    /// heartbeats, so that it may be replaced.
     pub take_over: bool,
-    /// Time agreed by the brokers. Unit: ms since 1970.
+    /// Cluster time, as Unix time in milliseconds.
     pub time_ms: i64,
 }
 
-/// One partition of a commit.
+/// The offset to commit for one partition.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CommitOffset {
     /// The partition.
     pub at: TopicIdPartition,
-    /// The next record to read.
+    /// The offset of the next record to read.
     pub offset: Offset,
     /// Leader epoch of the last record that was read.
     pub leader_epoch: Option<LeaderEpoch>,
-    /// Text chosen by the consumer.
+    /// An arbitrary string supplied by the consumer.
     pub metadata: String,
 }
 
 /// Commits the offsets of several partitions.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Commit {
-    /// The member and the epoch that it was last told; `None` for a tool, which may commit only while the
-    /// group has no members.
+    /// The committing member and the latest epoch that it received. `None` for a non-member such as an admin
+    /// tool, which may commit only while the group is empty.
     pub by: Option<(MemberId, MemberEpoch)>,
-    /// The offsets; each is accepted or refused individually.
+    /// The offsets to commit. Each is accepted or rejected individually.
     pub offsets: Vec<CommitOffset>,
-    /// Time agreed by the brokers. Unit: ms since 1970.
+    /// Cluster time, as Unix time in milliseconds.
     pub time_ms: i64,
 }
 
-/// Who commits through Kafka's protocol.
+/// The client that commits offsets through the Kafka protocol.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Committer {
-    /// A tool, or a consumer that chooses its partitions itself: while the group has no members.
+    /// An admin tool, or a consumer with manually assigned partitions. It may commit only while the group is
+    /// empty.
     Nobody,
-    /// A member of the classic protocol.
+    /// A member that uses the classic protocol.
     Classic {
-        /// The member.
+        /// The member ID.
         member: MemberId,
-        /// The generation that it was told.
+        /// The generation that the member last received.
         generation: i32,
     },
-    /// A member of the protocol in which the broker assigns.
+    /// A member that uses broker-side assignment.
     Member {
-        /// The member.
+        /// The member ID.
         member: MemberId,
-        /// The epoch that it was last told.
+        /// The latest epoch that the member received.
         epoch: MemberEpoch,
     },
 }
 
-/// Commits offsets as a Kafka client does, who may also go back.
+/// Commits offsets with Kafka semantics, which allow an offset to move backwards.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KafkaCommit {
-    /// Who commits.
+    /// The committing client.
     pub by: Committer,
-    /// The offsets; each is accepted or refused individually.
+    /// The offsets to commit. Each is accepted or rejected individually.
     pub offsets: Vec<CommitOffset>,
-    /// Time agreed by the brokers. Unit: ms since 1970.
+    /// Cluster time, as Unix time in milliseconds.
     pub time_ms: i64,
 }
 
-/// One change of a group.
+/// A command that changes one consumer group.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum GroupCommand {
     /// A member joins or changes its subscription; the first join creates the group.
     Join(Join),
-    /// A member has stopped reading these partitions, as it was told to at `epoch`.
+    /// A member has stopped reading the partitions that it was asked to release at `epoch`.
     Release {
-        /// The member.
+        /// The member ID.
         member: MemberId,
-        /// The epoch that it was last told.
+        /// The latest epoch that the member received.
         epoch: MemberEpoch,
-        /// The partitions.
+        /// The released partitions.
         partitions: Vec<TopicIdPartition>,
     },
     /// A member leaves.
     Leave {
-        /// The member.
+        /// The member ID.
         member: MemberId,
         /// True for a static member that will return: it keeps its partitions until its session times out.
         keep_place: bool,
-        /// Time agreed by the brokers. Unit: ms since 1970.
+        /// Cluster time, as Unix time in milliseconds.
         time_ms: i64,
     },
     /// A member's session timed out.
     Expire {
-        /// The member.
+        /// The member ID.
         member: MemberId,
-        /// Time agreed by the brokers. Unit: ms since 1970.
+        /// Cluster time, as Unix time in milliseconds.
         time_ms: i64,
     },
     /// Commits offsets.
     Commit(Commit),
-    /// Sets offsets to any value, also backwards. The partitions' owners restart from there.
+    /// Resets offsets to arbitrary values, including earlier ones. The partitions' owners resume from the new
+    /// offsets.
     Reset {
-        /// The partitions, each with the next record to read.
+        /// The partitions, each with the offset of the next record to read.
         offsets: Vec<(TopicIdPartition, Offset)>,
-        /// Time agreed by the brokers. Unit: ms since 1970.
+        /// Cluster time, as Unix time in milliseconds.
         time_ms: i64,
     },
     /// Deletes the offsets of partitions that have no owner.
     DeleteOffsets {
-        /// The partitions.
+        /// The partitions whose offsets are deleted.
         partitions: Vec<TopicIdPartition>,
     },
     /// Deletes a group that has no members.
@@ -146,97 +149,99 @@ pub enum GroupCommand {
     },
     /// Deletes a group that has had neither members nor commits since a given time.
     Forget {
-        /// The time that the coordinator saw; the group is kept if it was used later.
+        /// The start of the idle period as seen by the coordinator. The group is kept if it has been used
+        /// since.
         idle_since_ms: i64,
     },
-    /// The members of the classic protocol have met: they stand as this from now on. Since level 10.
+    /// Stores the state of a classic-protocol group after a rebalance. Requires feature level 10.
     KeepClassic {
-        /// All of them.
+        /// The complete group state, with all members.
         group: ClassicGroup,
-        /// Time agreed by the brokers. Unit: ms since 1970.
+        /// Cluster time, as Unix time in milliseconds.
         time_ms: i64,
     },
-    /// Members of the classic protocol are gone. Since level 10.
+    /// Removes members from a classic-protocol group. Requires feature level 10.
     RemoveClassic {
-        /// The members.
+        /// The members to remove.
         members: Vec<MemberId>,
-        /// Time agreed by the brokers. Unit: ms since 1970.
+        /// Cluster time, as Unix time in milliseconds.
         time_ms: i64,
     },
-    /// Commits offsets as a Kafka client does. Since level 10.
+    /// Commits offsets with Kafka semantics. Requires feature level 10.
     CommitAsKafka(KafkaCommit),
-    /// A partition's log start moves: records below it that the group has not committed are added to its [`super::Loss`]. The
-    /// metadata state applies this itself, because the total is stored beside the group. Since level 12.
+    /// A partition's log start offset has advanced: records below it that the group has not committed are
+    /// added to its [`super::Loss`]. The metadata state applies this command itself, because the total is
+    /// stored outside the group. Requires feature level 12.
     RecordLoss {
         /// The partition.
         at: TopicIdPartition,
-        /// The new log start.
+        /// The new log start offset.
         log_start: Offset,
         /// Cluster time, as Unix time in milliseconds.
         time_ms: i64,
     },
 }
 
-/// A partition whose commit was refused.
+/// An offset that was rejected from a commit.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Refused {
-    /// Index in the commit.
+    /// The index of the offset in the commit.
     pub at: u32,
-    /// Why.
+    /// The reason for the rejection.
     pub error: GroupError,
 }
 
-/// Result of a command.
+/// The result of a successful [`GroupCommand`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum GroupReply {
-    /// Done, with nothing to report.
+    /// The command succeeded and returns no data.
     Done,
-    /// The member is in the group.
+    /// The member has joined the group.
     Joined {
-        /// The epoch that it is told together with its assignment.
+        /// The member epoch, which is sent to the member with its assignment.
         epoch: MemberEpoch,
         /// Number of rebalances of the group so far.
         generation: Generation,
     },
-    /// All offsets were committed except these.
+    /// All offsets were committed except the rejected ones.
     Committed {
-        /// In the order of the commit.
+        /// The rejected offsets, in commit order.
         refused: Vec<Refused>,
     },
 }
 
-/// When a group rebalances after its members changed.
+/// When to rebalance a group after a membership change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Sharing {
-    /// Immediately.
+    /// Rebalance as part of the command.
     Now,
-    /// Once for several changes that arrive together; [`Rebalanced::Later`] holds the pending rebalance.
+    /// Rebalance once for a batch of changes. [`RebalanceOutcome::Deferred`] carries the pending rebalance.
     Together,
 }
 
-/// A rebalance that is still due after a change of members.
+/// A rebalance that was deferred after a membership change.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Owed {
-    /// The last change.
+    /// The most recent change.
     pub(super) cause: Cause,
-    /// When it happened, by the coordinator's wall clock. Unit: ms since 1970.
+    /// The time of the change according to the coordinator's wall clock, as Unix time in milliseconds.
     pub(super) time_ms: i64,
 }
 
-/// Whether a group was rebalanced with a command.
+/// Whether applying a command rebalanced the group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Rebalanced {
-    /// It was not.
+    /// The command did not trigger a rebalance.
     Not,
-    /// It was, which covers any rebalance that was due before.
+    /// The group was rebalanced, which also satisfies any pending rebalance.
     Now,
-    /// The caller must run this rebalance before anybody sees the group.
+    /// The rebalance was deferred. The caller must run it before the group's state becomes visible.
     Later(Owed),
 }
 
 impl GroupCommand {
-    /// True if the command may be applied while a rebalance is due: it changes the members, or releases
-    /// partitions that a member was told to release.
+    /// Returns true if the command may be applied while a rebalance is pending: it changes the members,
+    /// pauses or resumes the group, or releases partitions that a member was asked to release.
     pub fn may_precede_rebalance(&self) -> bool {
         matches!(
             self,
@@ -248,14 +253,14 @@ impl GroupCommand {
         )
     }
 
-    /// True if nothing but offsets or losses changes.
+    /// Returns true if the command changes only committed offsets or loss counts.
     pub fn is_commit(&self) -> bool {
         matches!(self, Self::Commit(_) | Self::CommitAsKafka(_) | Self::RecordLoss { .. })
     }
 
     /// True if it is safe to apply the command again when the outcome of the first attempt is unknown.
     pub fn is_retry_safe(&self) -> bool {
-        // Between two attempts somebody else may have committed, paused, or recreated the group.
+        // Between two attempts, another client may have committed offsets, or paused or recreated the group.
         !matches!(
             self,
             Self::Reset { .. }

@@ -1,41 +1,43 @@
-//! Why a group refuses a command. Refusals are replicated like replies and are the same on every broker.
+//! Errors of the consumer group state machine. Like replies, they are deterministic and identical on every
+//! broker.
 
 use serde::{Deserialize, Serialize};
 use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::{GroupId, MemberEpoch, MemberId, Offset, TopicIdPartition};
 
-/// Why a command was refused. Nothing was changed. New variants are only ever appended.
+/// The reason why a group command was rejected. A rejected command changes nothing. New variants may only be
+/// appended.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum GroupError {
     /// The group does not exist.
     #[error("consumer group {group:?} does not exist", group = .group.0)]
     UnknownGroup {
-        /// The requested id.
+        /// The requested group ID.
         group: GroupId,
     },
-    /// The member does not exist, or no longer does.
+    /// The member is not in the group, or has been removed.
     #[error("member {member} is not in the group")]
     UnknownMember {
-        /// The requested id.
+        /// The requested member ID.
         member: MemberId,
     },
-    /// The member sent an epoch that it was never told.
+    /// The member sent an epoch that was never issued to it.
     #[error("member epoch {given} was never issued to this member; its current epoch is {known}")]
     FencedEpoch {
         /// Epoch in the request.
         given: MemberEpoch,
-        /// Epoch that it was last told.
+        /// The member's current epoch.
         known: MemberEpoch,
     },
-    /// The partition was reassigned since.
+    /// The partition was assigned at a later epoch than the one in the request.
     #[error("stale member epoch {given}: partition {} was assigned at epoch {since}", .topic_partition.partition)]
     Stale {
         /// The partition.
         at: TopicIdPartition,
         /// Epoch in the request.
         given: MemberEpoch,
-        /// Epoch at which it was assigned.
+        /// The epoch at which the partition was assigned.
         since: MemberEpoch,
     },
     /// The member does not own the partition.
@@ -44,13 +46,13 @@ pub enum GroupError {
         /// The partition.
         at: TopicIdPartition,
     },
-    /// A commit without a member id while the group has members.
+    /// A non-member tried to commit while the group has members.
     #[error("the group has {}; only members can commit offsets", format_member_count(*.members))]
     MembersOnly {
         /// Number of members.
         members: u32,
     },
-    /// The offset is before the committed one.
+    /// The offset is lower than the committed offset.
     #[error("offset {given} is lower than the committed offset {committed} of partition {}", .topic_partition.partition)]
     GoesBack {
         /// The partition.
@@ -63,7 +65,7 @@ pub enum GroupError {
     /// Another live member uses the instance id.
     #[error("instance ID {instance:?} is in use by another live member")]
     InstanceInUse {
-        /// The id.
+        /// The instance ID.
         instance: String,
     },
     /// The group has members.
@@ -78,18 +80,18 @@ pub enum GroupError {
         /// The partition.
         at: TopicIdPartition,
     },
-    /// A limit is reached.
+    /// A size or count limit would be exceeded.
     #[error("{what} are limited to {most}")]
     Limit {
-        /// What is limited.
+        /// The limited resource, as a plural phrase such as "members per group".
         what: String,
         /// The limit.
         most: u32,
     },
-    /// The text that comes with an offset is too long.
+    /// The metadata string of an offset is too long.
     #[error("offset metadata is too large: {bytes} bytes (maximum {most})")]
     MetadataTooLarge {
-        /// Its length.
+        /// The length of the metadata, in bytes.
         bytes: u32,
         /// The limit.
         most: u32,
@@ -100,36 +102,36 @@ pub enum GroupError {
         /// The partition.
         at: TopicIdPartition,
     },
-    /// The group was used in the meantime.
+    /// The group has been used since the coordinator found it idle.
     #[error("the group is no longer idle")]
     NotIdle,
-    /// The members of the group speak another protocol.
+    /// The group's members use an incompatible protocol.
     #[error("inconsistent group protocol: the group's members {}", describe_protocol_mismatch(.protocol_type))]
     OtherProtocol {
-        /// Type of Kafka's classic protocol that they speak; empty if it is not that one.
+        /// The members' classic protocol type. Empty if they do not use the classic protocol.
         spoken: String,
     },
-    /// The member of a classic group is of another generation.
+    /// The request's generation does not match the classic group's generation.
     #[error("generation {given} does not match the current generation {known}")]
     IllegalGeneration {
         /// Generation in the request.
         given: i32,
-        /// The present one.
+        /// The group's current generation.
         known: i32,
     },
     /// Another process has taken over the instance id.
     #[error("fenced: another process has taken over instance ID {instance:?}")]
     FencedInstance {
-        /// The id.
+        /// The instance ID.
         instance: String,
     },
     /// No member has the instance id.
     #[error("the group has no member with instance ID {instance:?}")]
     UnknownInstance {
-        /// The id.
+        /// The instance ID.
         instance: String,
     },
-    /// The members of a classic group have to join again.
+    /// A classic group is rebalancing, and its members must rejoin.
     #[error("the group is rebalancing")]
     Rebalancing,
 }
@@ -146,13 +148,13 @@ fn count(members: u32) -> String {
 }
 
 impl GroupError {
-    /// There are as many of something as there may be.
+    /// Creates a [`GroupError::LimitExceeded`] error.
     #[must_use]
     pub fn limit(what: &str, most: usize) -> Self {
         Self::Limit { what: what.to_owned(), most: u32::try_from(most).unwrap_or(u32::MAX) }
     }
 
-    /// Its code in the error table.
+    /// Returns the API error code for this error.
     pub fn code(&self) -> ErrorCode {
         match self {
             Self::UnknownGroup { .. } => ErrorCode::UnknownGroup,

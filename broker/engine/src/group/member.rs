@@ -1,4 +1,4 @@
-//! A member and its subscription.
+//! Consumer group members and their subscriptions.
 
 use std::collections::BTreeSet;
 
@@ -9,12 +9,12 @@ use wire::topic_pattern::TopicPattern;
 use super::assignor::Assignor;
 use super::catalog::TopicCatalog;
 
-/// What a member reads: topics by name and by pattern. Field order is part of the stored format.
+/// The topics that a member subscribes to, by name and by pattern. Field order is part of the stored format.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Subscription {
-    /// Names. A topic that does not exist yet is read once it does.
+    /// Topic names. A topic that does not exist yet is assigned once it is created.
     pub topics: BTreeSet<String>,
-    /// Patterns; matching topics that are created later are read too.
+    /// Topic patterns. They also match topics that are created later.
     pub patterns: BTreeSet<TopicPattern>,
 }
 
@@ -34,7 +34,7 @@ impl Subscription {
         self.len() == 0
     }
 
-    /// The matching topics that exist now.
+    /// Returns the IDs of the existing topics that match the subscription.
     pub(crate) fn resolve(&self, catalog: &dyn TopicCatalog) -> BTreeSet<TopicId> {
         let mut found: BTreeSet<TopicId> =
             self.topics.iter().filter_map(|name| catalog.by_name(name)).map(|topic| topic.id).collect();
@@ -52,25 +52,26 @@ impl Subscription {
 /// A member of a group. Field order is part of the stored format.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Member {
-    /// `group.instance.id` of a static member: it keeps its partitions while it restarts.
+    /// The `group.instance.id` of a static member, which keeps its partitions across restarts.
     pub instance: Option<String>,
-    /// The client's own name for itself.
+    /// The client ID that the client reported.
     pub client_id: String,
-    /// Address that it connects from.
+    /// The client's address.
     pub host: String,
-    /// Topics that it reads.
+    /// The topics that the member subscribes to.
     pub subscription: Subscription,
-    /// Its preferred assignor; the group uses the one that most members prefer.
+    /// The member's preferred assignor. The group uses the assignor that most members prefer.
     pub assignor: Option<Assignor>,
-    /// Session timeout. Unit: ms.
+    /// Session timeout, in milliseconds.
     pub session_timeout_ms: u32,
-    /// Epoch of the group when it joined.
+    /// The group epoch at which the member joined.
     pub joined: MemberEpoch,
-    /// Epoch of the last change that concerns it. A member that was last told an older epoch has news to
-    /// fetch.
+    /// The epoch of the last change that affected this member. A client that reports an older epoch needs to
+    /// fetch its updated assignment.
     pub epoch: MemberEpoch,
-    /// When it joined, as agreed by the brokers. Unit: ms since 1970.
+    /// The cluster time at which the member joined, as Unix time in milliseconds.
     pub joined_ms: i64,
-    /// A static member that left and is expected back. Nobody reads its partitions meanwhile.
+    /// True for a static member that has left and is expected to rejoin. Its partitions are not consumed in
+    /// the meantime.
     pub away: bool,
 }

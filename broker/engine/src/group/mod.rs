@@ -1,18 +1,19 @@
 //! Consumer groups as a pure state machine: members, partition assignment, and committed offsets.
 //!
-//! It knows neither Raft nor the metadata that hosts it: commands and a view of the topics go in, replies
-//! come out. There is no join barrier: members keep reading the partitions that they
-//! keep, and a partition goes to its new owner only after the old one released it or left the group (as in
-//! KIP-848).
+//! The state machine is independent of Raft and of the metadata state that hosts it. It takes commands and a
+//! view of the topics, and returns replies. Rebalances are incremental, with no join barrier: members
+//! continue to read the partitions that they keep, and a partition moves to its new owner only after the old
+//! owner has released it or left the group (as in KIP-848).
 //!
-//! **Invariant** (I12): a partition has at most one owner; a commit succeeds only if its member owns the
-//! partition and was told so after it was assigned; committed offsets go back only through
-//! [`GroupCommand::Reset`], or if a Kafka client commits an earlier one.
+//! **Invariant** (I12): a partition has at most one owner. A commit succeeds only if the member owns the
+//! partition and has received the epoch of that assignment. Committed offsets move backwards only through
+//! [`GroupCommand::Reset`], or if a Kafka client commits an earlier offset.
 //!
-//! Members of Kafka's classic protocol are no part of that: they share out partitions among themselves ([`classic`]). A group has
-//! members of one kind at a time, and one table of offsets for all.
+//! This does not apply to members that use Kafka's classic protocol, which assign partitions among themselves
+//! (see [`classic`]). All members of a group use the same protocol at any time, and both protocols share the
+//! group's committed offsets.
 //!
-//! **Invariant** (I8): no clock, no randomness, no I/O. A refused command changes nothing.
+//! **Invariant** (I8): no clock, no randomness, no I/O. A rejected command changes nothing.
 
 mod assignment;
 mod assignor;
@@ -51,14 +52,14 @@ pub const GROUPS_MAX: usize = 10_000;
 pub const MEMBERS_MAX: usize = 1_000;
 /// Maximum number of topics and patterns in a subscription.
 pub const SUBSCRIPTIONS_MAX: usize = 1_000;
-/// Maximum length of the text that comes with a committed offset, in bytes.
+/// Maximum length of the metadata string of a committed offset, in bytes.
 pub const COMMIT_METADATA_BYTES_MAX: usize = 4_096;
 /// Maximum length of a group id, instance id, client id or host, in bytes.
 pub const NAME_BYTES_MAX: usize = 249;
 /// Maximum size of all names and patterns in a subscription, in bytes.
 pub const SUBSCRIPTION_BYTES_MAX: usize = 64 << 10;
-/// Maximum size of one group's members and assignment, in bytes. They are stored as one value, which may have
-/// 16 MiB; the rest is reserve, because the assignment also grows when topics do.
+/// Maximum size of one group's members and assignment, in bytes. They are stored as a single value of at most
+/// 16 MiB. The difference is headroom, because the assignment also grows when topics gain partitions.
 pub const GROUP_BYTES_MAX: usize = 8 << 20;
-/// Maximum size of all groups, in bytes: every broker has them in memory and in its snapshots.
+/// Maximum total size of all groups, in bytes. Every broker keeps all groups in memory and in its snapshots.
 pub const GROUPS_BYTES_MAX: usize = 64 << 20;

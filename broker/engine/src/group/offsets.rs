@@ -8,13 +8,13 @@ use wire::ids::{LeaderEpoch, Offset, PartitionIndex};
 /// The offset that a group committed for a partition. Field order is part of the stored format.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Committed {
-    /// The next record to read.
+    /// The offset of the next record to read.
     pub offset: Offset,
     /// Leader epoch of the last record that was read, if the consumer sent it.
     pub leader_epoch: Option<LeaderEpoch>,
-    /// Text chosen by the consumer.
+    /// An arbitrary string supplied by the consumer.
     pub metadata: String,
-    /// When it was committed, as agreed by the brokers. Unit: ms since 1970.
+    /// The cluster time of the commit, as Unix time in milliseconds.
     pub time_ms: i64,
 }
 

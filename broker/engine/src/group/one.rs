@@ -1,4 +1,4 @@
-//! One consumer group: members, rebalances, and commit permissions.
+//! The state of one consumer group: membership, rebalancing and epoch validation.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,26 +15,26 @@ use super::error::GroupError;
 use super::member::{Member, Subscription};
 use super::{MEMBERS_MAX, SUBSCRIPTION_BYTES_MAX, SUBSCRIPTIONS_MAX};
 
-/// The last rebalance. Field order is part of the stored format.
+/// A summary of a group's last rebalance. Field order is part of the stored format.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rebalance {
-    /// Why.
+    /// The event that triggered the rebalance.
     pub cause: Cause,
-    /// When, as agreed by the brokers; `None` if the change of the topic carried no time. Unit: ms since
-    /// 1970.
+    /// The cluster time of the rebalance, as Unix time in milliseconds. `None` if it was triggered by a topic
+    /// change without a timestamp.
     pub time_ms: Option<i64>,
-    /// Number of partitions taken from members that are still there.
+    /// Number of partitions revoked from members that remain in the group.
     pub moved: u32,
 }
 
-/// State of a group.
+/// The state of a consumer group, as reported to users.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Phase {
-    /// It has no members.
+    /// The group has no members.
     Empty,
     /// Some partitions are moving between members.
     Rebalancing,
-    /// Every partition is where it should be.
+    /// Every partition is owned by its target member.
     Stable,
 }
 
@@ -49,29 +49,29 @@ impl Phase {
     }
 }
 
-/// A group without its offsets. Field order is part of the stored format.
+/// A consumer group's members and assignment, without its offsets. Field order is part of the stored format.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Group {
     /// Number of rebalances so far.
     pub generation: Generation,
-    /// Number of changes of the assignment so far.
+    /// The group epoch, which increases with every assignment change.
     pub epoch: MemberEpoch,
-    /// Members.
+    /// The group's members, by ID.
     pub members: BTreeMap<MemberId, Member>,
-    /// Who owns which partition.
+    /// The current and target owner of each partition.
     pub assignment: Assignment,
     /// The assignor of the last rebalance.
     pub assignor: Assignor,
-    /// True if members are told not to read.
+    /// True if consumption is paused for all members.
     pub paused: bool,
     /// The last rebalance.
     pub last_rebalance: Option<Rebalance>,
-    /// When the last member left, or when the group was created. Unit: ms since 1970.
+    /// When the last member left or, if none has, when the group was created, as Unix time in milliseconds.
     pub idle_since_ms: i64,
 }
 
 impl Group {
-    /// A new group.
+    /// Creates an empty group.
     pub(super) fn new(time_ms: i64) -> Self {
         Self { idle_since_ms: time_ms, ..Self::default() }
     }
@@ -87,7 +87,7 @@ impl Group {
         }
     }
 
-    /// The member, provided that it sent an epoch that it was told.
+    /// Returns the member after checking that `epoch` is within the range of epochs issued to it.
     ///
     /// # Errors
     /// [`GroupError::UnknownMember`], [`GroupError::FencedEpoch`].
@@ -99,7 +99,7 @@ impl Group {
         Ok(member)
     }
 
-    /// The static member with this instance id.
+    /// Finds the static member with the given instance ID.
     pub fn instance(&self, instance: &str) -> Option<(MemberId, &Member)> {
         let found = self.members.iter().find(|(_, member)| member.instance.as_deref() == Some(instance));
         found.map(|(id, member)| (*id, member))
@@ -154,18 +154,18 @@ impl Group {
             Some(old) if old.subscription != join.subscription || old.assignor != join.assignor => {
                 Some(Cause::Changed { client_id })
             }
-            // A retry, or a returning static member: nothing moves.
+            // A retry or a rejoining static member does not need a rebalance.
             Some(_) => None,
         })
     }
 
-    /// The reply to a member that joined.
+    /// Builds the reply to a successful join.
     pub(super) fn joined(&self, member: MemberId) -> GroupReply {
         let epoch = self.members.get(&member).map_or(self.epoch, |member| member.epoch);
         GroupReply::Joined { epoch, generation: self.generation }
     }
 
-    /// True if some member already has partitions of every topic in the subscription.
+    /// Returns true if every topic in the subscription is already part of the assignment.
     pub(super) fn knows_topics_of(&self, subscription: &Subscription, catalog: &dyn TopicCatalog) -> bool {
         subscription.resolve(catalog).into_iter().all(|topic| self.assignment.has_topic(topic))
     }
@@ -199,7 +199,7 @@ impl Group {
         Some(Cause::Expired { client_id: self.remove(id, time_ms)? })
     }
 
-    /// Returns the client id of the removed member.
+    /// Removes a member and returns its client ID.
     fn remove(&mut self, id: MemberId, time_ms: i64) -> Option<String> {
         let member = self.members.remove(&id)?;
         self.assignment.remove_member(id);
@@ -209,7 +209,7 @@ impl Group {
         Some(member.client_id)
     }
 
-    /// Tells every member whether it may read.
+    /// Pauses or resumes the group, and notifies all members if the state changed.
     pub(super) fn set_paused(&mut self, paused: bool) {
         if self.paused != paused {
             self.paused = paused;
@@ -218,7 +218,7 @@ impl Group {
         }
     }
 
-    /// Restarts these partitions with the same owners.
+    /// Reassigns the partitions to their current owners at a new epoch, which makes in-flight commits stale.
     pub(super) fn renew(&mut self, partitions: impl Iterator<Item = TopicIdPartition>) {
         let next = MemberEpoch(self.epoch.0 + 1);
         let owners = partitions.filter_map(|at| self.assignment.renew(at, next)).collect();
@@ -257,7 +257,8 @@ impl Group {
         self.assert_owners();
     }
 
-    /// The assignor that most members prefer; in a tie the first of sticky, range and round robin.
+    /// Returns the assignor that most members prefer. Ties are broken in the order sticky, range, round
+    /// robin.
     fn elect_assignor(&self) -> Assignor {
         let mut votes: BTreeMap<Assignor, usize> = BTreeMap::new();
         for assignor in self.members.values().filter_map(|member| member.assignor) {
@@ -271,7 +272,7 @@ impl Group {
             .unwrap_or_default()
     }
 
-    /// What holds for the members of each group after each command.
+    /// Asserts the member invariants, which must hold after every command.
     pub(super) fn assert_members(&self) {
         for member in self.members.values() {
             assert!(member.joined <= member.epoch, "a member's epoch must not precede its join epoch");
@@ -279,7 +280,7 @@ impl Group {
         }
     }
 
-    /// What holds for the partitions of each group after each rebalance.
+    /// Asserts the assignment invariants, which must hold after every rebalance.
     fn assert_owners(&self) {
         let is_member = |id: MemberId| self.members.contains_key(&id);
         for Slot { owner, target } in self.assignment.slots().values() {
@@ -294,7 +295,8 @@ impl Group {
         }
     }
 
-    /// Marks these members as having news as of this epoch.
+    /// Advances the given members, and with them the group, to `epoch`, which signals that they have an
+    /// update to fetch.
     fn tell(&mut self, concerned: &BTreeSet<MemberId>, epoch: MemberEpoch) {
         for id in concerned {
             if let Some(member) = self.members.get_mut(id) {

@@ -1,4 +1,5 @@
-//! All groups of a cluster. Older states share every part that has not changed since.
+//! The registry of all consumer groups in a cluster. It is copy-on-write: clones share every part that has
+//! not changed.
 
 mod classic;
 
@@ -17,32 +18,32 @@ use super::one::{Group, limit};
 use super::size::offset_bytes;
 use super::{COMMIT_METADATA_BYTES_MAX, GROUP_BYTES_MAX, GROUPS_BYTES_MAX, GROUPS_MAX};
 
-/// One group with its offsets.
+/// A consumer group and its committed offsets.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct GroupEntry {
     /// Members and assignment.
     pub group: Arc<Group>,
     /// Committed offsets of each topic.
     pub offsets: BTreeMap<TopicId, Arc<TopicOffsets>>,
-    /// Its members of Kafka's classic protocol, if it ever had any.
+    /// The classic-protocol state, if the group has ever had classic members.
     pub classic: Option<Arc<ClassicGroup>>,
-    /// Size of `group` with `classic`, and of `offsets`, in bytes.
+    /// Sizes in bytes: first that of `group` plus `classic`, then that of `offsets`.
     weight: (usize, usize),
 }
 
 impl GroupEntry {
-    /// An entry loaded from storage.
+    /// Creates an entry from state loaded from storage.
     pub fn new(group: Group, offsets: BTreeMap<TopicId, Arc<TopicOffsets>>) -> Self {
         let weight = (group.bytes(), offset_bytes(&offsets));
         Self { group: Arc::new(group), offsets, classic: None, weight }
     }
 
-    /// The number of members, whatever they speak.
+    /// Returns the number of members, regardless of protocol.
     pub fn members(&self) -> usize {
         self.group.members.len() + self.classic_members()
     }
 
-    /// The number of members of Kafka's classic protocol.
+    /// Returns the number of members that use Kafka's classic protocol.
     pub fn classic_members(&self) -> usize {
         self.classic.as_ref().map_or(0, |classic| classic.members.len())
     }
@@ -52,8 +53,8 @@ impl GroupEntry {
         self.offsets.get(&at.topic)?.get(&at.partition)
     }
 
-    /// Since when the group has had neither members nor commits; `None` while it has members. Unit: ms since
-    /// 1970.
+    /// Returns the time since which the group has had no members and no commits, as Unix time in
+    /// milliseconds. Returns `None` while it has members.
     pub fn idle_since_ms(&self) -> Option<i64> {
         if self.members() > 0 {
             return None;
@@ -75,7 +76,7 @@ impl GroupEntry {
     }
 }
 
-/// All groups.
+/// All consumer groups of a cluster, with their committed offsets.
 #[derive(Debug, Clone, Default)]
 pub struct Groups {
     groups: Arc<BTreeMap<GroupId, Arc<GroupEntry>>>,
@@ -92,7 +93,7 @@ impl PartialEq for Groups {
 impl Eq for Groups {}
 
 impl Groups {
-    /// Groups loaded from storage.
+    /// Creates the registry from groups loaded from storage.
     pub fn restored(groups: BTreeMap<GroupId, GroupEntry>) -> Self {
         let bytes = groups.values().map(GroupEntry::bytes).sum();
         let groups = groups.into_iter().map(|(id, entry)| (id, Arc::new(entry))).collect();
@@ -104,7 +105,7 @@ impl Groups {
         &self.groups
     }
 
-    /// One group.
+    /// Looks up a group by ID.
     pub fn get(&self, id: &GroupId) -> Option<&Arc<GroupEntry>> {
         self.groups.get(id)
     }
@@ -117,7 +118,7 @@ impl Groups {
     /// Applies one command.
     ///
     /// # Errors
-    /// Why it was refused; nothing is changed then.
+    /// Returns the reason if the command is rejected. The state is then unchanged.
     pub fn apply(
         &mut self,
         id: &GroupId,
@@ -159,7 +160,7 @@ impl Groups {
         Ok((reply?, Rebalanced::Not))
     }
 
-    /// Commands that change the group itself rather than its offsets.
+    /// Applies a command that changes the group's members or assignment rather than its offsets.
     fn change_members(
         &mut self,
         id: &GroupId,
@@ -213,7 +214,7 @@ impl Groups {
         Ok((reply, rebalanced))
     }
 
-    /// Runs a rebalance that is due.
+    /// Runs a deferred rebalance.
     pub fn share_out(&mut self, id: &GroupId, owed: Owed, catalog: &dyn TopicCatalog) {
         let Some(entry) = self.get(id) else { return };
         let mut group = Group::clone(&entry.group);
@@ -221,13 +222,13 @@ impl Groups {
         self.put(id, group);
     }
 
-    /// The reply to a member that joined; `None` if it does not exist.
+    /// Builds the join reply for a member. Returns `None` if the member does not exist.
     pub fn joined(&self, id: &GroupId, member: MemberId) -> Option<GroupReply> {
         self.member(id, member).map(|(entry, _)| entry.group.joined(member))
     }
 
-    /// Refuses new members when there is no space for them. Growth from elsewhere, such as a topic with more
-    /// partitions, is not refused.
+    /// Rejects a join that would exceed the size limits. Growth for other reasons, such as a topic gaining
+    /// partitions, is never rejected.
     fn check_room(&self, id: &GroupId, group: &Group) -> Result<(), GroupError> {
         let (before, after) = (self.get(id).map_or(0, |entry| entry.group.bytes()), group.bytes());
         if after > before && after > GROUP_BYTES_MAX {
@@ -280,10 +281,11 @@ impl Groups {
         Ok(GroupReply::Committed { refused })
     }
 
-    /// The offsets that this member may not commit, each with the reason, if it may commit any. Nothing changes.
+    /// Validates a commit without applying it. Returns the offsets that would be rejected, each with its
+    /// reason.
     ///
     /// # Errors
-    /// Why it may commit none.
+    /// Returns an error if the committer may not commit any offsets.
     pub fn refused(
         &self,
         id: &GroupId,
@@ -305,7 +307,8 @@ impl Groups {
         Ok((0..).zip(offsets).filter_map(refusal).collect())
     }
 
-    /// Commits offsets that were accepted before, whoever is a member by now.
+    /// Commits offsets that were validated earlier, such as those of a transaction, regardless of the group's
+    /// current members.
     pub fn settle(
         &mut self,
         id: &GroupId,
@@ -314,7 +317,8 @@ impl Groups {
         catalog: &dyn TopicCatalog,
     ) {
         if self.get(id).is_none() {
-            // It was there when they were accepted, or had room.
+            // No limit check: when the offsets were validated, the group existed or there was capacity for
+            // it.
             self.put(id, Group::new(time_ms));
         }
         self.change(id, |entry| {
@@ -334,7 +338,7 @@ impl Groups {
             return Err(GroupError::UnknownPartition { at: *at });
         }
         if let Some(entry) = self.get(id).filter(|entry| entry.classic_members() > 0) {
-            // They would not hear of it, and commit over it.
+            // Classic members would not notice the reset and would overwrite it with their next commit.
             entry.check_empty()?;
         }
         let mut group = match self.get(id) {
@@ -377,7 +381,7 @@ impl Groups {
         Ok(GroupReply::Done)
     }
 
-    /// A topic was created, changed or deleted: groups that read it rebalance.
+    /// Rebalances the groups that are affected by the creation, change or deletion of a topic.
     pub fn topic_changed(
         &mut self,
         name: &str,
@@ -398,7 +402,7 @@ impl Groups {
         }
     }
 
-    /// A topic's data was deleted for good, and so are its committed offsets.
+    /// Removes the committed offsets of a topic whose data has been permanently deleted.
     pub fn topic_purged(&mut self, topic: TopicId) {
         let having = self.groups.iter().filter(|(_, entry)| entry.offsets.contains_key(&topic));
         for id in having.map(|(id, _)| id.clone()).collect::<Vec<_>>() {
@@ -409,7 +413,7 @@ impl Groups {
         }
     }
 
-    /// A member and its group.
+    /// Looks up a member and returns it with its group.
     pub fn member(&self, group: &GroupId, member: MemberId) -> Option<(&GroupEntry, &super::Member)> {
         let entry: &GroupEntry = self.get(group)?;
         Some((entry, entry.group.members.get(&member)?))
@@ -424,7 +428,8 @@ impl Groups {
         Ok(group)
     }
 
-    /// Changes an entry, which is copied first if older states share it, and counts its size anew.
+    /// Modifies an entry and updates the total size. The entry is cloned first if it is shared with an older
+    /// state.
     fn change<T>(&mut self, id: &GroupId, change: impl FnOnce(&mut GroupEntry) -> T) -> T {
         let entry = Arc::make_mut(Arc::make_mut(&mut self.groups).entry(id.clone()).or_default());
         let before = entry.bytes();
@@ -460,17 +465,17 @@ impl Groups {
     }
 }
 
-/// Offsets to commit, whatever door they came by.
+/// A commit in a form that is independent of the client protocol.
 struct Committing<'a> {
     by: Committer,
     offsets: &'a [CommitOffset],
     time_ms: i64,
-    /// True if an earlier offset than the committed one is meant as it is said.
+    /// True if an offset lower than the committed one is accepted.
     may_go_back: bool,
 }
 
-/// True if the rebalance may be postponed. A member with new topics cannot wait: only the rebalance shows
-/// whether the group has space for their partitions.
+/// Returns true if the rebalance can be deferred. It cannot if a member subscribes to new topics, because
+/// only the rebalance shows whether their partitions fit within the group's size limit.
 fn may_wait(group: &Group, command: &GroupCommand, catalog: &dyn TopicCatalog) -> bool {
     match command {
         GroupCommand::Join(join) => group.knows_topics_of(&join.subscription, catalog),
@@ -478,7 +483,8 @@ fn may_wait(group: &Group, command: &GroupCommand, catalog: &dyn TopicCatalog) -
     }
 }
 
-/// Checks I12 for one partition, and that the group takes at most `room` bytes with the new offset.
+/// Checks invariant I12 for one partition, and that the group does not exceed `max_bytes` with the new
+/// offset.
 fn may_commit(
     entry: &GroupEntry,
     commit: &Committing<'_>,

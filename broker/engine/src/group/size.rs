@@ -1,6 +1,7 @@
-//! Upper bound of a group's stored size, so that the total of all groups can be limited.
+//! Size accounting for consumer groups, used to limit their total size.
 //!
-//! It is never less than the encoded size. It depends on the state alone and so is the same on every replica.
+//! The computed size is an upper bound of the encoded size. It depends only on the state, so it is the same
+//! on every replica.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,19 +12,19 @@ use super::member::{Member, Subscription};
 use super::offsets::{Committed, TopicOffsets};
 use super::one::Group;
 
-/// Size of a member without its texts, in bytes.
+/// Size of a member excluding its strings, in bytes.
 const MEMBER: usize = 128;
 /// Size of a partition in an assignment, in bytes.
 const SLOT: usize = 80;
-/// Size of a committed offset without its text but with its partition number, in bytes.
+/// Size of a committed offset, including its partition index but excluding its metadata string, in bytes.
 const OFFSET: usize = 48;
 /// Fixed size of a group, in bytes.
 const AROUND: usize = 512;
-/// Size of a text's length field, in bytes.
+/// Size of a string's length prefix, in bytes.
 const TEXT: usize = 4;
 
 impl Subscription {
-    /// Size of its names and patterns, in bytes.
+    /// Returns the size of the topic names and patterns, in bytes.
     pub fn bytes(&self) -> usize {
         let patterns = self.patterns.iter().map(|pattern| pattern.as_str().len());
         self.topics.iter().map(String::len).chain(patterns).map(|bytes| bytes + TEXT).sum()
@@ -46,7 +47,7 @@ impl Group {
 }
 
 impl Committed {
-    /// Size of the offset with its text, in bytes.
+    /// Returns the size of the offset including its metadata string, in bytes.
     pub fn bytes(&self) -> usize {
         Self::bytes_with(&self.metadata)
     }

@@ -1,5 +1,6 @@
-//! Goal: every command does what its doc says and refuses what it must; a refusal changes nothing. Method:
-//! scripted cases on one group, and random histories with simple members that act on old information.
+//! Goal: every command behaves as documented and rejects invalid requests, and a rejection changes nothing.
+//! Method: scripted cases on one group, and random histories with simple clients that act on stale
+//! information.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +12,7 @@ use wire::topic_pattern::TopicPattern;
 
 use super::*;
 
-/// Topics by name.
+/// An in-memory topic catalog, keyed by topic name.
 #[derive(Debug, Clone, Default)]
 struct Table(BTreeMap<String, TopicShape>);
 
@@ -67,7 +68,7 @@ fn commit(by: Option<(u128, u64)>, offsets: &[(TopicIdPartition, u64)]) -> Group
     GroupCommand::Commit(Commit { by, offsets: offsets.collect(), time_ms: 5 })
 }
 
-/// One group over a few topics.
+/// A registry with one group under test, and a few topics.
 #[derive(Clone)]
 struct World {
     topics: Table,
@@ -108,7 +109,7 @@ impl World {
         error.code()
     }
 
-    /// The error code of each refused partition in a commit.
+    /// Applies a commit and returns the index and error code of each rejected offset.
     fn refusals(&mut self, command: &GroupCommand) -> Vec<(u32, ErrorCode)> {
         let GroupReply::Committed { refused } = self.fine(command) else { panic!("expected a commit reply") };
         refused.iter().map(|refused| (refused.at, refused.error.code())).collect()
@@ -129,7 +130,7 @@ impl World {
         self.group().members[&member(n)].epoch.0
     }
 
-    /// What the coordinator would now tell a member to read.
+    /// Returns the partitions that the coordinator would currently tell member `n` to read.
     fn reads(&self, n: u128) -> Vec<TopicIdPartition> {
         let owned = self.group().assignment.owned_by(member(n));
         owned.filter(|(_, owner)| owner.revoking.is_none()).map(|(at, _)| at).collect()
@@ -227,7 +228,7 @@ fn a_commit_held_back_over_two_moves_of_the_partition_is_stale() {
     let mut world = World::new(&[("t", 1, 1)]);
     let first = world.join(join(1, &["t"]));
     world.join(join(2, &["t"]));
-    // The partition moves to the second member and returns to the first one's process under a new id.
+    // The partition moves to the second member, and returns to the first member after it rejoins.
     world.fine(&GroupCommand::Expire { member: member(1), time_ms: 2 });
     world.join(join(1, &["t"]));
     world.fine(&GroupCommand::Expire { member: member(2), time_ms: 3 });
@@ -245,7 +246,8 @@ fn a_late_release_of_an_earlier_assignment_is_passed_over() {
         epoch: MemberEpoch(world.epoch(1)),
         partitions: world.to_release(1),
     };
-    // Before the release arrives, the other member leaves, the partition stays, and is requested once more.
+    // Before the release arrives, the second member leaves, which cancels the revocation. A third member then
+    // causes the partition to be revoked again.
     world.fine(&GroupCommand::Expire { member: member(2), time_ms: 2 });
     assert_eq!(world.to_release(1), []);
     world.join(join(3, &["t"]));
@@ -313,7 +315,8 @@ fn a_static_member_comes_back_to_its_partitions_without_a_rebalance() {
     assert_eq!((world.group().generation, world.reads(3)), (generation, kept.clone()));
     assert_eq!(world.refused(&commit(Some((1, old)), &[(kept[0], 1)])), ErrorCode::UnknownMember);
     assert_eq!(world.refusals(&commit(Some((3, back)), &[(kept[0], 1)])), []);
-    // After a crash: the coordinator found the holder silent.
+    // After a crash, the coordinator detects that the holder of the instance ID has stopped sending
+    // heartbeats.
     world.join(named(4, true));
     assert_eq!((world.group().generation, world.reads(4)), (generation, kept));
 }
@@ -463,8 +466,8 @@ fn the_assignor_that_most_members_name_is_taken() {
     assert_eq!(world.group().assignor, Assignor::Range);
 }
 
-/// What a member believes: the epoch that it was last told, what it reads, and what it stopped reading but
-/// has not reported.
+/// A client's view of its state: the last epoch that it received, the partitions that it reads, and those
+/// that it has stopped reading but not yet released.
 #[derive(Debug, Clone, Default)]
 struct Client {
     told: u64,
@@ -481,7 +484,7 @@ enum Step {
     Commit(u128, u32, u64, bool),
     Grow(u32),
     Reset(u32, u64),
-    /// An old message arrives a second time.
+    /// An earlier command is delivered a second time.
     Replay(usize),
 }
 
@@ -500,7 +503,7 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// A group, clients that act on what they were told, and the conclusions of a simple observer.
+/// A group, its simulated clients, and the committed offsets that an observer expects.
 struct Model {
     world: World,
     clients: BTreeMap<u128, Client>,
@@ -520,7 +523,7 @@ impl Model {
         self.world.groups.member(&self.world.id, member(n)).is_some()
     }
 
-    /// Processes a heartbeat's answer: stops reading what is revoked, starts reading what is granted.
+    /// Processes a heartbeat response: stops reading revoked partitions and starts reading assigned ones.
     fn hear(&mut self, n: u128) {
         if !self.is_member(n) {
             self.clients.remove(&n);
@@ -529,8 +532,8 @@ impl Model {
         let (told, reads, revoked) = (self.world.epoch(n), self.world.reads(n), self.world.to_release(n));
         let client = self.clients.entry(n).or_default();
         client.told = told;
-        // It also releases partitions that it never began to read: only the coordinator knows what was
-        // granted meanwhile.
+        // The client also releases partitions that it never started to read, because only the coordinator
+        // knows what was assigned in the meantime.
         client.unsaid = revoked.into_iter().collect();
         client.reading = reads.into_iter().collect();
     }
@@ -540,7 +543,7 @@ impl Model {
         self.sent.push(command);
     }
 
-    /// Applies a message and checks what a successful commit promises.
+    /// Applies a command and, if it is a successful commit, checks that no offset moved backwards.
     fn deliver(&mut self, command: &GroupCommand) {
         let Ok((GroupReply::Committed { refused }, _)) = self.world.apply(command) else { return };
         let GroupCommand::Commit(commit) = command else { panic!("{command:?}") };
@@ -570,7 +573,7 @@ impl Model {
             }
             Step::Expire(n) => {
                 self.world.fine_if_there(&GroupCommand::Expire { member: member(n), time_ms: 1 });
-                // It learns of it late, but by its own clock it had already stopped reading.
+                // The client finds out later, but its local session timeout has already made it stop reading.
                 self.clients.remove(&n);
             }
             Step::Commit(n, partition, offset, of_another) => {
@@ -601,7 +604,8 @@ impl Model {
         }
     }
 
-    /// No partition has two readers, and the committed offsets are those that the observer saw acknowledged.
+    /// Asserts that no partition has two readers and that the committed offsets match the acknowledged
+    /// commits.
     fn check(&self) {
         let mut readers: BTreeMap<TopicIdPartition, u128> = BTreeMap::new();
         for (n, client) in self.clients.iter().filter(|(n, _)| self.is_member(**n)) {
@@ -624,8 +628,8 @@ impl Model {
         );
     }
 
-    /// All members fetch their news and release partitions until nothing moves: then every partition has a
-    /// reader.
+    /// Lets all members send heartbeats and release partitions until the group is stable, then asserts that
+    /// every partition has a reader.
     fn settle(&mut self) {
         for _ in 0..20 {
             for n in 1..5 {

@@ -1,8 +1,10 @@
-//! Where replicas and leaderships go next: a pure function of the image and of what the brokers carry.
+//! Plans replica moves and preferred leader changes, as a pure function of the metadata image and the broker
+//! loads.
 //!
-//! First partitions get back what they lack: replicas of brokers that are gone, fewer or more than their topic wants. Then whatever
-//! operators ordered, then racks, and at last an even load. Each partition makes one move at a time, and none that is not urgent
-//! while a replica of it is out of sync: so a move never costs a majority.
+//! In order of priority, the planner replaces replicas on permanently failed brokers and restores each
+//! topic's replication factor, runs operator jobs, improves rack diversity, and balances the load. A
+//! partition makes one move at a time, and makes no non-urgent move while one of its replicas is out of sync.
+//! A move therefore never costs a partition its quorum.
 
 mod even;
 mod planner;
@@ -17,13 +19,14 @@ use super::level;
 pub(crate) use planner::Ground;
 use planner::{Planner, brokers_of, partitions};
 
-/// The next changes. None of them rests on another one.
+/// Plans the next batch of moves. The returned commands are independent of each other.
 pub(crate) fn next(ground: &Ground<'_>) -> Vec<Command> {
     if ground.image.feature_level < level::SECOND {
         return Vec::new();
     }
     let mut planner = Planner::new(ground);
-    // Whoever leads on a broker that is emptied gives way first, which takes its time for many: meanwhile the others move.
+    // Plan partitions that are led by a draining broker last. They must transfer leadership first, which is
+    // slow when there are many of them, and the other partitions can move in the meantime.
     let gives_way =
         |(_, one): &(_, &Partition)| one.leader_broker().is_some_and(|leads| planner.shall_be_empty(leads));
     let (leading, others): (Vec<_>, Vec<_>) = partitions(ground.image).partition(gives_way);
@@ -43,7 +46,8 @@ pub(crate) fn next(ground: &Ground<'_>) -> Vec<Command> {
     planner.commands
 }
 
-/// Jobs that have come to their end. A reassignment first makes the replica on its first broker the preferred leader.
+/// Returns the commands that end finished jobs. Before a reassignment ends, the replica on its first broker
+/// is made the preferred leader.
 pub(crate) fn ended(image: &MetadataImage, time_ms: i64) -> Vec<Command> {
     let outcome = |order: &Order| match order {
         Order::Move { group, to } => match image.group(*group) {
@@ -77,7 +81,8 @@ pub(crate) fn ended(image: &MetadataImage, time_ms: i64) -> Vec<Command> {
     ended.collect()
 }
 
-/// The command that makes the first broker of a reassignment the preferred leader, unless it is already.
+/// Returns the command that makes the first broker of a reassignment the preferred leader, or `None` if it
+/// already is.
 fn prefer_first_broker(image: &MetadataImage, order: &Order) -> Option<Command> {
     let Order::Move { group, to } = order else { return None };
     let (_, partition) = image.group(*group)?;
@@ -85,14 +90,15 @@ fn prefer_first_broker(image: &MetadataImage, order: &Order) -> Option<Command> 
     (replica != partition.preferred).then_some(Command::PreferReplica { group: *group, replica })
 }
 
-/// Brokers that were ordered to leave, carry nothing and do not vote on metadata.
+/// Returns the commands that remove decommissioned brokers once they host no replicas and are no longer
+/// metadata voters.
 pub(crate) fn leavers(image: &MetadataImage, time_ms: i64) -> Vec<Command> {
     let votes = |broker| image.metadata_voters.iter().any(|member| member.broker == broker);
     let leaving = image.brokers.keys().filter(|broker| image.is_leaving(**broker) && !votes(**broker));
     leaving.filter_map(|broker| leaves(image, *broker, time_ms)).collect()
 }
 
-/// The command by which a broker leaves, if it carries nothing any more.
+/// Returns the command that removes `broker` from the cluster, or `None` if it still hosts replicas.
 pub(crate) fn leaves(image: &MetadataImage, broker: BrokerId, time_ms: i64) -> Option<Command> {
     let incarnation = image.broker(broker)?.incarnation;
     let carries = partitions(image).any(|(_, partition)| partition.replica_on(broker).is_some());

@@ -1,4 +1,4 @@
-//! Asks where replicas go next, when anything that counts for it has changed.
+//! Runs the move planner for the controller whenever one of the planner's inputs has changed.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -11,13 +11,14 @@ use super::core::Core;
 use super::image::MetadataImage;
 use super::loads::Loads;
 
-/// What the last plan rested on.
+/// The controller's balancing state, kept between planning rounds.
 #[derive(Default)]
 pub(crate) struct Balancer {
     settled: Option<Basis>,
-    /// What the brokers told last.
+    /// The loads that the brokers last reported.
     told: Arc<Loads>,
-    /// The same without the room for what was sent to them since: they know only of copies that have begun.
+    /// The reported loads, minus the disk space reserved for moves planned since the report. Brokers only
+    /// account for copies that have started.
     loads: Loads,
 }
 
@@ -29,7 +30,8 @@ struct Basis {
 }
 
 impl Balancer {
-    /// The next changes; none while all is as it was when there were none.
+    /// Returns the next commands to propose. Planning is skipped if the last round produced no commands and
+    /// its inputs are unchanged.
     pub(crate) fn next(
         &mut self,
         core: &Core,
@@ -50,7 +52,8 @@ impl Balancer {
         }
         let mut commands = balance::ended(&basis.image, now_ms);
         commands.extend(balance::leavers(&basis.image, now_ms));
-        // To a new leader that has heard nothing yet, all partitions seem empty, and all brokers to have room for them.
+        // Wait for the first load report. Without it, a new leader would treat every partition as empty and
+        // every broker as having enough space.
         if commands.is_empty() && self.loads.are_known() {
             commands = balance::next(&Ground {
                 image: &basis.image,
@@ -99,7 +102,8 @@ mod tests {
     use crate::metadata::loads::PartitionLoad;
     use crate::metadata::state::tests::{Cluster, create};
 
-    /// A broker with two partitions is drained; the other one is to get them.
+    /// Creates a two-broker cluster in which broker 1, with two partitions, is draining. Also returns the
+    /// destination broker.
     fn drained() -> (Cluster, BrokerId) {
         let mut cluster = Cluster::of(2);
         cluster.fine(Command::RaiseLevel { level: level::NEWEST });
@@ -116,7 +120,8 @@ mod tests {
         (cluster, BrokerId(2))
     }
 
-    /// What the brokers told: every partition has 10 bytes.
+    /// Builds a load report in which every partition has 10 bytes and `broker` has `free_bytes` of free
+    /// space.
     fn told(room: u64, on: BrokerId) -> Arc<Loads> {
         let partitions = (1..=4).map(|id| (RaftGroupId(id), PartitionLoad { bytes: 10, rate: 0 }));
         Arc::new(Loads {

@@ -1,8 +1,10 @@
-//! How a broker becomes part of a cluster: it founds one with others, joins one, or comes back to its own.
+//! Makes a broker a member of a cluster: it bootstraps a new cluster with its peers, joins an existing one,
+//! or rejoins its own.
 //!
-//! Whoever finds a formed cluster joins it. Where there is none, `cluster.bootstrap_expect` brokers found one together with a
-//! majority of the seeds; [`super::founding`] says why there is never a second one. The broker with the lowest id asks the
-//! others; the next one takes its turn if nothing comes of it.
+//! A broker that discovers a formed cluster joins it. If there is none, `cluster.bootstrap_expect` brokers
+//! bootstrap one together with a majority of the seeds. [`super::founding`] explains why this never creates a
+//! second cluster. The broker with the lowest id proposes first, and the next one tries if that attempt does
+//! not succeed.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -23,56 +25,59 @@ use super::pending::Pending;
 use super::proposer::{Attempt, propose_here};
 use crate::raft::{Removed, TooOld};
 
-/// Pause between two looks around.
+/// Interval between two steps of the bootstrap loop.
 const PACE: Duration = Duration::from_millis(50);
-/// Pause between two greetings of the seeds.
+/// Minimum interval between two discovery rounds.
 const GREET_EVERY: Duration = Duration::from_millis(100);
-/// A broker leaves each one with a lower id this long to found the cluster before it tries itself.
+/// How long a broker waits for each broker with a lower id before it tries to bootstrap the cluster itself.
 const TURN: Duration = Duration::from_secs(1);
-/// A broker that comes back waits this long for somebody else's election before it stands itself; each place in the
-/// order of ids adds one step, so that the voters do not stand all at once.
+/// How long a restarted broker waits for another voter's election before it starts its own. The delay is
+/// multiplied by the voter's rank in id order, so that the voters do not all become candidates at once.
 const STAND_AFTER: Duration = Duration::from_millis(300);
-/// Brokers call the others of their cluster at least this often. Whoever would begin a cluster alone waits as long: it may have
-/// been the one seed of a cluster, and have lost its disk.
+/// Brokers contact the other members of their cluster at least this often. A broker waits this long before it
+/// bootstraps a cluster alone, because it may be the only seed of an existing cluster and have lost its disk.
 const CALLED_WITHIN: Duration = Duration::from_millis(2_500);
-/// Every seed refuses this broker for so long, or its address leads to another one: it cannot be right.
+/// The broker stops if every responding seed rejects it for this long, or if its advertised address reaches
+/// another broker for this long. Both indicate a misconfiguration.
 const REFUSED_FOR: Duration = Duration::from_secs(5);
-/// A member looks this often whether it has a link to any other.
+/// Interval at which a joined broker checks that it is connected to at least one peer.
 const STAY: Duration = Duration::from_secs(1);
-/// One attempt to register.
+/// Timeout for one registration attempt.
 const REGISTER: Duration = Duration::from_secs(5);
 
-/// Where the way into the cluster stands.
+/// This broker's progress in bootstrapping or joining a cluster.
 struct Journey {
     core: Arc<Core>,
     began: Instant,
     greeted: Option<Instant>,
     stood: Option<Instant>,
     refused_since: Option<Instant>,
-    /// Since when another broker answers at the address that this one tells the others.
+    /// Since when a different broker has been responding at this broker's advertised address.
     misled_since: Option<Instant>,
-    /// The address was tried, and led here or nowhere: some networks do not let a broker reach itself.
+    /// Whether the advertised address was checked and reached either this broker or nothing. Some networks do
+    /// not let a broker connect to itself.
     address_tried: bool,
-    /// Since when there were enough brokers to found a cluster, or it was tried last.
+    /// When enough brokers became available to bootstrap a cluster, or when the last attempt ended.
     could_found: Option<Instant>,
-    /// Others are the founders: they go first.
+    /// Whether the agreed initial voters exclude this broker. If so, it lets all other brokers try first.
     is_guest: bool,
-    /// What this broker waits for, as it was told last.
+    /// The wait reason that was logged last.
     waits: String,
-    /// Entry that registered this start of the broker: an image that has it is not an old one from the disk.
+    /// Log index of the entry that registered this broker since it started. An image that includes this entry
+    /// cannot be a stale one loaded from disk.
     registered_at: Option<u64>,
-    /// What the last round of greetings brought.
+    /// The results of the last discovery round.
     round: Round,
 }
 
-/// Brings this broker into the image as it is now, and sees to it that it is not thrown out unnoticed. A reason to refuse
-/// it stops the broker.
+/// Registers this broker with the cluster, and then keeps checking that it is still a member. A permanent
+/// rejection stops the broker.
 pub(crate) async fn run(core: Arc<Core>, token: CancellationToken) {
     let mut image = core.image.clone();
     let began = Instant::now();
     let fatal = core.seams.fatal.clone();
     if let Some(birth) = core.birth().await {
-        // No image has the founders of a cluster that is not formed yet.
+        // No image contains the addresses of the initial voters until the cluster is formed.
         core.located(Word::Hearsay, birth.founders.iter().map(whereabouts));
     }
     let mut journey = Journey::new(core, began);
@@ -123,8 +128,9 @@ impl Journey {
         }
     }
 
-    /// A member without a link to any other asks whether it is still wanted: another process may have got its number while
-    /// it hung.
+    /// Fails if this broker was removed from the cluster. If it has no peer connections, it runs discovery to
+    /// check that it is still accepted, because another process may have taken its broker id while it was
+    /// stalled.
     async fn stay(&mut self) -> Result<(), String> {
         let (core, incarnation) = (&self.core, self.core.identity.borrow().incarnation);
         if core.image().removed.contains_key(&incarnation) {
@@ -138,7 +144,8 @@ impl Journey {
         self.greet().await
     }
 
-    /// The cluster has risen since this broker registered: it tells what it could not tell then.
+    /// Registers again if the registration's tagged fields are out of date, for example because the feature
+    /// level has been raised.
     async fn tell_more(&self) {
         let core = &self.core;
         let (image, identity) = (core.image(), core.identity.borrow().clone());
@@ -156,12 +163,12 @@ impl Journey {
         }
     }
 
-    /// True if the image has the entry that registered this start of the broker.
+    /// Returns true if the local image includes the entry that registered this broker since it started.
     fn has_arrived(&self) -> bool {
         self.registered_at.is_some_and(|at| self.core.image().version >= at)
     }
 
-    /// One step; true when the broker has arrived.
+    /// Runs one step of the bootstrap loop. Returns true once the broker has joined.
     async fn step(&mut self) -> Result<bool, String> {
         self.check_cluster().await?;
         match (self.registered_at, self.core.is_initialized().await) {
@@ -171,7 +178,8 @@ impl Journey {
         }
         let arrived = self.has_arrived();
         if arrived {
-            // The image is newer than at the first look: the data directory belongs to its cluster before anyone relies on it.
+            // The image has advanced since the first check. Bind the data directory to the cluster before
+            // anything relies on it.
             self.check_cluster().await?;
         }
         Ok(arrived)
@@ -193,7 +201,7 @@ impl Journey {
         Err(other_cluster(own, image.cluster_id))
     }
 
-    /// The metadata group has a log here: find its leader, and register if anything changed.
+    /// Handles a broker that has a local metadata log: finds the metadata leader and registers with it.
     async fn come_back(&mut self) -> Result<(), String> {
         let core = self.core.clone();
         if self.began.elapsed() >= CALLED_WITHIN
@@ -232,7 +240,8 @@ impl Journey {
         }
     }
 
-    /// Stands for election if nobody else does: at once as the only voter, else after a while in the order of ids.
+    /// Starts an election while there is no leader: immediately if this broker is the only voter, otherwise
+    /// after a delay that depends on its rank in id order.
     async fn stand(&mut self) {
         let Some(status) = self.core.status() else { return };
         let me = self.core.replica();
@@ -246,27 +255,31 @@ impl Journey {
         let since = self.stood.unwrap_or(self.began);
         if (alone && self.stood.is_none()) || since.elapsed() >= STAND_AFTER * steps {
             self.stood = Some(Instant::now());
-            // A pre-vote first, unless there is nobody to ask: terms must not rise while no quorum is there.
+            // Use a pre-vote unless this is the only voter, so that the term does not increase while there is
+            // no quorum.
             if let Err(error) = self.core.group.trigger().elect(!alone).await {
                 tracing::warn!(error = %error, "failed to start a metadata leader election");
             }
         }
     }
 
-    /// First command of a cluster, by whoever leads it first.
+    /// Proposes `FormCluster`, the first command of a new cluster. Runs on the first metadata leader.
     async fn form(&mut self) -> Result<(), String> {
         let core = self.core.clone();
         let image = core.image();
-        // The founders stand in the first entry of the log: before it is applied nobody can tell what they all understand.
+        // The initial voters are stored in the first log entry. Their common feature level cannot be
+        // determined until that entry is applied.
         if image.metadata_voters.is_empty() {
             return Ok(());
         }
-        // A data directory has the id of a formed cluster only, or of one that an older build was about to found. A founder
-        // that heard of the agreement by the log alone may draw one: the group is what was agreed upon, and there is one.
+        // A data directory only stores the id of a formed cluster, or of one that an older build was about to
+        // bootstrap. An initial voter that learned of the bootstrap only through the log may generate a new
+        // id. This is safe because the brokers agreed on the Raft group, and there is only one such group.
         let agreed = core.birth().await.map(|birth| birth.cluster_id);
         let cluster_id = core.cluster_id().await.or(agreed).unwrap_or_else(|| core.seams.random.uuid());
         let name = core.config.cluster_name.clone();
-        // Its founders have just greeted each other: the cluster begins at the newest level, before it has anything.
+        // The initial voters have just exchanged handshakes, so the still empty cluster starts at the highest
+        // feature level that they all support.
         let levels = core.levels();
         let raise = level::raise_unused(&image, |broker| levels.get(&broker).copied());
         let level = match raise {
@@ -286,7 +299,7 @@ impl Journey {
         Ok(())
     }
 
-    /// No log here: join a cluster, or found one.
+    /// Handles a broker without a local metadata log: joins an existing cluster or bootstraps a new one.
     async fn come_in(&mut self) -> Result<(), String> {
         let core = self.core.clone();
         self.greet().await?;
@@ -314,7 +327,8 @@ impl Journey {
         let company = self.round.company(&core, birth.as_ref().map(|birth| birth.cluster_id));
         let here = company.all();
         let enough = match &birth {
-            // It was agreed upon, or nearly: its founders bring it to its end.
+            // A bootstrap record was accepted and may already be chosen, so its initial voters must complete
+            // the bootstrap.
             Some(birth) => birth.has_majority(|founder| company.has(founder)),
             None => here.len() >= core.founders_wanted(),
         };
@@ -342,7 +356,8 @@ impl Journey {
         Ok(())
     }
 
-    /// Founds a cluster with those who are here, when it is this broker's turn.
+    /// Tries to bootstrap a cluster with the available peers, once the brokers ranked before this one have
+    /// had time to try.
     async fn found(&mut self, company: &Company) -> Result<(), String> {
         let me = self.core.me();
         let before = company.all().into_iter().filter(|broker| self.is_guest || *broker < me).count();
@@ -361,7 +376,7 @@ impl Journey {
         Ok(())
     }
 
-    /// Tells what this broker waits for, once.
+    /// Records what this broker is waiting for, and logs it if it has changed.
     fn wait_for(&mut self, what: String) {
         if self.waits != what {
             tracing::info!(waits_for = what, "waiting to join the cluster");
@@ -370,7 +385,7 @@ impl Journey {
         }
     }
 
-    /// Asks a member to register this broker.
+    /// Sends a join request to the cluster member at `addr`.
     async fn join(&mut self, addr: &str) -> Result<(), String> {
         let core = &self.core;
         let request = Request::Join { broker: core.registration(), forwarded: false };
@@ -404,7 +419,8 @@ impl Journey {
         Ok(())
     }
 
-    /// Greets everybody who could know a cluster, or found one, and keeps what they say.
+    /// Runs a discovery round against all brokers that may belong to a cluster or help to bootstrap one, and
+    /// stores the results.
     async fn greet(&mut self) -> Result<(), String> {
         if self.greeted.is_some_and(|at| at.elapsed() < GREET_EVERY) {
             return Ok(());
@@ -434,7 +450,7 @@ impl Journey {
         self.note_refusals()
     }
 
-    /// The address that this broker tells the others must lead to it, not to somebody else.
+    /// Fails if this broker's advertised address has reached a different broker for `REJECTION_TIMEOUT`.
     fn note_own_address(&mut self, own: &str) -> Result<(), String> {
         let reason = match self.round.at(own) {
             Some(Reply::Other(known)) => format!("broker {} responds at that address", known.broker.id),
@@ -457,7 +473,8 @@ impl Journey {
         ))
     }
 
-    /// Nobody who answers wants this broker, and that for a while: starting is no use, and its reason is told.
+    /// Fails with the rejection reason if every responding broker has rejected this one for
+    /// `REJECTION_TIMEOUT`.
     fn note_refusals(&mut self) -> Result<(), String> {
         let Some(reason) = self.round.refusal() else {
             self.refused_since = None;

@@ -1,4 +1,4 @@
-//! Which brokers carry the replicas of new partitions.
+//! Selects the brokers that are eligible to host the replicas of new partitions.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -6,16 +6,18 @@ use std::sync::Arc;
 use super::image::{BrokerEntry, MetadataImage};
 use super::level;
 
-/// Brokers for partitions of `factor` replicas; fewer than that if there are not enough.
+/// Returns the candidate brokers for partitions with `factor` replicas. The result has fewer than `factor`
+/// brokers if there are not enough.
 ///
-/// Those that are alive, as long as they suffice. Otherwise brokers that are away fill the gaps, if a majority of the replicas is
-/// there to begin with: a topic that is made while a broker restarts would lack a replica for good.
+/// Only live, non-draining brokers are used if there are enough of them. Otherwise fenced brokers make up the
+/// difference, provided that a majority of the replicas would be on live brokers. Without this, a topic
+/// created during a broker restart would permanently lack a replica.
 pub fn carriers(image: &MetadataImage, factor: u32) -> Vec<&Arc<BrokerEntry>> {
     let factor = usize::try_from(factor).unwrap_or(usize::MAX);
     let (mut chosen, others): (Vec<_>, Vec<_>) = image.brokers.values().partition(|one| one.is_eligible());
     if chosen.len() < factor && factor / 2 < chosen.len() && image.feature_level >= level::SECOND {
         let mut away: Vec<_> = others.into_iter().filter(|broker| !broker.draining).collect();
-        // Who was there last is the likeliest to come back.
+        // The most recently fenced brokers are the most likely to return.
         away.sort_by_key(|broker| (Reverse(broker.since_ms), broker.id));
         away.truncate(factor - chosen.len());
         chosen.extend(away);
@@ -23,7 +25,7 @@ pub fn carriers(image: &MetadataImage, factor: u32) -> Vec<&Arc<BrokerEntry>> {
     chosen
 }
 
-/// The most replicas that a new partition can have, up to `wanted`.
+/// Returns the highest replication factor that a new partition can have, up to `requested`.
 pub fn factor(image: &MetadataImage, wanted: u32) -> u32 {
     let is_possible =
         |factor: &u32| carriers(image, *factor).len() >= usize::try_from(*factor).unwrap_or(usize::MAX);

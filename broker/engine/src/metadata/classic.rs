@@ -1,7 +1,9 @@
-//! Coordinates groups of Kafka's classic protocol on the leader of the metadata group: gives their state machines the calls, the time and
-//! their stored past, has stored what they order, and answers the calls that wait.
+//! The coordinator for groups that use Kafka's classic protocol. It runs on the metadata leader, drives each
+//! group's state machine with requests, clock ticks and restored state, persists the resulting changes, and
+//! completes pending requests.
 //!
-//! Nobody passes a call on: a client asks for the coordinator and goes there. One look every 100 ms serves all members of all groups.
+//! Requests are never forwarded: clients look up the coordinator and connect to it. A single 100 ms tick
+//! serves all members of all groups.
 
 pub(crate) mod table;
 
@@ -24,44 +26,44 @@ use crate::group::classic::{JoinCall, LeaveCall, StoredChange, SyncCall};
 
 use table::{Queued, Table};
 
-/// Pause between two looks at the clock.
+/// Interval between two clock ticks.
 const LOOK: Duration = Duration::from_millis(100);
-/// The same while there are no groups, or another broker leads.
+/// Tick interval while there are no groups or another broker is the leader.
 const LOOK_IDLE: Duration = Duration::from_millis(500);
-/// Changes that are stored together.
+/// Maximum number of group changes in one proposal.
 const STORED_AT_ONCE: usize = 256;
-/// One proposal.
+/// Timeout for one proposal.
 const LIMIT: Duration = Duration::from_secs(5);
-/// Pause before another attempt.
+/// Backoff before retrying a proposal.
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// A call that waits for others.
+/// A classic protocol request whose response may have to wait for other members.
 #[derive(Debug)]
 pub enum ClassicCall {
-    /// Somebody joins.
+    /// A `JoinGroup` request.
     Join(JoinCall),
-    /// A member asks what to do.
+    /// A `SyncGroup` request: a member asks for its assignment.
     Sync(SyncCall),
-    /// Members leave.
+    /// A `LeaveGroup` request for one or more members.
     Leave(Vec<LeaveCall>),
 }
 
-/// A member as it says who it is.
+/// The identity that a group member sends with its requests.
 #[derive(Debug, Clone)]
 pub struct ClassicIdentity {
-    /// Its id.
+    /// The member id.
     pub member: MemberId,
-    /// Its `group.instance.id`.
+    /// The member's `group.instance.id`, if it is a static member.
     pub instance: Option<String>,
-    /// The generation that it was told.
+    /// The group generation that the member last received.
     pub generation: i32,
 }
 
-/// The table, brought up to the present time and term.
+/// Locks the group table and updates it to the current time and Raft term.
 ///
 /// # Errors
-/// `NotCoordinator`, or `CoordinatorLoading` while this broker has not applied what earlier leaders committed. Calls of an earlier term
-/// are answered then.
+/// `NotCoordinator` if this broker is not the metadata leader, or `CoordinatorLoading` until it has applied
+/// everything that earlier leaders committed. In both cases, pending requests from an earlier term fail.
 pub(super) fn enter(core: &Core) -> Result<MutexGuard<'_, Table>, ApiError> {
     let leads = core.leads();
     let begun = leases::begin(core);
@@ -85,7 +87,8 @@ pub(super) fn enter(core: &Core) -> Result<MutexGuard<'_, Table>, ApiError> {
     Ok(table)
 }
 
-/// Runs until the token ends it; does nothing while another broker leads.
+/// Runs the coordinator loop until `token` is cancelled. It does nothing while another broker is the metadata
+/// leader.
 pub(crate) async fn run(core: Arc<Core>, token: CancellationToken) {
     loop {
         let idle = locked(&core.classic.table).groups.is_empty();
@@ -117,7 +120,8 @@ pub(crate) async fn run(core: Arc<Core>, token: CancellationToken) {
     }
 }
 
-/// Has orders stored, in their order. One batch at a time: whatever comes meanwhile travels in the next one.
+/// Persists a batch of group changes in order. Only one batch is in flight at a time, and changes that arrive
+/// meanwhile go into the next batch.
 async fn store(core: &Core, term: u64, orders: Vec<Queued>) {
     let time_ms = core.now_ms();
     let command = |queued: &Queued| {
@@ -138,9 +142,10 @@ async fn store(core: &Core, term: u64, orders: Vec<Queued>) {
                     .collect();
             }
             Attempt::Refused(error) => break vec![Err(error); orders.len()],
-            // The same again does no harm: nothing of these groups is stored in between.
+            // Retrying is safe because no other change to these groups is persisted in between.
             Attempt::NotLeader | Attempt::Unknown(_) => {
-                // While no majority answers, this broker may still lead.
+                // This broker may still be the leader even though no quorum responds, so check whether the
+                // term has ended.
                 drop(enter(core));
                 if locked(&core.classic.table).term != term {
                     return;

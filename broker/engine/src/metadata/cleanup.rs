@@ -1,22 +1,23 @@
-//! What becomes of a topic's old records: they are deleted, compacted, or both.
+//! A topic's cleanup policy: whether old records are deleted, compacted, or both.
 
 use std::collections::BTreeSet;
 
-/// Whether old records are deleted, or all but the newest of each key.
+/// Key of the setting that selects deletion of old records, log compaction, or both.
 pub const CLEANUP_POLICY: &str = "cleanup_policy";
-/// Part of a partition that has to be new before it is compacted again.
+/// Key of the setting for the fraction of a partition that must be uncompacted before it is compacted again.
 pub const DIRTY_RATIO: &str = "min_cleanable_dirty_ratio";
-/// How long a deletion stays readable after all replicas have compacted what it deletes.
+/// Key of the setting for how long a tombstone stays readable after all replicas have compacted the records
+/// that it deletes.
 pub const DELETE_RETENTION_MS: &str = "delete_retention_ms";
-/// How old records have to be before they are compacted.
+/// Key of the setting for the minimum age of a record before it can be compacted.
 pub const COMPACTION_LAG_MS: &str = "min_compaction_lag_ms";
-/// Age at which a record makes a round of compaction due, whatever the dirty ratio. Stored in a label: see
-/// [`super::topic_config::kafka`].
+/// Key of the setting for the record age that triggers compaction regardless of the dirty ratio. It is stored
+/// in a label; see [`super::topic_config::kafka`].
 pub const MAX_COMPACTION_LAG_MS: &str = "max_compaction_lag_ms";
 /// Value of [`MAX_COMPACTION_LAG_MS`] that sets no deadline.
 pub const NO_MAX_LAG: &str = "none";
 
-/// What a topic has that nobody told otherwise.
+/// Default values of the cleanup settings.
 pub const DEFAULTS: [(&str, &str); 5] = [
     (CLEANUP_POLICY, "delete"),
     (DIRTY_RATIO, "0.5"),
@@ -25,12 +26,12 @@ pub const DEFAULTS: [(&str, &str); 5] = [
     (MAX_COMPACTION_LAG_MS, NO_MAX_LAG),
 ];
 
-/// A topic's rules for its old records.
+/// The parsed cleanup settings of a topic.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Cleanup {
-    /// They go once they are old, or too many.
+    /// Whether records are deleted when they exceed the retention time or size.
     pub deletes: bool,
-    /// Of each key only the newest stays.
+    /// Whether the topic is compacted, which keeps only the latest record of each key.
     pub compacts: bool,
     /// See [`DIRTY_RATIO`]; from 0 to 1.
     pub dirty_ratio: f64,
@@ -41,7 +42,7 @@ pub struct Cleanup {
 }
 
 impl Cleanup {
-    /// The rules of a topic with these overridden settings.
+    /// Builds the policy from a topic's overridden settings, using defaults for the rest.
     pub fn of(overridden: &BTreeSet<String>) -> Self {
         let [policy, ratio, retention, lag, _] =
             DEFAULTS.map(|(key, default)| value(overridden, key).unwrap_or(default));
@@ -55,18 +56,18 @@ impl Cleanup {
         }
     }
 
-    /// True if records go that would stay with other rules.
+    /// Returns true if this policy enables deletion or compaction that `other` does not.
     pub fn removes_more_than(&self, other: &Self) -> bool {
         self.deletes && !other.deletes || self.compacts && !other.compacts
     }
 }
 
-/// The value of a setting that stands among a topic's overridden ones.
+/// Looks up the value of `key` in a topic's overridden settings.
 pub fn value<'a>(overridden: &'a BTreeSet<String>, key: &str) -> Option<&'a str> {
     overridden.iter().find_map(|entry| entry.strip_prefix(key)?.strip_prefix('='))
 }
 
-/// A value as it is stored, and what is taken if it does not fit.
+/// Validates a setting's value and returns its stored form. The error describes the expected format.
 pub(super) fn read(
     key: &str,
     text: &str,

@@ -1,68 +1,70 @@
-//! Bytes of the metadata group: entries, snapshots and forwarded requests, each an envelope of its own kind.
+//! Binary encoding of metadata log entries, snapshots and peer RPCs. Each payload is wrapped in an envelope
+//! that identifies its kind.
 
 use raft_store::codec::{self, CodecError};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-/// Version of every payload below; a new one gets a number of its own and is gated by the feature level.
+/// Format version of all payloads below. A new format needs a new version number and must be gated by the
+/// feature level.
 pub(crate) const VERSION: u8 = 1;
 
-/// Kind of an entry: a list of commands.
+/// Envelope kind of a log entry, which is a list of commands.
 pub(crate) const COMMANDS: u8 = 1;
-/// Kind of a snapshot.
+/// Envelope kind of a snapshot.
 pub(crate) const SNAPSHOT: u8 = 2;
-/// Kind of a request between brokers.
+/// Envelope kind of a request between brokers.
 pub(crate) const REQUEST: u8 = 4;
-/// Kind of the answer to one.
+/// Envelope kind of a response between brokers.
 pub(crate) const ANSWER: u8 = 5;
-/// Kind of a part of a snapshot that holds consumer groups.
+/// Envelope kind of a snapshot section with consumer groups.
 pub(crate) const GROUPS: u8 = 6;
-/// Kind of the part of a snapshot that holds the registered starts of brokers.
+/// Envelope kind of the snapshot section with the registered broker starts.
 pub(crate) const STARTS: u8 = 7;
-/// Kind of what a broker promised to those who want to found a cluster.
+/// Envelope kind of a broker's Paxos acceptor state for cluster bootstrap.
 pub(crate) const PROMISES: u8 = 8;
-/// Kind of one field that a structure gained later.
+/// Envelope kind of a single tagged field.
 pub(crate) const FIELD: u8 = 9;
-/// Kind of the part of a snapshot that holds such fields of stored things.
+/// Envelope kind of the snapshot section with the tagged fields of stored structures.
 pub(crate) const GAINED: u8 = 10;
-/// Kind of a part of a snapshot that holds a queue.
+/// Envelope kind of a snapshot section with one queue.
 pub(crate) const QUEUE: u8 = 11;
-/// Kind of a part with what the cluster keeps for its security.
+/// Envelope kind of a snapshot section with security entries.
 pub(crate) const SECURED: u8 = 12;
-/// Kind of the part of a snapshot that says which replicas were given up.
+/// Envelope kind of the snapshot section with the fenced replicas.
 pub(crate) const BARRED: u8 = 13;
-/// Kind of a part with the orders of operators, and with the data directories of removed brokers.
+/// Envelope kind of a snapshot section with operator jobs and the data directories of removed brokers.
 pub(crate) const JOBS: u8 = 14;
-/// Kind of a part of a snapshot with members of consumer groups that speak Kafka's classic protocol.
+/// Envelope kind of a snapshot section with the members of classic protocol groups.
 pub(crate) const CLASSIC: u8 = 15;
 
-/// Kind of a part of a snapshot with transactions of producers.
+/// Envelope kind of a snapshot section with producer transactions.
 pub(crate) const TRANSACTIONS: u8 = 16;
 
-/// Encodes a value as `kind`.
+/// Encodes `value` in an envelope of the given kind.
 ///
 /// # Errors
-/// [`CodecError::TooLong`] above 16 MiB.
+/// [`CodecError::TooLong`] if the encoded value exceeds 16 MiB.
 pub(crate) fn encode<T: Serialize>(kind: u8, value: &T) -> Result<Vec<u8>, CodecError> {
     codec::encode(kind, VERSION, value)
 }
 
-/// Kind of an envelope.
+/// Returns the kind of the envelope in `bytes`.
 ///
 /// # Errors
-/// [`DecodeError::Codec`] if it is none.
+/// [`DecodeError::Codec`] if `bytes` is not a valid envelope.
 pub(crate) fn kind(bytes: &[u8]) -> Result<u8, DecodeError> {
-    // None has this one, and the refusal names the right one.
+    // No envelope has kind 0, so opening fails with an error that contains the actual kind.
     match codec::open(bytes, 0) {
         Err(CodecError::Kind { found, .. }) => Ok(found),
         opened => opened.map(|_| 0).map_err(Into::into),
     }
 }
 
-/// Decodes a value of `kind`.
+/// Decodes a value from an envelope of the given kind.
 ///
 /// # Errors
-/// [`DecodeError`]; a version that this build does not know is not guessed at.
+/// [`DecodeError`] if the bytes are invalid or have a version that this build does not support.
 pub(crate) fn decode<T: DeserializeOwned>(kind: u8, bytes: &[u8]) -> Result<T, DecodeError> {
     let envelope = codec::open(bytes, kind)?;
     if envelope.version != VERSION {
@@ -71,22 +73,22 @@ pub(crate) fn decode<T: DeserializeOwned>(kind: u8, bytes: &[u8]) -> Result<T, D
     Ok(envelope.decode()?)
 }
 
-/// Why bytes were not understood.
+/// An error from decoding metadata.
 #[derive(Debug, thiserror::Error)]
 pub enum DecodeError {
-    /// Damaged, or something else.
+    /// The bytes are corrupt or of a different kind.
     #[error(transparent)]
     Codec(#[from] CodecError),
     /// Written by a newer version of the software.
     #[error("unsupported format version {found}: this build supports version {VERSION}")]
     Version {
-        /// Its version.
+        /// The version in the envelope.
         found: u8,
     },
-    /// Well-formed, but its parts contradict each other.
+    /// The data is well-formed, but its sections are inconsistent with each other.
     #[error("inconsistent metadata: {0}")]
     Contradiction(&'static str),
-    /// The membership in it is damaged.
+    /// The encoded Raft membership is corrupt.
     #[error("the Raft membership is corrupt")]
     Membership(#[source] raft_store::entry::EntryError),
 }

@@ -1,6 +1,6 @@
-//! What the metadata group is asked to do, and what it answers.
+//! The commands of the metadata state machine, and their replies.
 //!
-//! Variants and fields are only ever appended: their order is the stored format, kept by golden bytes in the tests.
+//! Variants and fields may only be appended. Their order is the storage format, which golden tests verify.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -25,92 +25,94 @@ use crate::group::{GroupCommand, GroupReply};
 use crate::queue::{Queue, QueueId};
 use crate::transaction::{TransactionCommand, TransactionReply};
 
-/// A new topic, with everything settled but where its replicas go.
+/// The parameters of a new topic. The state machine decides only the replica placement.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CreateTopic {
-    /// Identity, drawn by the proposer: a retry carries the same one and finds its own topic.
+    /// The topic id. The proposer generates it, so that a retry can recognize the topic that it already
+    /// created.
     pub id: TopicId,
-    /// Name.
+    /// The topic name.
     pub name: String,
     /// Number of partitions.
     pub partitions: u32,
-    /// Replicas of each.
+    /// Number of replicas per partition.
     pub replication_factor: u32,
-    /// Settings, defaults of the proposing broker filled in.
+    /// The topic settings, including the defaults of the proposing broker.
     pub config: TopicConfig,
-    /// Canonical names of the settings that were given.
+    /// Canonical names of the settings that were set explicitly.
     pub overridden: BTreeSet<String>,
-    /// The brokers' time. Unit: ms since 1970.
+    /// Cluster time, as Unix time in milliseconds.
     pub time_ms: i64,
 }
 
-/// A change of a topic, all of it or nothing.
+/// An atomic update of a topic's settings and attributes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChangeTopic {
     /// The topic.
     pub id: TopicId,
-    /// Settings to put in place.
+    /// Settings to override.
     pub set: Vec<TopicSetting>,
-    /// Settings that go back to their default, with that default.
+    /// Settings to reset, each with its default value.
     pub reset: Vec<TopicSetting>,
-    /// Labels, and whether it is protected.
+    /// Changes to the labels and to deletion protection.
     pub marks: MarksChange,
 }
 
-/// A replica leads its partition since an epoch.
+/// Reports that a replica became the leader of its partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaderReport {
-    /// The partition's group.
+    /// The partition's Raft group.
     pub group: RaftGroupId,
     /// The leader.
     pub replica: ReplicaId,
-    /// Its epoch.
+    /// The leader epoch.
     pub epoch: LeaderEpoch,
 }
 
-/// The replicas in sync as a leader sees them.
+/// A partition leader's report of the in-sync replicas (ISR).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IsrReport {
-    /// The partition's group.
+    /// The partition's Raft group.
     pub group: RaftGroupId,
-    /// The leader that saw it.
+    /// The reporting leader.
     pub leader: ReplicaId,
-    /// Its epoch; a report of an older one is stale.
+    /// The leader epoch. A report from an older epoch is stale.
     pub epoch: LeaderEpoch,
-    /// Replicas in sync, with the leader.
+    /// The in-sync replicas, including the leader.
     pub isr: Vec<ReplicaId>,
 }
 
-/// A queue as it is stored and sent.
+/// The serialized form of a queue, used in commands and snapshots.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoredQueue {
-    /// The group's name.
+    /// The queue name, which is a group id.
     pub name: GroupId,
-    /// Identity, drawn by the proposer: a retry carries the same one and finds its own queue.
+    /// The queue id. The proposer generates it, so that a retry can recognize the queue that it already
+    /// created.
     pub id: QueueId,
-    /// Counts its changes, from 1.
+    /// Starts at 1 and increases with every update.
     pub version: u64,
-    /// The brokers' time when it was created. Unit: ms since 1970.
+    /// Cluster time at creation, as Unix time in milliseconds.
     pub created_ms: i64,
-    /// Its settings, as JSON.
+    /// The queue settings, as JSON.
     pub settings: SecretText,
 }
 
 impl StoredQueue {
-    /// For storage.
+    /// Converts a queue to its serialized form.
     ///
     /// # Errors
-    /// Never in practice: settings are plain values.
+    /// If the settings cannot be serialized, which does not happen in practice because they are plain values.
     pub fn new(queue: &Queue) -> Result<Self, serde_json::Error> {
         let settings = SecretText(serde_json::to_string(&queue.settings)?);
         let Queue { id, name, version, created_ms, .. } = queue;
         Ok(Self { name: name.clone(), id: *id, version: *version, created_ms: *created_ms, settings })
     }
 
-    /// The queue.
+    /// Converts the serialized form back to a queue.
     ///
     /// # Errors
-    /// If its settings are none.
+    /// If the settings are not valid JSON queue settings.
     pub fn read(&self) -> Result<Queue, serde_json::Error> {
         let settings = serde_json::from_str(&self.settings.0)?;
         let Self { name, id, version, created_ms, .. } = self;
@@ -118,48 +120,48 @@ impl StoredQueue {
     }
 }
 
-/// One change of the cluster's state.
+/// A replicated change to the cluster metadata.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command {
-    /// First command of a cluster: its identity.
+    /// Sets the cluster's identity. This is the first command of every cluster.
     FormCluster {
-        /// The cluster.
+        /// The cluster id.
         cluster_id: Uuid,
-        /// Its name.
+        /// The cluster name.
         name: String,
     },
-    /// A broker joins, or comes back with new addresses or a new disk.
+    /// Registers a broker that joins, or that returns with new addresses or a new disk.
     RegisterBroker {
-        /// What it says of itself.
+        /// The broker's registration.
         broker: BrokerRegistration,
-        /// The brokers' time. Unit: ms since 1970.
+        /// Cluster time, as Unix time in milliseconds.
         time_ms: i64,
     },
-    /// A broker is believed dead: it leaves the ISR and leads nothing.
+    /// Fences a broker that is considered dead. It is removed from all ISRs and loses its leaderships.
     FenceBroker {
         /// The broker.
         broker: BrokerId,
-        /// The disk that was seen dead; a later one is not fenced by this.
+        /// The incarnation (data directory) that was detected as dead. A later incarnation is not fenced.
         incarnation: Uuid,
-        /// The brokers' time. Unit: ms since 1970.
+        /// Cluster time, as Unix time in milliseconds.
         time_ms: i64,
     },
-    /// A broker is back.
+    /// Unfences a broker that is alive again.
     UnfenceBroker {
         /// The broker.
         broker: BrokerId,
-        /// The disk that was seen alive.
+        /// The incarnation (data directory) that was detected as alive.
         incarnation: Uuid,
-        /// The brokers' time. Unit: ms since 1970.
+        /// Cluster time, as Unix time in milliseconds.
         time_ms: i64,
     },
-    /// A broker shall (not) get new replicas.
+    /// Sets whether a broker is draining. A draining broker receives no new replicas.
     SetDraining {
         /// The broker.
         broker: BrokerId,
-        /// True = drain.
+        /// True to start draining, false to stop.
         draining: bool,
-        /// The brokers' time. Unit: ms since 1970.
+        /// Cluster time, as Unix time in milliseconds.
         time_ms: i64,
     },
     /// Creates a topic.
@@ -168,10 +170,10 @@ pub enum Command {
     DeleteTopic {
         /// The topic.
         id: TopicId,
-        /// The brokers' time. Unit: ms since 1970.
+        /// Cluster time, as Unix time in milliseconds.
         time_ms: i64,
     },
-    /// Removes the data of a deleted topic for good.
+    /// Permanently removes the data of a deleted topic.
     PurgeTopic {
         /// The topic.
         id: TopicId,
@@ -180,55 +182,56 @@ pub enum Command {
     AlterTopic {
         /// The topic.
         id: TopicId,
-        /// Settings to put in place.
+        /// Settings to override.
         set: Vec<TopicSetting>,
-        /// Settings that go back to their default, with that default.
+        /// Settings to reset, each with its default value.
         reset: Vec<TopicSetting>,
     },
-    /// Grows a topic.
+    /// Adds partitions to a topic.
     AddPartitions {
         /// The topic.
         id: TopicId,
-        /// How many it shall have.
+        /// The new total number of partitions.
         total: u32,
     },
-    /// Who leads which partitions.
+    /// Records the current leaders of partitions.
     ReportLeaders(Vec<LeaderReport>),
-    /// Who is in sync in which partitions.
+    /// Records the in-sync replicas of partitions.
     ReportIsr(Vec<IsrReport>),
-    /// Begins to replace a replica by a fresh one.
+    /// Starts replacing a replica with a new one.
     ReplaceReplica {
-        /// The partition's group.
+        /// The partition's Raft group.
         group: RaftGroupId,
-        /// The replica to go.
+        /// The replica to replace.
         old: ReplicaId,
-        /// Where the fresh one goes; may be the same broker.
+        /// The broker for the new replica. It may be the broker of the old replica.
         to: BrokerId,
     },
-    /// The membership change is committed in the partition's group: the old replica is gone.
+    /// Completes a replacement after the partition's Raft group has committed the membership change. Removes
+    /// the old replica.
     CompleteReplace {
-        /// The partition's group.
+        /// The partition's Raft group.
         group: RaftGroupId,
-        /// The fresh replica.
+        /// The new replica.
         new: ReplicaId,
     },
-    /// Gives a replacement up; the fresh replica is not used any more.
+    /// Cancels a replacement and discards the new replica.
     CancelReplace {
-        /// The partition's group.
+        /// The partition's Raft group.
         group: RaftGroupId,
-        /// The fresh replica.
+        /// The new replica.
         new: ReplicaId,
     },
-    /// Names another replica to initialise a group whose first choice is down.
+    /// Designates another replica to initialize a Raft group whose current initializer is down.
     SetInitializer {
-        /// The partition's group.
+        /// The partition's Raft group.
         group: RaftGroupId,
         /// The replica.
         replica: ReplicaId,
     },
-    /// Hands out producer ids, never to be given again.
+    /// Allocates a block of producer ids. Ids are never reused.
     AllocateProducerIds {
-        /// How many.
+        /// Number of ids to allocate.
         count: u32,
     },
     /// Changes a consumer group.
@@ -238,219 +241,225 @@ pub enum Command {
         /// The change.
         command: GroupCommand,
     },
-    /// Raises the feature level; one at or below the present level changes nothing. Only ever proposed once every broker
-    /// knows that level: see [`super::level`].
+    /// Raises the feature level. A level at or below the current one has no effect. It is only proposed once
+    /// every broker supports the level; see [`super::level`].
     RaiseLevel {
         /// The new level.
         level: u32,
     },
-    /// A broker tells the starts that its data directory remembers; the last one is registered. Refused if the directory
-    /// lacks the one that was registered before: see [`raft_store::Starts`].
+    /// Reports the start history in a broker's data directory and registers the latest start. It is rejected
+    /// if the history lacks the previously registered start; see [`raft_store::Starts`].
     RegisterStart {
         /// The broker.
         broker: BrokerId,
-        /// Its data directory.
+        /// The broker's incarnation (data directory id).
         incarnation: Uuid,
-        /// Number of the first start.
+        /// Sequence number of the first start in `tokens`.
         first: u64,
-        /// Tokens of the starts from that one on.
+        /// The tokens of consecutive starts, beginning with start number `first`.
         tokens: Vec<u64>,
     },
-    /// As [`Command::RegisterBroker`], with what a registration gained since.
+    /// Like [`Command::RegisterBroker`], with tagged fields.
     Register {
-        /// What the broker says of itself.
+        /// The broker's registration.
         broker: BrokerRegistration,
-        /// What else it says: see [`super::image::BrokerEntry::gained`].
+        /// The registration's tagged fields; see [`super::image::BrokerEntry::tagged_fields`].
         gained: Fields,
-        /// The brokers' time. Unit: ms since 1970.
+        /// Cluster time, as Unix time in milliseconds.
         time_ms: i64,
     },
-    /// Creates a queue, or changes the one that has the version before this one's.
+    /// Creates a queue, or updates it if its current version immediately precedes the given one.
     PutQueue(StoredQueue),
     /// Deletes a queue.
     DropQueue {
-        /// Its name.
+        /// The queue name.
         name: GroupId,
-        /// Its identity: another queue of the name stays.
+        /// The queue id. A different queue with the same name is not deleted.
         id: QueueId,
     },
-    /// Changes what the cluster keeps for its security, all of it or nothing.
+    /// Atomically updates security entries, such as users, ACLs and API keys.
     Secure(Vec<SecuredText>),
-    /// Gives a deleted topic its name back, unless another topic has it by now.
+    /// Restores a deleted topic under its original name, unless another topic has taken that name.
     UndeleteTopic {
         /// The topic.
         id: TopicId,
-        /// The brokers' time. Unit: ms since 1970.
+        /// Cluster time, as Unix time in milliseconds.
         time_ms: i64,
     },
-    /// A partition lost its majority for good and goes on with one replica; the others are given up. Since level 10.
+    /// Unclean recovery of a partition that permanently lost its quorum: keeps one replica and fences the
+    /// others. Requires feature level 10.
     RecoverReplica {
-        /// The partition's group.
+        /// The partition's Raft group.
         group: RaftGroupId,
-        /// The replica that stays.
+        /// The replica to keep.
         survivor: ReplicaId,
-        /// All replicas as the proposer saw them: whoever decided on another state of affairs is refused.
+        /// The replicas that the proposer saw. The command is rejected if they differ from the current ones.
         known: Vec<ReplicaId>,
     },
-    /// Begins to add a replica to a partition.
+    /// Starts adding a replica to a partition.
     PlaceReplica {
-        /// The partition's group.
+        /// The partition's Raft group.
         group: RaftGroupId,
-        /// Where it goes.
+        /// The broker for the new replica.
         to: BrokerId,
     },
-    /// Begins to take a replica from a partition that has others.
+    /// Starts removing a replica from a partition that has more than one.
     DropReplica {
-        /// The partition's group.
+        /// The partition's Raft group.
         group: RaftGroupId,
-        /// The replica to go.
+        /// The replica to remove.
         replica: ReplicaId,
     },
-    /// The membership change is committed in the partition's group: the replica is gone, and none took its place.
+    /// Completes the removal of a replica after the partition's Raft group has committed the membership
+    /// change.
     CompleteDrop {
-        /// The partition's group.
+        /// The partition's Raft group.
         group: RaftGroupId,
         /// The replica.
         replica: ReplicaId,
     },
-    /// Names the replica that leads when all is well.
+    /// Sets the preferred leader of a partition.
     PreferReplica {
-        /// The partition's group.
+        /// The partition's Raft group.
         group: RaftGroupId,
         /// The replica.
         replica: ReplicaId,
     },
-    /// An operator orders something that takes a while.
+    /// Starts a long-running operator job.
     StartJob(StartJob),
-    /// A job is over.
+    /// Ends a job.
     EndJob {
-        /// Its number.
+        /// The job number.
         number: u64,
-        /// How it ended.
+        /// The job's outcome and end time.
         end: JobEnd,
     },
-    /// A broker without replicas leaves the cluster. Its data directory never comes back.
+    /// Removes a broker that hosts no replicas from the cluster. Its data directory can never rejoin.
     RemoveBroker {
         /// The broker.
         broker: BrokerId,
-        /// Its data directory.
+        /// The broker's incarnation (data directory id).
         incarnation: Uuid,
-        /// The brokers' time. Unit: ms since 1970.
+        /// Cluster time, as Unix time in milliseconds.
         time_ms: i64,
     },
-    /// Skips ids of groups, replicas and producers that lost brokers may have handed out. Since level 10.
+    /// Skips Raft group, replica and producer ids that lost brokers may have allocated. Requires feature
+    /// level 10.
     LeaveOutIds {
-        /// How many of each.
+        /// Number of ids of each type to skip.
         count: u64,
     },
-    /// As [`Command::CreateTopic`], with what topics gained since.
+    /// Like [`Command::CreateTopic`], with topic attributes.
     CreateMarkedTopic {
         /// The topic.
         topic: CreateTopic,
-        /// What else there is to it: see [`super::marks`].
+        /// The topic attributes as tagged fields; see [`super::marks`].
         gained: Fields,
     },
-    /// As [`Command::AlterTopic`], with what topics gained since.
+    /// Like [`Command::AlterTopic`], but can also change topic attributes.
     ChangeTopic(ChangeTopic),
-    /// Brings a deleted topic back under a name that no other topic has.
+    /// Restores a deleted topic under a new name, which must not be in use.
     UndeleteTopicAs {
         /// The topic.
         id: TopicId,
-        /// Its name from now on.
+        /// The new name.
         name: String,
-        /// The brokers' time. Unit: ms since 1970.
+        /// Cluster time, as Unix time in milliseconds.
         time_ms: i64,
     },
-    /// A replica that does not vote yet shall not come after all. Refused if the partition has a later leader, who may let it vote.
+    /// Cancels adding a replica that is still a learner. It is rejected if the partition has a newer leader,
+    /// which might promote the replica to voter.
     CancelArrival {
-        /// The partition's group.
+        /// The partition's Raft group.
         group: RaftGroupId,
         /// The replica.
         new: ReplicaId,
-        /// Epoch of the leader who says so.
+        /// The epoch of the leader that requests the cancellation.
         epoch: LeaderEpoch,
     },
-    /// Changes what is known under a producer's transactional id. Since level 11.
+    /// Changes the state of a transactional id. Requires feature level 11.
     Transaction {
         /// The transactional id.
         id: String,
         /// The change.
         command: TransactionCommand,
     },
-    /// Partitions have written down how transactions of these numbers ended. Since level 11.
+    /// Records that partitions have written the commit or abort markers of the transactions with these
+    /// numbers. Requires feature level 11.
     MarkTransactions(Vec<(u64, TopicIdPartition)>),
 }
 
-/// A text of the cluster's security, and the name under which it stands.
+/// A conditional write of one security entry.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SecuredText {
-    /// The name.
+    /// The entry's key.
     pub at: String,
-    /// The text; `None` removes it.
+    /// The new value, or `None` to delete the entry.
     pub text: Option<SecretText>,
-    /// What has to stand there before.
+    /// The condition that the current entry must meet.
     pub expected: Expected,
 }
 
-/// What has to be there for a change to be made.
+/// The condition that a security entry must meet for a write to be applied.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Expected {
-    /// It does not matter.
+    /// The write is unconditional.
     Anything,
-    /// Nothing, or the same.
+    /// The entry must not exist, or must already have the new value.
     Nothing,
-    /// Something.
+    /// The entry must exist.
     Something,
-    /// This text.
+    /// The entry must have exactly this value.
     Is(SecretText),
 }
 
-/// What a command did.
+/// The result of a successfully applied command.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CommandReply {
-    /// It is done, and there is nothing to tell.
+    /// The command was applied and returns no data.
     Done,
-    /// The topic stands in the image from this entry on.
+    /// The topic was created, and is in the image as of this log entry.
     TopicCreated {
         /// The topic.
         id: TopicId,
-        /// Of brokers of an earlier version; what there is to say, the broker says that was asked.
+        /// Only set by brokers of earlier versions. Warnings are generated by the broker that received the
+        /// request.
         warnings: Vec<String>,
     },
-    /// Reports taken and reports that were stale.
+    /// The number of accepted and stale leader or ISR reports.
     Reported {
-        /// Taken, or nothing new.
+        /// Reports that were applied or changed nothing.
         accepted: u32,
-        /// Of an older epoch or an unknown replica.
+        /// Reports from an older epoch or for an unknown replica.
         stale: u32,
     },
-    /// The fresh replica of a replacement.
+    /// A replacement or addition of a replica has started.
     Replacing {
-        /// Its id.
+        /// The id of the new replica.
         new: ReplicaId,
     },
-    /// Producer ids.
+    /// A block of producer ids was allocated.
     ProducerIds {
-        /// The first.
+        /// The first id in the block.
         first: ProducerId,
-        /// How many, one after the other.
+        /// Number of consecutive ids.
         count: u32,
     },
-    /// What a change of a consumer group did.
+    /// The result of a consumer group command.
     Group(GroupReply),
-    /// The job of an order.
+    /// A job was started.
     JobStarted {
-        /// Its number.
+        /// The job number.
         number: u64,
     },
-    /// What a change under a transactional id did.
+    /// The result of a transaction command.
     Transaction(TransactionReply),
 }
 
-/// What one Raft entry of commands did: one result for each command, in order, and the index of the entry.
+/// The results of all commands in one Raft entry, in order, and the entry's index.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, Default)]
 pub struct Replies {
-    /// Raft index of the entry; an image of this version shows what it did.
+    /// Raft index of the entry. An image with at least this version includes its effects.
     pub index: u64,
     /// One result for each command.
     pub results: Vec<Result<CommandReply, MetaError>>,
@@ -463,18 +472,18 @@ impl fmt::Display for Replies {
     }
 }
 
-/// The body of an entry.
+/// Encodes commands as the body of a Raft entry.
 ///
 /// # Errors
-/// If the commands take more than 16 MiB.
+/// If the encoded commands exceed 16 MiB.
 pub fn encode_commands(commands: &[Command]) -> Result<Bytes, CodecError> {
     codec::encode(codec::COMMANDS, &commands).map(Bytes::from)
 }
 
-/// Commands of an entry.
+/// Decodes the commands in the body of a Raft entry.
 ///
 /// # Errors
-/// [`DecodeError`]; what this build does not know is not guessed at.
+/// [`DecodeError`] if the body is invalid or contains anything that this build does not support.
 pub fn decode_commands(body: &[u8]) -> Result<Vec<Command>, DecodeError> {
     codec::decode(codec::COMMANDS, body)
 }
@@ -485,9 +494,11 @@ impl Command {
         Self::Group { id, command: GroupCommand::RecordLoss { at, log_start, time_ms } }
     }
 
-    /// True if proposing the command a second time, after an attempt of unknown outcome, ends in the same state.
+    /// Returns true if proposing the command again after an attempt with an unknown outcome leads to the same
+    /// state.
     ///
-    /// A setting is not such a command: somebody else may have changed it between the two attempts.
+    /// Commands that change settings are not retry-safe, because another client may have changed the setting
+    /// between the two attempts.
     pub fn is_retry_safe(&self) -> bool {
         match self {
             Self::AlterTopic { .. } | Self::ChangeTopic(_) | Self::SetDraining { .. } => false,

@@ -1,5 +1,7 @@
-//! The metadata leader's loop: it looks at the image and its peers, and proposes what is missing. It keeps nothing that
-//! is not in the image: a new leader goes on where the old one stopped.
+//! The controller loop, which runs on the metadata leader. It reconciles the image with the observed state of
+//! the brokers and proposes the necessary changes.
+//!
+//! All durable state is in the image, so a new leader resumes where the previous one stopped.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,24 +22,27 @@ use super::plan::{MemberChange, View, plan};
 use super::proposer::{Attempt, propose_here};
 use crate::raft::{GroupStatus, Verdict};
 
-/// Longest pause between two looks; a change of the image or of a verdict comes sooner.
+/// Maximum interval between two reconciliations. A change of the image or of a peer's liveness triggers one
+/// earlier.
 const LOOK: Duration = Duration::from_millis(500);
-/// Shortest pause between two looks, so that a storm of changes costs little.
+/// Minimum interval between two reconciliations, which limits the cost of a burst of changes.
 const PACE: Duration = Duration::from_millis(20);
-/// A new leader hears of everybody before it calls anybody dead.
+/// How long a new leader waits for heartbeats before it declares any broker dead.
 const SETTLE: Duration = Duration::from_millis(1_500);
-/// A voter of the metadata group that is dead for so long is replaced by another broker, if one has caught up: the next
-/// death may else cost the quorum. Longer than a restart, and not much longer, since the log is short and the exchange cheap.
+/// A metadata voter that has been dead for this long is replaced by a caught-up learner, because another
+/// failure could otherwise cost the quorum. The timeout is only slightly longer than a restart, since the log
+/// is short and replacing a voter is cheap.
 const LONG_AWAY: Duration = Duration::from_secs(10);
-/// So many brokers vote where there are as many: they bear the loss of two.
+/// Minimum number of voters in a cluster with at least this many brokers. Five voters tolerate two failures.
 const MANY_VOTERS: u32 = 5;
-/// The balancer looks at every partition of the cluster. After each look it rests for so many times as long as that took: else every new
-/// topic would cost more than the one before it.
+/// After each run, the balancer idles for this multiple of the run's duration. It scans every partition, so
+/// without the limit each new topic would be more expensive to create than the previous one.
 const RESTS: u32 = 19;
-/// One proposal or membership change.
+/// Timeout for one proposal or membership change.
 const LIMIT: Duration = Duration::from_secs(5);
 
-/// Runs until the token ends it; does nothing while another broker leads.
+/// Runs the controller until `token` is cancelled. It does nothing while another broker is the metadata
+/// leader.
 pub(crate) async fn run(core: Arc<Core>, token: CancellationToken) {
     let mut image = core.shared.topology.subscribe();
     let mut verdicts = core.groups.peers().subscribe();
@@ -63,10 +68,10 @@ pub(crate) async fn run(core: Arc<Core>, token: CancellationToken) {
     }
 }
 
-/// What a leader knows from having been in office for a while.
+/// The controller's in-memory state, which lasts while this broker is the metadata leader.
 struct Term {
     since: Instant,
-    /// When it first saw each dead broker dead.
+    /// When this leader first observed each currently dead broker as dead.
     dead: BTreeMap<BrokerId, Instant>,
     balancer: Balancer,
     balancer_rests: Rest,
@@ -79,13 +84,13 @@ impl Term {
         Self { since, dead: BTreeMap::new(), balancer: Balancer::default(), balancer_rests }
     }
 
-    /// Where replicas go next.
+    /// Runs the balancer, unless its duty cycle limit applies, and returns the commands to propose.
     fn balance(&mut self, core: &Core, image: &Arc<MetadataImage>) -> Vec<Command> {
         let gone = self.dead_for(core.config.replace_after);
         self.balancer_rests.after(|| self.balancer.next(core, image, gone)).unwrap_or_default()
     }
 
-    /// Takes note of who is dead now.
+    /// Updates the set of dead brokers, keeping the time at which each was first observed as dead.
     fn note_dead(&mut self, dead: &BTreeSet<BrokerId>) {
         self.dead.retain(|broker, _| dead.contains(broker));
         dead.iter().for_each(|broker| {
@@ -93,20 +98,21 @@ impl Term {
         });
     }
 
-    /// Who has been dead for so long, as far as this leader saw: after a stop of the whole cluster some brokers start later than
-    /// others, and are not given up for that.
+    /// Returns the brokers that this leader has observed as dead for at least `duration`. Earlier downtime
+    /// does not count, so brokers that start late after a full cluster shutdown are not replaced.
     fn dead_for(&self, long: Duration) -> BTreeSet<BrokerId> {
         self.dead.iter().filter(|(_, since)| since.elapsed() >= long).map(|(broker, _)| *broker).collect()
     }
 }
 
-/// Keeps work that looks at the whole cluster to a small part of the time, however often something changes.
+/// Limits work that scans the whole cluster to a small fraction of the time, no matter how often it is
+/// triggered.
 struct Rest {
     until: Instant,
 }
 
 impl Rest {
-    /// Does the work, and rests after it; `None` while it rests.
+    /// Runs `work` and starts the idle period. Returns `None` without running it during an idle period.
     fn after<T>(&mut self, work: impl FnOnce() -> T) -> Option<T> {
         let began = Instant::now();
         if began < self.until {
@@ -171,18 +177,19 @@ async fn round(core: &Core, term: &mut Term) {
     if let Some(change) = todo.members {
         change_members(core, change).await;
     } else if settled && !status.changing && image.is_leaving(core.me()) {
-        // Another one lets this broker go.
+        // This broker is being removed. Transfer leadership so that the next leader can remove it.
         hand_over(core, LIMIT).await;
     }
 }
 
-/// The number that is configured, and of a cluster that can bear the loss of two brokers as many as that takes.
+/// Returns the target number of metadata voters: the configured number, raised to `LARGE_CLUSTER_VOTERS` if
+/// the cluster has enough brokers to tolerate two failures.
 fn voters_wanted(configured: u32, image: &MetadataImage) -> u32 {
     let staying = image.brokers.keys().filter(|broker| !image.is_leaving(**broker)).count();
     if staying >= MANY_VOTERS as usize { configured.max(MANY_VOTERS) } else { configured }
 }
 
-/// Gives the leadership of the metadata group to another voter that lives, if there is one.
+/// Transfers leadership of the metadata group to the most up-to-date live voter, if there is one.
 pub(crate) async fn hand_over(core: &Core, deadline: Duration) {
     let Some(status) = core.status().filter(GroupStatus::is_leader) else { return };
     let peers = core.groups.peers();
@@ -201,7 +208,7 @@ pub(crate) async fn hand_over(core: &Core, deadline: Duration) {
     }
 }
 
-/// The voters that a change of members leads to while the old ones still decide with them.
+/// Returns the new voter set if the metadata group is in joint consensus.
 fn joint(core: &Core) -> Option<BTreeSet<u64>> {
     let metrics = core.group.metrics();
     let now = metrics.borrow_watched();
@@ -220,7 +227,8 @@ async fn change_members(core: &Core, change: MemberChange) {
                 let node = BrokerRef { broker: member.broker.0 };
                 group.add_learner(member.replica.0, node, false).await
             }
-            // Voters that go are not kept as learners; whoever shall stay is a learner already or added again.
+            // Removed voters are not retained as learners. A broker that should stay is either a learner
+            // already or is added again later.
             MemberChange::SetVoters(voters) => {
                 group.change_membership(ChangeMembers::ReplaceAllVoters(voters), false).await
             }

@@ -1,5 +1,5 @@
-//! Coordinates consumer groups on the leader of the metadata group: who was heard of, who is expelled, whose offsets
-//! expire.
+//! The consumer group coordinator loop, which runs on the metadata leader. It evicts members whose sessions
+//! have expired and deletes groups whose offsets have expired.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,18 +16,19 @@ use super::leases::begin;
 use super::proposer::{Attempt, propose_here};
 use crate::group::{GroupCommand, Groups};
 
-/// Pause between two looks at the sessions.
+/// Interval between two checks for expired sessions.
 const LOOK: Duration = Duration::from_millis(100);
-/// The same while there are none, or another broker leads.
+/// Check interval while there are no sessions or another broker is the leader.
 const LOOK_IDLE: Duration = Duration::from_millis(500);
-/// Pause between two looks for offsets that expire.
+/// Interval between two checks for expired offsets.
 const LOOK_OFFSETS: Duration = Duration::from_secs(10);
-/// Groups that are forgotten in one round.
+/// Maximum number of groups to delete in one check.
 const FORGET_AT_ONCE: usize = 256;
-/// One proposal.
+/// Timeout for one proposal.
 const LIMIT: Duration = Duration::from_secs(5);
 
-/// Runs until the token ends it; does nothing while another broker leads.
+/// Runs the coordinator until `token` is cancelled. It does nothing while another broker is the metadata
+/// leader.
 pub(crate) async fn run(core: Arc<Core>, token: CancellationToken) {
     let mut offsets_looked: Option<Instant> = None;
     loop {
@@ -49,9 +50,11 @@ pub(crate) async fn run(core: Arc<Core>, token: CancellationToken) {
     }
 }
 
-/// Version of an image that has everything that was acknowledged before the call; `None` if this broker does not lead.
+/// Returns the read index for a linearizable read: an image version that includes everything acknowledged
+/// before the call. Returns `None` if this broker is not the leader or cannot confirm that in time.
 pub(crate) async fn read_index(core: &Core, limit: Duration) -> Option<u64> {
-    // How far the log must be applied; that this broker still leads is proven after it.
+    // First get the index up to which the log must be applied, then confirm that this broker is still the
+    // leader.
     let position = LinearizerOption::new(None, true);
     let asked = tokio::time::timeout(limit, core.group.get_read_linearizer(position)).await;
     let linearizer = asked.ok()?.ok()?;
@@ -72,7 +75,7 @@ async fn expel(core: &Core, expired: Vec<(GroupId, MemberId)>) {
     propose(core, commands.collect()).await;
 }
 
-/// Proposes the end of groups that were without members and commits for `groups.offset_retention_ms`.
+/// Proposes the deletion of groups that have had no members and no commits for `groups.offset_retention_ms`.
 async fn forget_idle(core: &Core) {
     let retention = i64::try_from(core.config.offset_retention.as_millis()).unwrap_or(i64::MAX);
     let Some(now_ms) = core.removal_ms() else { return };

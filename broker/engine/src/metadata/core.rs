@@ -1,4 +1,5 @@
-//! What the parts of metadata share: the group, the image, who this broker is, and where the others live.
+//! State shared by all metadata tasks: the Raft group, the image, this broker's identity and the addresses of
+//! its peers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error as _;
@@ -33,25 +34,25 @@ use crate::raft::{
 };
 use crate::runtime::Seams;
 
-/// Number of the metadata service on the peer links.
+/// The id of the metadata RPC service on peer links.
 pub(crate) const SERVICE: u8 = 1;
-/// A fresh broker that was not heard of for this long is not counted any more.
+/// A fresh broker (one with no cluster and no log) is forgotten if it has not been seen for this long.
 const FRESH_FOR: Duration = Duration::from_secs(3);
 
-/// What metadata takes from the configuration.
+/// The broker settings that the metadata subsystem uses.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MetadataConfig {
     /// `cluster.name`.
     pub cluster_name: String,
-    /// `cluster.seeds`: peer addresses to ask.
+    /// `cluster.seeds`: the peer addresses to contact for discovery.
     pub seeds: Vec<String>,
-    /// Brokers that begin a cluster together.
+    /// Number of brokers that bootstrap a cluster together.
     pub bootstrap_expect: u32,
     /// `cluster.metadata_voters`.
     pub metadata_voters: u32,
     /// How long the data of a deleted topic is kept.
     pub delete_retention: Duration,
-    /// How long the offsets of a group are kept that nobody uses.
+    /// How long the offsets of an unused consumer group are retained.
     pub offset_retention: Duration,
     /// `cluster.replace_after`.
     pub replace_after: Duration,
@@ -61,7 +62,7 @@ pub struct MetadataConfig {
     pub replica_limit: u32,
 }
 
-/// Shared by every part of metadata; one a broker.
+/// State shared by all metadata tasks. Each broker has one instance.
 pub(crate) struct Core {
     pub(crate) seams: Seams,
     pub(crate) wal: Wal,
@@ -72,74 +73,76 @@ pub(crate) struct Core {
     pub(crate) config: MetadataConfig,
     pub(crate) queue: mpsc::Sender<Pending>,
     pub(crate) commits: mpsc::Sender<Pending>,
-    /// Bytes of commits that may wait.
+    /// Limits the total size of pending offset commits. One permit is one byte.
     pub(crate) commit_room: Arc<Semaphore>,
     pub(crate) heartbeats: mpsc::Sender<Heartbeat>,
     pub(crate) watched_groups: Arc<WatchedGroups>,
     pub(crate) sessions: Mutex<Sessions>,
-    /// Groups of Kafka's classic protocol, while this broker coordinates them.
+    /// The classic protocol groups, while this broker is their coordinator.
     pub(crate) classic: ClassicGroups,
     pub(crate) root: PathBuf,
     pub(crate) identity: watch::Sender<Arc<LocalIdentity>>,
     pub(crate) node: tokio::sync::Mutex<NodeIdentity>,
-    /// To those who want to found a cluster.
+    /// This broker's Paxos acceptor state for cluster bootstrap.
     pub(crate) promises: tokio::sync::Mutex<Promises>,
     pub(crate) met: Mutex<Met>,
-    /// True once this start of the broker is registered and the image shows it.
+    /// True once the broker has registered since it started and the local image includes the registration.
     pub(crate) arrived: watch::Sender<bool>,
-    /// What this broker waits for on its way into the cluster; empty if nothing is known.
+    /// What this broker is waiting for before it can join the cluster. Empty if unknown.
     pub(crate) waits_for: Mutex<String>,
-    /// What the brokers carry, as far as this one heard.
+    /// The latest broker and partition loads reported to this broker.
     pub(crate) loads: watch::Sender<Arc<Loads>>,
 }
 
-/// Brokers met through greetings.
+/// The brokers found through discovery.
 #[derive(Default)]
 pub(crate) struct Met {
     fresh: BTreeMap<BrokerId, (BrokerRegistration, Instant)>,
     addresses: BTreeMap<BrokerId, Located>,
 }
 
-/// Who says where a broker lives.
+/// The source of a broker address, ordered from least to most trusted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Word {
-    /// Another broker.
+    /// Reported by another broker.
     Hearsay,
-    /// The broker itself, in a greeting that was accepted.
+    /// Reported by the broker itself, in an accepted discovery message.
     Own,
 }
 
-/// Where a broker is said to live.
+/// A broker address learned through discovery.
 #[derive(PartialEq)]
 struct Located {
     address: PeerAddress,
     word: Word,
-    /// Where the image saw it then: once the image says something else, the image is newer.
+    /// The broker's address in the image at the time of discovery. Once the image has a different address,
+    /// the image is more recent.
     image_said: Option<String>,
 }
 
 impl Core {
-    /// This broker.
+    /// Returns this broker's id.
     pub(crate) fn me(&self) -> BrokerId {
         self.identity.borrow().broker_id
     }
 
-    /// The brokers' time, for what is written down. Unit: ms since 1970.
+    /// Returns the cluster time for timestamps in commands, as Unix time in milliseconds.
     pub(crate) fn now_ms(&self) -> i64 {
         self.groups.peers().time().now_ms()
     }
 
-    /// The time by which something may be removed for its age; `None` while that is in doubt. Unit: ms since 1970.
+    /// Returns the time to use for age-based deletion, as Unix time in milliseconds, or `None` while the
+    /// cluster time is uncertain.
     pub(crate) fn removal_ms(&self) -> Option<i64> {
         self.groups.peers().time().for_removal().ok()
     }
 
-    /// What this broker says of itself.
+    /// Returns this broker's registration.
     pub(crate) fn registration(&self) -> BrokerRegistration {
         registration(&self.identity.borrow())
     }
 
-    /// The command that registers this broker in a cluster of a feature level.
+    /// Builds the command that registers this broker in a cluster at the given feature level.
     pub(crate) fn register(&self, level: u32) -> Result<Command, CodecError> {
         let (broker, time_ms) = (self.registration(), self.now_ms());
         if level < level::SECOND {
@@ -148,7 +151,7 @@ impl Core {
         Ok(Command::Register { broker, gained: self.registration_fields(level)?, time_ms })
     }
 
-    /// The tagged fields of this broker's registration in a cluster of a feature level.
+    /// Returns the tagged fields of this broker's registration at the given feature level.
     pub(crate) fn registration_fields(&self, level: u32) -> Result<Fields, CodecError> {
         let fields = gained(&self.identity.borrow())?;
         if level < level::REPLICA_LIMITS {
@@ -157,17 +160,17 @@ impl Core {
         fields.with(REPLICA_LIMIT, &self.config.replica_limit)
     }
 
-    /// The present image.
+    /// Returns the current metadata image.
     pub(crate) fn image(&self) -> Arc<MetadataImage> {
         self.image.borrow().clone()
     }
 
-    /// State of the metadata group on this broker.
+    /// Returns the local Raft status of the metadata group.
     pub(crate) fn status(&self) -> Option<GroupStatus> {
         self.groups.status(RaftGroupId::METADATA)
     }
 
-    /// The metadata leader's broker, as far as this one knows.
+    /// Returns the broker that leads the metadata group, if known.
     pub(crate) fn leader(&self) -> Option<BrokerId> {
         self.status()?.leader.map(|(_, broker)| broker)
     }
@@ -177,24 +180,25 @@ impl Core {
         self.status().is_some_and(|status| status.role == Role::Leader)
     }
 
-    /// Notes a fresh broker.
+    /// Records that a fresh broker was discovered.
     pub(crate) fn saw_fresh(&self, broker: BrokerRegistration) {
         locked(&self.met).fresh.insert(broker.id, (broker, Instant::now()));
     }
 
-    /// Notes that a broker is not fresh any more.
+    /// Records that a broker is no longer fresh.
     pub(crate) fn saw_member(&self, broker: BrokerId) {
         locked(&self.met).fresh.remove(&broker);
     }
 
-    /// Fresh brokers heard of lately, by id.
+    /// Returns the recently seen fresh brokers, ordered by id.
     pub(crate) fn fresh_seen(&self) -> Vec<BrokerRegistration> {
         let mut met = locked(&self.met);
         met.fresh.retain(|_, (_, seen)| seen.elapsed() < FRESH_FOR);
         met.fresh.values().map(|(broker, _)| broker.clone()).collect()
     }
 
-    /// Notes where brokers live. Their own word is newer than what the image says, and what others say never replaces it.
+    /// Records broker addresses. A recorded address takes precedence over the image, and an indirect report
+    /// never replaces a direct one.
     pub(crate) fn located(&self, word: Word, found: impl IntoIterator<Item = Whereabouts>) {
         let (me, image) = (self.me(), self.image());
         let mut changed = false;
@@ -217,7 +221,8 @@ impl Core {
         }
     }
 
-    /// Tells the peer links where everybody lives: the image, and over it what was learned from greetings since.
+    /// Publishes the broker addresses to the peer links. Addresses discovered since the image was updated
+    /// override those in the image.
     pub(crate) fn publish_directory(&self) {
         let image = self.image();
         let mut directory = BTreeMap::new();
@@ -239,7 +244,8 @@ impl Core {
         self.groups.peers().set_level(image.feature_level);
     }
 
-    /// Whose word about this broker's own data counts.
+    /// Returns the addresses of the peers that are trusted to judge whether this broker's data directory is
+    /// current.
     fn witnesses(&self, image: &MetadataImage) -> Witnesses {
         let own = self.identity.borrow().peer.clone();
         let is_at_home = image.broker(self.me()).is_some_and(|known| known.peer == own);
@@ -251,36 +257,37 @@ impl Core {
         witnesses
     }
 
-    /// Where the brokers of the image live.
+    /// Returns the peer endpoints of all brokers in the image.
     pub(crate) fn whereabouts(&self) -> Vec<Whereabouts> {
         self.image().brokers.values().map(|broker| whereabouts(broker)).collect()
     }
 
-    /// The feature level that each living broker knows, by its own word; this one's too.
+    /// Returns the highest feature level that each live broker reports, including this one.
     pub(crate) fn levels(&self) -> BTreeMap<BrokerId, u32> {
         let peers = words(self.groups.peers().health()).map(|(broker, hello)| (broker, hello.level));
         peers.chain([(self.me(), self.identity.borrow().level)]).collect()
     }
 
-    /// What this broker hears of those that vote on metadata.
+    /// Returns the state of the metadata quorum as seen by this broker.
     pub(crate) fn quorum(&self) -> Quorum {
         let members = self.status().map(|status| status.members).unwrap_or_default();
         Quorum::heard(self.me(), &members, &self.groups.peers().health())
     }
 
-    /// The living brokers of which something is true by their own word; perhaps this one too.
+    /// Returns the live brokers, including this one, whose self-reported status satisfies `predicate`.
     pub(crate) fn saying(&self, says: impl Fn(&LocalIdentity) -> bool) -> BTreeSet<BrokerId> {
         let own = self.identity.borrow().clone();
         let peers = words(self.groups.peers().health()).filter(|(_, hello)| says(hello));
         peers.map(|(broker, _)| broker).chain(says(&own).then_some(own.broker_id)).collect()
     }
 
-    /// The living brokers that get no replicas: they lack room, or refuse records for another reason.
+    /// Returns the live brokers that must not receive replicas because they are low on disk space or reject
+    /// writes for another reason.
     pub(crate) fn full(&self) -> BTreeSet<BrokerId> {
         self.saying(|broker| broker.refuses_records || broker.short_of_room)
     }
 
-    /// Changes what this broker says of itself, and tells the others if that is news.
+    /// Updates this broker's self-reported status, and notifies its peers if it changed.
     pub(crate) fn say(&self, change: impl FnOnce(&mut LocalIdentity)) {
         self.identity.send_if_modified(|identity| {
             let mut changed = LocalIdentity::clone(identity);
@@ -293,17 +300,17 @@ impl Core {
         });
     }
 
-    /// The cluster in the data directory.
+    /// Returns the cluster id stored in the data directory.
     pub(crate) async fn cluster_id(&self) -> Option<Uuid> {
         self.node.lock().await.cluster_id
     }
 
-    /// Brokers that begin a cluster together.
+    /// Returns the number of brokers required to bootstrap a cluster.
     pub(crate) fn founders_wanted(&self) -> usize {
         usize::try_from(self.config.bootstrap_expect.max(1)).unwrap_or(usize::MAX)
     }
 
-    /// Changes what this broker promised to founders; it is durable before this returns.
+    /// Updates the Paxos acceptor state. The change is durable before this returns.
     pub(crate) async fn promise<T>(
         &self,
         change: impl FnOnce(&mut Promises) -> Result<T, Outbid>,
@@ -323,13 +330,14 @@ impl Core {
         Ok(Ok(done))
     }
 
-    /// The cluster that this broker is about to found with others.
+    /// Returns the bootstrap record that this broker last accepted, if any.
     pub(crate) async fn birth(&self) -> Option<Birth> {
         self.promises.lock().await.accepted().map(|(_, birth)| birth.clone())
     }
 
-    /// Makes the data directory part of a formed cluster, durably, and tells the peer links. True if it is (by now) part
-    /// of this one; a directory never changes its cluster. Promises to founders bind it no more.
+    /// Durably binds the data directory to a formed cluster, notifies the peer links and deletes the
+    /// bootstrap state. Returns false if the directory already belongs to a different cluster, because that
+    /// binding never changes.
     pub(crate) async fn adopt(&self, cluster_id: Uuid) -> Result<bool, String> {
         if let Some(known) = self.cluster_id().await {
             return Ok(known == cluster_id);
@@ -355,14 +363,14 @@ impl Core {
         Ok(true)
     }
 
-    /// The era of a cluster by the word of its brokers.
+    /// Returns the highest recovery epoch that the brokers of a cluster report.
     fn era_of(&self, cluster_id: Uuid) -> Era {
         let greetings = self.groups.peers().health().into_values().filter_map(|seen| seen.hello);
         let members = greetings.filter(|hello| hello.cluster_id == Some(cluster_id));
         members.map(|hello| hello.era).max().unwrap_or_default()
     }
 
-    /// Changes `meta.properties`, durably, and returns what it says then.
+    /// Durably updates `meta.properties` and returns its new contents.
     pub(crate) async fn change_node(
         &self,
         change: impl FnOnce(&mut NodeIdentity),
@@ -386,19 +394,20 @@ impl Core {
         self.group.is_initialized().await.unwrap_or(true)
     }
 
-    /// This broker's replica in the metadata group.
+    /// Returns this broker's replica id in the metadata group.
     pub(crate) fn replica(&self) -> ReplicaId {
         self.identity.borrow().metadata_replica
     }
 }
 
-/// What living peers said of themselves last. A dead one may be different when it comes back.
+/// Returns the latest handshake of each live peer. Dead peers are excluded because they may return with a
+/// different state.
 fn words(health: BTreeMap<BrokerId, PeerHealth>) -> impl Iterator<Item = (BrokerId, Arc<Hello>)> {
     let alive = health.into_iter().filter(|(_, seen)| seen.verdict == Verdict::Alive);
     alive.filter_map(|(broker, seen)| Some((broker, seen.hello?)))
 }
 
-/// Why a broker ends that cannot change `meta.properties`.
+/// Formats the fatal error message for a failed write of `meta.properties`.
 pub(crate) fn unwritten(error: &IdentityError) -> String {
     let cause = error.source().map_or_else(|| error.to_string(), ToString::to_string);
     format!("failed to write meta.properties: {cause}")

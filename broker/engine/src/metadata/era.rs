@@ -1,4 +1,5 @@
-//! An era of the metadata group: it begins with one broker that goes on alone, and whoever is of an earlier one begins anew in it.
+//! Recovery epochs of the metadata group. An unclean recovery starts a new epoch with one surviving broker as
+//! the only voter. Brokers from an earlier epoch quarantine their metadata and rejoin.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -20,29 +21,31 @@ use super::core::{Core, unwritten};
 use crate::raft::GroupError;
 use crate::runtime::Seams;
 
-/// The one that goes on starts again this much later, so that a broker that asked it hears its answer.
+/// Delay before the surviving broker restarts, so that its response can reach the broker that requested the
+/// recovery.
 const ANSWER_LEAVES: Duration = Duration::from_millis(300);
-/// Ids that are left out: the lost brokers may have given some to topics and replicas of which nobody else heard.
+/// Number of ids to skip after a recovery. The lost brokers may have assigned ids to topics and replicas that
+/// no survivor knows about.
 const IDS_LEFT_OUT: u64 = 1 << 20;
 
-/// Why a broker cannot begin in its era.
+/// An error from entering a new recovery epoch at startup.
 #[derive(Debug, thiserror::Error)]
 pub enum EraError {
-    /// The log cannot be changed.
+    /// The metadata log could not be modified.
     #[error("failed to modify the metadata log")]
     Group(#[from] GroupError),
-    /// Metadata of an earlier era cannot be set aside.
+    /// The metadata from an earlier epoch could not be quarantined.
     #[error("failed to quarantine the metadata from before the cluster recovery")]
     Aside(#[from] DiskError),
-    /// The first entry of the era cannot be written down.
+    /// The first entry of the new epoch could not be encoded.
     #[error(transparent)]
     Encode(#[from] CodecError),
-    /// The identity of the data directory cannot be changed.
+    /// The data directory's identity could not be updated.
     #[error(transparent)]
     Identity(#[from] IdentityError),
 }
 
-/// Notes that an era begins with this broker, and starts it again.
+/// Durably records that a new recovery epoch starts with this broker, and schedules a restart.
 pub(super) async fn begin_era(core: &Core) -> Result<(), ApiError> {
     let token = core.seams.random.u64();
     let noted = core.change_node(|node| {
@@ -62,7 +65,8 @@ pub(super) async fn begin_era(core: &Core) -> Result<(), ApiError> {
     Ok(())
 }
 
-/// Waits until a peer tells of a later era, and begins anew in it. Ends with the token.
+/// Waits until a peer reports a later recovery epoch, then restarts this broker in that epoch with a new
+/// metadata replica id. Returns early if `token` is cancelled.
 pub(super) async fn fall_in(core: Arc<Core>, token: CancellationToken) {
     let mut later = core.groups.peers().proofs().later_era();
     let era = tokio::select! {
@@ -84,7 +88,8 @@ pub(super) async fn fall_in(core: Arc<Core>, token: CancellationToken) {
     }
 }
 
-/// Sets aside what the directory has of the metadata of an earlier era. The replica that it belonged to never runs again (I4).
+/// Quarantines any metadata from an earlier recovery epoch. The replica that it belonged to never runs again
+/// (I4).
 pub(super) async fn forget_earlier(
     seams: &Seams,
     wal: &Wal,
@@ -96,14 +101,16 @@ pub(super) async fn forget_earlier(
         return Ok(());
     }
     let (disk, from) = (seams.disk.clone(), root.to_path_buf());
-    // First the state, then the log: whoever finds the log does both again.
+    // Move the state before deleting the log. After a crash in between, the next start finds the log and
+    // repeats both steps.
     let aside = seams.io.run(move || set_metadata_aside(disk.as_ref(), &from, found)).await?;
     tracing::warn!(aside = %aside.display(), "quarantined the metadata from before the cluster recovery");
     let deleted = wal.delete_group(group.0, found).await;
     Ok(deleted.map_err(|source| GroupError::Wal { group, source })?)
 }
 
-/// Makes this broker the only member of the metadata group, if an era begins with it. `known`: the last entry of its state.
+/// Makes this broker the only member of the metadata group if it is the survivor of a pending recovery.
+/// `applied` is the position of the last entry in its restored state.
 pub(super) async fn settle(
     seams: &Seams,
     wal: &Wal,

@@ -1,4 +1,5 @@
-//! Why the metadata group refuses a command. Refusals are replicated like replies: the same on every broker.
+//! The errors with which the metadata state machine rejects a command. Like replies, they are deterministic:
+//! every broker produces the same one.
 
 use std::time::{Duration, SystemTime};
 
@@ -13,19 +14,19 @@ use super::topic_config::SettingError;
 use crate::group::GroupError;
 use crate::transaction::TransactionError;
 
-/// A broker that cannot take replicas, and why.
+/// A broker that is not eligible for new replicas, and the reason.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ineligible {
     /// The broker.
     pub broker: BrokerId,
-    /// True = it drains, false = it is believed dead.
+    /// True if the broker is draining, false if it is fenced.
     pub draining: bool,
-    /// Since when. Unit: ms since 1970.
+    /// When the broker entered this state, as Unix time in milliseconds.
     pub since_ms: i64,
 }
 
 impl Ineligible {
-    /// From the metadata of a broker that takes no replicas.
+    /// Describes a broker that is fenced or draining.
     pub(crate) fn new(broker: &BrokerEntry) -> Self {
         let draining = broker.draining && !broker.fenced;
         Self { broker: broker.id, draining, since_ms: broker.since_ms }
@@ -33,7 +34,7 @@ impl Ineligible {
 }
 
 impl MetaError {
-    /// Fewer brokers can take replicas of the topic than it wants.
+    /// Builds the error for a replication factor that exceeds the number of eligible brokers.
     pub fn not_enough(topic: &str, wanted: u32, image: &MetadataImage) -> Self {
         let (eligible, others): (Vec<_>, Vec<_>) = image.brokers.values().partition(|one| one.is_eligible());
         Self::NotEnoughBrokers {
@@ -45,94 +46,95 @@ impl MetaError {
     }
 }
 
-/// Why a command was refused; nothing was changed (all are definite). Variants are only ever appended.
+/// The reason why a command was rejected. A rejected command changes nothing, so all of these errors are
+/// definite. Variants may only be appended.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum MetaError {
-    /// A topic of that name stands already.
+    /// A topic with this name already exists.
     #[error("topic {name:?} already exists")]
     TopicExists {
         /// The name.
         name: String,
     },
-    /// No such topic.
+    /// The topic does not exist.
     #[error("topic {id} does not exist")]
     UnknownTopic {
-        /// The id asked for.
+        /// The requested topic id.
         id: TopicId,
     },
-    /// The name breaks the rules.
+    /// The topic name is invalid.
     #[error("invalid topic name {name:?}")]
     InvalidTopicName {
-        /// The name, shortened.
+        /// The name, possibly truncated.
         name: String,
-        /// Which rule.
+        /// The rule that was violated.
         rule: String,
     },
-    /// Zero, too many, or fewer than there are.
+    /// The partition count is zero, too large, or lower than the current count.
     #[error("invalid partition count {count}: {rule}")]
     InvalidPartitionCount {
-        /// Asked for.
+        /// The requested partition count.
         count: u32,
-        /// Which rule.
+        /// The rule that was violated.
         rule: String,
     },
-    /// Outside 1..=7.
+    /// The replication factor is not between 1 and 7.
     #[error("invalid replication factor {factor}: must be between 1 and 7")]
     InvalidReplicationFactor {
-        /// Asked for.
+        /// The requested replication factor.
         factor: u32,
     },
-    /// Fewer brokers can take replicas than the factor asks for.
+    /// The replication factor exceeds the number of eligible brokers.
     #[error("topic {topic:?} needs {wanted} replicas, but only {} can host one", format_broker_count(*.eligible))]
     NotEnoughBrokers {
         /// The topic.
         topic: String,
-        /// The replication factor.
+        /// The requested replication factor.
         wanted: u32,
-        /// Brokers that can take replicas.
+        /// Number of brokers that are eligible for new replicas.
         eligible: u32,
-        /// Registered brokers that cannot.
+        /// The registered brokers that are not eligible.
         ineligible: Vec<Ineligible>,
     },
-    /// A setting does not fit the topic.
+    /// A setting has a value that is invalid for this topic.
     #[error("invalid setting {key} = {value}: {rule}")]
     InvalidConfig {
         /// Canonical name of the setting.
         key: String,
-        /// Its value.
+        /// The rejected value.
         value: String,
-        /// Which rule.
+        /// The rule that was violated.
         rule: String,
     },
-    /// No such broker.
+    /// The broker does not exist.
     #[error("broker {broker} does not exist")]
     UnknownBroker {
-        /// The id asked for.
+        /// The requested broker id.
         broker: BrokerId,
     },
-    /// The broker id is in use by a living broker with another data directory.
+    /// A live broker with a different data directory already uses this broker id.
     #[error("broker id {broker} is in use by a live broker at {peer} with a different data directory")]
     DuplicateBroker {
-        /// The id.
+        /// The broker id.
         broker: BrokerId,
-        /// Where the living one is.
+        /// The peer address of the live broker.
         peer: String,
     },
-    /// A fence or unfence of another disk than the registered one.
+    /// The command refers to an incarnation (data directory) other than the registered one.
     #[error("stale incarnation: broker {broker} is registered with a different data directory")]
     StaleIncarnation {
         /// The broker.
         broker: BrokerId,
     },
-    /// The cluster has another identity.
+    /// The cluster id does not match.
     #[error("cluster id mismatch: this cluster is {actual}, not {given}")]
     WrongCluster {
-        /// The cluster's own.
+        /// This cluster's id.
         actual: Uuid,
-        /// The one given.
+        /// The id in the command.
         given: Uuid,
     },
-    /// Nothing but [`super::command::Command::FormCluster`] can be first.
+    /// The first command of a cluster must be [`super::command::Command::FormCluster`].
     #[error("the cluster has not been formed yet")]
     NotFormed,
     /// No partition has that Raft group.
@@ -149,86 +151,86 @@ pub enum MetaError {
         /// The replica.
         replica: ReplicaId,
     },
-    /// Another replacement runs in the partition, or its target holds a replica already.
+    /// Another move is in progress in the partition, or the target broker already hosts a replica.
     #[error("Raft group {group}: {rule}")]
     ReplaceConflict {
         /// The group.
         group: RaftGroupId,
-        /// What stands in the way.
+        /// A description of the conflict.
         rule: String,
     },
-    /// The topic is deleted, or is not and should be.
+    /// The command requires a deleted topic but the topic is live, or vice versa.
     #[error("topic {name:?}: {rule}")]
     TopicState {
         /// The topic.
         name: String,
-        /// What stands in the way.
+        /// A description of the conflict.
         rule: String,
     },
-    /// A count outside its bounds.
+    /// A count is out of range.
     #[error("{what} must be between 1 and {most}, but is {given}")]
     OutOfBounds {
-        /// What was counted.
+        /// The name of the count.
         what: String,
-        /// Asked for.
+        /// The requested value.
         given: u32,
-        /// The bound.
+        /// The maximum allowed value.
         most: u32,
     },
-    /// A consumer group refuses its change.
+    /// A consumer group command was rejected.
     #[error(transparent)]
     Group(GroupError),
-    /// The feature level would rise above what a broker knows.
+    /// A broker does not support the requested feature level.
     #[error("broker {broker} does not support feature level {level}: its highest supported level is {known}")]
     LevelUnknown {
         /// The broker.
         broker: BrokerId,
-        /// The highest level that it registered.
+        /// The highest feature level in the broker's registration.
         known: u32,
-        /// The level asked for.
+        /// The requested feature level.
         level: u32,
     },
-    /// A group of that name reads in another way.
+    /// A group with this name already exists with a different consumption mode.
     #[error("group {:?} already exists as a {kind}", name.0)]
     GroupExists {
         /// The group.
         name: GroupId,
-        /// How it reads.
+        /// The consumption mode of the existing group.
         kind: String,
     },
-    /// No such queue.
+    /// The queue does not exist.
     #[error("queue {:?} does not exist", name.0)]
     UnknownQueue {
-        /// The name asked for.
+        /// The requested queue name.
         name: GroupId,
     },
-    /// Somebody else changed the queue.
+    /// The queue was modified concurrently.
     #[error("queue {:?} was modified concurrently", name.0)]
     QueueChanged {
         /// The queue.
         name: GroupId,
     },
-    /// A user, rule or key is there and should not be, or the other way round.
+    /// The precondition on a user, ACL or API key failed: the entry exists but must not, or vice versa.
     #[error("{} {}", key.replacen('/', " ", 1), if *exists { "already exists" } else { "does not exist" })]
     Secured {
-        /// Its name.
+        /// The key of the security entry.
         at: String,
-        /// Which of the two.
+        /// Whether the entry exists.
         exists: bool,
     },
-    /// Nobody needs so many orders at the same time.
+    /// The limit on running jobs has been reached.
     #[error("too many running jobs: the limit is {most}")]
     TooManyJobs {
-        /// How many may run.
+        /// Maximum number of running jobs.
         most: usize,
     },
-    /// No such job.
+    /// The job does not exist.
     #[error("job {number} does not exist")]
     UnknownJob {
-        /// The number asked for.
+        /// The requested job number.
         number: u64,
     },
-    /// The broker was removed from the cluster with this data directory.
+    /// The broker was removed from the cluster, so its data directory cannot rejoin.
     #[error(
         "broker {broker} was removed from the cluster permanently; it can join as a new broker with an \
              empty data directory"
@@ -237,15 +239,15 @@ pub enum MetaError {
         /// The broker.
         broker: BrokerId,
     },
-    /// The topic is protected.
+    /// The topic is protected against deletion and against reducing its retention.
     #[error("topic {name:?} is protected{}", if *reduces_retention { ", and this change would reduce its retention" } else { "" })]
     TopicProtected {
         /// The topic.
         name: String,
-        /// True = its retention was to be lowered; false = it was to be deleted.
+        /// True if the command would reduce the topic's retention, false if it would delete the topic.
         keeps_less: bool,
     },
-    /// A change under a transactional id is refused.
+    /// A transaction command was rejected.
     #[error(transparent)]
     Transaction(TransactionError),
     /// The change would place more replicas on a broker than its limit allows.
@@ -255,11 +257,11 @@ pub enum MetaError {
     ReplicaLimit {
         /// The broker.
         broker: BrokerId,
-        /// Replicas that it hosts now.
+        /// Number of replicas that the broker currently hosts.
         hosted: u32,
-        /// Replicas that the change would add.
+        /// Number of replicas that the change would add.
         added: u32,
-        /// Its limit.
+        /// The broker's replica limit.
         limit: u32,
     },
 }
@@ -324,7 +326,7 @@ impl From<SettingError> for ApiError {
     }
 }
 
-/// Who cannot take replicas, and since when.
+/// Lists the brokers that are not eligible for new replicas, and since when.
 fn why_ineligible(ineligible: &[Ineligible], eligible: u32) -> String {
     if ineligible.is_empty() {
         return format!("the cluster has {}", brokers(eligible));
@@ -337,7 +339,7 @@ fn why_ineligible(ineligible: &[Ineligible], eligible: u32) -> String {
 }
 
 fn next_for_brokers(ineligible: &[Ineligible], eligible: u32, wanted: u32) -> String {
-    // An even factor survives no more than the odd one below it.
+    // Suggest an odd factor, because an even one tolerates no more failures than the odd one below it.
     let fits = (1..=eligible.min(wanted)).rev().find(|factor| factor % 2 == 1);
     let down = ineligible.iter().find(|broker| !broker.draining);
     let start = down
@@ -349,10 +351,10 @@ fn brokers(count: u32) -> String {
     if count == 1 { "1 broker".to_owned() } else { format!("{count} brokers") }
 }
 
-/// Brokers named in one error; a hundred would hide the sentence.
+/// Maximum number of brokers to list in one error message, to keep it readable.
 const SHOWN_BROKERS: usize = 5;
 
-/// A time as people read it, to the minute.
+/// Formats Unix time in milliseconds as a UTC date and time, to the minute.
 fn utc(ms: i64) -> String {
     let since_epoch = Duration::from_millis(u64::try_from(ms).unwrap_or(0));
     let text = SystemTime::UNIX_EPOCH.checked_add(since_epoch).map(humantime::format_rfc3339_seconds);
@@ -387,7 +389,7 @@ mod tests {
             "error[ALT-2107]: topic \"orders\" needs 3 replicas, but only 1 broker can host one\n  the \
                  cluster has 1 broker\n  try: use a replication factor of 1, or start more brokers"
         );
-        // Broker 3 runs already, so the advice is not to start it.
+        // Broker 3 is already running, so the hint must not suggest restarting it.
         assert!(shown(0, vec![(3, true)]).ends_with("try: start more brokers"));
     }
 

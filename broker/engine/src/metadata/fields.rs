@@ -1,8 +1,8 @@
-//! Fields that a stored or sent structure gained after it was released.
+//! Tagged fields, which extend a stored or transmitted structure after its format has been released.
 //!
-//! A structure is written field after field, without their names, so none can be added to it. What it gains travels beside it:
-//! each field under a number that is never given again, in an envelope of its own. A build keeps the fields that it does not
-//! know as they came, so that brokers of two versions store the same.
+//! Structures are encoded positionally, without field names, so no field can be added to them. New fields are
+//! stored next to the structure instead, each in its own envelope under a tag number that is never reused.
+//! Unknown fields are preserved unchanged, so that brokers of different versions store identical state.
 
 use std::collections::BTreeMap;
 
@@ -13,39 +13,40 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use super::codec;
 use crate::raft::{GRPC, HTTP, Listeners};
 
-/// Fields by number.
+/// Encoded field values, keyed by tag number.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Fields(BTreeMap<u32, Vec<u8>>);
 
 impl Fields {
-    /// Adds a field.
+    /// Adds a field, replacing any existing value for the tag.
     ///
     /// # Errors
-    /// If its value takes more than 16 MiB.
+    /// If the encoded value exceeds 16 MiB.
     pub(crate) fn with<T: Serialize>(mut self, number: u32, value: &T) -> Result<Self, CodecError> {
         self.0.insert(number, codec::encode(codec::FIELD, value)?);
         Ok(self)
     }
 
-    /// A field; `None` if it is not there, or holds something else than a `T`.
+    /// Decodes a field. Returns `None` if it is absent or is not a valid `T`.
     pub fn get<T: DeserializeOwned>(&self, number: u32) -> Option<T> {
         self.0.get(&number).and_then(|value| codec::decode(codec::FIELD, value).ok())
     }
 
-    /// Takes a field out; `None` if it was not there, or held something else than a `T`.
+    /// Removes and decodes a field. Returns `None` if it was absent or was not a valid `T`.
     pub(crate) fn take<T: DeserializeOwned>(&mut self, number: u32) -> Option<T> {
         let found = self.get(number);
         self.0.remove(&number);
         found
     }
 
-    /// True if there are none.
+    /// Returns true if there are no fields.
     pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 }
 
-/// Listeners where released structures have two addresses, for gRPC and HTTP. Others stand in a field beside them.
+/// Serializes listeners as the two addresses (gRPC and HTTP) that released formats contain. Other listeners
+/// are stored in a tagged field.
 pub(crate) mod two_addresses {
     use super::*;
 
@@ -67,7 +68,8 @@ mod tests {
     fn fields_have_these_bytes_and_one_that_is_not_known_stays_as_it_came() {
         let fields = Fields::default().with(2, &4_u32).unwrap();
         let bytes = codec::encode(codec::GAINED, &fields).unwrap();
-        // One field, its number, the length of its envelope, and the value at the end of that.
+        // The field count (1), the tag (2) and the envelope length (13). The value is at the end of the
+        // envelope.
         assert_eq!((&bytes[12..15], bytes.last()), (&[1, 2, 13][..], Some(&4)));
 
         let newer = fields.with(900, &"a later version's").unwrap();

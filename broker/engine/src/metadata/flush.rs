@@ -1,7 +1,9 @@
-//! Keeps the metadata log short: a snapshot from time to time, a checkpoint that names it, and the log behind it goes.
+//! Keeps the metadata log short: periodically takes a snapshot, records it in a WAL checkpoint, and purges
+//! the log entries that it covers.
 //!
-//! The order is the invariant: the snapshot file is on disk before the checkpoint names it, and openraft purges only
-//! behind the *older* of the two kept snapshots, so that a damaged newest one can be made up for by the log.
+//! The order of these steps is an invariant. The snapshot file is durable before the checkpoint refers to it,
+//! and openraft purges only up to the *older* of the two retained snapshots, so that the state can be rebuilt
+//! from the log if the newest snapshot is corrupt.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,16 +15,16 @@ use wire::ids::RaftGroupId;
 
 use super::core::Core;
 
-/// Entries after which a snapshot is taken at once.
+/// Number of entries since the last snapshot that triggers a new one immediately.
 const ENTRIES: u64 = 1_000;
-/// A change waits at most this long for its snapshot.
+/// Maximum time before a change triggers a snapshot.
 const AGE: Duration = Duration::from_secs(5);
-/// Pause between two looks.
+/// Interval between two checks of whether a snapshot is due.
 const LOOK: Duration = Duration::from_millis(500);
-/// A snapshot takes at most this long.
+/// Timeout for building a snapshot.
 const BUILD: Duration = Duration::from_secs(30);
 
-/// Runs until the token ends it.
+/// Takes snapshots when they are due, until `token` is cancelled.
 pub(crate) async fn run(core: Arc<Core>, token: CancellationToken) {
     let mut changed: Option<(u64, Instant)> = None;
     loop {
@@ -47,7 +49,7 @@ pub(crate) async fn run(core: Arc<Core>, token: CancellationToken) {
     }
 }
 
-/// Snapshot, checkpoint, purge.
+/// Takes a snapshot, writes a checkpoint and purges the log.
 async fn snapshot(core: &Core) -> Result<(), String> {
     let before = core.shared.snapshot_position();
     core.group.trigger().snapshot().await.map_err(|error| error.to_string())?;
@@ -71,7 +73,7 @@ async fn snapshot(core: &Core) -> Result<(), String> {
     Ok(())
 }
 
-/// The position of a snapshot newer than `before`, once it is on disk.
+/// Waits until a snapshot newer than `previous` is on disk and returns its position, or `None` on timeout.
 async fn wait_newer(core: &Core, before: Option<LogPosition>) -> Option<LogPosition> {
     let deadline = Instant::now() + BUILD;
     while Instant::now() < deadline {

@@ -1,4 +1,5 @@
-//! What an order would do: the planner and the state machine themselves, on a copy of the state, with moves that succeed at once.
+//! Dry runs of jobs. Runs the real planner and state machine on a copy of the metadata, assuming that every
+//! move succeeds immediately.
 
 use std::collections::BTreeSet;
 
@@ -13,37 +14,38 @@ use super::job::{Order, StartJob};
 use super::loads::Loads;
 use super::state::{Counters, MetadataState};
 
-/// Rounds after which a forecast ends in any case.
+/// Maximum number of planning rounds in a dry run.
 const ROUNDS_MAX: usize = 200;
 
-/// A replica that would come, go or move.
+/// A replica that would be added, removed or moved.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Step {
-    /// Its partition's group.
+    /// The partition's Raft group.
     pub group: RaftGroupId,
-    /// The broker that loses it.
+    /// The source broker, or `None` if a replica is added.
     pub from: Option<BrokerId>,
-    /// The broker that gets it.
+    /// The destination broker, or `None` if a replica is removed.
     pub to: Option<BrokerId>,
 }
 
-/// What would happen.
+/// The predicted effect of a job.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Forecast {
-    /// In this order.
+    /// The replica moves, in execution order.
     pub steps: Vec<Step>,
-    /// Leaderships that would move among replicas that are there.
+    /// Number of preferred leader changes among existing replicas.
     pub leaders: usize,
-    /// True if all of it comes to its end.
+    /// Whether the job would finish.
     pub ends: bool,
-    /// The state then.
+    /// The resulting metadata image.
     pub after: MetadataImage,
 }
 
-/// What would happen after an order, or without one.
+/// Predicts the effect of starting the job `spec`. If it is `None`, predicts the moves that would happen
+/// anyway.
 ///
 /// # Errors
-/// The state machine's refusal of the order.
+/// The error with which the state machine would reject the job.
 pub fn forecast(
     image: &MetadataImage,
     loads: &Loads,
@@ -75,7 +77,8 @@ pub fn forecast(
         let image = state.image().clone();
         let mut commands = balance::ended(&image, 0);
         if let Some(Order::Remove { broker }) = order {
-            // Who votes on metadata is not part of this state.
+            // The dry run does not model the metadata voters, so the broker is removed without waiting for it
+            // to stop voting.
             commands.extend(balance::leaves(&image, *broker, 0));
         }
         let ground = Ground { image: &image, loads, full, gone, evens: false, bounded: false, now_ms: 0 };
@@ -115,7 +118,7 @@ impl Forecast {
     }
 }
 
-/// Lets a replica arrive that is on its way already: what an order moves waits for it.
+/// Completes a move that is already in flight, because the job's own moves would wait for it.
 fn arrive(
     state: &mut MetadataState,
     partition: &Partition,
@@ -132,7 +135,7 @@ fn arrive(
         (None, None) => None,
     };
     if let Some(complete) = complete {
-        // What is refused was not on its way.
+        // A rejection means that the move was not in flight, so it can be ignored.
         let _: Result<CommandReply, MetaError> = apply(state, &complete);
     }
     if partition.leader.is_some() {
@@ -140,7 +143,8 @@ fn arrive(
     }
 }
 
-/// Does what the leader of a partition would do about a replica on its way, and says that all living ones are in sync.
+/// Simulates the partition leader: completes the move that `command` started, and reports all live replicas
+/// as in sync.
 fn settle(
     state: &mut MetadataState,
     command: &Command,
@@ -161,12 +165,12 @@ fn settle(
         return;
     };
     let group = *group;
-    // Each of these was just made possible by the command before it.
+    // The preceding command has just started this move, so completing it is valid.
     let _: Result<CommandReply, MetaError> = apply(state, &complete);
     catch_up(state, group, apply);
 }
 
-/// Says that all living replicas of a partition are in sync.
+/// Reports all live replicas of a partition as in sync.
 fn catch_up(
     state: &mut MetadataState,
     group: RaftGroupId,

@@ -1,4 +1,5 @@
-//! Founds a cluster with the brokers that are there, and answers others who want to; [`super::founding`] has the rules.
+//! Runs the bootstrap Paxos protocol over the network: proposes a new cluster to the available peers and
+//! responds to their proposals. The rules are in [`super::founding`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -15,24 +16,24 @@ use super::greetings::{Companion, Company};
 use super::message::{Answer, Request, whereabouts};
 use crate::raft::Hello;
 
-/// A broker has this long to promise or to accept: it syncs a file first.
+/// Timeout for a peer to promise or accept. The peer syncs a file before it responds.
 const ASK: Duration = Duration::from_secs(3);
 
-/// What came of an attempt.
+/// The outcome of an attempt to bootstrap a cluster.
 #[derive(Debug)]
 pub(crate) enum Attempt {
-    /// The metadata group has its first voters, this one among them.
+    /// The metadata group was initialized, and this broker is one of its initial voters.
     Founded,
-    /// The cluster is agreed upon, and others are its founders.
+    /// A bootstrap record was chosen, but this broker is not one of its initial voters.
     OfOthers,
-    /// Too few said yes.
+    /// Too few brokers agreed. Contains the reason.
     Failed(String),
 }
 
-/// Tries to found a cluster with this company.
+/// Tries to bootstrap a cluster with `peers`.
 ///
 /// # Errors
-/// If this broker's own promise cannot be written.
+/// If this broker's acceptor state cannot be persisted.
 pub(crate) async fn found(core: &Core, company: &Company) -> Result<Attempt, String> {
     let agreed = if company.others.is_empty() { alone(core).await? } else { agree(core, company).await? };
     let birth = match agreed {
@@ -47,14 +48,15 @@ pub(crate) async fn found(core: &Core, company: &Company) -> Result<Attempt, Str
     let members: BTreeMap<u64, BrokerRef> =
         birth.founders.iter().map(|f| (f.metadata_replica.0, BrokerRef { broker: f.id.0 })).collect();
     tracing::info!(cluster_id = %birth.cluster_id, founders = members.len(), "bootstrapping a new cluster");
-    // Whoever finishes another one's attempt names the same members: the group is the same one (openraft allows that).
+    // A broker that completes another broker's attempt passes the same members and so initializes the same
+    // group, which openraft allows.
     if let Err(error) = core.group.initialize(members).await {
         tracing::info!(error = %error, "metadata group was already initialized by another broker");
     }
     Ok(Attempt::Founded)
 }
 
-/// This broker alone is more than half of its seeds: both rounds at once.
+/// Runs both Paxos phases locally in one step, for a broker that is a majority of its seeds on its own.
 async fn alone(core: &Core) -> Result<Result<Birth, String>, String> {
     let (me, drawn) = (core.registration(), core.seams.random.uuid());
     let agreed = core.promise(|held| {
@@ -72,7 +74,7 @@ async fn alone(core: &Core) -> Result<Result<Birth, String>, String> {
     })
 }
 
-/// Both rounds: promises, then the birth itself.
+/// Runs both Paxos phases: collects promises, then asks the peers to accept the bootstrap record.
 async fn agree(core: &Core, company: &Company) -> Result<Result<Birth, String>, String> {
     let me = core.registration();
     let own = core.promise(|held| {
@@ -123,8 +125,9 @@ async fn agree(core: &Core, company: &Company) -> Result<Result<Birth, String>, 
     Ok(if won { Ok(birth) } else { Err(too_few(&took, "accepted")) })
 }
 
-/// The first voters: this broker, then older builds, which take part in nothing that they do not vote in, then by id. All that are
-/// expected vote, also if `cluster.metadata_voters` is less: five shall bear the loss of two.
+/// Selects the initial voters: this broker first, then brokers with older builds (which only take part if
+/// they vote), then the rest by id. All expected brokers become voters even if `cluster.metadata_voters` is
+/// lower, so that a cluster of five tolerates two failures.
 fn choose(
     me: &BrokerRegistration,
     core: &Core,
@@ -147,13 +150,14 @@ fn too_few(with: &BTreeSet<BrokerId>, what: &str) -> String {
     format!("no majority: only brokers [{}] {what}", brokers.join(", "))
 }
 
-/// The next ballot of this broker is above that one.
+/// Promises the ballot `higher` locally, so that this broker's next ballot exceeds it.
 async fn rise_above(core: &Core, higher: Ballot) -> Result<(), String> {
     core.promise(|held| held.promise(higher)).await.map(drop)
 }
 
 async fn ask_promise(core: &Core, other: &Companion, ballot: Ballot) -> (BrokerId, Option<Answer>) {
-    // An older build is free, or it would not be in the company; it says more only when it is claimed.
+    // An older build does not support ballots. It is only a bootstrap peer if it has no conflicting cluster,
+    // so count it as having promised. It can still reject the `Claim` request.
     let answer = if other.knows_ballots {
         ask(core, other, &Request::Promise(ballot)).await
     } else {
@@ -182,12 +186,12 @@ async fn ask(core: &Core, other: &Companion, request: &Request) -> Option<Answer
     answer.ok().and_then(|answer| Answer::decode(&answer).ok())
 }
 
-/// Answers a broker that asks for a promise.
+/// Handles a `Promise` request (Paxos phase 1).
 pub(crate) async fn promise(core: &Core, ballot: Ballot) -> Answer {
     answer(core, |held| held.promise(ballot).map(Answer::Promised)).await
 }
 
-/// Answers a broker that found a birth under its ballot.
+/// Handles an `Accept` request (Paxos phase 2).
 pub(crate) async fn accept(core: &Core, ballot: Ballot, birth: Birth) -> Answer {
     let founders: Vec<_> = birth.founders.iter().map(whereabouts).collect();
     let answer = answer(core, |held| held.accept(ballot, birth).map(|()| Answer::Accepted)).await;
@@ -197,7 +201,8 @@ pub(crate) async fn accept(core: &Core, ballot: Ballot, birth: Birth) -> Answer 
     answer
 }
 
-/// Answers a founder of an older build: it founds as soon as all of its members said yes, and asks for no promise first.
+/// Handles a `Claim` request from an older build, which skips the promise phase and bootstraps as soon as all
+/// of its proposed members agree.
 pub(crate) async fn claim(
     core: &Core,
     from: &Hello,

@@ -1,14 +1,17 @@
-//! Which cluster is founded: an agreement among the seeds, so that there is one, whatever the order of starts.
+//! The consensus protocol for cluster bootstrap. It ensures that the seeds form exactly one cluster, in
+//! whatever order they start.
 //!
-//! This is Paxos for a single value, the [`Birth`]. Whoever wants to found asks the seeds for a promise under a ballot of
-//! its own, takes over the birth that any of them accepted before, and founds once a majority of the seeds accepted its
-//! birth. All brokers of a cluster name the same seeds, so any two majorities share one, and no second birth can win.
-//! A founder that dies at any point leaves what it began to the next ballot, its own or another's.
+//! This is single-decree Paxos, and the value is the [`BootstrapRecord`]. A proposer asks the seeds to
+//! promise its ballot, adopts any record that they have already accepted, and bootstraps the cluster once a
+//! majority of the seeds has accepted its record. All brokers of a cluster are configured with the same
+//! seeds, so any two majorities overlap and no second record can be chosen. If a proposer crashes at any
+//! point, the next ballot (its own or another broker's) completes the attempt.
 //!
-//! What a broker promised stands in the file `founding` of its data directory until it belongs to a formed cluster. It binds
-//! that broker to no cluster: one that was formed without it is joined.
+//! A broker keeps its acceptor state in the file `founding` in its data directory until it belongs to a
+//! formed cluster. That state does not bind the broker to a cluster: it still joins a cluster that was formed
+//! without it.
 //!
-//! **Invariant:** a promise is on disk before anyone hears of it.
+//! **Invariant:** a promise is durable before it is sent.
 
 use std::path::{Path, PathBuf};
 
@@ -25,44 +28,45 @@ use super::command::BrokerRegistration;
 const MAGIC: [u8; 8] = *b"ALTFOUND";
 const VERSION: u16 = 1;
 
-/// Names an attempt to found a cluster; the higher one counts.
+/// A Paxos ballot, which identifies one bootstrap attempt. A higher ballot supersedes a lower one.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Ballot {
     pub(crate) round: u64,
-    /// The data directory that makes the attempt: no two ballots are the same.
+    /// The proposer's incarnation (data directory id), which makes the ballot unique.
     pub(crate) by: Uuid,
 }
 
-/// What is agreed upon.
+/// The value that bootstrap agrees on: the new cluster's id and initial voters.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Birth {
     pub(crate) cluster_id: Uuid,
-    /// The first voters of the metadata group.
+    /// The initial voters of the metadata group.
     pub(crate) founders: Vec<BrokerRegistration>,
 }
 
 impl Birth {
-    /// True if more than half of the founders are among these: they can elect a leader, and no other half can.
+    /// Returns true if `is_included` holds for a majority of the initial voters. Those voters can elect a
+    /// leader, and the remaining ones cannot.
     pub(crate) fn has_majority(&self, among: impl Fn(&BrokerRegistration) -> bool) -> bool {
         self.founders.iter().filter(|founder| among(founder)).count() > self.founders.len() / 2
     }
 }
 
-/// What this broker promised to those who want to found a cluster.
+/// This broker's durable Paxos acceptor state for cluster bootstrap.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Promises {
-    /// Nothing below this ballot is accepted any more.
+    /// The highest promised ballot. Lower ballots are rejected.
     promised: Ballot,
-    /// The birth that was accepted last, and its ballot.
+    /// The last accepted record and its ballot.
     accepted: Option<(Ballot, Birth)>,
 }
 
-/// A higher ballot than the one that asks.
+/// The error for a ballot that is too low. Contains the higher ballot that was already promised.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Outbid(pub(crate) Ballot);
 
 impl Promises {
-    /// A ballot above all that this broker knows.
+    /// Returns a ballot that is higher than any that this broker has seen.
     pub(crate) fn next(&self, by: Uuid) -> Ballot {
         Ballot { round: self.promised.round.saturating_add(1), by }
     }
@@ -71,7 +75,7 @@ impl Promises {
         self.accepted.as_ref()
     }
 
-    /// Promises to accept nothing below the ballot, and tells what was accepted before.
+    /// Promises to reject all lower ballots, and returns the previously accepted record, if any.
     pub(crate) fn promise(&mut self, ballot: Ballot) -> Result<Option<(Ballot, Birth)>, Outbid> {
         if ballot < self.promised {
             return Err(Outbid(self.promised));
@@ -80,7 +84,7 @@ impl Promises {
         Ok(self.accepted.clone())
     }
 
-    /// Accepts a birth unless a higher ballot was promised.
+    /// Accepts `record` unless a higher ballot has been promised.
     pub(crate) fn accept(&mut self, ballot: Ballot, birth: Birth) -> Result<(), Outbid> {
         if ballot < self.promised {
             return Err(Outbid(self.promised));
@@ -91,10 +95,10 @@ impl Promises {
     }
 }
 
-/// Why the promises in a data directory cannot be used.
+/// An error from loading or saving the acceptor state.
 #[derive(Debug, thiserror::Error)]
 pub enum FoundingError {
-    /// The file is not what was written.
+    /// The file is corrupt.
     #[error(
         "{} is corrupt ({reason}); this data directory has not joined a cluster yet, so clear it and \
              restart the broker",
@@ -103,19 +107,19 @@ pub enum FoundingError {
     Damaged {
         /// The file.
         path: PathBuf,
-        /// What is wrong.
+        /// A description of the corruption.
         reason: String,
     },
-    /// The promises cannot be encoded.
+    /// The acceptor state could not be encoded.
     #[error("failed to encode the bootstrap state")]
     Encode(#[from] CodecError),
-    /// The disk failed.
+    /// A disk operation failed.
     #[error("failed to access the bootstrap state on disk")]
     Disk(#[from] DiskError),
 }
 
 impl Promises {
-    /// What the data directory has; none were made if it has nothing.
+    /// Loads the acceptor state from the data directory. Returns the empty state if the file does not exist.
     pub(crate) fn load(disk: &dyn Disk, root: &Path) -> Result<Self, FoundingError> {
         let path = founding_file(root);
         let damaged = |reason: String| FoundingError::Damaged { path: path.clone(), reason };
@@ -131,13 +135,13 @@ impl Promises {
         codec::decode(codec::PROMISES, &bytes).map_err(|error| damaged(error.to_string()))
     }
 
-    /// Puts them on disk, durably, in place of the earlier ones.
+    /// Durably replaces the acceptor state on disk.
     pub(crate) fn save(&self, disk: &dyn Disk, root: &Path) -> Result<(), FoundingError> {
         let bytes = codec::encode(codec::PROMISES, self)?;
         Ok(frame::write_framed(disk, &founding_file(root), MAGIC, VERSION, &bytes)?)
     }
 
-    /// Removes them: the broker has its cluster.
+    /// Deletes the acceptor state, which is not needed once the broker belongs to a cluster.
     pub(crate) fn remove(disk: &dyn Disk, root: &Path) -> Result<(), DiskError> {
         match disk.remove(&founding_file(root)) {
             Err(DiskError::NotFound { .. }) => Ok(()),
@@ -196,8 +200,8 @@ mod tests {
     }
 
     proptest! {
-        /// Founders whose steps mix in any order, any message lost: once a majority of three seeds accepted a birth, no
-        /// other one wins.
+        /// With proposer steps interleaved in any order and arbitrary message loss, no other record is chosen
+        /// once a majority of three seeds has accepted one.
         #[test]
         fn no_second_birth_wins(steps in prop::collection::vec((0..3_usize, 0..8_u8, any::<bool>()), 1..60)) {
             let mut seeds = [Promises::default(), Promises::default(), Promises::default()];

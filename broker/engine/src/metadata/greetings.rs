@@ -1,4 +1,5 @@
-//! One round of greetings: whom a broker on its way into a cluster asks, and what they say.
+//! Peer discovery. A broker that is joining or bootstrapping a cluster contacts the seeds and other known
+//! addresses, and evaluates their replies.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -14,47 +15,47 @@ use super::level;
 use super::message::{Answer, Known, Request};
 use crate::raft::{PeerError, Verdict};
 
-/// A peer has this long to answer a greeting.
+/// Timeout for a peer's response to a discovery request.
 const GREETING: Duration = Duration::from_millis(800);
 
-/// What came from one address.
+/// The result of a discovery request to one address.
 #[derive(Debug)]
 pub(crate) enum Reply {
-    /// It leads to this broker itself.
+    /// The address belongs to this broker.
     Myself,
-    /// Another broker answered.
+    /// Another broker responded.
     Other(Box<Known>),
-    /// Whoever is there does not want this broker.
+    /// The peer at the address rejected this broker, for the given reason.
     Refused(String),
-    /// Nobody answered.
+    /// There was no valid response.
     Silent,
 }
 
-/// The replies of one round, by address.
+/// The replies of one discovery round, keyed by address.
 #[derive(Debug, Default)]
 pub(crate) struct Round {
     replies: BTreeMap<String, Reply>,
 }
 
-/// A broker without a cluster that answered at its address.
+/// A broker that responded to discovery and does not belong to a cluster yet.
 #[derive(Debug, Clone)]
 pub(crate) struct Companion {
     pub(crate) broker: BrokerRegistration,
-    /// It knows ballots; an older build knows claims only.
+    /// Whether the peer supports Paxos ballots. Older builds only support `Claim` requests.
     pub(crate) knows_ballots: bool,
 }
 
-/// Who could found a cluster with this broker.
+/// The brokers that are available to bootstrap a cluster with this one.
 #[derive(Debug, Default)]
 pub(crate) struct Company {
     me: Option<BrokerRegistration>,
     pub(crate) others: BTreeMap<BrokerId, Companion>,
-    /// For each seed the broker that answered there, if it has no cluster.
+    /// For each seed address, the broker that responded there, if that broker has no cluster.
     seats: Vec<Option<BrokerId>>,
 }
 
-/// Greets the seeds, every broker without a cluster that was heard of lately, members of a cluster that came here by themselves,
-/// and those at the addresses in `also`.
+/// Sends a discovery request to the seeds, to recently seen fresh brokers, to cluster members that have
+/// connected to this broker, and to `extra_addresses`.
 pub(crate) async fn greet(core: &Core, also: BTreeSet<String>) -> Result<Round, String> {
     let fresh = core.is_fresh().await;
     let body = (Request::Hello { fresh }).encode().map_err(|error| error.to_string())?;
@@ -62,7 +63,8 @@ pub(crate) async fn greet(core: &Core, also: BTreeSet<String>) -> Result<Round, 
     let mut addresses = also;
     addresses.extend(core.config.seeds.iter().cloned());
     addresses.extend(core.fresh_seen().into_iter().map(|broker| broker.peer));
-    // A broker that is the only seed finds its cluster by nobody else when it comes back with an empty disk.
+    // If the only seed restarts with an empty disk, it can only find its cluster through the members that
+    // connect to it.
     if !core.config.seeds.is_empty() {
         let callers =
             core.groups.peers().health().into_values().filter(|seen| seen.verdict == Verdict::Alive);
@@ -92,7 +94,7 @@ impl Reply {
 }
 
 impl Round {
-    /// What the other brokers said.
+    /// Returns the information reported by the other brokers.
     pub(crate) fn known(&self) -> impl Iterator<Item = &Known> {
         self.replies.values().filter_map(|reply| match reply {
             Reply::Other(known) => Some(&**known),
@@ -100,22 +102,22 @@ impl Round {
         })
     }
 
-    /// What came from an address.
+    /// Returns the reply from `addr`.
     pub(crate) fn at(&self, addr: &str) -> Option<&Reply> {
         self.replies.get(addr)
     }
 
-    /// Somebody who has a formed cluster.
+    /// Returns a broker that belongs to a formed cluster, if one responded.
     pub(crate) fn host(&self) -> Option<&Known> {
         self.known().find(|known| known.formed)
     }
 
-    /// Addresses of brokers without a cluster that the others heard of.
+    /// Returns the addresses of the fresh brokers that the responding peers have seen.
     pub(crate) fn hearsay(&self) -> impl Iterator<Item = String> {
         self.known().flat_map(|known| &known.fresh_seen).map(|broker| broker.peer.clone())
     }
 
-    /// Why this broker is refused, if nobody else welcomes it.
+    /// Returns the reason why a peer rejected this broker, provided that no other broker accepted it.
     pub(crate) fn refusal(&self) -> Option<&str> {
         if self.known().next().is_some() {
             return None;
@@ -126,7 +128,8 @@ impl Round {
         })
     }
 
-    /// Who could found a cluster with this broker; `claimed` is the one that it is about to found.
+    /// Returns the brokers that can bootstrap a cluster with this one. `claimed` is the id of the cluster
+    /// that this broker is already bootstrapping, if any.
     pub(crate) fn company(&self, core: &Core, claimed: Option<Uuid>) -> Company {
         let me = core.registration();
         let free = |known: &Known| {
@@ -151,12 +154,13 @@ impl Round {
 }
 
 impl Company {
-    /// Everybody, this broker too.
+    /// Returns the ids of all bootstrap peers, including this broker.
     pub(crate) fn all(&self) -> BTreeSet<BrokerId> {
         self.others.keys().copied().chain(self.me.iter().map(|me| me.id)).collect()
     }
 
-    /// True if a founder is here with the data directory that it had then: another one has another replica, which does not vote.
+    /// Returns true if an initial voter is present with its original data directory. With a different
+    /// directory it has a different replica id, which is not a voter.
     pub(crate) fn has(&self, founder: &BrokerRegistration) -> bool {
         self.find(founder.id).is_some_and(|broker| broker.incarnation == founder.incarnation)
     }
@@ -166,7 +170,8 @@ impl Company {
         me.or_else(|| self.others.get(&id).map(|other| &other.broker))
     }
 
-    /// What is to be done if so many founders came back without their data directories that the others are no majority.
+    /// If so many initial voters have returned without their data directories that the rest are not a
+    /// majority, returns a description of what is missing and how to recover.
     pub(crate) fn lost_founders(&self, birth: &Birth) -> Option<String> {
         let is_lost = |founder: &&BrokerRegistration| !self.has(founder) && self.find(founder.id).is_some();
         let lost: Vec<String> =
@@ -183,17 +188,18 @@ impl Company {
         })
     }
 
-    /// True if these answer at more than half of the seeds. A broker without seeds asks nobody.
+    /// Returns true if `brokers` responded at a majority of the seed addresses. Always true for a broker
+    /// without seeds.
     pub(crate) fn has_majority(&self, among: &BTreeSet<BrokerId>) -> bool {
         self.seats.is_empty() || self.answering(among) > self.seats.len() / 2
     }
 
-    /// Seeds that are more than half of them.
+    /// Returns the number of seeds that form a majority.
     pub(crate) fn majority(&self) -> usize {
         if self.seats.is_empty() { 0 } else { self.seats.len() / 2 + 1 }
     }
 
-    /// Seeds at which one of these answers.
+    /// Counts the seed addresses at which one of `brokers` responded.
     pub(crate) fn answering(&self, among: &BTreeSet<BrokerId>) -> usize {
         self.seats.iter().flatten().filter(|broker| among.contains(broker)).count()
     }

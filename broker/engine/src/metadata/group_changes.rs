@@ -1,4 +1,4 @@
-//! Wakes those who wait for a change of a consumer group, and only them.
+//! Per-group change notifications. A change to a consumer group wakes only the tasks that watch that group.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -11,18 +11,18 @@ use wire::ids::GroupId;
 use super::image::MetadataImage;
 use crate::group::Group;
 
-/// The groups that somebody waits for.
+/// The consumer groups that have at least one watcher.
 #[derive(Default)]
 pub(crate) struct WatchedGroups(Mutex<BTreeMap<GroupId, Watched>>);
 
 struct Watched {
     waiting: usize,
-    /// The group as those who wait know it.
+    /// The group state that the watchers were last notified of.
     seen: Option<Arc<Group>>,
     changed: watch::Sender<()>,
 }
 
-/// Waits for changes of one group.
+/// Watches one consumer group for changes.
 pub struct GroupChanges {
     watched: Arc<WatchedGroups>,
     group: GroupId,
@@ -37,7 +37,7 @@ impl GroupChanges {
     ) -> Self {
         let changed = {
             let mut groups = locked(&watched.0);
-            // Under the lock: a later image is compared with this one.
+            // Read the image while holding the lock, so that every later image is compared against this one.
             let seen = group_in(&images.borrow(), &group);
             let begin = || Watched { waiting: 0, seen, changed: watch::Sender::new(()) };
             let watched = groups.entry(group.clone()).or_insert_with(begin);
@@ -47,14 +47,15 @@ impl GroupChanges {
         Self { watched, group, changed }
     }
 
-    /// Waits until the group changed in more than its offsets since this was made or last returned. The image shows it
-    /// then; it may also have changed back.
+    /// Waits until the group has changed since this watcher was created or this method last returned. Offset
+    /// commits do not count as changes. On return the image includes the change, although the group may have
+    /// changed back since.
     ///
     /// # Cancel safety
-    /// Safe.
+    /// This method is cancel safe.
     pub async fn changed(&mut self) {
         if self.changed.changed().await.is_err() {
-            // Unreachable while this is counted among those who wait.
+            // Unreachable, because the sender is kept while this watcher is registered.
             std::future::pending::<()>().await;
         }
     }
@@ -99,7 +100,7 @@ fn group_in(image: &MetadataImage, id: &GroupId) -> Option<Arc<Group>> {
     image.consumer_groups.get(id).map(|entry| entry.group.clone())
 }
 
-/// Compares each image with what those who wait have seen, until the token ends it.
+/// Notifies the watchers of the groups that changed in each new image, until `token` is cancelled.
 pub(crate) async fn run(
     watched: Arc<WatchedGroups>,
     mut images: watch::Receiver<Arc<MetadataImage>>,

@@ -1,4 +1,4 @@
-//! The handle to the cluster's metadata that the rest of the broker holds.
+//! The [`Metadata`] handle, through which the rest of the broker reads and changes the cluster metadata.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -39,75 +39,76 @@ use crate::runtime::Seams;
 mod classic_calls;
 mod groups;
 
-/// After this long without a majority of the metadata group there is no new leader to be expected at once. With
-/// [`LOST_LOOK`] it is less than a producer waits for one broker.
+/// After this long without a metadata quorum, a new leader is not expected soon. This plus
+/// [`QUORUM_CHECK_INTERVAL`] is shorter than the time that a producer waits for one broker.
 const LOST_AFTER: Duration = Duration::from_millis(1_500);
-/// Pause between two looks whether there is a majority.
+/// Interval between two checks for a metadata quorum.
 const LOST_LOOK: Duration = Duration::from_millis(100);
-/// Bytes of commits that may wait: half of what one call to the metadata leader may carry.
+/// Maximum total size of pending offset commits: half of the maximum size of one RPC to the metadata leader.
 const COMMIT_ROOM: usize = 8 << 20;
 
-/// Everything that metadata is built from.
+/// The dependencies and configuration needed to start [`Metadata`].
 pub struct MetadataParts {
-    /// Doors to the world.
+    /// Injected dependencies, such as the disk, the random number generator and the task spawner.
     pub seams: Seams,
     /// The broker's WAL, for checkpoints.
     pub wal: Wal,
-    /// Raft groups and peers.
+    /// The Raft groups and peer links.
     pub groups: Groups,
-    /// Settings.
+    /// The metadata settings.
     pub config: MetadataConfig,
     /// The data directory.
     pub root: PathBuf,
-    /// Whose data directory it is.
+    /// The identity stored in the data directory.
     pub node: NodeIdentity,
-    /// Who this broker is, as the peer links say it; the cluster id is filled in when there is one.
+    /// The identity that this broker announces on peer links. The cluster id is filled in once it is known.
     pub identity: watch::Sender<Arc<LocalIdentity>>,
 }
 
-/// Why metadata could not be started.
+/// An error from starting the metadata subsystem.
 #[derive(Debug, thiserror::Error)]
 pub enum MetadataError {
     /// The snapshots on disk cannot be used.
     #[error(transparent)]
     Snapshot(#[from] SnapshotError),
-    /// The state in the data directory is of another cluster than the directory.
+    /// The metadata in the data directory belongs to a different cluster than the directory itself.
     #[error(
         "the data directory belongs to cluster {directory}, but the metadata in it belongs to cluster \
              {state}; it contains files from different clusters"
     )]
     WrongCluster {
-        /// Of `meta.properties`.
+        /// The cluster id in `meta.properties`.
         directory: Uuid,
-        /// Of the state.
+        /// The cluster id in the metadata.
         state: Uuid,
     },
     /// The metadata group could not be opened.
     #[error("failed to open the metadata group")]
     Group(#[from] GroupError),
-    /// What the broker promised to founders of a cluster cannot be read.
+    /// The acceptor state for cluster bootstrap could not be read.
     #[error(transparent)]
     Founding(#[from] FoundingError),
-    /// The broker cannot begin in its cluster's era.
+    /// The broker could not enter its cluster's recovery epoch.
     #[error(transparent)]
     Era(#[from] EraError),
 }
 
-/// The cluster's metadata; cheap to clone.
+/// A handle to the cluster metadata. Cheap to clone.
 #[derive(Clone)]
 pub struct Metadata {
     pub(super) core: Arc<Core>,
 }
 
 impl Metadata {
-    /// Restores the state, opens the metadata group, and begins to found, join or come back to a cluster. Returns at
-    /// once; [`Metadata::joined`] tells when the broker is part of its cluster.
+    /// Restores the state, opens the metadata group, and starts to bootstrap, join or rejoin a cluster in the
+    /// background. Use [`Metadata::wait_until_joined`] to wait until the broker is a cluster member.
     ///
     /// # Errors
-    /// [`MetadataError`] if the data directory cannot be used. What shows only later (another cluster, a broker id in
-    /// use) stops the broker through its [`crate::runtime::Fatal`].
+    /// [`MetadataError`] if the data directory cannot be used. Problems that are only detected later, such as
+    /// a wrong cluster or a duplicate broker id, stop the broker through its [`crate::runtime::Fatal`].
     pub fn start(parts: MetadataParts) -> BoxFuture<'static, Result<Self, MetadataError>> {
-        // Boxed, as all that the program calls of the engine: it is compiled here, and not again with each of its edits.
+        // Boxed, like all engine futures that the binary calls, so that it is compiled in this crate and not
+        // again whenever the binary changes.
         Self::open(parts).boxed()
     }
 
@@ -134,7 +135,8 @@ impl Metadata {
             partition: 0,
             barred: Barred::default(),
         };
-        // Before the group votes: a peer may come back on an old copy of its directory.
+        // Load the registered starts before the group can vote, because a peer may return with an old copy of
+        // its data directory.
         groups.peers().proofs().know(starts::registered(&image.borrow()));
         groups.peers().proofs().know(starts::in_log(&wal, open.replica).await);
         let group =
@@ -172,44 +174,46 @@ impl Metadata {
         Ok(Self { core })
     }
 
-    /// The present image.
+    /// Returns the current metadata image.
     pub fn image(&self) -> Arc<MetadataImage> {
         self.core.image()
     }
 
-    /// Every new image that differs in more than consumer groups; images may be skipped, never reordered.
+    /// Subscribes to images that change something other than consumer groups. Images may be skipped but are
+    /// never reordered.
     pub fn watch_topology(&self) -> watch::Receiver<Arc<MetadataImage>> {
         self.core.shared.topology.subscribe()
     }
 
-    /// Every new image that differs in consumer groups, but not only in their offsets, or in topics.
+    /// Subscribes to images that change topics or consumer groups, ignoring offset commits.
     pub fn watch_groups(&self) -> watch::Receiver<Arc<MetadataImage>> {
         self.core.shared.groups.subscribe()
     }
 
-    /// Every new image, commits included; images may be skipped, never reordered.
+    /// Subscribes to all new images, including offset commits. Images may be skipped but are never reordered.
     pub fn watch(&self) -> watch::Receiver<Arc<MetadataImage>> {
         let mut images = self.core.image.clone();
-        // A clone has seen as little as what it was cloned from: whoever waited with it would not wait.
+        // A cloned receiver inherits the original's last seen version, so `changed` would otherwise return
+        // immediately.
         images.mark_unchanged();
         images
     }
 
-    /// Makes a change of the cluster's state, here or through the metadata leader, and waits until this broker's image
-    /// shows it.
+    /// Proposes a command, forwarding it to the metadata leader if necessary, and waits until the local image
+    /// includes it.
     ///
     /// # Errors
-    /// The refusal of the state machine (definite), `NoQuorum` if no leader was found in time (definite), or
-    /// `OutcomeUnknown` if the change may have been made.
+    /// The state machine's rejection (definite), `NoQuorum` if no leader was found in time (definite), or
+    /// `OutcomeUnknown` if the command may have been applied.
     ///
     /// # Cancel safety
-    /// Dropping the future does not take the command back.
+    /// Dropping the future does not withdraw the command.
     pub async fn propose(&self, command: Command, deadline: Duration) -> Result<CommandReply, ApiError> {
         let until = Instant::now() + deadline;
         Ok(self.send(&self.core.queue, command, until, None).await?.reply)
     }
 
-    /// Sends a command on its way and waits until this broker's image shows what it did.
+    /// Queues a command for proposal and waits until the local image includes its effect.
     async fn send(
         &self,
         queue: &mpsc::Sender<Pending>,
@@ -226,24 +230,26 @@ impl Metadata {
             Ok(Err(_)) => return Err(stopping(ErrorCode::ShuttingDown)),
             Err(_) => return Err(no_quorum()),
         }
-        // The proposer answers at the deadline by itself, with what it knows about the outcome.
+        // No timeout is needed here: the proposer responds at the deadline with whatever it knows about the
+        // outcome.
         let done = reply.await.map_err(|_| stopping(ErrorCode::OutcomeUnknown))??;
-        // Late is not wrong: the change is made, this broker only does not show it yet.
+        // A timeout here is not an error. The command was applied, and only the local image is lagging.
         let _ = self.shows(done.index, until).await;
         Ok(done)
     }
 
-    /// State of the metadata group on this broker.
+    /// Returns the local Raft status of the metadata group.
     pub fn status(&self) -> Option<GroupStatus> {
         self.core.status()
     }
 
-    /// The metadata leader's broker, as far as this one knows.
+    /// Returns the broker that leads the metadata group, if known.
     pub fn controller(&self) -> Option<BrokerId> {
         self.core.leader()
     }
 
-    /// Tells what the brokers carry: it counts for where replicas go while this one leads the metadata group.
+    /// Updates the broker and partition loads, which the balancer uses while this broker is the metadata
+    /// leader.
     pub fn set_loads(&self, loads: Loads) {
         self.core.loads.send_replace(Arc::new(loads));
     }
@@ -253,7 +259,7 @@ impl Metadata {
         self.core.leads()
     }
 
-    /// The brokers that lack room on their disks, by their own word.
+    /// Returns the brokers that report low disk space.
     pub fn short_of_room(&self) -> BTreeSet<BrokerId> {
         self.core.saying(|broker| broker.short_of_room)
     }
@@ -263,32 +269,36 @@ impl Metadata {
         self.core.config.replica_limit
     }
 
-    /// The brokers that get no replicas: they lack room, or refuse records for another reason.
+    /// Returns the brokers that must not receive replicas because they are low on disk space or reject writes
+    /// for another reason.
     pub fn full(&self) -> BTreeSet<BrokerId> {
         self.core.full()
     }
 
-    /// Tells the other brokers whether this one lacks room on its disk. Deleted topics that it holds go at once then.
+    /// Reports to the other brokers whether this one is low on disk space. If so, deleted topics with
+    /// replicas on it are purged immediately.
     pub fn say_short_of_room(&self, short: bool) {
         self.core.say(|identity| identity.short_of_room = short);
     }
 
-    /// Tells the other brokers whether this one refuses records, because it lacks disk space or descriptors: then they hand it no
-    /// leaderships.
+    /// Reports to the other brokers whether this one rejects writes because it is out of disk space or file
+    /// descriptors. If so, they do not transfer leaderships to it.
     pub fn say_refuses_records(&self, refuses: bool) {
         self.core.say(|identity| identity.refuses_records = refuses);
     }
 
-    /// What this broker hears of those that vote on metadata. Without a majority of them its image is old.
+    /// Returns the state of the metadata quorum as seen by this broker. Without a quorum, the local image may
+    /// be stale.
     pub fn quorum(&self) -> Quorum {
         self.core.quorum()
     }
 
-    /// Ends once a majority of those that vote on metadata has been silent for a while, with the error for whoever waits for a
-    /// change and has less time than such a silence may last.
+    /// Waits until a majority of the metadata voters has been unreachable for `QUORUM_LOSS_TIMEOUT`, and
+    /// returns a `NoQuorum` error. Callers that wait for a metadata change use it to fail early, because the
+    /// outage may outlast their deadline.
     ///
     /// # Cancel safety
-    /// Safe.
+    /// This method is cancel safe.
     pub async fn lost_quorum(&self) -> ApiError {
         while self.quorum().lost_for.is_none_or(|silence| silence < LOST_AFTER) {
             tokio::time::sleep(LOST_LOOK).await;
@@ -296,7 +306,8 @@ impl Metadata {
         no_quorum()
     }
 
-    /// Brokers that are here and not registered yet: founders of the cluster, and others that greeted this one lately.
+    /// Returns the brokers that are known but not registered yet: initial voters of the cluster, and recently
+    /// discovered fresh brokers.
     pub fn joining(&self) -> BTreeSet<BrokerId> {
         let (image, greeted) = (self.image(), self.core.fresh_seen());
         let founders = image.metadata_voters.iter().map(|member| member.broker);
@@ -304,38 +315,40 @@ impl Metadata {
         here.filter(|broker| image.broker(*broker).is_none()).collect()
     }
 
-    /// What this broker waits for on its way into the cluster; empty if nothing is known.
+    /// Returns what this broker is waiting for before it can join the cluster. Empty if unknown.
     pub fn waits_for(&self) -> String {
         locked(&self.core.waits_for).clone()
     }
 
-    /// This broker.
+    /// Returns this broker's id.
     pub fn me(&self) -> BrokerId {
         self.core.me()
     }
 
-    /// The feature level that each living broker knows, by its own word.
+    /// Returns the highest feature level that each live broker reports.
     pub fn levels(&self) -> std::collections::BTreeMap<BrokerId, u32> {
         self.core.levels()
     }
 
-    /// True if an image knows the disk that this broker runs on. An older image may place replicas here that an earlier
-    /// disk had: a broker that starts on an empty one applies the whole history again, and passes through such images.
+    /// Returns true if `image` has this broker's current incarnation (data directory) registered. An older
+    /// image may assign this broker replicas that were on an earlier disk. A broker that starts with an empty
+    /// disk replays the whole log and passes through such images.
     pub fn knows_own_disk(&self, image: &MetadataImage) -> bool {
         let identity = self.core.identity.borrow();
         image.broker(identity.broker_id).is_some_and(|known| known.incarnation == identity.incarnation)
     }
 
-    /// True once this start of the broker is part of its cluster: the metadata leader has registered it, and the image
-    /// is at least as new as that. An image from the disk alone does not count.
+    /// Returns true once the broker has joined its cluster since it started: the metadata leader has
+    /// registered it, and the local image includes that registration. An image that was only loaded from disk
+    /// does not count.
     pub fn is_joined(&self) -> bool {
         *self.core.arrived.borrow()
     }
 
-    /// Waits until [`Metadata::is_joined`].
+    /// Waits until [`Metadata::is_joined`] is true.
     ///
     /// # Cancel safety
-    /// Safe.
+    /// This method is cancel safe.
     pub async fn joined(&self) {
         let mut arrived = self.core.arrived.subscribe();
         if arrived.wait_for(|arrived| *arrived).await.is_err() {
@@ -344,23 +357,26 @@ impl Metadata {
         }
     }
 
-    /// With whom the cluster would go on without its majority.
+    /// Plans an unclean recovery from a lost metadata quorum, without performing it.
     ///
     /// # Errors
-    /// `Conflict` with the reason for which it must not, or cannot yet.
+    /// `Conflict`, with the reason why recovery is not allowed or not yet possible.
     pub async fn plan_recovery(&self) -> Result<ClusterRecovery, ApiError> {
         recovery::plan_recovery(&self.core).await
     }
 
-    /// Lets the cluster go on. `gone`: the brokers that are gone for good, by the operator's word.
+    /// Performs an unclean recovery from a lost metadata quorum. `lost_brokers` are the brokers that the
+    /// operator declares permanently lost.
     ///
     /// # Errors
-    /// As [`Metadata::plan_recovery`]; also if other brokers are missing than those.
+    /// The errors of [`Metadata::plan_recovery`]. It also fails if the missing brokers differ from
+    /// `lost_brokers`.
     pub async fn recover(&self, gone: &BTreeSet<BrokerId>) -> Result<ClusterRecovery, ApiError> {
         recovery::recover(&self.core, gone).await
     }
 
-    /// Hands the leadership of the metadata group to another voter that is alive and caught up, if this broker has it.
+    /// If this broker leads the metadata group, transfers leadership to another voter that is alive and
+    /// caught up.
     pub fn hand_over(&self, deadline: Duration) -> BoxFuture<'_, ()> {
         controller::hand_over(&self.core, deadline).boxed()
     }
@@ -376,7 +392,8 @@ fn stopping(code: ErrorCode) -> ApiError {
     ApiError::new(code, "the broker is shutting down").reason("it no longer accepts metadata changes")
 }
 
-/// Promises to founders; a broker that has its cluster needs none, and a crash may have left the file.
+/// Loads the acceptor state for cluster bootstrap. A broker that belongs to a cluster does not need it, and
+/// deletes any file that a crash left behind.
 async fn open_promises(seams: &Seams, root: &Path, has_cluster: bool) -> Result<Promises, FoundingError> {
     let (disk, root) = (seams.disk.clone(), root.to_path_buf());
     let opened = seams.io.run(move || {
@@ -389,7 +406,8 @@ async fn open_promises(seams: &Seams, root: &Path, has_cluster: bool) -> Result<
     opened.await
 }
 
-/// Earlier versions kept the state a second time, for faster starts; they do without it when it is gone.
+/// Deletes the second copy of the metadata that earlier versions kept for faster startup. Those versions also
+/// work without it.
 async fn remove_keyed(seams: &Seams, root: &Path) {
     let (disk, dir) = (seams.disk.clone(), layout::keyed_dir(root));
     if let Err(error) = seams.io.run(move || disk.remove_dir_all(&dir)).await {
@@ -397,14 +415,14 @@ async fn remove_keyed(seams: &Seams, root: &Path) {
     }
 }
 
-/// What the tasks behind the handle take from.
+/// The receiving ends of the background tasks' queues.
 struct Queues {
     commands: mpsc::Receiver<Pending>,
     commits: mpsc::Receiver<Pending>,
     heartbeats: mpsc::Receiver<Heartbeat>,
 }
 
-/// The tasks behind the handle.
+/// Spawns the metadata background tasks.
 fn spawn(core: &Arc<Core>, queues: Queues) {
     let tasks = core.seams.tasks.child("metadata");
     let token = tasks.token();

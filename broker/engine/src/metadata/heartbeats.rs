@@ -1,4 +1,5 @@
-//! Tells the coordinator of members that were heard of: many in one message, wherever it is.
+//! Forwards the heartbeats of consumer group members to the coordinator in batches, whether the coordinator
+//! is local or remote.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,18 +18,19 @@ use super::leases::{self, Heard};
 use super::message::{Answer, Request};
 use super::pending::{Heartbeat, MemberLease};
 
-/// Members that may wait to be told of; one more waits for a place. A name has 249 bytes at most.
+/// Capacity of the heartbeat queue. Senders wait while it is full. Entries are small, since a group name has
+/// at most 249 bytes.
 pub(crate) const QUEUE: usize = 1024;
-/// Members in one message.
+/// Maximum number of heartbeats in one request.
 const BATCH: usize = 512;
-/// Messages under way: the next one gathers meanwhile.
+/// Maximum number of requests in flight. At the limit, heartbeats accumulate for the next batch.
 const IN_FLIGHT: usize = 4;
-/// One attempt at another broker.
+/// Timeout for one request to a remote coordinator.
 const ATTEMPT: Duration = Duration::from_secs(1);
-/// First and longest pause between two attempts.
+/// Initial and maximum backoff between two attempts.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(200));
 
-/// Gathers members into messages, until the token ends it.
+/// Collects queued heartbeats into batches and sends them, until `token` is cancelled.
 pub(crate) async fn run(core: Arc<Core>, mut queue: mpsc::Receiver<Heartbeat>, token: CancellationToken) {
     let mut in_flight = FuturesUnordered::new();
     loop {
@@ -47,7 +49,8 @@ pub(crate) async fn run(core: Arc<Core>, mut queue: mpsc::Receiver<Heartbeat>, t
     }
 }
 
-/// Tries until every member of the batch has its answer. Telling it twice does no harm.
+/// Retries a batch until every heartbeat has a response or has timed out. Sending a heartbeat twice is
+/// harmless.
 async fn settle(core: &Core, mut batch: Vec<Heartbeat>) {
     let mut pause = PAUSE.0;
     loop {
@@ -64,7 +67,7 @@ async fn settle(core: &Core, mut batch: Vec<Heartbeat>) {
         let heard = attempt(core, members, last.saturating_duration_since(now).min(ATTEMPT)).await;
         if let Some(heard) = heard.filter(|heard| heard.leases.len() == batch.len()) {
             for (heartbeat, lease) in batch.into_iter().zip(heard.leases) {
-                // The caller may have gone: that is its business.
+                // The send fails only if the caller no longer waits for the response.
                 let _ = heartbeat.reply.send(Ok(MemberLease { index: heard.index, lease }));
             }
             return;
@@ -74,7 +77,8 @@ async fn settle(core: &Core, mut batch: Vec<Heartbeat>) {
     }
 }
 
-/// One attempt: here if this broker leads, else at the leader.
+/// Makes one attempt: handles the heartbeats locally if this broker is the leader, and otherwise sends them
+/// to the leader.
 async fn attempt(core: &Core, members: Vec<(GroupId, MemberId)>, limit: Duration) -> Option<Heard> {
     let leader = core.leader()?;
     if leader == core.me() {
@@ -91,7 +95,7 @@ async fn attempt(core: &Core, members: Vec<(GroupId, MemberId)>, limit: Duration
     }
 }
 
-/// Nothing happened: no coordinator was found in time.
+/// The definite error for a request that did not reach a coordinator in time.
 pub(crate) fn no_coordinator() -> ApiError {
     ApiError::new(ErrorCode::NotCoordinator, "the group coordinator did not respond in time")
         .reason("the metadata leader is unreachable from this broker or has just changed")

@@ -1,4 +1,5 @@
-//! What the cluster is made of, as one immutable value that readers share.
+//! The metadata image: an immutable snapshot of the cluster's brokers, topics, partitions and groups, shared
+//! by all readers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -24,41 +25,45 @@ use crate::queue::Queue;
 use crate::raft::{Barred, Listeners};
 use crate::transaction::Transactions;
 
-/// What a broker says of itself when it joins or comes back. Field order is part of the stored format. What it gained since stands
-/// in [`Fields`] beside it.
+/// The information with which a broker registers when it joins or restarts. Field order is part of the
+/// storage format, so later additions are stored separately in [`Fields`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BrokerRegistration {
     /// `node.id`.
     pub id: BrokerId,
-    /// The data directory: another one under the same id means that the old disk is gone.
+    /// The id of the broker's data directory. A different incarnation with the same broker id means that the
+    /// old disk is gone.
     pub incarnation: Uuid,
-    /// Its id in the metadata group.
+    /// The broker's replica id in the metadata group.
     pub metadata_replica: ReplicaId,
-    /// Where clients reach it. Only the addresses for gRPC and HTTP are written here.
+    /// The addresses for clients. Only the gRPC and HTTP addresses are serialized here.
     #[serde(with = "two_addresses")]
     pub listeners: Listeners,
     /// Address for other brokers.
     pub peer: String,
-    /// Failure domain; empty = none told.
+    /// The broker's failure domain. Empty if none is configured.
     pub rack: String,
-    /// Version of the software.
+    /// The broker's software version.
     pub version: String,
 }
 
-/// One broker as the cluster knows it. Field order is part of the stored format.
+/// The metadata of one registered broker. Field order is part of the storage format.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BrokerEntry {
-    /// What it said of itself last.
+    /// The broker's latest registration.
     pub registration: BrokerRegistration,
-    /// The metadata leader believes it dead.
+    /// Whether the metadata leader considers the broker dead.
     pub fenced: bool,
-    /// It gets no new replicas and gives its leaderships away.
+    /// Whether the broker is draining: it receives no new replicas and transfers its leaderships to other
+    /// brokers.
     pub draining: bool,
-    /// When `fenced` or `draining` last changed, by the brokers' time. Unit: ms since 1970.
+    /// Cluster time of the last change to `fenced` or `draining`, as Unix time in milliseconds.
     pub since_ms: i64,
-    /// Replicas on this broker with a lower id went with an earlier disk: they must never vote again (I4).
+    /// Replicas on this broker with an id below this one were lost with an earlier disk and must never vote
+    /// again (I4).
     pub lost_below: ReplicaId,
-    /// What it registered beside that, as it came; stored apart. The numbers are `LISTENERS`, `LEVEL` and `REPLICA_LIMIT`.
+    /// The registration's tagged fields, unchanged and stored separately. The tags are `LISTENERS_TAG`,
+    /// `LEVEL_TAG` and `REPLICA_LIMIT_TAG`.
     #[serde(skip)]
     pub gained: Fields,
 }
@@ -70,49 +75,51 @@ impl std::ops::Deref for BrokerEntry {
     }
 }
 
-/// Field of a registration: all [`Listeners`] of the broker.
+/// Tag of the registration field with all of the broker's [`Listeners`].
 pub(crate) const LISTENERS: u32 = 1;
-/// Field of a registration: the highest feature level that the broker knows, a `u32`.
+/// Tag of the registration field with the highest feature level that the broker supports, a `u32`.
 pub const LEVEL: u32 = 2;
-/// Field of a registration: the maximum number of replicas that the broker hosts, a `u32`.
+/// Tag of the registration field with the maximum number of replicas that the broker hosts, a `u32`.
 pub(crate) const REPLICA_LIMIT: u32 = 3;
 
-/// Field of a consumer group: the first Raft group that was not given out when it began, a [`RaftGroupId`].
+/// Tag of the consumer group field with the first [`RaftGroupId`] that was still unallocated when the group
+/// was created.
 pub(crate) const GROUP_BEGAN: u32 = 1;
 
-/// The last registered start of a broker on its data directory. Field order is part of the stored format.
+/// The last registered start of a broker process on its data directory. Field order is part of the storage
+/// format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StartEntry {
     /// The broker.
     pub broker: BrokerId,
-    /// The data directory.
+    /// The broker's incarnation (data directory id).
     pub incarnation: Uuid,
-    /// Number of the start.
+    /// Sequence number of the start.
     pub number: u64,
-    /// Its random token.
+    /// The random token that identifies the start.
     pub token: u64,
 }
 
 impl StartEntry {
-    /// The start without whose it is.
+    /// Returns the start's number and token, without the broker's identity.
     pub fn start(&self) -> Start {
         Start { number: self.number, token: self.token }
     }
 }
 
-/// Whether a broker takes part.
+/// The lifecycle state of a registered broker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum BrokerState {
     /// In full service.
     Alive,
-    /// Believed dead by the metadata leader.
+    /// Considered dead by the metadata leader.
     Fenced,
     /// In service, but about to leave.
     Draining,
 }
 
 impl BrokerState {
-    /// The word that users see.
+    /// Returns the user-facing name of the state.
     pub fn name(self) -> &'static str {
         match self {
             Self::Alive => "alive",
@@ -123,7 +130,7 @@ impl BrokerState {
 }
 
 impl BrokerEntry {
-    /// Whether the broker takes part; a dead one is fenced even while it drains.
+    /// Returns the broker's state. `Fenced` takes precedence over `Draining`.
     pub fn state(&self) -> BrokerState {
         match (self.fenced, self.draining) {
             (true, _) => BrokerState::Fenced,
@@ -132,7 +139,7 @@ impl BrokerEntry {
         }
     }
 
-    /// The broker with the fields that its registration gained after the first format.
+    /// Returns the entry with the given tagged fields, and applies the listeners that they contain.
     pub(crate) fn with_gained(mut self, gained: Fields) -> Self {
         if let Some(listeners) = gained.get(LISTENERS) {
             self.registration.listeners = listeners;
@@ -141,13 +148,14 @@ impl BrokerEntry {
         self
     }
 
-    /// Sends clients of a listener to this broker, which leads a partition since an epoch: to its listener of the same name.
+    /// Builds a hint that redirects clients of `listener` to this broker's listener of the same name. This
+    /// broker leads the partition as of `epoch`.
     pub fn hint(&self, listener: &str, epoch: LeaderEpoch) -> LeaderHint {
         let address = self.listeners.address(listener).unwrap_or_default().to_owned();
         LeaderHint { broker: self.id, address, epoch }
     }
 
-    /// True if new replicas may go there.
+    /// Returns true if new replicas may be placed on this broker.
     pub fn is_eligible(&self) -> bool {
         !self.fenced && !self.draining
     }
@@ -156,56 +164,60 @@ impl BrokerEntry {
 /// One replica of a partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Replica {
-    /// Its id in the partition's Raft group.
+    /// The replica id in the partition's Raft group.
     pub id: ReplicaId,
-    /// The broker that carries it.
+    /// The broker that hosts the replica.
     pub broker: BrokerId,
 }
 
-/// One partition. Field order is part of the stored format.
+/// The metadata of one partition. Field order is part of the storage format.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Partition {
-    /// Number within the topic.
+    /// The partition index within the topic.
     pub index: PartitionIndex,
-    /// Its Raft group.
+    /// The partition's Raft group.
     pub group: RaftGroupId,
     /// The voters, in order of placement.
     pub replicas: Vec<Replica>,
-    /// A replica on its way in: a learner until it has caught up.
+    /// The replica that is being added. It is a learner until it has caught up.
     pub adding: Option<Replica>,
-    /// The replica that `adding` takes the place of; still in `replicas` until then.
+    /// The replica that is being removed, or replaced by `adding`. It stays in `replicas` until the move
+    /// completes.
     pub removing: Option<ReplicaId>,
-    /// Who should lead when all is well.
+    /// The preferred leader.
     pub preferred: ReplicaId,
-    /// Who initialises the group if that has not happened yet.
+    /// The replica that initializes the Raft group, if that has not happened yet.
     pub initializer: ReplicaId,
-    /// The membership that the group begins with, fixed at creation: whoever initialises it uses this very set.
+    /// The initial membership of the Raft group, fixed at creation. Every initializer uses exactly this set.
     pub initial_members: Vec<Replica>,
-    /// Who leads, as last reported; `None` = nobody reported, or its broker was fenced since.
+    /// The last reported leader. `None` if no leader has reported yet, or if its broker has since been
+    /// fenced.
     pub leader: Option<ReplicaId>,
-    /// Epoch of the last reported leader; never goes back.
+    /// The epoch of the last reported leader. It never decreases.
     pub leader_epoch: LeaderEpoch,
-    /// Replicas in sync, as the leader last reported; never empty.
+    /// The in-sync replicas, as last reported by the leader. Never empty.
     pub isr: Vec<ReplicaId>,
 }
 
 impl Partition {
-    /// The replica of an id, also one that is on its way in.
+    /// Looks up a replica by id, including the one that is being added.
     pub fn replica(&self, id: ReplicaId) -> Option<Replica> {
         self.replicas.iter().chain(&self.adding).find(|replica| replica.id == id).copied()
     }
 
-    /// The replica that a broker carries now; the one on its way in wins over the one it replaces.
+    /// Returns the replica on `broker`. A replica that is being added takes precedence over the one that it
+    /// replaces.
     pub fn replica_on(&self, broker: BrokerId) -> Option<Replica> {
         self.adding.iter().chain(&self.replicas).find(|replica| replica.broker == broker).copied()
     }
 
-    /// All replicas: the voters and the one on its way in.
+    /// Returns the voters and the replica that is being added, if any.
     pub fn all_replicas(&self) -> impl Iterator<Item = Replica> + '_ {
         self.replicas.iter().chain(&self.adding).copied()
     }
 
-    /// The brokers with a replica, each once: one that lost its disk gets a new replica in place of the old one.
+    /// Returns each broker that hosts a replica once, even while a broker that lost its disk has both an old
+    /// and a new replica.
     pub fn brokers(&self) -> impl Iterator<Item = BrokerId> + '_ {
         let is_replaced =
             |old: &&Replica| self.adding.is_some_and(|new| new.broker == old.broker && new.id != old.id);
@@ -218,65 +230,66 @@ impl Partition {
         self.leader.and_then(|leader| self.replica(leader)).map(|replica| replica.broker)
     }
 
-    /// True if a replica is on its way in or out.
+    /// Returns true if a replica is being added or removed.
     pub fn is_moving(&self) -> bool {
         self.adding.is_some() || self.removing.is_some()
     }
 
-    /// True if fewer replicas are in sync than there should be.
+    /// Returns true if at least one voter is not in the ISR.
     pub fn is_under_replicated(&self) -> bool {
         self.isr.len() < self.replicas.len()
     }
 }
 
-/// One topic. Partitions are shared with older images until they change. Field order is part of the stored format.
+/// The metadata of one topic. Unchanged partitions are shared with older images. Field order is part of the
+/// storage format.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Topic {
-    /// Identity; the name is an alias.
+    /// The topic's permanent identity. The name is only an alias.
     pub id: TopicId,
     /// Name, unique among topics that are not deleted.
     pub name: String,
-    /// Replicas of each partition.
+    /// Number of replicas per partition.
     pub replication_factor: u32,
-    /// Settings in force.
+    /// The effective settings.
     pub config: TopicConfig,
-    /// Canonical names of settings that were set for this topic; the others are defaults. Those that came after [`TopicConfig`] have
-    /// their value here: `name=value`.
+    /// Canonical names of the settings that are overridden for this topic. All others have their defaults.
+    /// Settings that were introduced after [`TopicConfig`] also store their value here, as `name=value`.
     pub overridden: BTreeSet<String>,
-    /// Partitions, at the place of their number; stored apart.
+    /// The partitions, indexed by partition number. Stored separately.
     #[serde(skip)]
     pub partitions: Vec<Arc<Partition>>,
-    /// When it was created. Unit: ms since 1970.
+    /// Creation time, as Unix time in milliseconds.
     pub created_ms: i64,
-    /// When it was deleted; its data stays until it is purged.
+    /// Deletion time, as Unix time in milliseconds. The data is kept until the topic is purged.
     pub deleted_ms: Option<i64>,
-    /// Its labels, and whether it may be deleted; stored apart.
+    /// The topic's labels and deletion protection. Stored separately.
     #[serde(skip)]
     pub marks: Arc<Marks>,
 }
 
 impl Topic {
-    /// The partition of a number.
+    /// Looks up a partition by index.
     pub fn partition(&self, index: PartitionIndex) -> Option<&Arc<Partition>> {
         self.partitions.get(usize::try_from(index.0).ok()?)
     }
 
-    /// True if records have the time at which the leader took them, and not that of their producers.
+    /// Returns true if records carry the leader's append time instead of the producer's timestamp.
     pub fn has_append_time(&self) -> bool {
         self.overridden.contains(TIMESTAMP_TYPE)
     }
 
-    /// True while it is filled out of a backup: see [`RESTORING`].
+    /// Returns true while the topic is being restored from a backup; see [`RESTORING`].
     pub fn is_restoring(&self) -> bool {
         self.overridden.contains(RESTORING)
     }
 
-    /// What becomes of its old records.
+    /// Returns the topic's cleanup policy.
     pub fn cleanup(&self) -> Cleanup {
         Cleanup::of(&self.overridden)
     }
 
-    /// True if only the newest record of each key stays. Asked for each write.
+    /// Returns true if the topic is compacted. This is called for every write.
     pub fn is_compacted(&self) -> bool {
         cleanup::value(&self.overridden, CLEANUP_POLICY).is_some_and(|policy| policy.contains("compact"))
     }
@@ -296,9 +309,9 @@ impl Topic {
 /// A member of the metadata group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct MetadataMember {
-    /// Its id in the metadata group.
+    /// The member's replica id in the metadata group.
     pub replica: ReplicaId,
-    /// Its broker.
+    /// The member's broker.
     pub broker: BrokerId,
 }
 
@@ -311,56 +324,57 @@ pub struct LocalReplica {
     pub partition: Arc<Partition>,
     /// The replica.
     pub replica: Replica,
-    /// Replicas of the partition that were given up.
+    /// The partition's replicas that were fenced by an unclean recovery.
     pub barred: Barred,
 }
 
-/// The whole of what the metadata group has decided up to one index. Cheap to share, never changed once published.
+/// The complete cluster metadata as of one log index. Cheap to share, and immutable once published.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct MetadataImage {
-    /// Raft index of the last entry in it; grows with each image.
+    /// Raft index of the last entry that the image includes. It increases with each image.
     pub version: u64,
-    /// The cluster; nil until the first entries were applied.
+    /// The cluster id. Nil until the cluster is formed.
     pub cluster_id: Uuid,
-    /// Its name.
+    /// The cluster name.
     pub cluster_name: String,
-    /// Feature level that all brokers understand; gates new commands.
+    /// The cluster's feature level, which all brokers support. It gates new commands.
     pub feature_level: u32,
-    /// Every broker that ever registered.
+    /// All registered brokers.
     pub brokers: BTreeMap<BrokerId, Arc<BrokerEntry>>,
-    /// Topics, also deleted ones whose data is still kept.
+    /// All topics, including deleted ones that have not been purged.
     pub topics: Arc<BTreeMap<TopicId, Arc<Topic>>>,
     /// Names of topics that are not deleted.
     pub names: Arc<BTreeMap<String, TopicId>>,
-    /// Which partition a Raft group belongs to.
+    /// Maps each Raft group to its partition.
     pub groups: Arc<BTreeMap<RaftGroupId, (TopicId, PartitionIndex)>>,
-    /// Topics whose data may be removed for good, and the index of the command that said so.
+    /// Purged topics, whose data may be deleted permanently, with the log index of the purge command.
     pub purged: Arc<BTreeMap<TopicId, u64>>,
     /// Voters of the metadata group.
     pub metadata_voters: Vec<MetadataMember>,
     /// Learners of the metadata group.
     pub metadata_learners: Vec<MetadataMember>,
-    /// The next replica id: one at or above it is unknown to this image.
+    /// The next replica id to allocate. Ids at or above it are unknown to this image.
     pub next_replica: ReplicaId,
-    /// The next producer id: one at or above it was given to nobody that this image knows of.
+    /// The next producer id to allocate. As of this image, no id at or above it has been allocated.
     pub next_producer: ProducerId,
     /// Consumer groups with their offsets. (`groups` are Raft groups.)
     pub consumer_groups: Groups,
-    /// What consumer groups gained beside that, as it came. The number is `GROUP_BEGAN`.
+    /// The tagged fields of consumer groups, unchanged. The only known tag is `GROUP_CREATION_TAG`.
     pub group_fields: Arc<BTreeMap<GroupId, Fields>>,
-    /// The last registered start of each broker: a data directory that lacks it is an old copy.
+    /// The last registered start of each broker. A data directory that does not contain this start is an old
+    /// copy.
     pub starts: Arc<BTreeMap<BrokerId, StartEntry>>,
-    /// Groups that share out records and not partitions.
+    /// Queues, which are groups that distribute individual records instead of partitions.
     pub queues: Arc<BTreeMap<GroupId, Arc<Queue>>>,
-    /// Users, rules and keys, as texts that [`crate::security`] reads.
+    /// Users, ACLs and API keys, in the text form that [`crate::security`] parses.
     pub secured: Arc<BTreeMap<String, SecretText>>,
-    /// Replicas that were given up when their partition went on without its majority.
+    /// The replicas that were fenced when their partition was recovered without its quorum.
     pub barred: Arc<BTreeMap<RaftGroupId, Barred>>,
-    /// Orders of operators by number, those that ended lately too.
+    /// Operator jobs by number, including recently ended ones.
     pub jobs: Arc<BTreeMap<u64, Arc<Job>>>,
-    /// Data directories of brokers that were removed, with the brokers.
+    /// Maps the incarnations (data directories) of removed brokers to their broker ids.
     pub removed: Arc<BTreeMap<Uuid, BrokerId>>,
-    /// Transactions of producers.
+    /// Producer transactions.
     pub transactions: Transactions,
 }
 
@@ -383,12 +397,13 @@ fn shape(topic: &Topic) -> TopicShape {
 }
 
 impl MetadataImage {
-    /// The topic of a name, if it is not deleted.
+    /// Looks up a topic by name. Deleted topics are not found.
     pub fn topic(&self, name: &str) -> Option<&Arc<Topic>> {
         self.topics.get(self.names.get(name)?)
     }
 
-    /// The topics that a subscription includes, by name. Only for patterns all topics are looked at.
+    /// Returns the topics that a subscription matches, ordered by name. All topics are scanned only if the
+    /// subscription has patterns.
     pub fn covered_topics(&self, topics: &Subscription) -> Vec<&Arc<Topic>> {
         if topics.patterns.is_empty() {
             return topics.topics.iter().filter_map(|name| self.topic(name)).collect();
@@ -396,24 +411,24 @@ impl MetadataImage {
         self.live_topics().filter(|topic| topics.covers(&topic.name)).collect()
     }
 
-    /// The topic of an id, deleted or not.
+    /// Looks up a topic by id, including deleted topics.
     pub fn topic_by_id(&self, id: TopicId) -> Option<&Arc<Topic>> {
         self.topics.get(&id)
     }
 
-    /// One partition.
+    /// Looks up a partition by topic id and index.
     pub fn partition(&self, topic: TopicId, index: PartitionIndex) -> Option<&Arc<Partition>> {
         self.topics.get(&topic)?.partition(index)
     }
 
-    /// The partition of a Raft group.
+    /// Looks up the topic and partition of a Raft group.
     pub fn group(&self, group: RaftGroupId) -> Option<(&Arc<Topic>, &Arc<Partition>)> {
         let (topic, index) = self.groups.get(&group)?;
         let topic = self.topics.get(topic)?;
         Some((topic, topic.partition(*index)?))
     }
 
-    /// True for a partition that came after the consumer group began. False if that is not known.
+    /// Returns true if the partition was created after the consumer group. Returns false if that is unknown.
     pub fn is_later(&self, group: &GroupId, at: TopicIdPartition) -> bool {
         if mutant::on(Mutant::LaterFromLatest) {
             return false;
@@ -423,7 +438,7 @@ impl MetadataImage {
             .is_some_and(|partition| began().is_some_and(|began| partition.group >= began))
     }
 
-    /// One broker.
+    /// Looks up a broker by id.
     pub fn broker(&self, id: BrokerId) -> Option<&Arc<BrokerEntry>> {
         self.brokers.get(&id)
     }
@@ -433,13 +448,14 @@ impl MetadataImage {
         self.brokers.get(&partition.leader_broker()?)
     }
 
-    /// Topics that are not deleted, by name.
+    /// Returns the topics that are not deleted, ordered by name.
     pub fn live_topics(&self) -> impl Iterator<Item = &Arc<Topic>> {
         self.names.values().filter_map(|id| self.topics.get(id))
     }
 
-    /// The replicas that a broker should run, also of deleted topics whose data is kept (they accept nothing, but
-    /// must not be forgotten). Replicas that went with an earlier disk are not among them: they must never vote again.
+    /// Returns the replicas that `broker` should run. This includes replicas of deleted topics that have not
+    /// been purged, which accept no requests but must be kept. It excludes replicas that were lost with an
+    /// earlier disk, which must never vote again.
     pub fn local_replicas(&self, broker: BrokerId) -> Vec<LocalReplica> {
         let mut found = Vec::new();
         for topic in self.topics.values() {
@@ -450,7 +466,7 @@ impl MetadataImage {
         found
     }
 
-    /// The same of one Raft group.
+    /// Like [`Self::local_replicas`], for a single Raft group.
     pub fn local_replicas_of(&self, group: RaftGroupId, broker: BrokerId) -> Vec<LocalReplica> {
         let found = self.group(group).into_iter();
         found.flat_map(|(topic, partition)| self.local_to(broker, topic, partition)).collect()
@@ -473,14 +489,16 @@ impl MetadataImage {
         partition.all_replicas().filter(here).map(local)
     }
 
-    /// The replicas of a partition that were given up.
+    /// Returns the replicas of a partition that were fenced by an unclean recovery.
     pub fn barred(&self, group: RaftGroupId) -> Barred {
         self.barred.get(&group).copied().unwrap_or_default()
     }
 
-    /// Raft groups of partitions that are not as in an earlier image, or whose topic has other settings or was deleted.
+    /// Returns the Raft groups of the partitions that differ from the image `before`, or whose topic was
+    /// reconfigured or deleted.
     ///
-    /// What did not change is shared by both: if any topic did, this costs a glance at each, and more only where something differs.
+    /// Unchanged topics are shared by both images. If any topic changed, this costs one pointer comparison
+    /// per topic, and more only for the topics that differ.
     pub fn groups_changed_since(&self, before: &Self) -> BTreeSet<RaftGroupId> {
         let mut changed = BTreeSet::new();
         if Arc::ptr_eq(&self.topics, &before.topics) {
@@ -501,15 +519,16 @@ impl MetadataImage {
         changed
     }
 
-    /// True if the replica's data went with an earlier disk of its broker.
+    /// Returns true if the replica's data was lost with an earlier disk of its broker.
     pub fn is_lost(&self, replica: Replica) -> bool {
         self.brokers.get(&replica.broker).is_some_and(|broker| replica.id < broker.lost_below)
     }
 
-    /// Whether a broker may remove the data of a replica that it finds in its directory (I11).
+    /// Returns true if a broker may delete the data of a replica that it finds in its data directory (I11).
     ///
-    /// Absence alone is no permission, an old image lacks what is newer than it: either the topic was purged by name,
-    /// or the partition is known here, was changed after this replica was placed, and no longer lists it.
+    /// Absence from the image is not sufficient, because a stale image lacks newer replicas. Either the topic
+    /// was explicitly purged, or the image contains the partition, is newer than the replica, and no longer
+    /// lists it.
     pub fn may_remove(&self, topic: TopicId, group: RaftGroupId, replica: ReplicaId) -> bool {
         if self.purged.contains_key(&topic) {
             return true;
@@ -533,7 +552,7 @@ impl MetadataImage {
         self.jobs.values().filter(|job| job.end.is_none())
     }
 
-    /// True if a broker was ordered to leave the cluster.
+    /// Returns true if a job to remove `broker` from the cluster is running.
     pub fn is_leaving(&self, broker: BrokerId) -> bool {
         self.running_jobs().any(|job| job.start.order == Order::Remove { broker })
     }

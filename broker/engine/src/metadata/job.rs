@@ -1,42 +1,43 @@
-//! What operators order and what takes a while: it stands in the replicated state, so that any controller goes on with it.
+//! Long-running operator jobs, such as reassignments. Jobs are part of the replicated state, so a new
+//! controller resumes them.
 
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 use wire::ids::{BrokerId, RaftGroupId, TopicId};
 
-/// What shall come about.
+/// The goal of a job.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Order {
-    /// A partition has its replicas on exactly these brokers; the first one leads it.
+    /// Moves a partition's replicas to exactly these brokers, and makes the first one the preferred leader.
     Move {
-        /// The partition's group.
+        /// The partition's Raft group.
         group: RaftGroupId,
-        /// Where its replicas shall be.
+        /// The target brokers.
         to: Vec<BrokerId>,
     },
-    /// A broker carries nothing any more.
+    /// Moves all replicas off a broker.
     Drain {
         /// The broker.
         broker: BrokerId,
     },
-    /// A broker carries nothing any more, and leaves the cluster.
+    /// Moves all replicas off a broker, and then removes it from the cluster.
     Remove {
         /// The broker.
         broker: BrokerId,
     },
-    /// Each partition of a topic has so many replicas.
+    /// Changes the replication factor of a topic.
     Replicas {
         /// The topic.
         topic: TopicId,
-        /// How many.
+        /// The new replication factor.
         factor: u32,
     },
-    /// Replicas and leaderships are spread as evenly as they can be.
+    /// Distributes replicas and leaderships as evenly as possible.
     Rebalance,
 }
 
 impl Order {
-    /// The broker that shall carry nothing.
+    /// Returns the broker that this job drains, if any.
     #[must_use]
     pub fn empties(&self) -> Option<BrokerId> {
         match self {
@@ -46,46 +47,47 @@ impl Order {
     }
 }
 
-/// An order on its way into the state.
+/// A request to start a job.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StartJob {
-    /// Identity, drawn by the proposer: a retry carries the same one and finds its own job.
+    /// The job's unique id. The proposer generates it, so that a retry can recognize the job that it already
+    /// started.
     pub id: Uuid,
-    /// What shall come about.
+    /// The goal of the job.
     pub order: Order,
-    /// Who ordered it; empty if nobody had to log in.
+    /// The user who started the job. Empty if no authentication was required.
     pub by: String,
-    /// The brokers' time. Unit: ms since 1970.
+    /// Cluster time, as Unix time in milliseconds.
     pub time_ms: i64,
 }
 
-/// An order, and what became of it. Field order is part of the stored format.
+/// A running or ended job. Field order is part of the storage format.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Job {
-    /// Counts the jobs of the cluster, from 1.
+    /// The job's sequence number in the cluster, starting at 1.
     pub number: u64,
-    /// What was ordered, by whom and when.
+    /// The request that started the job.
     pub start: StartJob,
-    /// How it ended; `None` while it runs.
+    /// How the job ended, or `None` while it is running.
     pub end: Option<JobEnd>,
 }
 
-/// The end of a job.
+/// When and how a job ended.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JobEnd {
-    /// The brokers' time. Unit: ms since 1970.
+    /// Cluster time, as Unix time in milliseconds.
     pub time_ms: i64,
-    /// What became of it.
+    /// The job's outcome.
     pub outcome: Outcome,
 }
 
-/// What became of a job.
+/// The outcome of a job.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Outcome {
-    /// It is as it was ordered.
+    /// The job reached its goal.
     Done,
-    /// Somebody took the order back.
+    /// The job was cancelled.
     Cancelled,
-    /// It can never be as it was ordered.
+    /// The job can never reach its goal, for the given reason.
     Failed(String),
 }

@@ -1,8 +1,9 @@
-//! How long members of consumer groups may take themselves for members, by the word of the coordinator.
+//! Membership leases, which the coordinator grants to the members of consumer groups.
 //!
-//! A member's lease: the coordinator that hears of it tells how long it may take itself for a member. That is its session
-//! timeout, less the time since a quorum last acknowledged this leader, less a margin. A later leader begins every session
-//! anew, after that quorum: it expels nobody whose lease still runs.
+//! In response to a heartbeat, the coordinator tells the member how long it may assume that it is still in
+//! the group. The lease is the session timeout, minus the time since a quorum last acknowledged this leader,
+//! minus a safety margin. A later leader restarts all sessions after that acknowledgement, so it never evicts
+//! a member whose lease is still valid.
 
 use std::time::Duration;
 
@@ -16,22 +17,23 @@ use crate::group::GroupCommand;
 use crate::raft::GroupStatus;
 use crate::runtime::ProbeEvent;
 
-/// The session clock stands still while no quorum has acknowledged this leader for longer.
+/// The session clock is paused while the last quorum acknowledgement of this leader is older than this.
 const QUORUM_AGE_MAX_MS: u64 = 1_000;
-/// Part of a session that a member gives up before the coordinator does.
+/// A member's lease is shorter than its session timeout by the timeout divided by this value.
 const MARGIN: u32 = 10;
 
-/// What the coordinator says of members that were heard of.
+/// The coordinator's response to a batch of heartbeats.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Heard {
-    /// An image of this version shows at least what the coordinator knew.
+    /// An image of this version includes everything that the coordinator knew.
     pub(crate) index: u64,
-    /// For each: how long it may take itself for a member, `None` if it is none.
+    /// The lease duration for each heartbeat, or `None` if the sender is not a member.
     pub(crate) leases: Vec<Option<Duration>>,
 }
 
-/// Brings the sessions up to the present time and image, if this broker leads and has applied all that earlier leaders committed.
-/// Returns the time since a quorum last acknowledged it.
+/// Updates the sessions to the current time and image, and returns the milliseconds since a quorum last
+/// acknowledged this leader. Returns `None` if there was no such acknowledgement, or without updating if this
+/// broker is not the leader or has not applied everything that earlier leaders committed.
 pub(crate) fn begin(core: &Core) -> Option<u64> {
     let status = core.status().filter(GroupStatus::is_leader)?;
     if core.shared.applied_term() != status.term {
@@ -46,8 +48,8 @@ pub(crate) fn begin(core: &Core) -> Option<u64> {
     quorum_age_ms
 }
 
-/// The broker that coordinates, as far as this one knows. A leader that no quorum follows does not name itself: another one may
-/// lead already.
+/// Returns the current coordinator, if known. A leader without a recent quorum acknowledgement does not
+/// return itself, because another leader may already exist.
 pub(crate) fn known(core: &Core) -> Option<BrokerId> {
     let status = core.status()?;
     let (_, leader) = status.leader?;
@@ -56,13 +58,14 @@ pub(crate) fn known(core: &Core) -> Option<BrokerId> {
     is_followed.then_some(leader)
 }
 
-/// Time since a quorum last acknowledged this leader.
+/// Returns the milliseconds since a quorum last acknowledged this leader.
 fn quorum_age_ms(status: &GroupStatus) -> Option<u64> {
     let alone = status.members.iter().filter(|member| member.votes).count() == 1;
     if alone { Some(0) } else { status.quorum_age_ms }
 }
 
-/// Members were heard of; `None` if this broker cannot coordinate now.
+/// Records heartbeats from `members` and renews their leases. Returns `None` if this broker cannot act as the
+/// coordinator right now.
 pub(crate) fn hear(core: &Core, members: &[(GroupId, MemberId)]) -> Option<Heard> {
     let quorum_age = Duration::from_millis(begin(core)?);
     let index = core.image.borrow().version;
@@ -82,7 +85,8 @@ pub(crate) fn hear(core: &Core, members: &[(GroupId, MemberId)]) -> Option<Heard
     Some(Heard { index, leases })
 }
 
-/// Decides what only the coordinator knows, before commands are written down.
+/// Sets `take_over` in join commands before they are proposed. It depends on session state that only the
+/// coordinator has.
 pub(crate) fn decide(core: &Core, commands: &mut [Command]) {
     let joins = commands.iter_mut().filter_map(|command| match command {
         Command::Group { id, command: GroupCommand::Join(join) } => Some((id, join)),

@@ -1,42 +1,43 @@
-//! Feature levels: what every broker of the cluster understands, so that brokers of two versions can live together.
+//! Feature levels, which let brokers of different versions run in one cluster during a rolling upgrade.
 //!
-//! A build says in its greeting which level it knows. The cluster has one level, replicated in the image; nothing above it
-//! is proposed, sent or stored. It rises when somebody says so ([`Command::RaiseLevel`]) and every broker knows the new one.
-//! A cluster that has nothing yet rises by itself: nobody could want to go back.
+//! Each broker announces the highest level that it supports in its handshake. The cluster has a single level,
+//! which is replicated in the image, and nothing above that level is proposed, sent or stored. The level is
+//! raised on request ([`Command::RaiseLevel`]) once every broker supports the new one. An unused cluster
+//! raises its level automatically, because there is no reason to downgrade it.
 //!
-//! | level | what it allows |
+//! | level | what it enables |
 //! |---|---|
-//! | 1 | all that had no level of its own |
-//! | 10 | all commands from [`Command::RaiseLevel`] on, and what they store; [`super::fields`] beside stored structures |
-//! | 10 | changes of a consumer group's members that stand in one entry share one rebalance |
-//! | 10 | new partitions are placed by [`super::spread`], if need be on brokers that are away as well |
-//! | 10 | a topic that a wrong clock deleted in the future is dated back |
-//! | 10 | entries of partitions that forget or adopt producers, leave silent ones alone, or change the ledgers of queues |
-//! | 10 | the offer of a partition's segments says when their records were taken |
-//! | 10 | ballots among brokers that found a cluster, asked of those whose greeting names the level |
-//! | 11 | users' topics whose names begin with `__` |
-//! | 11 | idempotency keys belong to the user who sends them |
-//! | 11 | delayed records name the identity of their topic |
-//! | 11 | leases of queues prove the identity of their topic |
-//! | 11 | consumer groups know which partitions came after them |
-//! | 11 | topics whose records are compacted by their keys |
-//! | 11 | rules have rights that only Kafka's tools know |
-//! | 11 | transactions of producers |
+//! | 1 | everything that predates feature levels |
+//! | 10 | all commands from [`Command::RaiseLevel`] on and the state that they store; [`super::fields`] on stored structures |
+//! | 10 | membership changes of a consumer group within one log entry share one rebalance |
+//! | 10 | new partitions are placed by [`super::spread`], on fenced brokers too if necessary |
+//! | 10 | a topic deletion time that a wrong clock set in the future is corrected |
+//! | 10 | partition entries that expire or adopt producers, retain idle producers, or change the ack state of queues |
+//! | 10 | a partition's snapshot offer includes the append times of its segments |
+//! | 10 | Paxos ballots for cluster bootstrap, sent to peers whose handshake announces this level |
+//! | 11 | user topics whose names start with `__` |
+//! | 11 | idempotency keys are scoped to the user who sends them |
+//! | 11 | delayed records include their topic id |
+//! | 11 | queue leases are bound to their topic id |
+//! | 11 | consumer groups track which partitions were created after them |
+//! | 11 | compacted topics |
+//! | 11 | ACL operations that only Kafka tools use |
+//! | 11 | producer transactions |
 //! | 12 | producers continue after a transaction timeout; producer ids are tagged with their user |
-//! | 11 | how endpoints are reached: [`crate::queue::PushTerms`] |
-//! | 11 | filters of readers, which leaders apply |
-//! | 11 | queues that write to a topic |
-//! | 12 | commit markers identify their transaction, which keeps the time of its decision and dates its offsets with it |
+//! | 11 | connection options for webhook endpoints: [`crate::queue::PushTerms`] |
+//! | 11 | read filters that partition leaders apply |
+//! | 11 | routes (queues that write to a topic) |
+//! | 12 | commit markers identify their transaction, which stores its decision time and uses it for its offset commits |
 //! | 12 | brokers register a replica limit, which the state machine enforces |
 //! | 12 | a completed reassignment stores the requested order of the replicas |
 //! | 12 | ACLs for the settings of the cluster and of groups |
-//! | 12 | batches under idempotency keys carry a checksum, or are marked as the broker's own |
-//! | 12 | leases name the offsets that were delivered with them |
-//! | 12 | the metadata refuses queues whose routes and dead-letter topics form a cycle |
+//! | 12 | batches with idempotency keys carry a checksum, or are marked as written by the broker |
+//! | 12 | leases list the offsets that were delivered with them |
+//! | 12 | the state machine rejects queues whose routes and dead-letter topics form a cycle |
 //! | 12 | consumer groups keep a total of the records that were removed before they committed them |
 //! | 12 | a replica writes a journal before it installs a snapshot |
 //!
-//! No build that anybody has knows a level between 1 and 10.
+//! No distributed build uses the levels between 1 and 10.
 
 use std::collections::BTreeSet;
 
@@ -45,58 +46,64 @@ use wire::ids::BrokerId;
 use super::command::Command;
 use super::image::MetadataImage;
 
-/// Level of a cluster that has just been formed, and of a broker that names none in its greeting.
+/// The level of a newly formed cluster, and of a broker whose handshake does not announce one.
 pub const FIRST: u32 = 1;
-/// Level of the second release.
+/// The level of the second release.
 pub const SECOND: u32 = 10;
-/// The highest level that this build understands.
+/// The highest level that this build supports.
 pub const NEWEST: u32 = 12;
 
 /// From this level on idempotency keys use the epochs of [`wire::record::ProducerStamp`], and atomic requests identify their topics by id.
 pub const KEY_CHECKSUMS: u32 = 12;
-/// From this level on a lease names the offsets that it covers: older brokers cannot parse it.
+/// From this level on, a lease lists the offsets that it covers. Older brokers cannot parse such a lease.
 pub const LEASE_OFFSETS: u32 = 12;
-/// From this level on applying a queue's settings fails if they close a cycle.
+/// From this level on, queue settings that would create a cycle are rejected when they are applied.
 pub const CYCLE_CHECK: u32 = 12;
-/// From this level on there are queues.
+/// The level that introduces queues.
 pub const QUEUES: u32 = SECOND;
-/// From this level on there are users, rules and keys.
+/// The level that introduces users, ACLs and API keys.
 pub const SECURED: u32 = SECOND;
-/// From this level on deleted topics can come back.
+/// From this level on, deleted topics can be restored.
 pub const UNDELETED: u32 = SECOND;
-/// From this level on replicas come, go and move, and brokers leave.
+/// From this level on, replicas can be added, removed and moved, and brokers can be decommissioned.
 pub const MOVES: u32 = SECOND;
-/// From this level on Kafka's clients have groups.
+/// The level that introduces consumer groups for Kafka clients.
 pub const KAFKA_GROUPS: u32 = SECOND;
-/// From this level on topics may want the broker's time in their records.
+/// From this level on, topics can use the broker's append time as the record timestamp.
 pub const APPEND_TIME: u32 = SECOND;
 /// From this level on a partition's leader may propose `partition::Command::Adopt`.
 pub const ADOPTED: u32 = SECOND;
-/// From this level on names of users' topics may begin with `__`.
+/// From this level on, user topic names may start with `__`.
 pub const UNDERSCORES: u32 = 11;
-/// From this level on an idempotency key belongs to its user: all brokers have to find the same batch under it.
+/// From this level on, idempotency keys are scoped to their user. This needs a level because all brokers must
+/// map a key to the same batch.
 pub const KEYS_OF_USERS: u32 = 11;
-/// From this level on leases prove the identity of their topic: older brokers, which may lead next, look for its name.
+/// From this level on, leases are bound to their topic id. An older broker, which could become the next
+/// leader, expects the topic name.
 pub const LEASES_OF_TOPICS: u32 = 11;
-/// From this level on delayed records name the identity of their topic: older brokers would leave that in them.
+/// From this level on, delayed records include their topic id. Older brokers would not strip it from the
+/// record.
 pub const SCHEDULED_TOPICS: u32 = 11;
-/// From this level on rules may have a right of `security::Right::OF_KAFKA`: older brokers would not read them.
+/// From this level on, ACLs may use the operations in `security::Right::OF_KAFKA`. Older brokers cannot parse
+/// them.
 pub const RIGHTS_OF_KAFKA: u32 = 11;
-/// From this level on consumer groups know which partitions came after them.
+/// From this level on, consumer groups track which partitions were created after them.
 pub(crate) const GROUP_BEGINNINGS: u32 = 11;
 /// From this level on topics may be compacted.
 pub const COMPACTED: u32 = 11;
-/// From this level on producers have transactions.
+/// The level that introduces producer transactions.
 pub const TRANSACTIONS: u32 = 11;
 /// From this level on, a producer can continue after its transaction has timed out.
 pub const TRANSACTION_EXPIRY: u32 = 12;
 /// From this level on, producer ids are tagged with their user, and transactional ids are evicted by user.
 pub const PRODUCER_OWNERS: u32 = 12;
-/// From this level on subscriptions may have [`crate::queue::PushTerms`].
+/// From this level on, webhook subscriptions may have [`crate::queue::PushTerms`].
 pub const PUSH_TERMS: u32 = 11;
-/// From this level on the leader of a partition applies a reader's filter: older brokers would answer with everything.
+/// From this level on, the partition leader applies a consumer's filter. Older brokers would return all
+/// records.
 pub const FILTERED_READS: u32 = 11;
-/// From this level on a queue may write its records to a topic: older brokers take the topic for an address, and send nothing there.
+/// From this level on, a queue may write its records to a topic. Older brokers would treat the topic as an
+/// endpoint address and deliver nothing.
 pub const ROUTES: u32 = 11;
 /// From this level on commit markers carry a [`wire::record::CommitStamp`], so that a backup can keep transactions atomic.
 pub const COMMIT_STAMPS: u32 = 12;
@@ -112,7 +119,7 @@ pub const GROUP_LOSSES: u32 = 12;
 /// From this level on a replica journals a snapshot installation, so that the next start can complete it.
 pub(crate) const INSTALL_JOURNAL: u32 = 12;
 
-/// What each level brings, as users know it.
+/// User-facing descriptions of the features that each level enables.
 const BRINGS: &[(u32, &str)] = &[
     (SECOND, "detection of old copies of a data directory and of wrong clocks"),
     (SECOND, "idempotent producers write no duplicates even after being idle for a long time"),
@@ -151,32 +158,34 @@ const BRINGS: &[(u32, &str)] = &[
     (12, "a replica that crashes while it installs a snapshot resumes instead of being rebuilt"),
 ];
 
-/// Released versions, each with the highest level that it knows. A release adds its own.
+/// The released versions, each with the highest level that it supports. Every release adds an entry.
 const RELEASED: [(&str, u32); 1] = [("0.1.0", 1)];
 
-/// What a cluster gains that rises from one level to another; as far as this build knows.
+/// Returns the features that this build knows to be enabled by raising the level from `from` to `to`.
 pub fn gains(from: u32, to: u32) -> impl Iterator<Item = (u32, &'static str)> {
     BRINGS.iter().copied().filter(move |(level, _)| (from + 1..=to).contains(level))
 }
 
-/// The oldest released version that a cluster of this level lets in; `None` if there is none yet.
+/// Returns the oldest released version that can join a cluster at `level`, or `None` if no such version has
+/// been released.
 pub fn oldest_let_in(level: u32) -> Option<&'static str> {
     RELEASED.into_iter().find(|(_, known)| *known >= level).map(|(version, _)| version)
 }
 
-/// Makes a broker pass for one that knows no more than this level: for tests of clusters with brokers of two versions.
+/// The environment variable that lowers the level that a broker announces. It is used to test mixed-version
+/// clusters.
 const LOWERED: &str = "ALTAIR_FEATURE_LEVEL";
 
-/// The highest level that this broker knows.
+/// Returns the highest level that this broker supports.
 pub fn known() -> u32 {
     let lowered = std::env::var(LOWERED).ok().and_then(|level| level.parse().ok());
     lowered.map_or(NEWEST, |level: u32| level.clamp(FIRST, NEWEST))
 }
 
-/// The level that every broker of the cluster knows, at most [`NEWEST`].
+/// Returns the highest level that every broker in the cluster supports, at most [`NEWEST`].
 ///
 /// # Errors
-/// Brokers that cannot be asked: whoever is away may come back with an old build.
+/// The brokers whose level is unknown. A broker that is down might return with an older build.
 pub fn common(
     image: &MetadataImage,
     level_of: impl Fn(BrokerId) -> Option<u32>,
@@ -191,7 +200,7 @@ pub fn common(
     if away.is_empty() { Ok(common) } else { Err(away) }
 }
 
-/// Brokers that know less than this build does.
+/// Returns the brokers that support a lower level than this build.
 pub fn behind(image: &MetadataImage, level_of: impl Fn(BrokerId) -> Option<u32>) -> Vec<BrokerId> {
     brokers(image)
         .into_iter()
@@ -199,19 +208,21 @@ pub fn behind(image: &MetadataImage, level_of: impl Fn(BrokerId) -> Option<u32>)
         .collect()
 }
 
-/// Whoever has the metadata: registered brokers, and founders that are about to register.
+/// Returns all brokers that replicate the metadata: registered brokers, and initial voters that have not
+/// registered yet.
 pub fn brokers(image: &MetadataImage) -> BTreeSet<BrokerId> {
     let members = image.metadata_voters.iter().chain(&image.metadata_learners);
     members.map(|member| member.broker).chain(image.brokers.keys().copied()).collect()
 }
 
-/// True for a cluster that has nothing yet, so that nobody wants to go back.
+/// Returns true if the cluster has never had replicas or producers and has no consumer groups, so there is no
+/// reason to downgrade it.
 pub fn is_unused(image: &MetadataImage) -> bool {
     let nothing_placed = image.next_replica.0 <= 1 && image.next_producer.0 <= 1;
     nothing_placed && image.consumer_groups.all().is_empty()
 }
 
-/// The command that raises a cluster which has nothing yet to what all its brokers know.
+/// Returns the command that raises an unused cluster to the highest level that all of its brokers support.
 pub(crate) fn raise_unused(
     image: &MetadataImage,
     level_of: impl Fn(BrokerId) -> Option<u32>,
@@ -219,12 +230,12 @@ pub(crate) fn raise_unused(
     if !is_unused(image) || image.feature_level >= NEWEST {
         return None;
     }
-    // An image that is older than its own founders names nobody who could be asked.
+    // An image that predates the initial membership lists no brokers whose level could be checked.
     if brokers(image).is_empty() {
         return None;
     }
     let level = common(image, level_of).ok()?;
-    // A build that knows level 1 only does not even know the command.
+    // A build that only supports level 1 cannot decode this command.
     (level > image.feature_level.max(FIRST)).then_some(Command::RaiseLevel { level })
 }
 

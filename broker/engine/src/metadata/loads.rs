@@ -1,37 +1,39 @@
-//! What brokers and partitions carry, as the brokers last told the metadata leader. It weighs what moves where, and decides nothing
-//! that has to be the same on every broker.
+//! Disk usage and traffic, as last reported by the brokers to the metadata leader. The balancer uses this
+//! data to weigh moves. It is not replicated, so it must not affect anything that has to be identical on
+//! every broker.
 
 use std::collections::BTreeMap;
 
 use wire::ids::{BrokerId, RaftGroupId};
 
-/// What is known of the load; what is missing counts as average.
+/// The reported load of brokers and partitions. A broker without a reported disk size is treated as average.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Loads {
-    /// Bytes of each broker's disk.
+    /// The disk size of each broker, in bytes.
     pub disks: BTreeMap<BrokerId, u64>,
-    /// Bytes that each broker has room for beside the copies that have begun there.
+    /// The free space of each broker in bytes, after reserving space for replica copies that have already
+    /// started.
     pub room: BTreeMap<BrokerId, u64>,
-    /// What each partition weighs.
+    /// The load of each partition.
     pub partitions: BTreeMap<RaftGroupId, PartitionLoad>,
 }
 
-/// What a partition weighs.
+/// The size and throughput of a partition.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct PartitionLoad {
-    /// Bytes of a replica.
+    /// The size of one replica, in bytes.
     pub bytes: u64,
-    /// Bytes a second that its leader takes and hands out.
+    /// The leader's combined produce and fetch throughput, in bytes per second.
     pub rate: u64,
 }
 
 impl Loads {
-    /// True once any broker told something.
+    /// Returns true once any broker has reported its load.
     pub(crate) fn are_known(&self) -> bool {
         *self != Self::default()
     }
 
-    /// Takes room for a replica that is sent to a broker.
+    /// Reserves disk space on `broker` for a replica that is being moved there.
     pub(crate) fn take_room(&mut self, group: RaftGroupId, on: BrokerId) {
         let bytes = self.of(group).bytes;
         if let Some(room) = self.room.get_mut(&on) {
@@ -39,7 +41,7 @@ impl Loads {
         }
     }
 
-    /// What a partition weighs; nothing if nobody told.
+    /// Returns the load of a partition, or zero if it has not been reported.
     #[must_use]
     pub fn of(&self, group: RaftGroupId) -> PartitionLoad {
         self.partitions.get(&group).copied().unwrap_or_default()

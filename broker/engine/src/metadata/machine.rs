@@ -1,4 +1,5 @@
-//! The metadata group's state machine as openraft drives it: decode, `apply`, publish the image, answer.
+//! The openraft state machine of the metadata group. It decodes and applies commands, publishes the new
+//! image, and responds to proposers.
 
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -25,27 +26,29 @@ use crate::runtime::{Fatal, ProbeEvent, ReplicaProbe};
 type Snapshot = openraft::storage::Snapshot<CommittedLeaderId, u64, BrokerRef, MetadataSnapshot>;
 type Responder = openraft::storage::ApplyResponder<Types>;
 
-/// Entries that are applied before their image is published and their proposers are answered.
+/// Maximum number of entries to apply before publishing the image and responding to their proposers.
 const CHUNK: usize = 64;
 
-/// Largest range of a snapshot that is sent at once.
+/// Maximum size of a snapshot range that is transferred in one request.
 const RANGE: usize = 1 << 20;
 
-/// What the state machine shares with its snapshots' door and with readers.
+/// State that the state machine shares with snapshot transfer and with readers of the image.
 pub(crate) struct Shared {
     files: SnapshotFiles,
     current: Mutex<Option<Current>>,
     pub(crate) image: watch::Sender<Arc<MetadataImage>>,
-    /// The image of the last change of anything but consumer groups: commits do not wake its readers.
+    /// The image as of the last change to anything other than consumer groups. Offset commits do not wake its
+    /// subscribers.
     pub(crate) topology: watch::Sender<Arc<MetadataImage>>,
-    /// The image of the last change of consumer groups beside their offsets, or of what they read.
+    /// The image as of the last change to consumer groups or the topics that they read, ignoring offset
+    /// commits.
     pub(crate) groups: watch::Sender<Arc<MetadataImage>>,
-    /// Term of the last entry whose effect the images show.
+    /// The term of the last entry that the published images include.
     applied_term: AtomicU64,
     fatal: Fatal,
 }
 
-/// Whom the next image concerns.
+/// Which watch channels must receive the next image.
 #[derive(Debug, Clone, Copy, Default)]
 struct News {
     topology: bool,
@@ -65,7 +68,7 @@ impl News {
     }
 }
 
-/// The newest snapshot.
+/// The latest snapshot and its Raft metadata.
 #[derive(Clone)]
 struct Current {
     meta: SnapshotMeta,
@@ -80,13 +83,13 @@ impl Shared {
         }
     }
 
-    /// Term of the last entry whose effect the images show: on a leader of this term they show everything that earlier
-    /// leaders committed.
+    /// Returns the term of the last entry that the published images include. On the leader of that term, the
+    /// images include everything that earlier leaders committed.
     pub(crate) fn applied_term(&self) -> u64 {
         self.applied_term.load(Ordering::Acquire)
     }
 
-    /// The image of the last change of consumer groups beside their offsets.
+    /// Returns the image as of the last change to consumer groups, ignoring offset commits.
     pub(crate) fn groups_image(&self) -> Arc<MetadataImage> {
         self.groups.borrow().clone()
     }
@@ -98,13 +101,14 @@ impl Shared {
             .and_then(|current| current.meta.last_log_id.as_ref().map(LogPosition::of))
     }
 
-    /// The log up to this index is needed by neither of the kept snapshots.
+    /// Returns the index up to which the log can be purged, because neither retained snapshot needs those
+    /// entries.
     pub(crate) fn fallback_index(&self) -> Result<Option<u64>, SnapshotError> {
         self.files.fallback_index()
     }
 }
 
-/// The state machine.
+/// Applies committed entries of the metadata log and publishes the resulting images.
 pub(crate) struct MetadataMachine {
     applied: Applied,
     shared: Arc<Shared>,
@@ -113,10 +117,10 @@ pub(crate) struct MetadataMachine {
 }
 
 impl MetadataMachine {
-    /// Restores the state from the newest snapshot; the log brings the rest.
+    /// Restores the state from the latest snapshot. Later entries are replayed from the log.
     ///
     /// # Errors
-    /// [`SnapshotError`] if snapshots are there and none is whole.
+    /// [`SnapshotError`] if snapshots exist but none of them is valid.
     pub(crate) fn open(
         files: SnapshotFiles,
         fatal: Fatal,
@@ -157,7 +161,7 @@ impl MetadataMachine {
             Payload::Blank => self.news.topology = true,
             Payload::Normal(data) => {
                 let commands = decode_commands(&data.body).map_err(|error| {
-                    // Going on without it would make this replica differ from the others.
+                    // Skipping the entry would make this replica diverge from the others.
                     let reason = format!("failed to decode entry {index} of the metadata log: {error}");
                     self.shared.fatal.stop(reason.clone());
                     io::Error::new(io::ErrorKind::InvalidData, reason)
@@ -179,11 +183,13 @@ impl MetadataMachine {
         Ok(replies)
     }
 
-    /// Makes what was applied visible, then answers: whoever has a reply finds its effect in the image.
+    /// Publishes the image and then responds, so that a proposer that has its reply can see the effect in the
+    /// image.
     fn publish(&mut self, waiting: &mut Vec<(Responder, Replies)>) {
         let news = std::mem::take(&mut self.news);
         let image = Arc::new(self.applied.state.image().clone());
-        // The newest image is there before anyone is woken to look at it.
+        // Update the main image first, so that it is current when the subscribers of the other channels wake
+        // up.
         self.shared.image.send_replace(image.clone());
         if news.topology {
             self.shared.topology.send_replace(image.clone());
@@ -272,7 +278,7 @@ impl RaftStateMachine<Types> for MetadataMachine {
     }
 }
 
-/// Writes one state as a snapshot, while the state machine goes on.
+/// Writes a copy of the state as a snapshot while the state machine continues to apply entries.
 pub(crate) struct MetadataSnapshotBuilder {
     applied: Applied,
     shared: Arc<Shared>,
@@ -290,7 +296,8 @@ impl RaftSnapshotBuilder<Types> for MetadataSnapshotBuilder {
         if let Some(current) = known {
             return Ok(Snapshot { meta, snapshot: current.snapshot });
         }
-        // Tens of megabytes with many groups: not on a thread that serves requests.
+        // With many groups a snapshot has tens of megabytes, so encode it off the threads that serve
+        // requests.
         let applied = self.applied.clone();
         let bytes =
             self.shared.files.run(move || applied.encode_snapshot()).await.map_err(io::Error::other)?;
@@ -301,7 +308,8 @@ impl RaftSnapshotBuilder<Types> for MetadataSnapshotBuilder {
     }
 }
 
-/// How metadata snapshots travel: the offer tells index, length and checksum, the bytes are pulled in ranges.
+/// Transfers metadata snapshots between brokers. The sender offers the index, length and checksum, and the
+/// receiver pulls the bytes in ranges.
 ///
 /// | bytes | offer | request of a range |
 /// |---|---|---|
@@ -310,8 +318,8 @@ impl RaftSnapshotBuilder<Types> for MetadataSnapshotBuilder {
 /// | 16..20 | CRC-32C, u32 | length, u32, at most 1 MiB |
 pub(crate) struct MetadataSnapshots(pub(crate) Arc<Shared>);
 
-/// Longest snapshot that is pulled: the first envelope's bound, what consumer groups may take, and as much again for what
-/// they grow by when topics do.
+/// Maximum size of a snapshot that is pulled: the size limit of the first envelope, plus the size limit of
+/// all consumer groups, plus the same amount again because groups grow when their topics do.
 const SNAPSHOT_MAX: u64 = (16 << 20) + 2 * (GROUPS_BYTES_MAX as u64);
 
 impl SnapshotExchange for MetadataSnapshots {

@@ -1,4 +1,4 @@
-//! What people say of a topic: its labels, and whether it may be deleted.
+//! Topic attributes that operators set: labels and deletion protection.
 
 use std::collections::BTreeMap;
 
@@ -7,55 +7,56 @@ use serde::{Deserialize, Serialize};
 
 use super::fields::Fields;
 
-/// Field of a topic: its labels, a map of texts.
+/// Tag of the topic field with the labels, a map of strings.
 const LABELS: u32 = 1;
-/// Field of a topic: whether it is protected, a `bool`; absent = it is not.
+/// Tag of the topic field with the protection flag, a `bool`. If it is absent, the topic is not protected.
 const PROTECTED: u32 = 2;
 
-/// What a topic gained after its stored form was released.
+/// A topic's labels and protection flag. They are stored as tagged fields because they were added after the
+/// topic format was released.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Marks {
-    /// Values by name.
+    /// Label values by name.
     pub labels: BTreeMap<String, String>,
-    /// It can neither be deleted nor told to keep less.
+    /// If true, the topic cannot be deleted and its retention cannot be reduced.
     pub protected: bool,
-    /// Fields of a later version, as they came.
+    /// Fields written by a later version, preserved unchanged.
     others: Fields,
 }
 
-/// A change of a topic's marks. Field order is part of the stored format.
+/// An update of a topic's attributes. Field order is part of the storage format.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MarksChange {
-    /// Labels to put in place; `None` removes one.
+    /// Labels to set. A value of `None` removes the label.
     pub labels: BTreeMap<String, Option<String>>,
-    /// `None` leaves it as it is.
+    /// The new protection flag, or `None` to leave it unchanged.
     pub protected: Option<bool>,
 }
 
 impl MarksChange {
-    /// True if nothing is to be changed.
+    /// Returns true if this update changes nothing.
     pub fn is_empty(&self) -> bool {
         self.labels.is_empty() && self.protected.is_none()
     }
 }
 
 impl Marks {
-    /// Marks that a new topic gets.
+    /// Creates the attributes of a new topic.
     pub fn new(labels: BTreeMap<String, String>, protected: bool) -> Self {
         Self { labels, protected, others: Fields::default() }
     }
 
-    /// Marks out of the fields in which they are stored.
+    /// Decodes the attributes from their tagged fields.
     pub(crate) fn read(mut fields: Fields) -> Self {
         let labels = fields.take(LABELS).unwrap_or_default();
         let protected = fields.take(PROTECTED).unwrap_or_default();
         Self { labels, protected, others: fields }
     }
 
-    /// The fields in which they are stored; none if there is nothing to tell.
+    /// Encodes the attributes as tagged fields. Attributes with default values are omitted.
     ///
     /// # Errors
-    /// Never in practice: labels are bounded.
+    /// If the labels are too large, which does not happen in practice because their size is limited.
     pub fn fields(&self) -> Result<Fields, CodecError> {
         let mut fields = self.others.clone();
         if !self.labels.is_empty() {
@@ -72,7 +73,7 @@ impl Marks {
         self.labels.is_empty() && !self.protected && self.others.is_empty()
     }
 
-    /// The marks after a change.
+    /// Returns the attributes with `change` applied.
     pub(crate) fn changed(&self, change: &MarksChange) -> Self {
         let mut changed = self.clone();
         for (key, value) in &change.labels {

@@ -1,4 +1,5 @@
-//! What brokers ask each other about metadata (service 1 of the peer links). Variants and fields are only appended.
+//! The metadata RPC messages that brokers exchange (service 1 on the peer links). Variants and fields may
+//! only be appended.
 
 use std::collections::BTreeSet;
 
@@ -15,48 +16,51 @@ use super::founding::{Ballot, Birth};
 use super::image::{LEVEL, LISTENERS};
 use crate::raft::LocalIdentity;
 
-/// A request; who asks stands in the greeting of the link.
+/// A metadata RPC request. The sender is identified by the link's handshake.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Request {
-    /// Who are you, and what do you know?
+    /// A discovery request for the receiver's identity and what it knows about the cluster.
     Hello {
-        /// The asker has neither a cluster nor a log.
+        /// Whether the sender has neither a cluster nor a log.
         fresh: bool,
     },
-    /// The asker is about to found a cluster with the asked one in it.
+    /// Announces that the sender is bootstrapping a cluster that includes the receiver. This is the protocol
+    /// of builds without Paxos ballots.
     Claim {
-        /// The cluster to be.
+        /// The id of the new cluster.
         cluster_id: Uuid,
-        /// Its founders.
+        /// The initial voters.
         members: Vec<BrokerRegistration>,
     },
-    /// The asker wants to join; the asked one passes it on to the metadata leader.
+    /// Asks to join the cluster. The receiver forwards the request to the metadata leader.
     Join {
-        /// What the new broker says of itself.
+        /// The new broker's registration.
         broker: BrokerRegistration,
-        /// True if it was passed on once: it is not passed on again.
+        /// Whether the request has already been forwarded. It is forwarded at most once.
         forwarded: bool,
     },
     /// Commands for the metadata leader.
     Propose(Vec<Command>),
-    /// Members of consumer groups that were heard of, for the coordinator.
+    /// Heartbeats of consumer group members, for the coordinator.
     Sessions(Vec<(GroupId, MemberId)>),
-    /// How far must an image be that has everything acknowledged before now?
+    /// Requests an image version that includes everything acknowledged so far.
     ReadIndex,
-    /// The asker wants to found a cluster: a promise to accept nothing below the ballot. Since level 10.
+    /// Bootstrap Paxos phase 1: asks the receiver to promise to reject lower ballots. Requires feature level
+    /// 10.
     Promise(Ballot),
-    /// The birth that the asker found under its ballot. Since level 10.
+    /// Bootstrap Paxos phase 2: asks the receiver to accept the record under this ballot. Requires feature
+    /// level 10.
     Accept(Ballot, Birth),
-    /// To be answered once the image of the asked one is of this version or later. Since level 10.
+    /// Asks the receiver to respond once its image has at least this version. Requires feature level 10.
     Show(u64),
-    /// Where does the asked one stand in the metadata group? Since level 10.
+    /// Requests the receiver's status in the metadata group. Requires feature level 10.
     Standing,
-    /// By the word of an operator these brokers are gone for good, and the asked one has most of the metadata: it goes on alone.
-    /// Since level 10.
+    /// Asks the receiver, which has the most complete metadata, to perform an unclean recovery as the only
+    /// voter. An operator has declared the given brokers permanently lost. Requires feature level 10.
     GoOnAlone(BTreeSet<BrokerId>),
 }
 
-/// Where a broker lives.
+/// A broker's identity and peer address.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Whereabouts {
     pub(crate) broker: BrokerId,
@@ -64,69 +68,69 @@ pub(crate) struct Whereabouts {
     pub(crate) peer: String,
 }
 
-/// What a broker knows.
+/// A broker's response to a discovery request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Known {
-    /// Who answers.
+    /// The responding broker.
     pub(crate) broker: BrokerRegistration,
-    /// The cluster in its data directory.
+    /// The cluster id in the broker's data directory.
     pub(crate) cluster_id: Option<Uuid>,
-    /// Its image shows a formed cluster.
+    /// Whether the broker's image contains a formed cluster.
     pub(crate) formed: bool,
-    /// It has neither a cluster nor a log.
+    /// Whether the broker has neither a cluster nor a log.
     pub(crate) fresh: bool,
-    /// Fresh brokers that it heard of lately.
+    /// The fresh brokers that the broker has seen recently.
     pub(crate) fresh_seen: Vec<BrokerRegistration>,
-    /// Brokers of its image.
+    /// The brokers in the broker's image.
     pub(crate) brokers: Vec<Whereabouts>,
 }
 
-/// An answer.
+/// A metadata RPC response.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Answer {
-    /// To `Hello`.
+    /// The response to `Hello`.
     Known(Known),
-    /// To `Claim`: the asked one belongs to that cluster now, durably.
+    /// The response to `Claim`: the receiver has durably agreed to be part of that cluster.
     Claimed,
-    /// To `Join`.
+    /// The response to `Join`.
     Joined {
-        /// The cluster.
+        /// The cluster id.
         cluster_id: Uuid,
-        /// Where its brokers live.
+        /// The endpoints of the cluster's brokers.
         brokers: Vec<Whereabouts>,
     },
-    /// To `Propose`.
+    /// The response to `Propose`.
     Proposed(Replies),
-    /// The asked one is not the metadata leader; nothing happened.
+    /// The receiver is not the metadata leader. The request had no effect.
     NotLeader {
-        /// Who is, as far as it knows.
+        /// The current leader, if the receiver knows it.
         leader: Option<BrokerId>,
     },
-    /// It will not do this, and nothing happened.
+    /// The receiver rejected the request, which had no effect.
     Refused {
-        /// True if the same request may be fine later.
+        /// Whether the same request may succeed later.
         retriable: bool,
-        /// Why.
+        /// The reason for the rejection.
         reason: String,
     },
-    /// It may have happened.
+    /// The outcome is unknown: the request may have taken effect.
     Unknown(String),
-    /// To `Sessions`.
+    /// The response to `Heartbeats`.
     Sessions {
-        /// An image of this version shows at least what the coordinator knew.
+        /// An image of this version includes everything that the coordinator knew.
         index: u64,
-        /// For each member: how long it may take itself for one, `None` if it is none.
+        /// The lease duration for each heartbeat, or `None` if the sender is not a member.
         leases_ms: Vec<Option<u32>>,
     },
-    /// To `ReadIndex`; to `Show`, with the version that the image has.
+    /// The response to `ReadIndex`. Also the response to `WaitForVersion`, with the receiver's image version.
     ReadIndex(u64),
-    /// To `Promise`: what the asked one accepted before, and under which ballot.
+    /// The response to `Promise`, with the record that the receiver accepted earlier and its ballot, if any.
     Promised(Option<(Ballot, Birth)>),
-    /// To `Accept` and `GoOnAlone`: done, durably.
+    /// The response to `Accept` and `RecoverUnclean`: the request was accepted and persisted.
     Accepted,
-    /// To `Promise` and `Accept`: a higher ballot has the promise.
+    /// The response to `Promise` and `Accept` if the receiver has already promised this higher ballot.
     Outbid(Ballot),
-    /// To `Standing`.
+    /// The response to `VoterStatus`.
     Standing(Standing),
 }
 
@@ -150,12 +154,12 @@ impl Answer {
     }
 }
 
-/// Where a broker says that it lives.
+/// Extracts a broker's endpoints from its registration.
 pub(crate) fn whereabouts(broker: &BrokerRegistration) -> Whereabouts {
     Whereabouts { broker: broker.id, incarnation: broker.incarnation, peer: broker.peer.clone() }
 }
 
-/// What a broker says of itself, for the metadata group.
+/// Builds this broker's registration from its local identity.
 pub(crate) fn registration(identity: &LocalIdentity) -> BrokerRegistration {
     BrokerRegistration {
         id: identity.broker_id,
@@ -168,31 +172,31 @@ pub(crate) fn registration(identity: &LocalIdentity) -> BrokerRegistration {
     }
 }
 
-/// What it says beside that in a cluster whose brokers all understand it.
+/// Builds the tagged fields of this broker's registration, for clusters in which all brokers support them.
 pub(crate) fn gained(identity: &LocalIdentity) -> Result<Fields, CodecError> {
     Fields::default().with(LISTENERS, &identity.listeners)?.with(LEVEL, &identity.level)
 }
 
-/// Where a broker stands in the metadata group.
+/// A broker's status in the metadata group, used to plan an unclean recovery.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Standing {
-    /// Term and index of its last entry.
+    /// The term and index of the broker's last log entry.
     pub(crate) last: (u64, u64),
-    /// The last entry that a leader called committed, whether it has it or not.
+    /// The highest commit index that a leader has reported, whether or not the broker has that entry.
     pub(crate) told_committed: u64,
-    /// True if its last entries are its own: it was the leader.
+    /// Whether the broker wrote its last entries itself, as the leader.
     pub(crate) led: bool,
-    /// True if it votes.
+    /// Whether the broker is a voter.
     pub(crate) votes: bool,
-    /// True if it knows the cluster.
+    /// Whether the broker's image contains a formed cluster.
     pub(crate) formed: bool,
-    /// How many vote, as it knows.
+    /// The number of voters, as known to the broker.
     pub(crate) voters: u32,
-    /// Those of them that it does not hear.
+    /// The voters that the broker cannot reach.
     pub(crate) silent: BTreeSet<BrokerId>,
-    /// True if it hears a majority.
+    /// Whether the broker can reach a majority of the voters.
     pub(crate) has_majority: bool,
-    /// Number and token of its era.
+    /// The number and token of the broker's recovery epoch.
     pub(crate) era: (u64, u64),
 }
 

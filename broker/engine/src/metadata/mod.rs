@@ -1,11 +1,13 @@
-//! The metadata group: one Raft group that every broker carries, which says what the cluster is made of.
+//! The metadata group: a Raft group that is replicated on every broker and stores the cluster's brokers,
+//! topics and groups.
 //!
-//! From the ground up: [`topic_config`] and [`image`] are the nouns, [`command`] the verbs, [`state`] the pure
-//! `apply` of one on the other, [`placement`] where replicas go; [`snapshot`] keeps it; the rest
-//! makes it run: founding and joining, proposing, and the metadata leader's loop. [`Metadata`] is the door.
+//! [`topic_config`] and [`image`] define the data, and [`command`] defines the changes to it. [`state`]
+//! applies commands as a pure function, [`placement`] assigns replicas to brokers, and [`snapshot`] persists
+//! the state. The other modules implement the runtime: bootstrapping and joining a cluster, proposing
+//! commands, and the controller loop. [`Metadata`] is the entry point.
 //!
-//! **Invariant:** everything that decides what the state becomes stands in a command; `apply` reads no clock, draws no
-//! number and knows no broker of its own (I8).
+//! **Invariant:** every input that affects the state is contained in a command. `apply` reads no clock,
+//! generates no random numbers and does not depend on the local broker (I8).
 
 mod balance;
 mod balancer;

@@ -1,4 +1,5 @@
-//! What waits for an answer of the metadata leader: commands, and heartbeats of members of consumer groups.
+//! Requests that are waiting for a response from the metadata leader: commands, and heartbeats of consumer
+//! group members.
 
 use std::time::Duration;
 
@@ -10,18 +11,19 @@ use wire::ids::{GroupId, MemberId};
 
 use super::command::{Command, CommandReply};
 
-/// A command on its way.
+/// A command that is queued or in flight.
 pub(crate) struct Pending {
     pub(crate) command: Command,
     pub(crate) deadline: Instant,
     pub(crate) reply: oneshot::Sender<Result<Done, ApiError>>,
-    /// An attempt ended without an answer: from then on the deadline means "unknown".
+    /// Set once an attempt has ended without a response. A timeout after that is reported as an unknown
+    /// outcome.
     pub(crate) unknown: bool,
-    /// Bytes that the command takes of what may wait.
+    /// The command's share of the byte limit for pending commands, released on drop.
     _room: Option<OwnedSemaphorePermit>,
 }
 
-/// A reply and the entry that it belongs to.
+/// The reply to an applied command, and the index of its log entry.
 pub(crate) struct Done {
     pub(crate) reply: CommandReply,
     pub(crate) index: u64,
@@ -36,24 +38,24 @@ impl Pending {
         (Self { command, deadline, reply, unknown: false, _room: None }, receiver)
     }
 
-    /// Holds its place among the bytes that may wait until it is answered.
+    /// Attaches a permit that is held until the command completes.
     pub(crate) fn holding(self, room: OwnedSemaphorePermit) -> Self {
         Self { _room: Some(room), ..self }
     }
 
     pub(crate) fn answer(self, result: Result<Done, ApiError>) {
-        // The caller may have gone: that is its business.
+        // The send fails only if the caller no longer waits for the response.
         let _ = self.reply.send(result);
     }
 
-    /// Answers that the deadline has passed, with what is known about the outcome.
+    /// Fails the command at its deadline, with an error that says whether it may have been applied.
     pub(crate) fn expire(self) {
         let error = if self.unknown { unknown("timed out waiting for a response") } else { no_quorum() };
         self.answer(Err(error));
     }
 }
 
-/// A member that was heard of, on its way to the coordinator.
+/// A group member's heartbeat that is waiting to be sent to the coordinator.
 pub(crate) struct Heartbeat {
     pub(crate) group: GroupId,
     pub(crate) member: MemberId,
@@ -61,16 +63,17 @@ pub(crate) struct Heartbeat {
     pub(crate) reply: oneshot::Sender<Result<MemberLease, ApiError>>,
 }
 
-/// What the coordinator says of a member.
+/// The coordinator's response to a member's heartbeat.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MemberLease {
-    /// An image of this version shows what the coordinator knew.
+    /// An image of this version includes everything that the coordinator knew.
     pub index: u64,
-    /// How long it may take itself for a member, counted from before the call; `None` if it is none.
+    /// How long the member may assume that it is in the group, measured from before the call. `None` if it is
+    /// not a member.
     pub lease: Option<Duration>,
 }
 
-/// Nothing happened: no metadata leader was found in time.
+/// The definite error for a command that did not reach a metadata leader in time.
 pub(crate) fn no_quorum() -> ApiError {
     ApiError::new(ErrorCode::NoQuorum, "no metadata leader is reachable from this broker")
         .reason("nothing was changed")
@@ -78,7 +81,7 @@ pub(crate) fn no_quorum() -> ApiError {
         .retry_after_ms(500)
 }
 
-/// Something may have happened.
+/// The error for a command that may or may not have been applied.
 pub(crate) fn unknown(reason: &str) -> ApiError {
     ApiError::new(ErrorCode::OutcomeUnknown, "the change may or may not have been applied").reason(reason)
 }

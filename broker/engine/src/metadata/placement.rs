@@ -1,42 +1,44 @@
-//! Where replicas go in clusters below [`super::level::SECOND`]: a consistent-hash ring with virtual nodes and bounded load,
-//! aware of racks. It is even over all topics, not within each.
+//! Replica placement for clusters below feature level [`super::level::SECOND`]: a rack-aware consistent-hash
+//! ring with virtual nodes and bounded load. It balances across all topics, not within each topic.
 //!
-//! Pure: the same candidates and the same topic give the same places on every broker. The ring keeps most places where
-//! they are when brokers come and go; the bound keeps a small cluster even, where a ring alone would not be.
+//! Placement is deterministic: the same candidates and topic produce the same assignment on every broker. The
+//! ring keeps most assignments stable when brokers are added or removed. The load bound keeps small clusters
+//! balanced, which the ring alone would not.
 
 use std::collections::BTreeMap;
 
 use wire::ids::{BrokerId, TopicId};
 
-/// Points of one broker on the ring; with 64 the arcs of few brokers differ by a quarter or so, and the bound below
-/// takes care of the rest.
+/// Number of ring points per broker. With 64, the ring shares in a small cluster differ by about a quarter,
+/// and the load bound corrects the rest.
 const VIRTUAL_NODES: u64 = 64;
 
-/// A broker may carry this share of the mean before others are preferred, in percent.
+/// Other brokers are preferred once a broker's replica count reaches this percentage of the mean.
 const LOAD_BOUND_PERCENT: u64 = 110;
 
-/// A broker that can take replicas.
+/// A broker that is eligible for new replicas.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Candidate {
     /// The broker.
     pub id: BrokerId,
-    /// Its failure domain; empty = one of its own.
+    /// The broker's failure domain. If it is empty, the broker counts as its own domain.
     pub rack: String,
-    /// Replicas that it carries.
+    /// Number of replicas that the broker hosts.
     pub replicas: u64,
-    /// Partitions that it should lead.
+    /// Number of partitions for which the broker is the preferred leader.
     pub leaders: u64,
 }
 
 /// The brokers of one partition's replicas; the first is the preferred leader.
 pub type Places = Vec<BrokerId>;
 
-/// Places the partitions `from..to` of a topic. Returns one list a partition, each of `factor` different brokers.
+/// Assigns replicas for the topic's partitions in `range`. Returns one list of `factor` distinct brokers per
+/// partition.
 ///
-/// `leaders_here` counts the preferred leaders of the topic's partitions that stand already.
+/// `topic_leaders` counts the preferred leaders of the topic's existing partitions on each broker.
 ///
 /// # Panics
-/// If there are fewer candidates than `factor`: the caller refuses that with a proper error.
+/// If there are fewer than `factor` candidates. The caller must reject that case with an error first.
 pub fn place(
     topic: TopicId,
     range: std::ops::Range<u32>,
@@ -59,8 +61,8 @@ pub fn place(
     all
 }
 
-/// Takes the first brokers in ring order that keep racks apart and load bounded; racks win over load, and a place over
-/// both.
+/// Selects the first brokers in ring order that are in different racks and below the load bound. If that is
+/// impossible, the load bound is relaxed first and rack diversity second.
 fn choose(
     order: &[usize],
     factor: usize,
@@ -92,7 +94,7 @@ fn same_rack(a: Option<&Candidate>, b: &Candidate) -> bool {
     a.is_some_and(|a| !b.rack.is_empty() && a.rack == b.rack)
 }
 
-/// What each broker carries while places are given out.
+/// The replica and leader counts of each broker, updated as partitions are assigned.
 struct Load {
     replicas: BTreeMap<BrokerId, u64>,
     leaders: BTreeMap<BrokerId, u64>,
@@ -118,8 +120,8 @@ impl Load {
         self.replicas.get(&broker).copied().unwrap_or(0)
     }
 
-    /// Books the places and moves the broker with the fewest preferred leaders, of this topic and then of all, to the
-    /// front.
+    /// Records an assignment, and moves the broker with the fewest preferred leaders (for this topic first,
+    /// then overall) to the front.
     fn take(&mut self, mut places: Places) -> Places {
         for broker in &places {
             *self.replicas.entry(*broker).or_default() += 1;
@@ -140,7 +142,7 @@ impl Load {
     }
 }
 
-/// Points on a circle of 2^64, each a candidate's.
+/// A hash ring over the `u64` range, in which each point belongs to a candidate.
 struct Ring {
     points: Vec<(u64, usize)>,
     brokers: usize,
@@ -157,7 +159,7 @@ impl Ring {
         Self { points, brokers: candidates.len() }
     }
 
-    /// The candidates in the order in which their points follow a key.
+    /// Returns the indexes of the candidates in ring order, starting at `key`.
     fn walk(&self, key: u64) -> Vec<usize> {
         let start = self.points.partition_point(|(point, _)| *point < key);
         let mut order = Vec::with_capacity(self.brokers);
@@ -173,13 +175,14 @@ impl Ring {
     }
 }
 
-/// A number of its own for each partition.
+/// Hashes a partition to its position on the ring.
 pub(super) fn key(topic: TopicId, partition: u32) -> u64 {
     let (high, low) = topic.0.as_u64_pair();
     mix(mix(high) ^ low ^ mix(u64::from(partition).wrapping_add(1)))
 }
 
-/// SplitMix64's finaliser (Steele, Lea, Flood 2014): part of the replicated state machine, so ours and never changed.
+/// The SplitMix64 finalizer (Steele, Lea, Flood 2014). It is implemented here and must never change, because
+/// the replicated state machine depends on it.
 pub(super) fn mix(value: u64) -> u64 {
     let mut z = value.wrapping_add(0x9e37_79b9_7f4a_7c15);
     z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -275,7 +278,7 @@ mod tests {
 
     #[test]
     fn places_are_the_same_for_ever() {
-        // Golden: the ring is part of the replicated state machine.
+        // These values must never change, because the ring is part of the replicated state machine.
         let places = place(topic(42), 0..4, 3, &brokers(&[""; 5]), &BTreeMap::new());
         let numbers: Vec<Vec<u32>> = places.iter().map(|p| p.iter().map(|b| b.0).collect()).collect();
         assert_eq!(numbers, GOLDEN);

@@ -1,4 +1,5 @@
-//! What the metadata leader finds missing: a pure function of the image and of what it sees of its peers.
+//! The controller's reconciliation logic: a pure function from the image and the observed peer states to the
+//! commands and membership change to propose.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,72 +13,75 @@ use super::level;
 use crate::raft::Verdict;
 use crate::transaction::{State, TransactionCommand};
 
-/// Replicas of a lost disk that are replaced at the same time: each pulls a whole partition. Those that wait for room on one broker
-/// hold up no other, and what fits beside them is begun by [`super::balance`], which knows sizes.
+/// Maximum number of lost replicas that one broker rebuilds concurrently. Each rebuild copies a whole
+/// partition. The limit is per broker, so rebuilds that wait for disk space do not block other brokers.
+/// [`super::balance`] knows the partition sizes and starts further rebuilds that fit.
 const REPLACING_MAX: usize = 16;
-/// Commands of one round; the next round sees what is left.
+/// Maximum number of commands per round. The next round handles the rest.
 const COMMANDS_MAX: usize = 200;
-/// A learner may be promoted when it is at most so many entries behind.
+/// Maximum number of entries by which a learner may lag to be promoted to voter.
 const PROMOTE_LAG: u64 = 100;
-/// So many voters are kept, also if one less would survive as many failures: two disks then have each change.
+/// An even voter count is only reduced above this number. Two voters tolerate no more failures than one, but
+/// they store every change on two disks.
 const FEW_VOTERS: usize = 2;
 
-/// A topic that was deleted later than this after the present time was deleted by a wrong clock; it is not kept until then.
+/// A topic deletion time that is further in the future than this comes from a wrong clock. It is corrected,
+/// so that the topic is not retained until then.
 const AHEAD_MAX_MS: i64 = 60 * 60 * 1000;
 
-/// What the leader sees.
+/// The cluster state as observed by the metadata leader.
 #[derive(Debug)]
 pub(crate) struct View<'a> {
     pub(crate) image: &'a MetadataImage,
-    /// This broker, which is alive.
+    /// This broker, which is always considered alive.
     pub(crate) me: BrokerId,
-    /// Verdict on each peer, and the disk that it greeted with last.
+    /// Each peer's liveness, and the incarnation in its latest handshake.
     pub(crate) peers: BTreeMap<BrokerId, (Verdict, Option<Uuid>)>,
-    /// The feature level that each broker named in its greeting, if it is there; this one's too.
+    /// The feature level that each live broker announced in its handshake, including this broker.
     pub(crate) levels: BTreeMap<BrokerId, u32>,
-    /// Brokers whose disks lack room, by their own word.
+    /// Brokers that report low disk space.
     pub(crate) short_of_room: BTreeSet<BrokerId>,
-    /// Brokers that take no records at present, by their own word.
+    /// Brokers that report that they currently reject writes.
     pub(crate) refusing: BTreeSet<BrokerId>,
-    /// Long enough in office for its verdicts to mean something.
+    /// Whether this broker has been the leader long enough for its failure detection to be reliable.
     pub(crate) settled: bool,
-    /// Last entry of the metadata log, and the last entry that each member is known to have.
+    /// The last index of the metadata log, and the last index that each member is known to have replicated.
     pub(crate) last_index: u64,
     pub(crate) matched: BTreeMap<ReplicaId, u64>,
-    /// A membership change is under way.
+    /// Whether a membership change is in progress.
     pub(crate) changing: bool,
-    /// If old and new voters decide together: the new ones.
+    /// The new voter set, if the group is in joint consensus.
     pub(crate) joint: Option<BTreeSet<u64>>,
-    /// Brokers that have been dead for so long that others shall vote in their place.
+    /// Brokers that have been dead long enough to be replaced as voters.
     pub(crate) long_away: BTreeSet<BrokerId>,
-    /// How many shall vote, once there are so many.
+    /// The target number of voters, if there are enough brokers.
     pub(crate) voters_wanted: u32,
-    /// The time that commands carry.
+    /// The timestamp for the planned commands, as Unix time in milliseconds.
     pub(crate) now_ms: i64,
-    /// The time by which deleted topics are purged; `None` while that is in doubt.
+    /// The time used to decide when deleted topics are purged, or `None` while the cluster time is uncertain.
     pub(crate) removal_ms: Option<i64>,
     pub(crate) delete_retention_ms: i64,
 }
 
-/// A change of the metadata group's members.
+/// A change to the membership of the metadata group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum MemberChange {
-    /// A broker begins to receive the log.
+    /// Adds a broker as a learner, so that it starts to receive the log.
     AddLearner(MetadataMember),
-    /// These vote from now on.
+    /// Replaces the set of voters.
     SetVoters(BTreeSet<u64>),
-    /// Replicas of disks that are gone leave.
+    /// Removes the learners of lost disks and removed brokers.
     RemoveLearners(BTreeSet<u64>),
 }
 
-/// What to do about the view.
+/// The actions that the controller takes in one round.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Plan {
     pub(crate) commands: Vec<Command>,
     pub(crate) members: Option<MemberChange>,
 }
 
-/// The plan for a view.
+/// Computes the actions that are needed to reconcile the cluster with `view`.
 pub(crate) fn plan(view: &View<'_>) -> Plan {
     if !view.image.is_formed() {
         return Plan::default();
@@ -91,7 +95,8 @@ pub(crate) fn plan(view: &View<'_>) -> Plan {
     time_out(view, &mut commands);
     commands.truncate(COMMANDS_MAX);
     let members = match &view.joint {
-        // Whoever began the change no longer leads, or this leader gave up waiting: it is brought to its end.
+        // Complete an unfinished joint consensus. Either a previous leader started it, or this leader timed
+        // out waiting for it.
         Some(voters) if view.settled => Some(MemberChange::SetVoters(voters.clone())),
         _ if view.changing => None,
         _ => members(view),
@@ -99,7 +104,7 @@ pub(crate) fn plan(view: &View<'_>) -> Plan {
     Plan { commands, members }
 }
 
-/// Brokers that died or came back.
+/// Fences brokers that have died and unfences those that have returned.
 fn fence(view: &View<'_>, commands: &mut Vec<Command>) {
     let time_ms = view.now_ms;
     for broker in view.image.brokers.values() {
@@ -108,7 +113,7 @@ fn fence(view: &View<'_>, commands: &mut Vec<Command>) {
             Some(true)
         } else {
             match view.peers.get(&id) {
-                // A greeting of another disk is no sign of life of this one.
+                // A handshake from a different incarnation does not show that the registered one is alive.
                 Some((Verdict::Alive, Some(greeted))) if *greeted == incarnation => Some(true),
                 Some((Verdict::Dead, _)) | None => Some(false),
                 Some((Verdict::Alive, Some(_))) => Some(false),
@@ -127,7 +132,7 @@ fn fence(view: &View<'_>, commands: &mut Vec<Command>) {
     }
 }
 
-/// Groups that nobody led yet and whose designated first leader is down.
+/// Designates a new initializer for Raft groups that have never had a leader and whose initializer is down.
 fn initializers(view: &View<'_>, commands: &mut Vec<Command>) {
     let usable = |partition: &Partition, id: ReplicaId| {
         let member = partition.initial_members.iter().find(|member| member.id == id);
@@ -148,8 +153,8 @@ fn initializers(view: &View<'_>, commands: &mut Vec<Command>) {
     }
 }
 
-/// Replicas whose disk is gone, on brokers that are back and take records. On others they would only wait, and keep those of other brokers
-/// from beginning.
+/// Rebuilds replicas that were lost with a disk, on brokers that have returned and accept writes. On other
+/// brokers, the rebuild would stall and block the rebuilds of other brokers.
 fn replace_lost(view: &View<'_>, commands: &mut Vec<Command>) {
     if view.image.brokers.values().all(|broker| broker.lost_below.0 == 0) {
         return;
@@ -176,7 +181,8 @@ fn replace_lost(view: &View<'_>, commands: &mut Vec<Command>) {
     }
 }
 
-/// Deleted topics whose time is up, or whose room is needed: nobody's records are refused for want of it while they lie there.
+/// Purges deleted topics whose retention has expired or whose disk space is needed, so that writes are never
+/// rejected because deleted topics fill the disk.
 fn purge(view: &View<'_>, commands: &mut Vec<Command>) {
     let dates_back = view.image.feature_level >= level::SECOND;
     for topic in view.image.topics.values() {
@@ -195,9 +201,9 @@ fn purge(view: &View<'_>, commands: &mut Vec<Command>) {
     }
 }
 
-/// Transactions that have been open for too long: their records hold up those who read behind them.
+/// Aborts transactions that have exceeded their timeout, because they block `read_committed` consumers.
 fn time_out(view: &View<'_>, commands: &mut Vec<Command>) {
-    // A clock that is wrong aborts too early at worst: a producer begins again.
+    // At worst, a wrong clock aborts a transaction too early, and the producer retries it.
     let time_ms = view.now_ms;
     for (id, one) in view.image.transactions.open() {
         if let State::Open { number, began_ms, .. } = one.state
@@ -213,19 +219,20 @@ fn time_out(view: &View<'_>, commands: &mut Vec<Command>) {
     }
 }
 
-/// True if a broker without room holds any of a topic.
+/// Returns true if the topic has a replica on a broker that is low on disk space.
 fn is_in_the_way(view: &View<'_>, topic: &Topic) -> bool {
     let mut replicas = topic.partitions.iter().flat_map(|partition| partition.all_replicas());
     replicas.any(|replica| view.short_of_room.contains(&replica.broker))
 }
 
 fn partitions(image: &MetadataImage) -> impl Iterator<Item = &Partition> {
-    // Faster than by name, and this is gone through after each change.
+    // Iterating by id is faster than by name, and this runs after every change.
     let live = image.topics.values().filter(|topic| topic.deleted_ms.is_none());
     live.flat_map(|topic| &topic.partitions).map(|partition| &**partition)
 }
 
-/// The next change of members: first everybody receives the log, then an odd number votes, then the lost ones leave.
+/// Returns the next membership change. In order: add missing brokers as learners, adjust the voters to an odd
+/// number, and remove obsolete learners.
 fn members(view: &View<'_>) -> Option<MemberChange> {
     let present: BTreeSet<ReplicaId> = all_members(view.image).map(|member| member.replica).collect();
     let missing = view
@@ -256,7 +263,8 @@ fn all_members(image: &MetadataImage) -> impl Iterator<Item = &MetadataMember> {
     image.metadata_voters.iter().chain(&image.metadata_learners)
 }
 
-/// True if the member's broker was removed from the cluster, and has heard of it or never will.
+/// Returns true if the member's broker was removed from the cluster, and has either replicated its removal or
+/// is not alive to do so.
 fn has_left(view: &View<'_>, member: MetadataMember) -> bool {
     let image = view.image;
     let removed = image.removed.values().any(|broker| *broker == member.broker);
@@ -265,17 +273,19 @@ fn has_left(view: &View<'_>, member: MetadataMember) -> bool {
     removed && image.broker(member.broker).is_none() && (heard || !alive)
 }
 
-/// True if the member is the registered disk of its broker.
+/// Returns true if the member is its broker's currently registered metadata replica, or if the broker is not
+/// registered.
 fn is_current(image: &MetadataImage, member: MetadataMember) -> bool {
     image.broker(member.broker).is_none_or(|broker| broker.metadata_replica == member.replica)
 }
 
-/// Who should vote: those who do, others in place of lost disks and of brokers that are long away, and more until the
-/// wanted odd number.
+/// Computes the target voter set. It keeps the current voters, replaces those that lost their disk or have
+/// been dead for long, and adds more up to the target odd count.
 fn voters(view: &View<'_>, current: &BTreeSet<u64>) -> BTreeSet<u64> {
     let image = view.image;
     let caught_up = |member: &&MetadataMember| {
-        // An early log is short: one that never had an entry would seem to have caught up.
+        // Require a known match index. In a short log, a learner that has replicated nothing would otherwise
+        // seem to be caught up.
         let matched = view.matched.get(&member.replica);
         let is_near = matched.is_some_and(|matched| matched.saturating_add(PROMOTE_LAG) >= view.last_index);
         let eligible = image.broker(member.broker).is_some_and(|broker| broker.is_eligible());
@@ -283,8 +293,8 @@ fn voters(view: &View<'_>, current: &BTreeSet<u64>) -> BTreeSet<u64> {
     };
     let mut ready: Vec<u64> = image.metadata_learners.iter().filter(caught_up).map(|m| m.replica.0).collect();
     let mut wanted = current.clone();
-    // A voter is let go only for somebody who takes its place: fewer voters would survive fewer failures. One that comes
-    // back is a learner, and may take the place of the next that stays away.
+    // A voter is only removed if a learner can replace it, because fewer voters tolerate fewer failures. If
+    // it returns, it becomes a learner and can replace the next voter that fails.
     let lost = image.metadata_voters.iter().filter(|member| !is_current(image, **member));
     let away = image.metadata_voters.iter().filter(|member| {
         is_current(image, **member) && view.long_away.contains(&member.broker) && member.broker != view.me
@@ -295,10 +305,12 @@ fn voters(view: &View<'_>, current: &BTreeSet<u64>) -> BTreeSet<u64> {
             wanted.insert(new);
         }
     }
-    // One that leaves the cluster goes in any case, unless it is the last one.
+    // A voter that is being decommissioned is removed even without a replacement, provided that the remaining
+    // voters keep a quorum.
     for leaver in image.metadata_voters.iter().filter(|member| image.is_leaving(member.broker)) {
         if leaver.broker == view.me {
-            // Whoever leads lets others go, and is let go by the next leader: there has to be one.
+            // The leader does not remove itself. The next leader does, so make sure that there is another
+            // voter to become leader.
             if wanted.len() == 1 {
                 wanted.extend(ready.pop());
             }
@@ -316,7 +328,8 @@ fn voters(view: &View<'_>, current: &BTreeSet<u64>) -> BTreeSet<u64> {
         wanted.insert(new);
     }
     if wanted.len() > FEW_VOTERS && wanted.len().is_multiple_of(2) {
-        // An even number survives no more failures than one voter less. Whoever does least for the group goes.
+        // An even number of voters tolerates no more failures than one fewer, so remove the least useful
+        // voter.
         let worth = |member: &&MetadataMember| {
             (
                 member.broker == view.me,
@@ -333,7 +346,8 @@ fn voters(view: &View<'_>, current: &BTreeSet<u64>) -> BTreeSet<u64> {
     wanted
 }
 
-/// True if a majority of the other voters is alive: whoever is left has to decide without the one that leaves.
+/// Returns true if a majority of the other voters is alive, so that the group keeps its quorum without
+/// `leaving`.
 fn bears_leaving(view: &View<'_>, wanted: &BTreeSet<u64>, leaver: &MetadataMember) -> bool {
     let others = view.image.metadata_voters.iter().filter(|member| wanted.contains(&member.replica.0));
     let others: Vec<_> = others.filter(|member| member.replica != leaver.replica).collect();
@@ -362,7 +376,7 @@ mod tests {
         state.set_membership(all(voters), all(learners));
     }
 
-    /// Everybody is alive and caught up.
+    /// Returns a view in which all brokers are alive and caught up.
     fn view(image: &MetadataImage) -> View<'_> {
         let alive = |b: &std::sync::Arc<crate::metadata::image::BrokerEntry>| {
             (b.id, (Verdict::Alive, Some(b.incarnation)))
@@ -476,7 +490,7 @@ mod tests {
         );
     }
 
-    /// A look while it is long before what a wrong clock said.
+    /// Returns a view whose time is long before the deletion time, as if a wrong clock had set that time.
     fn long_before(image: &MetadataImage) -> View<'_> {
         View { removal_ms: Some(-AHEAD_MAX_MS), ..view(image) }
     }
@@ -494,7 +508,8 @@ mod tests {
         assert!(plan(&later).commands.is_empty(), "nothing is purged while the cluster time is uncertain");
         later.removal_ms = Some(1_050);
         assert_eq!(plan(&later).commands, [Command::PurgeTopic { id }]);
-        // By a wrong clock the topic was deleted far in the future. Brokers of before keep to that.
+        // A wrong clock set the deletion time far in the future. Below feature level 10, that time is not
+        // corrected.
         assert!(plan(&long_before(cluster.state.image())).commands.is_empty());
         let delete = Command::DeleteTopic { id, time_ms: -AHEAD_MAX_MS };
         cluster.fine(delete.clone());
@@ -564,7 +579,7 @@ mod tests {
         let all = BTreeSet::from([1000, 2000, 3000, 4000, 5000]);
         assert_eq!(members(&seen), Some(MemberChange::SetVoters(all)));
 
-        // The fifth has left: four survive no more failures than three.
+        // The fifth broker has left, and four voters tolerate no more failures than three.
         let mut cluster = Cluster::of(4);
         with_members(&mut cluster.state, &[1, 2, 3, 4], &[]);
         let image = cluster.state.image().clone();

@@ -1,4 +1,5 @@
-//! Brings commands into the metadata group: many in one Raft entry, here or through the metadata leader.
+//! Proposes commands to the metadata Raft group. Commands are batched into Raft entries, which are proposed
+//! locally or forwarded to the metadata leader.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,48 +22,51 @@ use super::message::{Answer, Request};
 use super::pending::{Done, Pending, unknown};
 use crate::raft::PeerError;
 
-/// Commands that may wait; one more waits for a place until its deadline. A report of 10,000 partitions is one command.
+/// Capacity of the queue of pending commands. When it is full, a caller waits for space until its deadline. A
+/// report on 10,000 partitions counts as one command.
 pub(crate) const QUEUE: usize = 1024;
-/// Bytes in one Raft entry.
+/// Maximum size of one Raft entry, in bytes. A single command may exceed it.
 const ENTRY_BYTES: usize = 1 << 20;
-/// One attempt takes at most this long; longer means that the leader is gone.
+/// Timeout of one attempt. If it takes longer, the leader is assumed to be down.
 const ATTEMPT: Duration = Duration::from_secs(5);
-/// An attempt at another broker is given up sooner: its link may lead nowhere, and a new leader stands in a second.
+/// Timeout of an attempt that is forwarded to another broker. It is shorter because the connection may be
+/// dead, and a new leader is elected within a second.
 const REMOTE_ATTEMPT: Duration = Duration::from_secs(2);
-/// First and longest pause between two attempts.
+/// Initial and maximum backoff between attempts.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(200));
 
-/// How commands of one kind travel.
+/// Batching and pipelining limits for one class of commands.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Lane {
-    /// Commands in one Raft entry.
+    /// Maximum number of commands in one Raft entry.
     batch: usize,
-    /// Entries of this broker that wait for their commit.
+    /// Maximum number of uncommitted entries that this broker has in flight.
     in_flight: usize,
 }
 
 impl Lane {
-    /// Changes that somebody waits for.
+    /// Limits for metadata changes, where latency matters because a caller is waiting.
     pub(crate) const CHANGES: Self = Self { batch: 256, in_flight: 8 };
-    /// Commits of offsets: the next entry gathers while one is written, however many come, so that their number costs
-    /// little.
+    /// Limits for offset commits. Commits accumulate into one large entry while the previous one is written,
+    /// so a high commit rate costs few entries.
     pub(crate) const COMMITS: Self = Self { batch: QUEUE, in_flight: 2 };
 }
 
-/// What an attempt came to.
+/// The outcome of one attempt to propose a batch.
 #[derive(Debug)]
 pub(crate) enum Attempt {
-    /// Committed and applied.
+    /// The commands were committed and applied.
     Applied(Replies),
-    /// Nothing happened; the leader is elsewhere or nowhere.
+    /// Nothing was proposed, because the leader is another broker or there is no leader.
     NotLeader,
-    /// Nothing happened, and nothing will.
+    /// Nothing was proposed, and a retry would fail too.
     Refused(ApiError),
-    /// It may have happened.
+    /// The commands may or may not have been committed.
     Unknown(String),
 }
 
-/// Gathers commands into batches and sees each through, until the token ends it.
+/// Collects queued commands into batches and proposes each batch until it completes. Runs until `token` is
+/// cancelled.
 pub(crate) async fn run(
     core: Arc<Core>,
     lane: Lane,
@@ -84,10 +88,11 @@ pub(crate) async fn run(
             }
         }
     }
-    // Dropping what is left closes the callers' channels; they learn that the broker shuts down.
+    // Dropping the remaining commands closes their reply channels, which tells the callers that the broker is
+    // shutting down.
 }
 
-/// Tries until every command of the batch has its answer.
+/// Proposes a batch, and retries until every command in it has a result.
 async fn settle(core: &Core, mut batch: Vec<Pending>) {
     let mut pause = PAUSE.0;
     loop {
@@ -118,7 +123,8 @@ fn expire(batch: Vec<Pending>) -> Vec<Pending> {
     live
 }
 
-/// After an attempt of unknown outcome only commands go on that may be applied twice.
+/// Returns the commands that are safe to apply twice, to be retried after an attempt with an unknown outcome.
+/// Fails the others.
 fn keep_retry_safe(batch: Vec<Pending>, reason: &str) -> Vec<Pending> {
     let (mut safe, rest): (Vec<_>, Vec<_>) =
         batch.into_iter().partition(|pending| pending.command.is_retry_safe());
@@ -146,7 +152,7 @@ fn distribute(batch: Vec<Pending>, replies: Replies) {
     }
 }
 
-/// One attempt: here if this broker leads, else at the leader.
+/// Makes one attempt: locally if this broker is the leader, otherwise by forwarding to the leader.
 async fn attempt(core: &Core, commands: Vec<Command>, limit: Duration) -> Attempt {
     match core.leader() {
         None => Attempt::NotLeader,
@@ -155,7 +161,8 @@ async fn attempt(core: &Core, commands: Vec<Command>, limit: Duration) -> Attemp
     }
 }
 
-/// Proposes as leader. Large batches become several entries, and the index is that of the last.
+/// Proposes commands on the leader itself. A large batch is split into several entries, and the returned
+/// index is that of the last one.
 pub(crate) async fn propose_here(core: &Core, mut commands: Vec<Command>, limit: Duration) -> Attempt {
     leases::decide(core, &mut commands);
     let mut done = Replies::default();
@@ -167,7 +174,7 @@ pub(crate) async fn propose_here(core: &Core, mut commands: Vec<Command>, limit:
                 let text = format!("failed to encode the command: {error}");
                 return Attempt::Refused(ApiError::new(ErrorCode::RequestTooLarge, text));
             }
-            // What is too long together may fit in parts.
+            // The batch is too large for one entry, so split it in half.
             _ => {
                 let second = part.split_off(part.len() / 2);
                 parts.push(second);

@@ -1,5 +1,5 @@
-//! Whether a majority of the brokers that vote on metadata is heard here. Without it, what this broker knows of the cluster is
-//! as old as their silence.
+//! Determines whether this broker can reach a majority of the metadata voters. If it cannot, its metadata may
+//! be stale by as long as the majority has been unreachable.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -8,23 +8,24 @@ use wire::ids::BrokerId;
 
 use crate::raft::{Member, PeerHealth, Verdict};
 
-/// What a broker hears of those that vote on metadata.
+/// The reachability of the metadata voters, as seen by one broker.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Quorum {
-    /// Voters that are silent.
+    /// Voters that are unreachable.
     pub silent: BTreeSet<BrokerId>,
-    /// For how long a majority has not been heard; `None` = it is heard now.
+    /// How long a majority has been unreachable, or `None` if a majority is reachable.
     pub lost_for: Option<Duration>,
 }
 
 impl Quorum {
-    /// What broker `me` hears of these members.
+    /// Computes the status as seen by broker `me`, from the group's members and the health of its peers.
     pub(crate) fn heard(me: BrokerId, members: &[Member], health: &BTreeMap<BrokerId, PeerHealth>) -> Self {
         let mut silent = BTreeSet::new();
         let mut silences = Vec::new();
         for voter in members.iter().filter(|member| member.votes) {
             let seen = health.get(&voter.broker);
-            // A broker that lost its disk is back without the voter that was on it.
+            // A broker that lost its disk comes back with a new replica id, so the voter that was on that
+            // disk is still missing.
             let is_heard = voter.broker == me
                 || seen.is_some_and(|seen| {
                     let greeted = seen.hello.as_ref().map(|hello| hello.metadata_replica);
@@ -34,7 +35,8 @@ impl Quorum {
                 silences.push(Some(Duration::ZERO));
             } else {
                 silent.insert(voter.broker);
-                // If the broker is back without its voter, nobody knows since when that has been missing.
+                // If the broker came back without its voter, it is unknown how long the voter has been
+                // missing.
                 silences.push(seen.filter(|seen| seen.verdict == Verdict::Dead).map(|seen| seen.silent));
             }
         }
@@ -46,11 +48,11 @@ impl Quorum {
         let mut silences: Vec<Duration> =
             silences.into_iter().map(|silence| silence.unwrap_or(longest)).collect();
         silences.sort_unstable();
-        // The majority was lost when the last voter that completed it fell silent.
+        // The majority was lost when the last voter needed for it became unreachable.
         Self { silent, lost_for: Some(silences.get(majority - 1).copied().unwrap_or_default()) }
     }
 
-    /// Who is missing, in words; `None` while there is a majority.
+    /// Describes which voters are missing, or returns `None` if a majority is reachable.
     #[must_use]
     pub fn trouble(&self) -> Option<String> {
         self.lost_for?;

@@ -1,16 +1,20 @@
-//! Going on after most brokers that vote on metadata were lost for good.
+//! Unclean recovery of the metadata group after a majority of its voters is permanently lost.
 //!
-//! Without them nothing can be decided, so a person has to say that they do not come back. Then the broker whose metadata log
-//! has most goes on alone, and with it the cluster begins an [`raft_store::Era`]:
+//! Without a majority the group cannot commit anything, so an operator has to confirm that the lost voters
+//! will not return. The broker with the most up-to-date metadata log (the survivor) then becomes the only
+//! voter, and the cluster starts a new recovery epoch ([`raft_store::Era`]):
 //!
-//! 1. Whichever broker the operator speaks to asks the others where they stand, and finds out who goes on ([`plan`]).
-//! 2. That one asks once more itself, notes the new era in `meta.properties`, and starts again.
-//! 3. Before its metadata group opens, it makes itself the only member ([`super::era::settle`]).
-//! 4. Its greeting tells the era. Whoever is of an earlier one, whether it lived on or comes back from the dead, sets its
-//!    metadata aside, keeps its records, and joins like a new broker ([`super::era::fall_in`]).
+//! 1. The broker that receives the operator's request queries the status of the others and chooses the
+//!    survivor ([`choose_survivor`]).
+//! 2. The survivor repeats the query itself, records the new recovery epoch in `meta.properties`, and
+//!    restarts.
+//! 3. Before it opens its metadata group, the survivor makes itself the only member ([`super::era::settle`]).
+//! 4. Its handshake carries the recovery epoch. A broker with an earlier epoch, whether it kept running or
+//!    returns later, quarantines its metadata, keeps its records, and joins like a new broker
+//!    ([`super::era::fall_in`]).
 //!
-//! So an old majority that comes back together ends as soon as it meets the cluster. Until then, cut off from it, it could not
-//! know.
+//! If the old majority returns together, it therefore dissolves as soon as it contacts the recovered cluster.
+//! While it is partitioned from that cluster, it cannot detect the recovery.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,32 +31,33 @@ use super::era::begin_era;
 use super::message::{Answer, Request, Standing};
 use crate::raft::{PeerError, Role, Verdict};
 
-/// Time for a living broker to say where it stands.
+/// Timeout for a live broker to report its voter status.
 const ASK_WITHIN: Duration = Duration::from_secs(2);
-/// Time for the one that goes on to ask the others itself.
+/// Timeout of the recovery request to the survivor, which has to query the other brokers itself.
 const TOLD_WITHIN: Duration = Duration::from_secs(5);
 
-/// What may be missing of what was acknowledged.
+/// How much acknowledged data an unclean recovery may lose.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Loss {
-    /// Nothing.
+    /// No acknowledged data is lost.
     Nothing,
-    /// At most what was acknowledged shortly before the last leader was lost: the survivor was in sync.
+    /// The survivor was in sync, so at most the data acknowledged shortly before the last leader failed is
+    /// lost.
     Recent {
-        /// Longest time that a replica in sync may be behind its leader. Unit: ms.
+        /// Maximum time by which an in-sync replica can lag its leader, in milliseconds.
         ms: u64,
     },
-    /// It is known to lack this many entries, and may lack more.
+    /// The survivor is known to be missing this many entries, and may be missing more.
     AtLeast {
-        /// Entries, each with one change or record, or many.
+        /// Number of Raft entries. Each holds one or more changes or records.
         entries: u64,
     },
-    /// Nobody can tell.
+    /// The loss cannot be determined.
     Unknown,
 }
 
 impl Loss {
-    /// The word that programs see.
+    /// The machine-readable name of this kind of loss.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -64,22 +69,22 @@ impl Loss {
     }
 }
 
-/// With whom a cluster goes on, or would.
+/// The plan or the result of an unclean recovery of the metadata group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClusterRecovery {
-    /// The broker whose metadata counts.
+    /// The broker whose metadata the cluster continues with.
     pub survivor: BrokerId,
-    /// Brokers whose votes are given up.
+    /// Brokers that are removed as voters.
     pub gone: BTreeSet<BrokerId>,
-    /// Brokers that answer, the survivor too.
+    /// Brokers that responded, including the survivor.
     pub living: BTreeSet<BrokerId>,
-    /// The last entry of the survivor's metadata log.
+    /// Index of the last entry in the survivor's metadata log.
     pub version: u64,
-    /// What may be missing of the metadata.
+    /// How much acknowledged metadata may be lost.
     pub loss: Loss,
 }
 
-/// Lets the cluster go on. `gone`: the brokers that are gone for good, by the operator's word.
+/// Runs an unclean recovery. `gone` lists the brokers that the operator confirmed as permanently lost.
 pub(super) async fn recover(core: &Core, gone: &BTreeSet<BrokerId>) -> Result<ClusterRecovery, ApiError> {
     let recovery = plan_recovery(core).await?;
     check_gone(&recovery, gone)?;
@@ -107,7 +112,7 @@ pub(super) async fn recover(core: &Core, gone: &BTreeSet<BrokerId>) -> Result<Cl
     }
 }
 
-/// Answers a broker that found out that this one is to go on.
+/// Handles the request of a broker that chose this broker as the survivor.
 pub(super) async fn obey(core: &Core, gone: &BTreeSet<BrokerId>) -> Answer {
     let begun = async {
         let recovery = plan_recovery(core).await?;
@@ -128,7 +133,7 @@ pub(super) async fn obey(core: &Core, gone: &BTreeSet<BrokerId>) -> Answer {
     }
 }
 
-/// Where this broker stands.
+/// Returns this broker's status in the metadata group.
 pub(super) fn standing(core: &Core) -> Standing {
     let (image, quorum, identity) = (core.image(), core.quorum(), core.identity.borrow().clone());
     let status = core.status();
@@ -137,7 +142,7 @@ pub(super) fn standing(core: &Core) -> Standing {
     let applied = LogPosition { term: core.shared.applied_term(), index: image.version };
     let last = last.max(applied);
     let me = identity.metadata_replica;
-    // Whoever stood for election and has entries of that very term won it.
+    // A replica that voted for itself in a term, and whose last entry is of that term, won that election.
     let vote = log.and_then(|log| log.vote).map(|vote| vote.leader_id);
     let led = vote.is_some_and(|vote| vote.term == last.term && vote.voted_for == me.0);
     let members = status.iter().flat_map(|status| &status.members);
@@ -155,7 +160,7 @@ pub(super) fn standing(core: &Core) -> Standing {
     }
 }
 
-/// Asks everybody, and finds out who goes on.
+/// Queries all other brokers and chooses the survivor.
 pub(super) async fn plan_recovery(core: &Core) -> Result<ClusterRecovery, ApiError> {
     let (image, me) = (core.image(), core.me());
     let members = core.status().map(|status| status.members).unwrap_or_default();
@@ -190,7 +195,7 @@ pub(super) async fn plan_recovery(core: &Core) -> Result<ClusterRecovery, ApiErr
     plan(&standings)
 }
 
-/// Who goes on, by what the living brokers say.
+/// Chooses the survivor from the statuses that the reachable brokers reported.
 fn plan(standings: &BTreeMap<BrokerId, Standing>) -> Result<ClusterRecovery, ApiError> {
     if let Some((broker, _)) = standings.iter().find(|(_, standing)| standing.has_majority) {
         return Err(conflict("the metadata group has a majority and does not need recovery".to_owned())
@@ -205,7 +210,8 @@ fn plan(standings: &BTreeMap<BrokerId, Standing>) -> Result<ClusterRecovery, Api
             .hint("start a broker with the data directory that it used in this cluster"));
     };
     let lost = u32::try_from(best.silent.len()).unwrap_or(u32::MAX);
-    // What was acknowledged is on a majority: fewer than that cannot have been the only ones to know.
+    // Every acknowledged entry is stored on a majority, so losing less than a majority cannot lose every
+    // copy.
     let loss = if lost <= best.voters / 2 || best.led {
         Loss::Nothing
     } else if best.told_committed > best.last.1 {

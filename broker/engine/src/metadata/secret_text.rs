@@ -1,10 +1,10 @@
-//! What nobody sees who looks at the metadata.
+//! A string type that keeps secrets in the metadata out of logs and debug output.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// A text that may hold secrets, so that nothing shows it.
+/// A string that may contain secrets. Its `Debug` output shows only the length.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct SecretText(pub String);

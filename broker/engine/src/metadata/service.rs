@@ -1,4 +1,4 @@
-//! Answers what other brokers ask about metadata.
+//! The metadata RPC service, which handles requests from other brokers.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,15 +20,15 @@ use super::proposer::{Attempt, propose_here};
 use super::recovery;
 use crate::raft::{Hello, PeerService, Verdict};
 
-/// A forwarded proposal is given this long; its broker waits a little longer.
+/// Timeout of a forwarded proposal. The forwarding broker waits slightly longer.
 const PROPOSAL: Duration = Duration::from_millis(1_800);
-/// How long the registered holder of a broker id has to answer when another one asks for its id.
+/// Time that the registered holder of a broker id has to respond when another broker claims the same id.
 const PROBE: Duration = Duration::from_millis(1000);
 
-/// Longest wait for an image of a later version.
+/// Maximum time to wait for the local image to reach a requested version.
 const SHOWN_WITHIN: Duration = Duration::from_secs(1);
 
-/// The metadata service of this broker.
+/// This broker's handler for metadata RPCs from peers.
 pub(crate) struct Service(pub(crate) Arc<Core>);
 
 impl PeerService for Service {
@@ -100,7 +100,7 @@ async fn answer(core: &Core, from: &Hello, request: Request) -> Answer {
     }
 }
 
-/// What this broker knows.
+/// Returns this broker's view of the cluster, which is the response to a discovery request.
 pub(crate) async fn known(core: &Core) -> Known {
     let image = core.image();
     let formed = image.is_formed();
@@ -114,7 +114,7 @@ pub(crate) async fn known(core: &Core) -> Known {
     }
 }
 
-/// Registers a broker, here or at the metadata leader.
+/// Registers a broker: locally if this broker is the metadata leader, otherwise by forwarding the request.
 async fn join(core: &Core, broker: BrokerRegistration, forwarded: bool) -> Answer {
     if core.leads() {
         return join_here(core, broker).await;
@@ -140,7 +140,7 @@ async fn join_here(core: &Core, broker: BrokerRegistration) -> Answer {
     let result = match propose_last(core, vec![register.clone()]).await {
         Ok(Err(taken @ MetaError::DuplicateBroker { .. })) => match core.image().broker(broker.id).cloned() {
             Some(holder) if !lives(core, &holder).await => {
-                // One entry for both: the number never stands without a holder.
+                // Fence and register in one entry, so that the broker id always has a holder.
                 let fence =
                     Command::FenceBroker { broker: holder.id, incarnation: holder.incarnation, time_ms };
                 propose_last(core, vec![fence, register]).await
@@ -162,7 +162,8 @@ async fn join_here(core: &Core, broker: BrokerRegistration) -> Answer {
     }
 }
 
-/// True if the registered holder of a broker id answers at its address, or is heard of all the same.
+/// Returns true if the registered holder of a broker id responds at its address, or if the failure detector
+/// still considers it alive.
 async fn lives(core: &Core, holder: &BrokerEntry) -> bool {
     let Ok(body) = (Request::Hello { fresh: false }).encode() else { return true };
     let peers = core.groups.peers();
@@ -178,7 +179,8 @@ async fn lives(core: &Core, holder: &BrokerEntry) -> bool {
     }
 }
 
-/// What the last of the commands came to; `Err` is the answer when nothing was decided.
+/// Proposes the commands and returns the result of the last one. The outer `Err` is the response to send if
+/// the proposal produced no result.
 async fn propose_last(core: &Core, commands: Vec<Command>) -> Result<Result<(), MetaError>, Answer> {
     match propose_here(core, commands, PROPOSAL).await {
         Attempt::Applied(Replies { mut results, .. }) => Ok(results.pop().unwrap_or(Ok(DONE)).map(|_| ())),

@@ -1,8 +1,10 @@
-//! The coordinator's table of members: when each was heard of last, on a clock of its own.
+//! The group coordinator's session table, which records each member's last heartbeat on a separate session
+//! clock.
 //!
-//! The clock stands still while the coordinator could not hear anybody (its process was stopped, or it had no quorum), so
-//! that members are not expelled for its own silence. Nothing of this is replicated: after a change of the leader every
-//! session begins anew with its full timeout, and nobody who is still there loses anything.
+//! The session clock stops while the coordinator cannot receive heartbeats (its process was paused, or it had
+//! no quorum), so that members are not evicted because of the coordinator's own outage. The table is not
+//! replicated. After a leader change every session restarts with its full timeout, so no live member is
+//! evicted.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,25 +16,26 @@ use wire::ids::{GroupId, MemberId};
 
 use crate::group::{Group, Groups};
 
-/// The clock never moves by more at once: what is beyond it, the coordinator's process did not hear either.
+/// Maximum amount by which the session clock advances in one step. A longer gap means that the coordinator's
+/// process was paused and could not receive heartbeats.
 const STEP_MAX: Duration = Duration::from_millis(1_000);
-/// Members that are expelled in one round.
+/// Maximum number of members evicted in one round.
 const EXPIRED_AT_ONCE: usize = 256;
 
-/// The table.
+/// The sessions of all consumer group members.
 #[derive(Debug, Default)]
 pub(crate) struct Sessions {
-    /// Term of the metadata leader that this table is of.
+    /// The metadata leader term that this table belongs to.
     term: u64,
-    /// Version of the image that was followed last.
+    /// Version of the metadata image that the table was last synchronized with.
     followed: Option<u64>,
     clock: Duration,
-    /// When the clock was set last.
+    /// When the session clock was last advanced.
     set: Option<Instant>,
     groups: BTreeMap<GroupId, Known>,
 }
 
-/// One group as the table follows it.
+/// The sessions of one group.
 #[derive(Debug)]
 struct Known {
     group: Arc<Group>,
@@ -41,32 +44,33 @@ struct Known {
 
 #[derive(Debug, Clone, Copy)]
 struct Session {
-    /// When it was heard of last.
+    /// Time of the member's last heartbeat, on the session clock.
     heard: Duration,
     timeout: Duration,
-    /// It is being expelled: it must not be told that it is a member, whoever hears of it meanwhile.
+    /// True if the member is being evicted. Its heartbeats must be rejected from then on.
     over: bool,
 }
 
 impl Sessions {
-    /// Begins anew if another term has begun.
+    /// Clears the table if the term has changed.
     pub(crate) fn begin(&mut self, term: u64) {
         if self.term != term {
             *self = Self { term, ..Self::default() };
         }
     }
 
-    /// The term, and the time on the clock of the sessions.
+    /// Returns the term and the current time on the session clock.
     pub(crate) fn standing(&self) -> (u64, Duration) {
         (self.term, self.clock)
     }
 
-    /// True if nobody has a session.
+    /// Returns true if no member has a session.
     pub(crate) fn is_empty(&self) -> bool {
         self.groups.is_empty()
     }
 
-    /// Takes up members that came and drops those that are gone, if this version was not followed yet.
+    /// Adds sessions for new members and removes those of departed members. Does nothing if this image
+    /// version was already synchronized.
     pub(crate) fn follow(&mut self, version: u64, groups: &Groups) {
         if self.followed == Some(version) {
             return;
@@ -89,8 +93,9 @@ impl Sessions {
         }
     }
 
-    /// Lets the time pass since the last call, if the coordinator could hear its members meanwhile. To be called before
-    /// anything is written down: whoever comes now begins now.
+    /// Advances the session clock by the time since the last call, if the coordinator could receive
+    /// heartbeats during that time. Call this before recording anything, so that new sessions and heartbeats
+    /// get the current time.
     pub(crate) fn advance(&mut self, now: Instant, could_hear: bool) {
         let step = self.set.map_or(Duration::ZERO, |set| now.saturating_duration_since(set).min(STEP_MAX));
         self.set = Some(now);
@@ -99,7 +104,7 @@ impl Sessions {
         }
     }
 
-    /// A member was heard of; its timeout, or `None` if it is none any more.
+    /// Records a heartbeat. Returns the member's session timeout, or `None` if it is no longer a member.
     pub(crate) fn touch(&mut self, group: &GroupId, member: MemberId) -> Option<Duration> {
         let session = self.groups.get_mut(group)?.members.get_mut(&member)?;
         if session.over {
@@ -109,7 +114,8 @@ impl Sessions {
         Some(session.timeout)
     }
 
-    /// True if the holder of an instance id was silent for half of its session: another process may take its place.
+    /// Returns true if the static member with this instance id has sent no heartbeat for half of its session
+    /// timeout. Another process may then take over the instance id.
     pub(crate) fn is_silent(&self, group: &GroupId, instance: &str) -> bool {
         let Some(known) = self.groups.get(group) else { return false };
         let Some((holder, _)) = known.group.instance(instance) else { return false };
@@ -117,8 +123,8 @@ impl Sessions {
         known.members.get(&holder).is_some_and(silent)
     }
 
-    /// Members that were silent for too long, some of them if they are very many. Their sessions are over, also if the
-    /// caller does not succeed with expelling them: it finds them here again.
+    /// Returns up to `MAX_EVICTIONS_PER_ROUND` members whose sessions have timed out. The sessions stay
+    /// expired even if the caller fails to evict the members, so the next call returns them again.
     pub(crate) fn expired(&mut self) -> Vec<(GroupId, MemberId)> {
         if mutant::on(Mutant::SessionsNeverEnd) {
             return Vec::new();
@@ -203,7 +209,7 @@ mod tests {
 
     const SECOND: Duration = Duration::from_secs(1);
 
-    /// A table of term 7 and the time that it is.
+    /// A session table in term 7, with a simulated current time.
     struct Table {
         sessions: Sessions,
         now: Instant,
@@ -218,7 +224,7 @@ mod tests {
             table
         }
 
-        /// Second by second, as the coordinator looks.
+        /// Advances the time one second at a time, like the coordinator's periodic check.
         fn pass(&mut self, seconds: u32, could_hear: bool) {
             self.sessions.advance(self.now, could_hear);
             for _ in 0..seconds {
@@ -242,7 +248,7 @@ mod tests {
         assert_eq!(expired(&mut table.sessions), [0; 0]);
         table.pass(1, true);
         assert_eq!(expired(&mut table.sessions), [1]);
-        // It comes while it is being expelled: nobody may tell it that it is a member.
+        // A heartbeat that arrives during the eviction must be rejected.
         assert_eq!(table.sessions.touch(&group(), member(1)), None);
         assert_eq!(expired(&mut table.sessions), [1], "the member is returned until it is removed");
         apply(&mut groups, &GroupCommand::Expire { member: member(1), time_ms: 2 });
@@ -279,7 +285,7 @@ mod tests {
         apply(&mut groups, &join(1, 2_000));
         let mut table = Table::new(&groups);
         table.pass(60, false);
-        // Its process was stopped for an hour: a single look afterwards.
+        // The coordinator's process was paused for an hour, and then checks once.
         table.now += 3_600 * SECOND;
         table.sessions.advance(table.now, true);
         assert_eq!(expired(&mut table.sessions), [0; 0]);

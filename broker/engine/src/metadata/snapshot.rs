@@ -1,7 +1,8 @@
-//! Snapshots of the metadata group on disk: `metadata/<index>.snap`, the newest two.
+//! On-disk snapshots of the metadata group. The newest two are kept, as `metadata/<index>.snap`.
 //!
-//! **Invariant:** a missing or damaged snapshot never deletes data (I11): the one before it is used, whose log is still
-//! there because the log is purged only behind the older of the two; with none left the broker does not start.
+//! **Invariant:** a missing or corrupt snapshot never causes data to be deleted (I11). The previous snapshot
+//! is used instead. Its log still exists, because the log is only purged up to the older of the two
+//! snapshots. If no valid snapshot is left, the broker does not start.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -17,44 +18,45 @@ use super::stored::Applied;
 
 const MAGIC: [u8; 8] = *b"ALTMETAS";
 const VERSION: u16 = 1;
-/// Files that are kept: the newest, and the one to fall back on.
+/// Number of snapshot files to keep: the newest and one fallback.
 const KEPT: usize = 2;
 
-/// Nobody tells when the disk has room again.
+/// Interval between attempts to save a snapshot while the disk is full. There is no notification when space
+/// becomes free.
 const TRY_EVERY: Duration = Duration::from_secs(1);
 
 /// Why the snapshots on disk cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum SnapshotError {
-    /// There are files, and none is whole.
+    /// Snapshot files exist, but all of them are corrupt.
     #[error(
         "none of the {count} metadata snapshots in {dir} is valid ({reason}); nothing was deleted: \
              restore the directory, or move the entire data directory away and let the broker join as a new \
              broker"
     )]
     NoneWhole {
-        /// Files found.
+        /// Number of snapshot files found.
         count: usize,
-        /// Where.
+        /// The snapshot directory.
         dir: PathBuf,
-        /// What is wrong with the newest.
+        /// Why the newest snapshot is invalid.
         reason: String,
     },
-    /// The disk failed.
+    /// A disk operation failed.
     #[error("failed to access the metadata snapshots")]
     Disk(#[from] DiskError),
 }
 
-/// A snapshot as it travels and rests: one envelope.
+/// An encoded snapshot, in the form in which it is stored and sent to peers.
 #[derive(Debug, Clone)]
 pub struct MetadataSnapshot {
-    /// Raft index of the last entry in it.
+    /// Raft index of the last entry that the snapshot includes.
     pub index: u64,
-    /// The envelope.
+    /// The encoded snapshot.
     pub bytes: Bytes,
 }
 
-/// The directory of snapshots.
+/// Reads and writes the files in the snapshot directory.
 #[derive(Debug, Clone)]
 pub(crate) struct SnapshotFiles {
     disk: Arc<dyn Disk>,
@@ -62,7 +64,7 @@ pub(crate) struct SnapshotFiles {
     dir: PathBuf,
 }
 
-/// The newest whole snapshot on disk.
+/// The newest valid snapshot on disk, in decoded and encoded form.
 pub(crate) struct Loaded {
     pub(crate) applied: Applied,
     pub(crate) snapshot: MetadataSnapshot,
@@ -73,14 +75,14 @@ impl SnapshotFiles {
         Self { disk, io, dir: layout::metadata_dir(root) }
     }
 
-    /// The newest whole snapshot, `None` if there is no file at all.
+    /// Loads the newest valid snapshot. Returns `None` if there are no snapshot files.
     ///
     /// # Errors
-    /// [`SnapshotError::NoneWhole`] if there are files and none can be used.
+    /// [`SnapshotError::AllCorrupt`] if files exist but none is usable.
     pub(crate) fn load(&self) -> Result<Option<Loaded>, SnapshotError> {
         if self.disk.exists(&self.dir) {
-            // A process that was killed may have left a name that it had not synced; the log is purged behind what is
-            // loaded here.
+            // A killed process may have left a directory entry that was never synced. Sync it now, because
+            // the log will be purged up to the snapshot that is loaded here.
             self.disk.sync_dir(&self.dir)?;
         }
         let indexes = self.indexes()?;
@@ -105,12 +107,12 @@ impl SnapshotFiles {
     /// Writes a snapshot durably and removes all but the newest two.
     ///
     /// # Errors
-    /// As the disk says; the files that were there stay.
+    /// Returns the disk error. Existing snapshot files are kept.
     pub(crate) async fn save(&self, snapshot: MetadataSnapshot) -> Result<(), SnapshotError> {
         loop {
             let (files, snapshot) = (self.clone(), snapshot.clone());
             match self.io.run(move || files.save_now(snapshot.index, &snapshot.bytes)).await {
-                // openraft takes any error here for the end of the group.
+                // Retry instead of failing, because openraft treats any error here as fatal for the group.
                 Err(SnapshotError::Disk(error)) if error.is_shortage() => {
                     tracing::warn!(%error, "failed to save metadata snapshot: out of disk space or file descriptors, retrying");
                     tokio::time::sleep(TRY_EVERY).await;
@@ -120,12 +122,12 @@ impl SnapshotFiles {
         }
     }
 
-    /// Runs blocking work where the disk's work runs.
+    /// Runs blocking work on the disk I/O executor.
     pub(crate) async fn run<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> T {
         self.io.run(work).await
     }
 
-    /// Index of the older of the kept snapshots: the log behind it is not needed any more.
+    /// Returns the index of the older retained snapshot. The log up to that index is no longer needed.
     pub(crate) fn fallback_index(&self) -> Result<Option<u64>, SnapshotError> {
         let indexes = self.indexes()?;
         Ok((indexes.len() >= KEPT).then(|| indexes.first().copied()).flatten())
@@ -161,7 +163,8 @@ impl SnapshotFiles {
         Ok(Loaded { applied, snapshot: MetadataSnapshot { index, bytes: payload.into() } })
     }
 
-    /// Indexes of the files that are there, ascending; anything else in the directory is left alone.
+    /// Returns the indexes of the existing snapshot files in ascending order. Other files in the directory
+    /// are ignored.
     fn indexes(&self) -> Result<Vec<u64>, SnapshotError> {
         let entries = match self.disk.list(&self.dir) {
             Ok(entries) => entries,

@@ -1,7 +1,7 @@
-//! Where replicas go: evenly within their topic first, and over all topics second.
+//! Even replica placement. Replicas are balanced within their topic first, and across all topics second.
 //!
-//! Pure: the same brokers and the same topic give the same places on every broker. Clusters below
-//! [`super::level::SECOND`] use [`super::placement`].
+//! Placement is deterministic: the same brokers and topic produce the same assignment on every broker.
+//! Clusters below feature level [`super::level::SECOND`] use [`super::placement`] instead.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -11,32 +11,33 @@ use wire::ids::{BrokerId, TopicId};
 
 use super::placement::{Candidate, Places, key, mix};
 
-/// What a broker carries of some partitions.
+/// The number of replicas and preferred leaders that a broker has, for some set of partitions.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Share {
-    /// Replicas.
+    /// Number of replicas.
     pub replicas: u64,
-    /// Partitions that it should lead.
+    /// Number of partitions for which the broker is the preferred leader.
     pub leaders: u64,
 }
 
-/// A broker while places are given out.
+/// A candidate broker with its running counts during placement.
 struct Carrier<'a> {
     id: BrokerId,
     rack: &'a str,
-    /// Of this topic.
+    /// Counts for the topic being placed.
     here: Share,
-    /// Of all topics.
+    /// Counts across all topics.
     all: Share,
 }
 
-/// Places the partitions of a range. Returns one list a partition, each of `factor` different brokers.
+/// Assigns brokers to a range of partitions. Returns one list of `factor` distinct brokers per partition.
 ///
-/// `here` is what brokers carry of the topic's other partitions. Without racks their replicas, and the partitions that they
-/// should lead, then differ by one at most; with racks it is more important that a partition stands in different ones.
+/// `existing` holds each broker's counts for the topic's other partitions. Without racks, the resulting
+/// replica counts and preferred leader counts differ by at most one between brokers. With racks, placing a
+/// partition's replicas in different racks takes priority.
 ///
 /// # Panics
-/// If there are fewer candidates than `factor`: the caller refuses that with a proper error.
+/// If there are fewer candidates than `factor`. The caller must reject that case with an error first.
 pub fn spread(
     topic: TopicId,
     range: Range<u32>,
@@ -55,7 +56,7 @@ pub fn spread(
     range.map(|partition| place(&mut carriers, factor, key(topic, partition))).collect()
 }
 
-/// Chooses the brokers of one partition.
+/// Chooses the brokers for one partition.
 fn place(carriers: &mut [Carrier<'_>], factor: usize, key: u64) -> Places {
     let (mut places, mut racks) = (Places::with_capacity(factor), Vec::with_capacity(factor));
     for _ in 0..factor {
@@ -63,8 +64,9 @@ fn place(carriers: &mut [Carrier<'_>], factor: usize, key: u64) -> Places {
         let next = free.min_by_key(|carrier| {
             let same_rack =
                 racks.iter().filter(|rack| !carrier.rack.is_empty() && **rack == carrier.rack).count();
-            // The first one shall lead, so it is one that leads little. The others are those that lead much already:
-            // otherwise a later partition could have nobody left that leads little.
+            // The first replica is meant to be the leader, so prefer a broker with few leaderships. For the
+            // other replicas, prefer brokers that already have many. Otherwise a later partition might find
+            // no broker left with few leaderships.
             let leaders =
                 if places.is_empty() { carrier.here.leaders } else { u64::MAX - carrier.here.leaders };
             let drawn = mix(key ^ u64::from(carrier.id.0));
@@ -113,7 +115,7 @@ mod tests {
         TopicId(Uuid::from_u128(n))
     }
 
-    /// What each broker has of these places, beside what it had.
+    /// Counts each broker's replicas and preferred leaders in an assignment.
     fn shares(candidates: &[Candidate], places: &[Places]) -> BTreeMap<BrokerId, Share> {
         let mut shares: BTreeMap<BrokerId, Share> =
             candidates.iter().map(|broker| (broker.id, Share::default())).collect();
@@ -185,7 +187,7 @@ mod tests {
 
     #[test]
     fn places_are_the_same_for_ever() {
-        // Golden: this is part of the replicated state machine.
+        // Placement is part of the replicated state machine, so its result must never change.
         let places = spread(topic(42), 0..5, 3, &brokers(&[""; 5]), &BTreeMap::new());
         let numbers: Vec<Vec<u32>> = places.iter().map(|p| p.iter().map(|b| b.0).collect()).collect();
         assert_eq!(numbers, GOLDEN);

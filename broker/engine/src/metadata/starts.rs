@@ -1,10 +1,14 @@
-//! Keeps the proof that this broker's data directory is the one that it ran on last; see [`raft_store::Starts`].
+//! Verifies that this broker runs on its latest data directory and not on an old copy. See
+//! [`raft_store::Starts`].
 //!
-//! Each start is registered with the metadata group, and a new one begins from time to time, so that a machine that is set
-//! back to a snapshot of itself shows as well. What is registered is told to the peer links, which refuse an old copy. A
-//! broker that turns out to run on one marks its directory and starts again: with an empty one, the old one set aside.
+//! Each broker start is recorded in the data directory and registered with the metadata group. A running
+//! broker also records a new start periodically, so that a machine that is rolled back to a snapshot is
+//! detected too. Registered starts are passed to the peer links, which reject a broker on an old copy. A
+//! broker that finds itself on an old copy marks the directory and restarts. The old directory is then
+//! quarantined and replaced by an empty one.
 //!
-//! What cannot be known: a start that ended before it was registered, and a copy that is younger than the last start.
+//! Two cases cannot be detected: a start that ended before it was registered, and a copy that was made after
+//! the last start.
 
 use std::io;
 use std::sync::Arc;
@@ -25,23 +29,24 @@ use super::level;
 use super::pending::Pending;
 use crate::raft::{LocalIdentity, RegisteredStarts, Types};
 
-/// A new start begins this often. A machine is set back by days or hours, hardly ever by less; each costs one small file and
-/// one entry of the metadata group.
+/// Interval at which a running broker records a new start. Machines are typically rolled back by hours or
+/// days, rarely by less. Each new start costs one small file write and one metadata log entry.
 const RENEW_EVERY: Duration = Duration::from_secs(3_600);
-/// What is not registered yet is tried again this often.
+/// Interval between attempts to register a start that is not registered yet.
 const LOOK: Duration = Duration::from_secs(1);
-/// The peers hear of a new start by themselves before the metadata group tells them: else their links would take the
-/// broker for an old copy, and connect anew.
+/// Delay before a new start is registered, so that peers learn about it directly from this broker first.
+/// Otherwise their links would mistake the broker for an old copy and reconnect.
 const TOLD_WITHIN: Duration = Duration::from_millis(500);
-/// One attempt to register.
+/// Timeout of one registration attempt.
 const REGISTER: Duration = Duration::from_secs(5);
 
-/// What an image says of starts.
+/// Returns the starts that are registered in a metadata image.
 pub(crate) fn registered(image: &MetadataImage) -> RegisteredStarts {
     image.starts.values().map(|entry| ((entry.broker, entry.incarnation), entry.start())).collect()
 }
 
-/// Starts that the metadata log speaks of, whether it is known to be committed or not: whoever proposed one had begun it.
+/// Returns the starts found in the metadata log, whether or not they are known to be committed. A broker only
+/// proposes a start that it has already recorded.
 pub(crate) async fn in_log(wal: &Wal, replica: ReplicaId) -> RegisteredStarts {
     let mut starts = RegisteredStarts::new();
     if let Err(error) = read_log(wal, replica, &mut starts).await {
@@ -52,7 +57,7 @@ pub(crate) async fn in_log(wal: &Wal, replica: ReplicaId) -> RegisteredStarts {
 
 async fn read_log(wal: &Wal, replica: ReplicaId, starts: &mut RegisteredStarts) -> io::Result<()> {
     let mut log = match wal.log::<Types>(RaftGroupId::METADATA.0, replica.0) {
-        // A new broker.
+        // A new broker has no metadata log yet.
         Err(WalError::UnknownGroup { .. }) => return Ok(()),
         log => log?,
     };
@@ -62,7 +67,7 @@ async fn read_log(wal: &Wal, replica: ReplicaId, starts: &mut RegisteredStarts) 
     let mut entries = log.entries_stream(first..end).await;
     while let Some(entry) = entries.next().await {
         let Payload::Normal(data) = entry?.payload else { continue };
-        // What this build does not know is no start.
+        // An entry that this build cannot decode is treated as containing no start.
         for command in decode_commands(&data.body).unwrap_or_default() {
             if let Command::RegisterStart { broker, incarnation, first, tokens } = command
                 && let Some(start) = Starts::new(first, tokens).and_then(|starts| starts.newest())
@@ -74,15 +79,16 @@ async fn read_log(wal: &Wal, replica: ReplicaId, starts: &mut RegisteredStarts) 
     Ok(())
 }
 
-/// When what comes next may happen.
+/// The earliest times for the next registration and renewal.
 pub(crate) struct Due {
-    /// The present start is registered.
+    /// When the current start may be registered.
     pub(crate) register: Instant,
-    /// Another one begins.
+    /// When the next start is recorded.
     pub(crate) renew: Instant,
 }
 
-/// Runs until the token ends it.
+/// Registers and renews this broker's starts, and checks for an old copy of the data directory. Runs until
+/// `token` is cancelled.
 pub(crate) async fn run(core: Arc<Core>, token: CancellationToken) {
     let mut images = core.shared.topology.subscribe();
     let mut outdated = core.groups.peers().proofs().outdated();
@@ -108,26 +114,26 @@ pub(crate) async fn run(core: Arc<Core>, token: CancellationToken) {
     }
 }
 
-/// This broker's entry, if it is of the data directory that it runs on.
+/// Returns this broker's registered start, if it belongs to the current data directory.
 fn own_entry(core: &Core, image: &MetadataImage) -> Option<StartEntry> {
     let incarnation = core.identity.borrow().incarnation;
     image.starts.get(&core.me()).filter(|entry| entry.incarnation == incarnation).copied()
 }
 
-/// The registered start that this broker's own directory lacks.
+/// Returns the registered start if this broker's data directory does not contain it.
 fn lacks(core: &Core, image: &MetadataImage) -> Option<Start> {
     let last = own_entry(core, image)?.start();
     core.identity.borrow().starts.lack(last).then_some(last)
 }
 
-/// Registers the present start, and begins a new one when it is time.
+/// Registers the current start, and records a new one when the renewal is due.
 pub(crate) async fn keep(core: &Core, image: &MetadataImage, due: &mut Due) -> Result<(), String> {
     if image.feature_level < level::SECOND || !*core.arrived.borrow() {
         return Ok(());
     }
     let identity = core.identity.borrow().clone();
     if identity.starts.newest().is_none() {
-        // There was no room to count this one.
+        // The current start could not be recorded because the disk was full.
         return Ok(());
     }
     let last = own_entry(core, image).map(|entry| entry.start());
@@ -149,7 +155,8 @@ pub(crate) async fn keep(core: &Core, image: &MetadataImage, due: &mut Due) -> R
     });
     let starts = match changed.await {
         Ok(node) => node.starts,
-        // As at a start: a broker must live to make room. The next one is due in an hour.
+        // As at startup, keep running, because only a running broker can free disk space. The next renewal is
+        // due in an hour.
         Err(IdentityError::Disk(error)) if error.is_shortage() => {
             tracing::warn!(%error, "failed to record a new broker start");
             return Ok(());
@@ -177,14 +184,16 @@ async fn register(core: &Core, identity: &LocalIdentity) {
     }
 }
 
-/// This broker runs on an old copy of its directory, which must not be used any more.
+/// Stops or restarts the broker because it runs on an old copy of its data directory, which must no longer be
+/// used.
 async fn give_up(core: &Core, image: &MetadataImage, lacking: Start) {
-    // Before anything is written: what this broker says from now on must not count.
+    // Do this before writing anything: from now on, this broker's votes and acknowledgements must not count.
     core.groups.peers().proofs().note_outdated(lacking);
     let newest = core.identity.borrow().starts.newest();
     let was_registered = own_entry(core, image).is_some_and(|entry| Some(entry.start()) == newest);
     if was_registered {
-        // It was the true one until now: somebody began a later start on a copy, or a machine was set back while it ran.
+        // This directory was the current one until now. Either a later start happened on a copy, or the
+        // machine was rolled back while it was running.
         return core.seams.fatal.stop(format!(
             "broker {} was also started on a copy of this data directory (start {}): stop one of the \
                  two instances and delete its data directory",

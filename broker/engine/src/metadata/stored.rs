@@ -1,4 +1,4 @@
-//! The state as it is stored in snapshots. Field order is the format.
+//! The snapshot format of the metadata state. The field order of the structs is part of the format.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -24,34 +24,34 @@ mod groups;
 
 use groups::GroupParts;
 
-/// Identity, counters and membership.
+/// The cluster's identity, id counters and Raft membership, as stored in a snapshot.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct StoredCluster {
     cluster_id: Uuid,
     name: String,
     feature_level: u32,
     counters: Counters,
-    /// Log id of the membership entry: term and index; `None` before the first.
+    /// Term and index of the membership entry, or `None` before the first one.
     membership_at: Option<(u64, u64)>,
-    /// The membership in the layout of `raft_store::entry`.
+    /// The membership, encoded by `raft_store::entry`.
     membership: Vec<u8>,
 }
 
-/// Everything, as of one entry.
+/// The first part of a snapshot: the cluster, brokers, topics and partitions as of one log entry.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct StoredSnapshot {
-    /// Term and index of the last entry in it.
+    /// Term and index of the last entry that the snapshot includes.
     last: (u64, u64),
     cluster: StoredCluster,
     brokers: Vec<BrokerEntry>,
-    /// Topics, each with the number of its partitions.
+    /// The topics, each with its partition count.
     topics: Vec<(Topic, u32)>,
-    /// Partitions of all topics, by group.
+    /// The partitions of all topics, ordered by Raft group.
     partitions: Vec<(TopicId, Partition)>,
     purged: BTreeMap<TopicId, u64>,
 }
 
-/// The state with the membership of its group and the last entry in it.
+/// The metadata state, together with the Raft membership and the position of the last applied entry.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Applied {
     pub(crate) state: MetadataState,
@@ -60,7 +60,7 @@ pub(crate) struct Applied {
 }
 
 impl Applied {
-    /// Takes over a membership, and shows it in the image.
+    /// Sets the Raft membership and copies it into the image.
     pub(crate) fn set_membership(&mut self, membership: StoredMembership) {
         let member = |id: u64| {
             let broker = membership.get_node(&id).map(|node| node.broker).unwrap_or_default();
@@ -72,10 +72,10 @@ impl Applied {
         self.membership = membership;
     }
 
-    /// The snapshot of this state; the same on every replica that applied the same entries.
+    /// Encodes this state as a snapshot. Replicas that applied the same entries produce identical bytes.
     ///
     /// # Errors
-    /// If the part without consumer groups, or a single group, takes more than 16 MiB.
+    /// If the first part of the snapshot, or a single consumer group, exceeds 16 MiB.
     pub(crate) fn encode_snapshot(&self) -> Result<Vec<u8>, CodecError> {
         let image = self.state.image();
         let last = self.last.unwrap_or_default();
@@ -134,7 +134,7 @@ impl Applied {
         Ok(bytes)
     }
 
-    /// Reads a snapshot back.
+    /// Decodes a snapshot.
     ///
     /// # Errors
     /// [`DecodeError`].
@@ -168,17 +168,18 @@ impl Applied {
     }
 }
 
-/// Texts of the cluster's security that stand in one part of a snapshot: of the longest ones a part may have 250.
+/// Number of security entries per snapshot part. A part can hold 250 entries of the maximum size.
 const SECURED_AT_ONCE: usize = 200;
 
-/// Topics whose labels stand in one part of a snapshot: with the longest ones a part may have 1,600.
+/// Number of topics whose attributes share one snapshot part. With labels of the maximum size, a part can
+/// hold 1,600.
 const MARKED_AT_ONCE: usize = 1_000;
 
 /// Groups whose fields share one part of a snapshot. With the largest tables of losses, a part can hold 80.
 const GROUP_FIELDS_PER_PART: usize = 64;
 
-/// Partitions and offsets of transactions in one part of a snapshot, counting one more for each transaction and for
-/// each 256 bytes of its id.
+/// Weight at which a snapshot part of transactions is closed. Each partition and offset counts as one, plus
+/// one for each transaction and one for every 256 bytes of its id.
 const TRANSACTIONS_WEIGHT: usize = 20_000;
 
 fn append_transactions(transactions: &Transactions, bytes: &mut Vec<u8>) -> Result<(), CodecError> {
@@ -197,7 +198,8 @@ fn append_transactions(transactions: &Transactions, bytes: &mut Vec<u8>) -> Resu
     Ok(())
 }
 
-/// Names of things that gained fields: a tag and an id, big endian.
+/// Returns the key under which a broker's tagged fields are stored. Keys consist of a type tag and the
+/// big-endian id.
 fn broker_key(id: BrokerId) -> Vec<u8> {
     [b"b", id.0.to_be_bytes().as_slice()].concat()
 }
@@ -219,12 +221,12 @@ fn count(topic: &Topic) -> u32 {
     u32::try_from(topic.partitions.len()).unwrap_or(u32::MAX)
 }
 
-/// What stands behind the first part of a snapshot.
+/// Accumulates the parts that follow the first part of a snapshot.
 #[derive(Default)]
 struct Parts {
     image: MetadataImage,
     consumer_groups: GroupParts,
-    /// Fields that stored things gained, by the key of the thing.
+    /// Tagged fields, by the key of the broker, topic or group that they belong to.
     gained: BTreeMap<Vec<u8>, Fields>,
 }
 

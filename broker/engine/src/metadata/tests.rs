@@ -1,5 +1,5 @@
-//! Goal: brokers found a cluster, join it, come back to it, and change it through whichever broker is asked.
-//! Method: brokers in one process, over real sockets and files, each with its own WAL.
+//! Goal: brokers can bootstrap, join and rejoin a cluster, and any broker accepts metadata changes. Method:
+//! several brokers run in one process with real sockets and files, each with its own WAL.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -52,10 +52,10 @@ struct Plan {
     seeds: Vec<String>,
     expect: u32,
     addr: String,
-    /// What it tells the others instead of its address.
+    /// The peer address to advertise instead of the listen address.
     advertise: Option<String>,
     name: &'static str,
-    /// The highest feature level that it knows.
+    /// The highest feature level that the broker supports.
     level: u32,
     disk: Arc<dyn disk::Disk>,
 }
@@ -146,10 +146,11 @@ impl Broker {
         }
     }
 
-    /// What SIGKILL does: tasks and sockets go at once; what is not on disk is not there.
+    /// Simulates SIGKILL: tasks and sockets are dropped immediately, and anything not yet on disk is lost.
+    /// Returns the broker's address.
     async fn kill(mut self) -> String {
         self.tasks.kill();
-        // The listener's port is free when its task has gone.
+        // The listener's port is only released when its task has ended.
         self.tasks.shutdown(Duration::from_secs(5)).await;
         drop(self.wal.take());
         self.addr
@@ -175,7 +176,8 @@ fn roots(n: usize) -> (tempfile::TempDir, Vec<PathBuf>) {
     (dir, roots)
 }
 
-/// Ports that are free now, so that brokers know each other's addresses before they start.
+/// Returns addresses with ports that are currently free, so that brokers know each other's addresses before
+/// they start.
 async fn addresses(n: usize) -> Vec<String> {
     let mut held = Vec::new();
     for _ in 0..n {
@@ -244,7 +246,7 @@ async fn three_brokers_found_one_cluster_and_serve_proposals_everywhere() {
     for broker in &brokers {
         until("every broker has all topics", || broker.metadata.image().names.len() == 3).await;
     }
-    // Many at once share entries.
+    // Concurrent proposals are batched into shared Raft entries.
     let version = brokers[1].metadata.image().version;
     let many =
         (0..200).map(|_| brokers[1].metadata.propose(Command::AllocateProducerIds { count: 1 }, PATIENCE));
@@ -339,7 +341,7 @@ async fn killed_leader_is_fenced_and_the_others_go_on() {
 async fn brokers_that_joined_later_vote_in_the_place_of_dead_ones() {
     let (_dir, roots) = roots(5);
     let (mut brokers, seeds) = three(&roots).await;
-    // One after the other, with time to mend between: two of the first three voters, in the end.
+    // Kill two of the three initial voters one at a time, and wait for each to be replaced.
     for (died, comes) in [(BrokerId(1), 4), (BrokerId(2), 5)] {
         let broker = start(&roots[comes - 1], Plan::new(u32::try_from(comes).unwrap(), &seeds, 3)).await;
         broker.joined().await;
@@ -363,7 +365,7 @@ async fn broker_of_another_cluster_refuses_to_start_and_says_so() {
     stranger.kill().await;
     let home = start(&roots[1], Plan::new(2, &[], 1)).await;
     home.joined().await;
-    // The same directory, now with the seeds of another cluster and without its own log.
+    // Restart with the same node identity, but without its log and with the seeds of another cluster.
     let disk = OsDisk::new();
     let node = NodeIdentity::load(&disk, &roots[0]).unwrap().unwrap();
     disk::Disk::remove_dir_all(&disk, &roots[0]).unwrap();

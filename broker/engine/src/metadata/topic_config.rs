@@ -1,4 +1,4 @@
-//! Settings of a topic: their values, their names and how text becomes a value.
+//! Topic configuration: the settings, their names and aliases, and the parsing of their values.
 
 pub mod kafka;
 
@@ -11,33 +11,34 @@ use super::cleanup::{
     self, CLEANUP_POLICY, COMPACTION_LAG_MS, DELETE_RETENTION_MS, DIRTY_RATIO, MAX_COMPACTION_LAG_MS,
 };
 
-/// Smallest segment that a topic may ask for; below it a broker would spend its time on file headers.
+/// Minimum segment size of a topic. With smaller segments, the overhead of file headers would dominate.
 pub const SEGMENT_BYTES_MIN: u64 = 64 * 1024;
-/// Largest segment: positions within one are 32 bits wide.
+/// Maximum segment size. Positions within a segment are 32 bits wide.
 pub const SEGMENT_BYTES_MAX: u64 = 2 * 1024 * 1024 * 1024 - 1;
-/// Smallest bound on a record batch.
+/// Minimum value of `max_batch_bytes`.
 pub const BATCH_BYTES_MIN: u32 = 1024;
-/// Largest bound on a record batch: with its envelope it must fit one Raft entry and one 16 MiB message.
+/// Maximum value of `max_batch_bytes`. A batch and its envelope must fit in one Raft entry and in one 16 MiB
+/// message.
 pub const BATCH_BYTES_MAX: u32 = 8 * 1024 * 1024;
-/// Longest description, in bytes.
+/// Maximum length of a topic description, in bytes.
 pub const DESCRIPTION_BYTES_MAX: usize = 1000;
-/// Highest replication factor, so also the highest `min_insync_replicas`.
+/// Maximum replication factor, which is also the maximum `min_insync_replicas`.
 pub const REPLICATION_FACTOR_MAX: u32 = 7;
 
-/// What a topic's partitions do with their data.
+/// The configuration of a topic, which applies to all of its partitions.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TopicConfig {
-    /// Age after which records may go. Unit: ms. `None` = no limit.
+    /// Age after which records may be deleted, in milliseconds. `None` means no limit.
     pub retention_ms: Option<u64>,
-    /// Size of a partition above which its oldest segments go. Unit: bytes. `None` = no limit.
+    /// Partition size above which the oldest segments are deleted, in bytes. `None` means no limit.
     pub retention_bytes: Option<u64>,
-    /// Size at which a new segment is begun. Unit: bytes.
+    /// Size at which the log rolls to a new segment, in bytes.
     pub segment_bytes: u64,
-    /// Largest record batch. Unit: bytes.
+    /// Maximum size of a record batch, in bytes.
     pub max_batch_bytes: u32,
-    /// Replicas that must be in sync before `acks=all` is accepted.
+    /// Minimum number of in-sync replicas required to accept an `acks=all` write.
     pub min_insync_replicas: u32,
-    /// Free text for people.
+    /// A free-form, human-readable description.
     pub description: String,
 }
 
@@ -54,7 +55,7 @@ impl Default for TopicConfig {
     }
 }
 
-/// Canonical names of the settings, in the order in which they are shown.
+/// Canonical names of the settings, in display order.
 pub const KEYS: [&str; 12] = [
     "retention_ms",
     "retention_bytes",
@@ -70,18 +71,20 @@ pub const KEYS: [&str; 12] = [
     "description",
 ];
 
-/// Whose time a record has. It is no part of [`TopicConfig`]: a topic whose overridden settings name it has [`APPEND_TIME`].
+/// The setting that selects the source of record timestamps. It is not a field of [`TopicConfig`]: a topic
+/// uses [`APPEND_TIME`] if this key is among its overridden settings.
 pub const TIMESTAMP_TYPE: &str = "timestamp_type";
-/// Records have the time that their producers gave them.
+/// Records keep the timestamp set by the producer (`CreateTime` in Kafka).
 pub const CREATE_TIME: &str = "create";
-/// Records have the time at which the leader took them.
+/// Records get the time at which the leader appended them (`LogAppendTime` in Kafka).
 pub const APPEND_TIME: &str = "append";
 
-/// A topic with this setting is being filled out of a backup: until the setting is taken back nobody reads it, and only the restore
-/// writes to it. It is no part of [`TopicConfig`], and only a new topic can have it.
+/// Marks a topic that is being restored from a backup. Until the setting is removed, the topic cannot be
+/// read, and only the restore can write to it. It is not a field of [`TopicConfig`], and can only be set when
+/// the topic is created.
 pub const RESTORING: &str = "restoring";
 
-/// Names that other systems and the documents use, and ours for them.
+/// Alternative names used by other systems and by the documentation, each with its canonical name.
 const ALIASES: [(&str, &str); 20] = [
     ("retention", "retention_ms"),
     ("retention.ms", "retention_ms"),
@@ -105,7 +108,8 @@ const ALIASES: [(&str, &str); 20] = [
     ("comment", "description"),
 ];
 
-/// One setting with its value, checked. Variants are only ever appended: the order is part of the stored format.
+/// A topic setting with its validated value. The variant order is part of the stored format, so new variants
+/// must be appended.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TopicSetting {
     /// See [`TopicConfig::retention_ms`].
@@ -122,37 +126,37 @@ pub enum TopicSetting {
     Description(String),
     /// See [`RESTORING`].
     Restoring,
-    /// True for [`APPEND_TIME`]. Used only from the feature level on that has it.
+    /// True for [`APPEND_TIME`]. Only used once the cluster's feature level supports it.
     TimestampType(bool),
-    /// A setting of [`cleanup`], and its value. Used only from the feature level on that has it.
+    /// The key and value of a [`cleanup`] setting. Only used once the cluster's feature level supports it.
     Cleanup(String, String),
 }
 
-/// Why text is no setting.
+/// An error from parsing a topic setting.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SettingError {
     /// No setting has this name.
     #[error("unknown topic setting {key:?}")]
     UnknownKey {
-        /// The name given.
+        /// The name that was given.
         key: String,
-        /// The known name nearest to it.
+        /// The most similar known name.
         nearest: &'static str,
     },
-    /// The value does not fit the setting.
+    /// The value is not valid for the setting.
     #[error("invalid value {value:?} for {key}: expected {expected}")]
     BadValue {
         /// Canonical name of the setting.
         key: &'static str,
-        /// The value given.
+        /// The value that was given.
         value: String,
-        /// What is accepted.
+        /// A description of the valid values.
         expected: &'static str,
     },
 }
 
 impl SettingError {
-    /// What the user could write instead.
+    /// Returns a hint on how to correct the setting.
     pub fn hint(&self) -> String {
         match self {
             Self::UnknownKey { nearest, .. } => {
@@ -163,7 +167,7 @@ impl SettingError {
     }
 }
 
-/// The canonical name of a setting, whatever it was called.
+/// Resolves a setting's name or alias to its canonical name.
 ///
 /// # Errors
 /// [`SettingError::UnknownKey`] with the nearest known name.
@@ -175,7 +179,8 @@ pub fn canonical_key(key: &str) -> Result<&'static str, SettingError> {
     if let Some((_, known)) = ALIASES.iter().find(|(alias, _)| alias.replace('.', "_") == wanted) {
         return Ok(known);
     }
-    // Comparing takes as long as the name is, and it may come from outside.
+    // Truncate the name first, because it is untrusted input and the cost of the comparison grows with its
+    // length.
     let folded = clip(&wanted);
     let nearest = KEYS
         .iter()
@@ -185,10 +190,11 @@ pub fn canonical_key(key: &str) -> Result<&'static str, SettingError> {
     Err(SettingError::UnknownKey { key: clip(key), nearest })
 }
 
-/// Reads one setting from text: `retention_ms` takes `604800000`, `7d` or `none`; sizes take `64MiB`.
+/// Parses one setting. For example, `retention_ms` accepts `604800000`, `7d` or `none`, and sizes can be
+/// written as `64MiB`.
 ///
 /// # Errors
-/// [`SettingError`] with what would be accepted.
+/// [`SettingError`], which describes the valid values.
 pub fn parse_setting(key: &str, value: &str) -> Result<TopicSetting, SettingError> {
     let key = canonical_key(key)?;
     let bad = |expected| SettingError::BadValue { key, value: clip(value), expected };
@@ -241,7 +247,7 @@ pub fn parse_setting(key: &str, value: &str) -> Result<TopicSetting, SettingErro
 }
 
 impl TopicSetting {
-    /// Notes among the overridden settings of a topic that it has this one.
+    /// Records this setting in a topic's set of overridden settings.
     pub fn note(&self, overridden: &mut BTreeSet<String>) {
         self.forget(overridden);
         match self {
@@ -251,7 +257,7 @@ impl TopicSetting {
         }
     }
 
-    /// Notes that a topic has the default of this setting.
+    /// Removes this setting from a topic's set of overridden settings, so that the default applies.
     pub fn forget(&self, overridden: &mut BTreeSet<String>) {
         overridden.retain(|entry| name_of(entry) != self.key());
     }
@@ -272,13 +278,14 @@ impl TopicSetting {
     }
 }
 
-/// The setting that an entry among the overridden ones is about. What came after [`TopicConfig`] has its value behind the name.
+/// Returns the key of an entry in the set of overridden settings. Settings that are not fields of
+/// [`TopicConfig`] may be stored there as `key=value`.
 pub fn name_of(overridden: &str) -> &str {
     overridden.split('=').next().unwrap_or(overridden)
 }
 
 impl TopicConfig {
-    /// Puts one setting in place.
+    /// Applies one setting. Settings that are not fields of this struct are ignored.
     pub fn set(&mut self, setting: &TopicSetting) {
         match setting {
             TopicSetting::RetentionMs(value) => self.retention_ms = *value,
@@ -291,7 +298,8 @@ impl TopicConfig {
         }
     }
 
-    /// The setting of a canonical name as it stands here; used to go back to a default.
+    /// Returns the setting with this canonical name and its value in this configuration. Used to reset a
+    /// setting to its default.
     pub fn get(&self, key: &str) -> Option<TopicSetting> {
         Some(match key {
             "retention_ms" => TopicSetting::RetentionMs(self.retention_ms),
@@ -309,13 +317,13 @@ impl TopicConfig {
         })
     }
 
-    /// True if records go earlier than with other settings.
+    /// Returns true if the time or size retention limit is lower than in `other`.
     pub fn keeps_less_than(&self, other: &Self) -> bool {
         let less = |own: Option<u64>, other: Option<u64>| own.unwrap_or(u64::MAX) < other.unwrap_or(u64::MAX);
         less(self.retention_ms, other.retention_ms) || less(self.retention_bytes, other.retention_bytes)
     }
 
-    /// Names and values as shown to people and read back by [`parse_setting`].
+    /// Returns the names and values for display, in a form that [`parse_setting`] accepts.
     pub fn entries(&self) -> Vec<(&'static str, String)> {
         let or_none = |limit: Option<u64>| limit.map_or_else(|| "none".to_owned(), |n| n.to_string());
         vec![
@@ -328,7 +336,8 @@ impl TopicConfig {
         ]
     }
 
-    /// The same of a topic with these overridden settings, among which stand some with their values.
+    /// Like [`Self::entries`], but also includes the settings that are stored only in a topic's `overridden`
+    /// set.
     pub fn all(&self, overridden: &BTreeSet<String>) -> BTreeMap<String, String> {
         let time = if overridden.contains(TIMESTAMP_TYPE) { APPEND_TIME } else { CREATE_TIME };
         let later =
@@ -338,10 +347,11 @@ impl TopicConfig {
         self.entries().into_iter().chain(later).map(|(key, value)| (key.to_owned(), value)).collect()
     }
 
-    /// Lays settings given as text over `self` and says which were given; the first bad one ends it.
+    /// Parses `settings` and applies them on top of `self`. Returns the result and the set of overridden
+    /// settings.
     ///
     /// # Errors
-    /// [`SettingError`] of the first setting that does not fit.
+    /// The [`SettingError`] of the first invalid setting.
     pub fn overlaid<'a>(
         mut self,
         settings: impl IntoIterator<Item = (&'a str, &'a str)>,
@@ -356,7 +366,8 @@ impl TopicConfig {
     }
 }
 
-/// `Some(None)` = no limit, `Some(Some(n))` = the limit, `None` = no such text.
+/// Parses an optional limit. Returns `Some(None)` for no limit, `Some(Some(n))` for a limit of `n`, and
+/// `None` for invalid input.
 fn limit(text: &str, parse: fn(&str) -> Option<u64>) -> Option<Option<u64>> {
     if matches!(text, "-1" | "none" | "unlimited" | "infinite") {
         return Some(None);
@@ -376,7 +387,7 @@ fn size_bytes(text: &str) -> Option<u64> {
     text.parse::<bytesize::ByteSize>().ok().map(|size| size.as_u64())
 }
 
-/// A text as it stands in an error: whole if short, else its beginning.
+/// Truncates a long value for use in an error message.
 fn clip(value: &str) -> String {
     const SHOWN: usize = 60;
     if value.chars().count() <= SHOWN {

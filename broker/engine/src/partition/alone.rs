@@ -1,8 +1,10 @@
-//! A replica whose group lost its majority for good goes on alone, once the metadata group says so.
+//! Unclean recovery: when a partition has permanently lost its majority, the metadata group can make the
+//! surviving replica its only voter.
 //!
-//! The image names the replicas that were given up. As long as the Raft group of the one that stays still counts any
-//! of them as a member, that replica is closed, its log gets an entry that makes it the only member, and it is opened
-//! again. What it decides by is on disk, so a crash at any point only means that the next start does it.
+//! The metadata image lists the fenced replicas. While the survivor's Raft group still has a fenced member,
+//! the survivor is closed, a membership entry that makes it the only member is appended to its log, and it is
+//! reopened. The decision depends only on durable state, so after a crash at any point the next start repeats
+//! the procedure.
 
 use std::sync::Arc;
 
@@ -18,8 +20,8 @@ use super::shared::Shared;
 use crate::metadata::image::LocalReplica;
 use crate::runtime::causes;
 
-/// Makes an open replica the only member of its group if the image wants that and it is not. True if it was closed
-/// for that, and has to be opened again.
+/// Makes an open replica the only member of its group, if the image requires that and it has not happened
+/// yet. Returns true if the replica was closed and must be reopened.
 pub(super) async fn go_on_alone(shared: &Arc<Shared>, replica: &Arc<Replica>, local: &LocalReplica) -> bool {
     if local.barred.but != replica.id() || !lacks_majority(replica, local).await {
         return false;
@@ -31,14 +33,14 @@ pub(super) async fn go_on_alone(shared: &Arc<Shared>, replica: &Arc<Replica>, lo
     let of = GroupReplica { group: group.0, replica: id.0 };
     let broker = BrokerRef { broker: shared.broker.0 };
     if let Err(error) = shared.wal.go_on_alone(of, broker, known, None).await {
-        // The replica opens as it was, and this is tried again.
+        // The replica reopens unchanged, and the recovery is retried later.
         shared.note_failure(group, &format!("unclean recovery failed, will retry: {}", causes(&error)));
     }
     true
 }
 
-/// Begins the group of a partition that nobody led yet, where the replica that was to begin it asked for votes and is lost since. True if
-/// this one was closed for that, and has to be opened again.
+/// Initializes the Raft group of a partition that never had a leader, when the original initializer requested
+/// votes and was then lost. Returns true if this replica was closed and must be reopened.
 pub(super) async fn begin_after_another(
     shared: &Arc<Shared>,
     replica: &Arc<Replica>,
@@ -61,8 +63,9 @@ pub(super) async fn begin_after_another(
     true
 }
 
-/// Closes a replica that is to be opened again where its files end now, not where they ended when the broker started. Returns the index of the last
-/// entry that they have, or `None` if the Raft log must not be changed yet.
+/// Flushes and closes a replica so that it reopens at the current end of its files, not at the position
+/// recovered at broker startup. Returns the index of the last entry in those files, or `None` if the Raft log
+/// must not be modified yet.
 async fn close(shared: &Arc<Shared>, replica: &Arc<Replica>) -> Option<u64> {
     if let Err(reason) = flush::flush(shared, Extent::Dirty).await {
         shared.seams.fatal.stop(reason);
@@ -79,15 +82,17 @@ async fn close(shared: &Arc<Shared>, replica: &Arc<Replica>) -> Option<u64> {
     matches!(pending, Ok(None)).then_some(applied)
 }
 
-/// True if the group counts a replica that was given up, or knows of no members at all.
+/// Returns true if the group has a fenced member, or had a leader but has no known membership.
 async fn lacks_majority(replica: &Replica, local: &LocalReplica) -> bool {
     let Some(members) = members(replica).await else { return false };
-    // Nobody but this replica could begin the group of a partition that was never led: see `open::initialise`.
+    // If the partition never had a leader, only this replica can initialize its group. See
+    // `open::initialize_group`.
     let is_unknown = members.is_empty() && local.partition.leader_epoch.0 > 0;
     is_unknown || members.into_iter().any(|member| local.barred.has(member))
 }
 
-/// The members that the group knows. Not from the metrics: they say nothing yet when a group has just been opened.
+/// Returns the effective membership. Reads the Raft state because the metrics are still empty right after a
+/// group is opened.
 async fn members(replica: &Replica) -> Option<Vec<ReplicaId>> {
     let members = replica.core().group.with_raft_state(|state| {
         let membership = state.membership_state.effective().membership();

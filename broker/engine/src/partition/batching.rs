@@ -1,13 +1,12 @@
-//! Combines requests into entries: as many as are waiting, up to the size of one entry, never reordered.
-//! Pure.
+//! Pure functions that pack record batches into Raft entries, in order and up to the entry size limit.
 
 use bytes::Bytes;
 use wire::limits::ENTRY_BYTES_MAX;
 
 use super::command::ITEM_HEADER_LEN;
 
-/// Splits the batches of one request into pieces that each fit into one entry. A batch larger than an entry
-/// gets a piece of its own.
+/// Splits the batches of one request into chunks that each fit into one entry. A batch larger than an entry
+/// gets its own chunk.
 pub(crate) fn pieces(batches: Vec<Bytes>) -> Vec<Vec<Bytes>> {
     let mut pieces = Vec::with_capacity(1);
     let mut piece: Vec<Bytes> = Vec::with_capacity(batches.len());
@@ -28,7 +27,8 @@ pub(crate) fn pieces(batches: Vec<Bytes>) -> Vec<Vec<Bytes>> {
     pieces
 }
 
-/// True if `more` bytes fit into an entry that already has `bytes`. The first batch always fits.
+/// Returns true if `additional` bytes fit into an entry that already holds `bytes`. The first batch always
+/// fits.
 pub(crate) fn fits(bytes: usize, more: usize) -> bool {
     bytes == 0 || bytes.saturating_add(more) <= ENTRY_BYTES_MAX
 }

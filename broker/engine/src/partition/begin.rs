@@ -1,4 +1,5 @@
-//! Lets a partition begin where another one did, for topics that come out of a backup.
+//! Sets the initial offset of an empty partition, so that a topic restored from a backup keeps its original
+//! offsets.
 
 use std::time::Duration;
 
@@ -15,20 +16,21 @@ use super::queue::unknown;
 use super::replica::Replica;
 use super::reply::PartitionReply;
 
-/// How often the entry is proposed again after it met an expired lease.
+/// Maximum number of attempts to propose an entry that is rejected because the leader lease expired.
 const ATTEMPTS_MAX: u32 = 5;
-/// Deadline for one renewal of the lease.
+/// Timeout for one renewal of the leader lease.
 const WARM_FOR: Duration = Duration::from_secs(1);
 
 impl Replica {
-    /// Lets the partition begin at an offset above 0. One that begins there already and has no records is left as it is.
+    /// Sets the initial offset of a partition that never had a record. Succeeds without a change if the
+    /// partition is empty and already starts at `offset`.
     ///
     /// # Errors
-    /// `NotLeader` and `Conflict` are definite: the partition has, or had, records. With `OutcomeUnknown` it may still come to
-    /// begin there.
+    /// `NotLeader` and `Conflict` (the partition has or had records) are definite. After `OutcomeUnknown` the
+    /// change may still take effect.
     ///
     /// # Cancel safety
-    /// Dropping the future does not take the entry back.
+    /// Dropping the future does not cancel the proposal.
     pub async fn begin(&self, at: Offset, deadline: Instant) -> Result<(), ApiError> {
         let core = self.core();
         let body = Command::Begin { time_ms: core.now_ms(), at }.encode();
@@ -39,10 +41,10 @@ impl Replica {
         }
     }
 
-    /// Writes an entry that has no records, and waits until it is applied.
+    /// Proposes a control entry (one without records) and waits until it is applied.
     ///
     /// # Errors
-    /// `NotLeader` is definite. With `OutcomeUnknown` it may still be applied.
+    /// `NotLeader` is definite. After `OutcomeUnknown` the entry may still be applied.
     pub(super) async fn write_entry(
         &self,
         body: &Bytes,
@@ -68,7 +70,8 @@ impl Replica {
         Err(core.not_leader(None))
     }
 
-    /// An earlier attempt whose answer was lost may have done it.
+    /// Succeeds if the partition is empty and starts at `offset`, which happens when the response to an
+    /// earlier attempt was lost.
     fn check_begun(&self, at: Offset) -> Result<(), ApiError> {
         let (start, end) = (self.log_start(), self.high_watermark());
         if start == at && end == at {

@@ -1,8 +1,8 @@
-//! The body of a partition's Raft entry.
+//! Encoding of the commands in a partition's Raft entries.
 //!
-//! The proposer encodes it once; the same bytes go to the WAL, to the followers and into `apply`, which takes
-//! the batches out of them without a copy. Offsets and leader epochs are *not* part of it: `apply` assigns
-//! them.
+//! The proposer encodes a command once. The same bytes go to the WAL, to the followers and to `apply`, which
+//! slices the batches out of them without copying. Offsets and leader epochs are *not* part of a command:
+//! `apply` assigns them.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use partition_log::Bounds;
@@ -29,124 +29,129 @@ const KIND_ADOPT: u8 = 6;
 const KIND_COMPACT: u8 = 7;
 const KIND_TRANSACTIONS: u8 = 8;
 const KIND_FORGET_INTERNAL_KEYS: u8 = 9;
-/// Id, epoch and next sequence of a producer.
+/// Length of an `AdoptProducer` item: producer id, epoch and next sequence number.
 const ADOPTED_LEN: usize = 8 + 2 + 4;
-/// Two bounds and an offset.
+/// Length of a `Compact` item: two target bounds and the offset that all replicas have compacted.
 const COMPACT_LEN: usize = 3 * 8;
 
-/// Flag of an append: [`SilentProducers::Keep`].
+/// Header flag of an append that encodes [`IdleProducerPolicy::Keep`].
 const FLAG_KEEP_SILENT: u16 = 1;
 
-/// A decoded entry body.
+/// A decoded Raft entry body of a partition.
 ///
 /// | offset | size | field, little endian |
 /// |---|---|---|
 /// | 0 | 1 | version = 1 |
-/// | 1 | 1 | kind: 1 append, 2 set log start, 3 forget producers, 4 queues, 5 begin, 6 adopt, 7 compact, 8 transactions, 9 forget internal keys |
-/// | 2 | 2 | flags: 1 = [`SilentProducers::Keep`], of appends only |
-/// | 4 | 8 | time_ms i64: time of the proposal, as agreed by the brokers |
-/// | 12 | 4 | count of items |
+/// | 1 | 1 | kind: 1 append, 2 set log start, 3 expire producers, 4 queues, 5 set initial offset, 6 adopt producer, 7 compact, 8 transactions, 9 expire internal keys |
+/// | 2 | 2 | flags: 1 = [`IdleProducerPolicy::Keep`], appends only |
+/// | 4 | 8 | time_ms i64: cluster time of the proposal |
+/// | 12 | 4 | item count |
 /// | 16 | … | count × (length u32, bytes) |
 ///
-/// An item is one RecordBatch v2 for an append, the new log start (u64) for a set log start, the first offset (u64)
-/// for a begin, id (u64), epoch (u16) and next sequence (u32) for an adoption, three offsets (u64) for a compaction, and a time (i64, ms
-/// since 1970) for producers to forget. The only one of queues is the changes of their ledgers, in an envelope of [`crate::queue`], and
-/// that of transactions is an envelope with [`TransactionChange`](super::TransactionChange)s.
+/// An append has one RecordBatch v2 per item. Every other command has exactly one item:
+///
+/// - set log start, set initial offset: the offset (u64)
+/// - adopt producer: producer id (u64), epoch (u16) and next sequence number (u32)
+/// - compact: three offsets (u64)
+/// - expire producers, expire internal keys: the cutoff in Unix milliseconds (i64)
+/// - queues: the ack state changes, in an envelope defined in [`crate::queue`]
+/// - transactions: an envelope of [`TransactionChange`](super::TransactionChange)s
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Command {
-    /// Append these batches in this order.
+    /// Appends record batches to the log, in order.
     Append {
-        /// Time of the proposal, as agreed by the brokers. Unit: ms since 1970.
+        /// Cluster time of the proposal, in Unix milliseconds.
         time_ms: i64,
-        /// What to do with producers that have been silent for a long time.
+        /// Whether this append may expire idle producers.
         silent: SilentProducers,
         /// One RecordBatch v2 each, validated before the proposal.
         batches: Vec<Bytes>,
     },
-    /// Move the log start; whole segments below it are deleted.
+    /// Advances the log start offset. Segments entirely below it are deleted.
     SetLogStart {
-        /// Time of the proposal, as agreed by the brokers. Unit: ms since 1970.
+        /// Cluster time of the proposal, in Unix milliseconds.
         time_ms: i64,
-        /// The new log start offset. Has no effect if it is below the present one.
+        /// The new log start offset. Has no effect if it is below the current one.
         log_start: Offset,
     },
-    /// Forget idempotent producers that have been silent for a long time. Used only from the feature level on
-    /// that has it.
+    /// Expires idle idempotent producers. Proposed only at a feature level that supports it.
     ForgetProducers {
-        /// Time of the proposal, as agreed by the brokers. Unit: ms since 1970.
+        /// Cluster time of the proposal, in Unix milliseconds.
         time_ms: i64,
-        /// Producers are forgotten if the entry with their last batch has an earlier time.
+        /// Cutoff time: a producer expires if its last batch was in an entry older than this.
         before_ms: i64,
     },
-    /// Like [`Command::ForgetProducers`], but only for the broker's internal idempotency keys, which exist from feature level 12 on.
+    /// Like [`Command::ExpireProducers`], but only for the broker's internal idempotency keys. Requires
+    /// feature level 12.
     ForgetInternalKeys {
-        /// Time of the proposal in cluster time, in Unix milliseconds.
+        /// Cluster time of the proposal, in Unix milliseconds.
         time_ms: i64,
-        /// Keys that were written before this time are forgotten.
+        /// Cutoff time: keys written before it expire.
         before_ms: i64,
     },
-    /// Changes what is done of the partition for its queues. Used only from the feature level on that has it.
+    /// Updates the ack state of the queues on this partition. Proposed only at a feature level that supports
+    /// it.
     Queues {
-        /// Time of the proposal, as agreed by the brokers. Unit: ms since 1970.
+        /// Cluster time of the proposal, in Unix milliseconds.
         time_ms: i64,
-        /// The changes, as [`crate::queue::encode_changes`] writes them.
+        /// The ack state changes, encoded by [`crate::queue::encode_changes`].
         changes: Bytes,
     },
-    /// Lets a partition begin at an offset above 0; one that ever had a record stays as it is. Used only from the
-    /// feature level on that has it.
+    /// Sets the offset of the partition's first record. Has no effect if the partition ever had a record.
+    /// Proposed only at a feature level that supports it.
     Begin {
-        /// Time of the proposal, as agreed by the brokers. Unit: ms since 1970.
+        /// Cluster time of the proposal, in Unix milliseconds.
         time_ms: i64,
-        /// Offset of the first record to come.
+        /// Offset that the first record will get.
         at: Offset,
     },
-    /// Lets a producer go on in the middle of its numbers, if the partition knows nothing of it. Used only from the feature level on
-    /// that has it.
+    /// Registers an unknown producer so that it can continue from a non-zero sequence number. Proposed only
+    /// at a feature level that supports it.
     Adopt {
-        /// Time of the proposal, as agreed by the brokers. Unit: ms since 1970.
+        /// Cluster time of the proposal, in Unix milliseconds.
         time_ms: i64,
-        /// The producer.
+        /// The producer id.
         producer: ProducerId,
-        /// Its epoch.
+        /// The producer epoch.
         epoch: u16,
-        /// Sequence of its next record.
+        /// Sequence number of the producer's next record.
         next: u32,
     },
-    /// Orders a round of compaction, or says that one is done. Used only from the feature level on that has it.
+    /// Requests a compaction round, or records that all replicas completed one. Proposed only at a feature
+    /// level that supports it.
     Compact {
-        /// Time of the proposal, as agreed by the brokers. Unit: ms since 1970.
+        /// Cluster time of the proposal, in Unix milliseconds.
         time_ms: i64,
-        /// What every replica shall do.
+        /// The bounds up to which every replica must compact.
         wanted: Bounds,
-        /// Every replica has compacted what is below.
+        /// All replicas have compacted the log below this offset.
         everywhere: Offset,
     },
-    /// Opens transactions, or ends them. Used only from the feature level on that has it.
+    /// Opens or ends transactions. Proposed only at a feature level that supports it.
     Transactions {
-        /// Time of the proposal, as agreed by the brokers. Unit: ms since 1970.
+        /// Cluster time of the proposal, in Unix milliseconds.
         time_ms: i64,
-        /// The changes, in an envelope.
+        /// The encoded transaction changes, in an envelope.
         changes: Bytes,
     },
 }
 
-/// What an append does with producers that have been silent for a long time, judged by the time in the entry.
-/// Only some appends check for them.
+/// Whether an append expires idle producers, based on the time in its entry. Only some appends run the check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SilentProducers {
-    /// They are forgotten. Older feature levels have no other choice.
+    /// Idle producers expire. This is the only behavior at older feature levels.
     Forget,
-    /// They are kept. Entries carry a time even while the leader's clock is in doubt, so that time alone must
-    /// not remove anything.
+    /// Idle producers are kept. Entries carry a timestamp even when the leader's clock is unreliable, so that
+    /// timestamp alone must not remove any state.
     Keep,
 }
 
-/// Bytes of an entry's body that will be stored in segments; only appends have any.
+/// Returns how many bytes of an entry body will be stored in segments. Zero for all commands except appends.
 pub(crate) fn stored_bytes(body: &Bytes) -> usize {
     if body.get(1) == Some(&KIND_APPEND) { body.len() } else { 0 }
 }
 
-/// Why an entry body could not be read.
+/// Error from decoding an entry body.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum CommandError {
     /// The format is newer than this build.
@@ -217,7 +222,7 @@ impl Command {
     /// Decodes a body; batches are slices of it.
     ///
     /// # Errors
-    /// [`CommandError`]. Nothing is allocated for declared items that are not there.
+    /// [`CommandError`] if the body is invalid. Declared lengths are checked before any allocation.
     pub fn decode(body: &Bytes) -> Result<Self, CommandError> {
         let Some((head, _)) = body.split_first_chunk::<HEADER_LEN>() else {
             return Err(CommandError::Short { have: body.len(), wanted: HEADER_LEN });
@@ -285,7 +290,7 @@ fn encode_number(kind: u8, time_ms: i64, number: [u8; 8]) -> Bytes {
     body.freeze()
 }
 
-/// The item of a command that has one of a fixed length.
+/// Returns the single fixed-length item of a command.
 fn item<const N: usize>(items: &[Bytes]) -> Result<[u8; N], CommandError> {
     let [item] = items else { return Err(CommandError::Shape) };
     item.as_ref().try_into().map_err(|_| CommandError::Shape)

@@ -1,11 +1,12 @@
-//! Compaction of a partition: what its replicas agree on, and the task that carries it out on this broker.
+//! Log compaction: how the leader schedules rounds, and the background task that runs them on this broker.
 //!
-//! The leader orders a round by an entry that says up to where. Each replica compacts its own files later, by itself, and ends with the
-//! same records. When all have done so, the leader says that by another entry. From then on the time of the deletions below runs, and a
-//! later round removes them.
+//! The leader requests a round with a Raft entry that contains the target offsets. Each replica later
+//! compacts its own segments independently and ends up with the same records. When all replicas have
+//! finished, the leader records that in a second entry. This starts the retention period of the tombstones
+//! below the target, and a later round removes them.
 //!
-//! **Invariant:** a deletion is removed only below what every replica has compacted. Otherwise a reader could see an old value at a slow
-//! replica, go on at a fast one, and never learn that it was deleted.
+//! **Invariant:** a tombstone is removed only below the offset that every replica has compacted. Otherwise a
+//! consumer could read an old value from a slow replica, continue on a fast one, and never see the deletion.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,27 +26,29 @@ use super::storage_gate::DiskRoom;
 use crate::metadata::cleanup::Cleanup;
 use crate::runtime::causes;
 
-/// How long to wait for a word that there is something to do, or until what failed is tried again.
+/// Maximum wait for a notification before checking for work. Also the backoff after a failed round.
 const LOOK_EVERY: Duration = Duration::from_secs(10);
-/// A partition counts as at least so large: a few new records in a small one are no reason to write it anew.
+/// Minimum partition size used for the dirty ratio, so that a few new records do not cause a small partition
+/// to be rewritten.
 const SMALL_BYTES: u64 = 16 << 20;
-/// A partition that is above its dirty ratio only without `SMALL_BYTES` is compacted once its oldest new record has this age...
+/// A small partition, which reaches its dirty ratio only when `MIN_EFFECTIVE_BYTES` is ignored, is compacted
+/// once its oldest dirty record is this old.
 const SMALL_DELAY_MS: u64 = 15_000;
-/// ...and at most once in this interval.
+/// Minimum interval between such rounds on a small partition.
 const SMALL_INTERVAL: Duration = Duration::from_secs(60);
-/// Counts as so many bytes that a flush does not put them off.
+/// An unflushed byte count large enough to force the replica into the next flush.
 const DUE: usize = 1 << 40;
-/// Deadline for one proposal.
+/// Timeout for one proposal.
 const PROPOSE_WITHIN: Duration = Duration::from_secs(5);
 
-/// What a replica can say of its compaction.
+/// Compaction status of one replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct CompactionStatus {
-    /// What is agreed, and what this replica has on disk of it.
+    /// The replicated compaction target, and the progress that this replica has persisted.
     pub state: CompactionState,
-    /// Bytes that came since the last round that was ordered.
+    /// Bytes appended beyond the target of the last requested round.
     pub dirty_bytes: u64,
-    /// What this broker did since it started.
+    /// Statistics of the rounds run since the replica was opened.
     pub rounds: Rounds,
 }
 
@@ -72,7 +75,7 @@ impl Backlog {
 }
 
 impl Replica {
-    /// How far it is compacted.
+    /// Returns the compaction status of this replica.
     #[must_use]
     pub fn compaction(&self) -> CompactionStatus {
         let log = &self.core().log;
@@ -82,20 +85,22 @@ impl Replica {
         CompactionStatus { state, dirty_bytes: inner.log.bytes_from(state.wanted.upto), rounds: inner.rounds }
     }
 
-    /// The rules for its old records.
+    /// Returns the topic's cleanup policy.
     #[must_use]
     pub fn cleanup(&self) -> Cleanup {
         **self.core().cleanup.load()
     }
 
-    /// Orders a round of what is there now, as leader: if it is due and this replica has ended the last one, or else `at_once`. True if a
-    /// round follows, or already runs over all that there is. A round is always due once a record has waited for `max_lag_ms`.
+    /// Requests a compaction round over the current log. Must be called on the leader. Unless `force` is set,
+    /// a round is requested only if one is due and this replica has finished the previous round. A round is
+    /// always due once a record has waited for `max_lag_ms`. Returns true if a round was requested or, with
+    /// `force`, if a running round already covers the whole log.
     ///
     /// # Errors
-    /// As of writes: `NotLeader` is definite, with `OutcomeUnknown` it may still come.
+    /// `NotLeader` is definite. After `OutcomeUnknown` the request may still take effect.
     pub async fn compact(&self, at_once: bool, max_lag_ms: Option<u64>) -> Result<bool, ApiError> {
         let (core, cleanup) = (self.core(), self.cleanup());
-        // While the time is in doubt, nothing goes because of its age.
+        // While cluster time is uncertain, nothing is removed based on age.
         let now_ms = core.groups.peers().time().for_removal().unwrap_or(i64::MIN);
         let age_ms = |since_ms: i64| u64::try_from(now_ms.saturating_sub(since_ms)).unwrap_or(0);
         let (state, wanted, is_due) = {
@@ -130,13 +135,13 @@ impl Replica {
         self.order(wanted, state.everywhere).await.map(|()| true)
     }
 
-    /// Notes that every replica has carried out what was ordered up to here.
+    /// Records that every replica has completed compaction below `upto`.
     ///
     /// # Errors
-    /// As [`Replica::compact`].
+    /// Same as [`Replica::request_compaction`].
     pub async fn compacted_everywhere(&self, upto: Offset) -> Result<(), ApiError> {
         let CompactionState { wanted, everywhere, .. } = self.core().log.lock().compaction;
-        // The time of earlier deletions goes on until a round has removed them.
+        // Do not restart the retention period of earlier tombstones until a round has removed them.
         let everywhere = if wanted.tombstones >= everywhere { upto } else { everywhere };
         self.order(wanted, everywhere).await
     }
@@ -147,13 +152,14 @@ impl Replica {
     }
 }
 
-/// A part of something, from 0 to 1.
+/// Returns `part / total` as a fraction from 0 to 1.
 #[expect(clippy::cast_precision_loss, reason = "a ratio does not need full precision")]
 fn share(part: u64, whole: u64) -> f64 {
     part as f64 / whole.max(1) as f64
 }
 
-/// The first offset for which something holds that holds for all behind it.
+/// Binary search for the first offset in `range` that satisfies `predicate`, which must also hold for all
+/// later offsets. Returns the end of the range if there is none.
 fn first(range: std::ops::Range<Offset>, holds: impl Fn(Offset) -> bool) -> Offset {
     let (mut from, mut to) = (range.start.0, range.end.0);
     while from < to {
@@ -163,7 +169,7 @@ fn first(range: std::ops::Range<Offset>, holds: impl Fn(Offset) -> bool) -> Offs
     Offset(to)
 }
 
-/// Carries out what is ordered, one partition at a time. Runs until the scope stops.
+/// Runs the requested compaction rounds, one partition at a time, until `stop` is cancelled.
 pub(crate) async fn run(shared: Arc<Shared>, stop: CancellationToken) {
     let pace = CopyPace::new(shared.replica.copy_bytes_per_second);
     loop {
@@ -214,11 +220,13 @@ async fn round(
     let started = Instant::now();
     loop {
         if shared.gate.room() > DiskRoom::Ample {
-            // What is replaced already can go only when this round holds it no more.
+            // Schedule a flush: segments that were already replaced can be deleted only once this round has
+            // released them.
             log.lock().note_unflushed(0);
             return Ok(());
         }
-        // Neither a flush nor an installation may meet files that come and go, and nobody removes them meanwhile.
+        // Hold the lock during each step, so that no flush or snapshot installation sees the files change and
+        // the files are not deleted.
         let files = log.files.lock().await;
         let is_replaced = !Arc::ptr_eq(&reader, &log.reader());
         if stop.is_cancelled() || is_replaced || !shared.is_open(replica) {
@@ -243,7 +251,7 @@ async fn round(
                 inner.compaction.done = wanted;
                 let freed_bytes = inner.rounds.freed_bytes + freed;
                 inner.rounds = Rounds { last: Some(Instant::now()), left, freed_bytes };
-                // The leader waits for a state on disk that says so: it is due at once.
+                // The leader waits until this progress is durable, so force a flush.
                 inner.note_unflushed(DUE);
                 log.note_outdated(&inner);
                 drop(inner);

@@ -1,24 +1,24 @@
-//! How far a partition is compacted: what its replicas agree on, and what this one has done.
+//! Compaction progress of a partition: the replicated target, and what the local replica has completed.
 
 use partition_log::Bounds;
 use tokio::time::Instant;
 use wire::ids::Offset;
 
-/// How far a partition is compacted. All offsets only rise.
+/// Compaction progress of a partition. The offsets never decrease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct CompactionState {
-    /// What every replica shall do.
+    /// The bounds up to which every replica must compact.
     pub wanted: Bounds,
-    /// Every replica has compacted what is below.
+    /// All replicas have compacted the log below this offset.
     pub everywhere: Offset,
-    /// Time of the entry that said so. Unit: ms since 1970.
+    /// Time of the entry that set `completed_by_all`, in Unix milliseconds.
     pub everywhere_ms: i64,
-    /// What this replica has done.
+    /// The bounds up to which this replica has compacted.
     pub done: Bounds,
 }
 
 impl CompactionState {
-    /// Bytes of an encoded state.
+    /// Encoded length in bytes.
     pub(crate) const LEN: usize = 48;
 
     pub(crate) fn encode(&self) -> [u8; Self::LEN] {
@@ -48,9 +48,10 @@ impl CompactionState {
         }
     }
 
-    /// Takes an order of the leader; `end` is that of the log.
+    /// Applies a `Compact` command from the leader. `end` is the log end offset.
     pub(crate) fn order(&mut self, (wanted, everywhere): (Bounds, Offset), end: Offset, time_ms: i64) {
-        // What the leader saw when it proposed this may be outdated: it never goes too far.
+        // The leader's view may have been stale when it proposed the command, so clamp the offsets to safe
+        // values.
         let tombstones = wanted.tombstones.min(self.everywhere).max(self.wanted.tombstones);
         let everywhere = everywhere.min(self.wanted.upto);
         if everywhere > self.everywhere {
@@ -67,20 +68,21 @@ impl CompactionState {
         );
     }
 
-    /// True if another replica may have removed deletions that are not carried out here.
+    /// Returns true if another replica may have removed tombstones whose keys this replica has not compacted
+    /// yet.
     pub(crate) fn is_behind(&self) -> bool {
         self.done.upto < self.wanted.tombstones
     }
 }
 
-/// Rounds that a replica has carried out since it was opened.
+/// Statistics of the compaction rounds that a replica has run since it was opened.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Rounds {
-    /// When the last one ended.
+    /// When the last round finished.
     pub last: Option<Instant>,
-    /// Records that it left.
+    /// Number of records that the last round retained.
     pub left: u64,
-    /// Bytes by which all of them made the partition smaller.
+    /// Total bytes freed by all rounds.
     pub freed_bytes: u64,
 }
 

@@ -1,19 +1,19 @@
-//! Brings the replicas on this broker in line with the metadata image: opens, initialises, configures and
-//! removes them.
+//! Reconciles the replicas on this broker with the metadata image: opens, initializes, configures and removes
+//! them.
 //!
-//! For a new image, only groups that differ from the previous image and groups with unfinished work are
-//! looked at, so the cost of one more topic does not depend on how many there are. All groups are compared at
-//! intervals, to catch what no image reports.
+//! A new image triggers reconciliation only for groups that changed and groups with unfinished work, so the
+//! cost of creating a topic does not depend on the number of existing topics. A periodic full pass catches
+//! changes that no image reports.
 //!
-//! Large changes are processed in steps, each with the newest image, so that a new topic need not wait until
-//! every partition of another one is open.
+//! Large changes are processed in batches, each with the newest image, so that a new topic does not wait
+//! until every partition of another topic is open.
 //!
 //! **Invariant (I11):** data is removed only when the image explicitly permits it
-//! (`MetadataImage::may_remove`); replicas that the image merely does not know are left alone.
+//! (`MetadataImage::may_remove`). Replicas that are merely absent from the image are left alone.
 //!
-//! **Invariant (I4):** nothing is opened from an image that does not know this broker's disk. It may list
-//! replicas whose votes and entries were lost with an earlier disk, and an empty replica would answer under
-//! their ids.
+//! **Invariant (I4):** no replica is opened from an image that does not know this broker's current disk. Such
+//! an image may list replicas whose votes and entries were lost with an earlier disk, and an empty replica
+//! would respond under their ids.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -32,38 +32,38 @@ use super::shared::{Retired, Shared};
 use super::{alone, damage, open, retired};
 use crate::metadata::image::{LocalReplica, MetadataImage};
 
-/// Number of replicas opened and initialised at the same time; they mostly wait for the disk.
+/// Maximum number of replicas opened and initialized concurrently. They mostly wait for disk I/O.
 const OPEN_AT_ONCE: usize = 32;
-/// A step takes up to this many of the most recently changed groups, and as many of those that have waited
-/// longest.
+/// Each batch takes up to this many of the newest changed groups, plus up to this many from the backlog.
 const TURN: usize = 128;
-/// Interval between looks at groups with unfinished work when there is no new image; failed openings are
-/// retried then.
+/// Interval at which groups with unfinished work, such as a failed open, are retried when no new image
+/// arrives.
 const COMPARE_EVERY: Duration = Duration::from_secs(2);
-/// Interval between comparisons of all groups.
+/// Interval between full passes over all groups.
 const COMPARE_ALL_EVERY: Duration = Duration::from_secs(30);
 
 /// For each group, the replica that this broker should run.
 type Wanted = BTreeMap<RaftGroupId, LocalReplica>;
 
-/// State that is kept between comparisons.
+/// State kept between reconciliation passes.
 struct Comparison {
-    /// The last compared image; `None` before the first comparison.
+    /// The last reconciled image; `None` before the first pass.
     image: Option<Arc<MetadataImage>>,
-    /// Groups that still have to be compared.
+    /// Groups that still have to be reconciled.
     waiting: BTreeSet<RaftGroupId>,
     /// Groups with unfinished work that a new image would not trigger.
     unfinished: BTreeSet<RaftGroupId>,
-    /// When all of those are due again; a few of them are retried with each image.
+    /// When all `unfinished` groups are retried next. If there are only a few, each new image also retries
+    /// them.
     unfinished_at: Instant,
-    /// When all groups are due again.
+    /// When the next full pass is due.
     all_at: Instant,
 }
 
 /// Runs until the token is cancelled.
 pub(super) async fn run(shared: Arc<Shared>, stop: CancellationToken) {
     let mut images = shared.metadata.watch_topology();
-    // Opened replicas apply entries at once, so the free space must be known.
+    // Replicas apply entries as soon as they are opened, so the free disk space must be known first.
     shared.gate.look().await;
     shared.learn_links().await;
     retired::find_retired(&shared).await;
@@ -119,7 +119,7 @@ impl Comparison {
         self.image = Some(image);
     }
 
-    /// The groups for the next step, after these have changed.
+    /// Adds the `changed` groups to the backlog and returns the next batch to reconcile.
     fn turn(&mut self, mut changed: BTreeSet<RaftGroupId>) -> BTreeSet<RaftGroupId> {
         // Group ids are assigned in order, so the highest belong to the newest topic.
         let mut turn: BTreeSet<RaftGroupId> = std::iter::from_fn(|| changed.pop_last()).take(TURN).collect();
@@ -129,7 +129,7 @@ impl Comparison {
         turn
     }
 
-    /// When to continue if no new image arrives.
+    /// Returns when to run the next pass if no new image arrives.
     fn next_at(&self) -> Instant {
         if !self.waiting.is_empty() {
             Instant::now()
@@ -140,14 +140,14 @@ impl Comparison {
         }
     }
 
-    /// True if it is enough to look at the differences between the images.
+    /// Returns true if it is enough to reconcile the groups that differ between the two images.
     fn may_skip(&self, shared: &Shared, before: &MetadataImage, image: &MetadataImage) -> bool {
         let lost_below = |image: &MetadataImage| image.broker(shared.broker).map(|broker| broker.lost_below);
         Instant::now() < self.all_at && lost_below(before) == lost_below(image)
     }
 }
 
-/// Every group that has or should have a replica or files here.
+/// Returns every group that has, or should have, a replica or files on this broker.
 fn all_groups(shared: &Shared, image: &MetadataImage) -> BTreeSet<RaftGroupId> {
     let mut groups: BTreeSet<RaftGroupId> =
         locked(&shared.recovered).keys().copied().map(RaftGroupId).collect();
@@ -156,7 +156,7 @@ fn all_groups(shared: &Shared, image: &MetadataImage) -> BTreeSet<RaftGroupId> {
     groups
 }
 
-/// Brings these groups in line with the image. Returns those with unfinished work.
+/// Reconciles `groups` with the image. Returns the groups that have unfinished work.
 async fn compare(
     shared: &Arc<Shared>,
     image: &Arc<MetadataImage>,
@@ -177,7 +177,8 @@ async fn compare(
     groups.into_iter().filter(|group| !is_finished(shared, *group, wanted.get(group))).collect()
 }
 
-/// True if exactly the wanted replica runs, has no damage, and its partition has had a leader.
+/// Returns true if a group needs no more work: either no replica is desired and none is open, or the desired
+/// replica is open, is not corrupt, and its partition has had a leader.
 fn is_finished(shared: &Shared, group: RaftGroupId, wanted: Option<&LocalReplica>) -> bool {
     match (shared.table.of_group(group), wanted) {
         (None, None) => true,
@@ -190,8 +191,8 @@ fn is_finished(shared: &Shared, group: RaftGroupId, wanted: Option<&LocalReplica
     }
 }
 
-/// The replicas to run, one per group. If the image lists two for this broker, the newer one replaces the
-/// older as soon as that is permitted.
+/// Returns the replica to run for each group. If the image lists two on this broker, the newer one replaces
+/// the older one as soon as that is safe.
 fn wanted(shared: &Shared, image: &MetadataImage, groups: &BTreeSet<RaftGroupId>) -> Wanted {
     let mut wanted = Wanted::new();
     for local in groups.iter().flat_map(|group| image.local_replicas_of(*group, shared.broker)) {
@@ -214,7 +215,7 @@ fn configure(replica: &Replica, local: &LocalReplica) {
     core.restoring.store(local.topic.is_restoring(), Ordering::Relaxed);
     if local.topic.deleted_ms.is_some() {
         if !core.deleted.swap(true, Ordering::Relaxed) {
-            // A deleted topic is no longer read. Its files stay until their retention ends, but its memory
+            // A deleted topic is no longer read. Its files are kept until their retention ends, but its cache
             // can be freed.
             let mut inner = core.log.lock();
             let config = LogConfig { tail_cache_bytes: 0, ..inner.log.config().clone() };
@@ -222,7 +223,7 @@ fn configure(replica: &Replica, local: &LocalReplica) {
         }
         return;
     }
-    // A topic that was deleted may have come back.
+    // The topic may have been undeleted.
     let is_back = core.deleted.swap(false, Ordering::Relaxed);
     if **core.topic_name.load() != local.topic.name {
         core.topic_name.store(Arc::new(local.topic.name.clone()));
@@ -236,7 +237,7 @@ fn configure(replica: &Replica, local: &LocalReplica) {
     }
 }
 
-/// Opens a wanted replica if necessary and applies its settings from the image.
+/// Opens a desired replica if necessary and applies its configuration from the image.
 async fn run_one(shared: &Arc<Shared>, local: LocalReplica) {
     let group = local.partition.group;
     match shared.table.of_group(group) {
@@ -266,7 +267,8 @@ async fn open_one(shared: &Arc<Shared>, local: &LocalReplica) {
     }
 }
 
-/// Closes and deletes replicas that the image permits to remove, whether open or found by recovery.
+/// Closes and deletes replicas that the image allows to be removed, whether they are open or were only found
+/// by recovery.
 async fn remove_unwanted(
     shared: &Arc<Shared>,
     image: &MetadataImage,
@@ -279,7 +281,7 @@ async fn remove_unwanted(
         }
         let topic = replica.core().topic;
         if image.may_remove(topic, group, replica.id()) {
-            // The replica was being added when another replaced it. Raft may already know it as a voter.
+            // The replica was still being added when it was replaced. Raft may already count it as a voter.
             if let Some(reason) = replica.core().log.damage.found() {
                 damage::tell_unfit(shared, group, replica.id(), &reason);
             }

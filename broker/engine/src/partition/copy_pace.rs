@@ -1,4 +1,5 @@
-//! Bounds what this broker copies from others, all replicas together, so that catching up does not slow down its other traffic.
+//! Broker-wide rate limit for segment copying, so that replicas that are catching up do not slow down other
+//! traffic.
 
 use std::sync::Mutex;
 use std::time::Duration;
@@ -6,11 +7,11 @@ use std::time::Duration;
 use disk::locked;
 use tokio::time::Instant;
 
-/// Gives each copied range its share of time.
+/// Rate limiter that reserves a time slot for each copied byte range.
 #[derive(Debug)]
 pub(crate) struct CopyPace {
     bytes_per_second: u64,
-    /// When the ranges copied so far are paid for.
+    /// End of the last reserved time slot.
     paid: Mutex<Instant>,
 }
 
@@ -24,7 +25,7 @@ impl CopyPace {
         tokio::time::sleep_until(self.turn(bytes)).await;
     }
 
-    /// When a range may begin, if those before it had theirs.
+    /// Reserves a time slot for `bytes` after all earlier reservations and returns its start.
     fn turn(&self, bytes: u64) -> Instant {
         let cost = Duration::from_micros(bytes.saturating_mul(1_000_000) / self.bytes_per_second);
         let mut paid = locked(&self.paid);
@@ -51,7 +52,7 @@ mod tests {
                 pace.take(1 << 18).await;
             }
         });
-        // The last of 100 quarters begins when 99 are paid for.
+        // The last of the 100 ranges starts after the first 99 slots of 250 ms each.
         assert_eq!(began.elapsed().as_millis(), 24_750);
         tokio::time::sleep(Duration::from_secs(60)).await;
         let idle = Instant::now();

@@ -1,4 +1,5 @@
-//! What the parts of one replica share: its group, its log, and the state of both.
+//! State shared by the components of one replica: its Raft group, its log, its configuration and its
+//! statistics.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
@@ -25,15 +26,15 @@ use crate::metadata::cleanup::Cleanup;
 use crate::metadata::topic_config::TopicConfig;
 use crate::raft::{GRPC, Group, Groups, Profile};
 
-/// How long a reply waits until Raft's metrics show which replicas have the entry on disk. Another task
-/// updates them right after the commit.
+/// How long a produce response waits for the Raft metrics to show which replicas have persisted the entry.
+/// Another task updates the metrics right after the commit.
 const ON_DISK_WITHIN: Duration = Duration::from_millis(5);
-/// Retry delay suggested to clients that contacted a replica that does not lead.
+/// Retry delay suggested to clients that contacted a replica that is not the leader.
 pub(super) const RETRY_AFTER_MS: u32 = 100;
-/// The same while there is no room: that takes longer to change.
+/// Retry delay suggested to clients when storage is exhausted, which takes longer to resolve.
 const SHORT_RETRY_AFTER_MS: u32 = 1000;
 
-/// What the parts of one replica share.
+/// State shared by the handle and the background tasks of one replica.
 pub(crate) struct Core {
     pub group: Group,
     pub groups: Groups,
@@ -43,31 +44,32 @@ pub(crate) struct Core {
     pub gate: StorageGate,
     pub storage_wait: StorageWait,
     pub topic: TopicId,
-    /// A topic that was deleted may come back under another name.
+    /// Can change, because a deleted topic may be undeleted under another name.
     pub topic_name: ArcSwap<String>,
     pub partition: PartitionIndex,
     pub id: ReplicaId,
     pub broker: BrokerId,
     pub config: ArcSwap<TopicConfig>,
-    /// What becomes of its old records.
+    /// The topic's cleanup policy (retention and compaction).
     pub cleanup: ArcSwap<Cleanup>,
     /// Number of in-sync replicas, as seen by this leader.
     pub in_sync: AtomicUsize,
-    /// How the partition is doing, by this leader's own view.
+    /// Partition health as last measured by this replica while it was the leader.
     pub measured: Measured,
     /// Bytes proposed since the replica was opened; the followers' lag in bytes is computed from it.
     pub proposed_bytes: AtomicU64,
-    /// Entries that were written here, their batches, and three times in µs: see `WriteTimes`.
+    /// Write statistics for the last minute: entry count, batch count and three latency sums in microseconds.
+    /// See `WriteTimes`.
     pub writes: LastMinute<5>,
-    /// Reads that had to wait for the disk.
+    /// Number of reads in the last minute that had to wait for the disk.
     pub cold_reads: LastMinute<1>,
-    /// True once the topic is deleted: its data is kept, but no more is written.
+    /// True once the topic is deleted. Its data is kept, but writes are rejected.
     pub deleted: AtomicBool,
-    /// True while the topic is filled out of a backup: queues hand out none of it yet.
+    /// True while the topic is being restored from a backup. Queues deliver none of its records until then.
     pub restoring: AtomicBool,
     /// Log settings that do not depend on the topic.
     pub log_base: LogConfig,
-    /// When this replica became leader; `None` if it does not lead.
+    /// When this replica became leader; `None` if it is not the leader.
     pub led_since: Mutex<Option<Instant>>,
     /// Stops the tasks of this replica.
     pub stop: CancellationToken,
@@ -78,12 +80,12 @@ impl Core {
         self.log.group()
     }
 
-    /// The partition as people write it, such as `orders/3`.
+    /// Returns the display name of the partition, such as `orders/3`.
     pub(crate) fn name(&self) -> String {
         format!("{}/{}", self.topic_name.load(), self.partition)
     }
 
-    /// The time for new entries, as agreed by the brokers. Unit: ms since 1970.
+    /// Returns the cluster time for new entries, in Unix milliseconds.
     pub(crate) fn now_ms(&self) -> i64 {
         self.groups.peers().time().now_ms()
     }
@@ -92,12 +94,12 @@ impl Core {
         self.group.is_leader()
     }
 
-    /// The epoch that this replica follows.
+    /// Returns the current leader epoch as known to this replica.
     pub(crate) fn epoch(&self) -> LeaderEpoch {
         leader_epoch(self.group.metrics().borrow_watched().current_term)
     }
 
-    /// How the partition is doing by this replica's word.
+    /// Returns the partition health as measured by this replica, or `Unknown` if it is not the leader.
     pub(crate) fn standing(&self) -> Standing {
         if !self.is_leader() {
             return Standing::Unknown;
@@ -106,12 +108,13 @@ impl Core {
         self.measured.get(term)
     }
 
-    /// True if this replica leads a group that cannot commit, since a majority is gone. Asked for each write.
+    /// Returns true if this replica is the leader but cannot commit because a majority is down. Called for
+    /// every write.
     pub(crate) fn lacks_majority(&self) -> bool {
         self.measured.last() == Standing::NoMajority && self.standing() == Standing::NoMajority
     }
 
-    /// The definite error for what would wait for a majority that is gone.
+    /// Returns the definite error for a request that needs a majority while the majority is down.
     pub(crate) fn no_majority(&self) -> ApiError {
         let message = format!("partition {} has no majority of its replicas available", self.name());
         ApiError::new(ErrorCode::NotEnoughReplicas, message)
@@ -119,7 +122,8 @@ impl Core {
             .retry_after_ms(RETRY_AFTER_MS)
     }
 
-    /// Why no records can be stored here now, whoever leads; `None` if they can.
+    /// Returns an error if this replica cannot store records because disk space or file descriptors are
+    /// exhausted, whether or not it is the leader.
     pub(crate) fn shortage(&self) -> Option<ApiError> {
         let refused = |message: String, reason: String| {
             let error = ApiError::new(ErrorCode::StorageFull, message).reason(reason);
@@ -141,11 +145,11 @@ impl Core {
         None
     }
 
-    /// Records whether this replica leads. True if its leadership is new.
+    /// Records whether this replica is the leader. Returns true if its leadership may have changed.
     pub(crate) fn note_leading(&self, leads: bool) -> bool {
         let mut since = locked(&self.led_since);
         if leads == since.is_some() {
-            // The same leader in a new term also counts as new; that is rare.
+            // A leader that is re-elected in a new term also counts as a change. This is rare.
             return leads;
         }
         *since = leads.then(Instant::now);
@@ -156,7 +160,8 @@ impl Core {
         self.proposed_bytes.fetch_add(u64::try_from(bytes).unwrap_or(0), Ordering::Relaxed);
     }
 
-    /// True if a quorum acknowledged this leader so recently that its lease needs no renewal.
+    /// Returns true if a quorum acknowledged this leader recently enough that its lease does not need
+    /// renewal.
     fn is_warm(&self) -> bool {
         use openraft::Instant as _;
         let metrics = self.group.metrics();
@@ -164,7 +169,7 @@ impl Core {
         acked.is_some_and(|acked| acked.elapsed() < Duration::from_millis(Profile::Partition.lease_ms() / 2))
     }
 
-    /// Renews the leader's lease if it was idle. A failure shows up in the proposal that follows.
+    /// Renews the leader lease if the group has been idle. A failure surfaces in the next proposal.
     pub(crate) async fn warm(&self, within: Duration) {
         if self.is_warm() {
             return;
@@ -175,7 +180,8 @@ impl Core {
         }
     }
 
-    /// The error for a request to a replica that does not lead, with the leader's address if it is known.
+    /// Returns the error for a request to a replica that is not the leader. Includes the leader's address if
+    /// it is known.
     pub(crate) fn not_leader(&self, told: Option<u64>) -> ApiError {
         let image = self.metadata.image();
         let partition = image.partition(self.topic, self.partition);
@@ -207,7 +213,7 @@ impl Core {
         }
     }
 
-    /// The error of a replica that is stopping or has stopped.
+    /// Returns the error for a request to a replica that is stopping or has stopped.
     pub(crate) fn stopped(&self) -> ApiError {
         ApiError::new(
             ErrorCode::Unavailable,
@@ -217,8 +223,9 @@ impl Core {
         .retry_after_ms(RETRY_AFTER_MS)
     }
 
-    /// The brokers that have the entry at `index` on disk, according to Raft's replication progress. The
-    /// entry is committed, so a majority must have it; waits briefly if the metrics do not show that yet.
+    /// Returns the brokers that have persisted the entry at `index`, according to Raft's replication
+    /// progress. The entry is committed, so a majority must have it. Waits briefly if the metrics do not show
+    /// that yet.
     pub(crate) async fn on_disk(&self, index: RaftIndex) -> Vec<BrokerId> {
         let deadline = Instant::now() + ON_DISK_WITHIN;
         let mut metrics = self.group.metrics();

@@ -1,11 +1,11 @@
-//! How a replica detects that it lost data, and how a new replica replaces it.
+//! Replacement of corrupt replicas.
 //!
-//! Lost votes or entries are detected when the replica is opened, and it never runs again. If stored records
-//! turn out to be damaged, the replica still votes and accepts entries until a majority of the others is in
-//! sync. Only then is its copy given up, and a new replica pulls a complete one.
+//! Lost votes or entries are detected when a replica is opened, and such a replica never runs again. A
+//! running replica whose stored records turn out to be corrupt keeps voting and accepting entries until the
+//! other in-sync replicas form a majority. Only then is it retired, and a new replica pulls a complete copy.
 //!
-//! **Invariant (I4):** the new replica has a new id. **Invariant (I11):** a copy that may be the last good
-//! one is never given up; files are deleted only when the image explicitly permits it.
+//! **Invariant (I4):** the new replica has a new id. **Invariant (I11):** a copy that may be the last intact
+//! one is never retired, and files are deleted only when the image explicitly permits it.
 
 use std::time::Duration;
 
@@ -20,17 +20,18 @@ use crate::metadata::command::Command;
 use crate::metadata::image::{LocalReplica, MetadataImage, Partition};
 use crate::runtime::ProbeEvent;
 
-/// Deadline for one proposal to the metadata group.
+/// Timeout for one proposal to the metadata group.
 const PROPOSE_WITHIN: Duration = Duration::from_secs(3);
 
-/// True if a majority is in sync without this replica, so that it holds every committed entry.
+/// Returns true if the in-sync replicas other than `excluded` form a majority, and therefore hold every
+/// committed entry.
 pub(crate) fn others_suffice(partition: &Partition, without: ReplicaId) -> bool {
     let others = partition.replicas.iter().filter(|other| other.id != without);
     let in_sync = others.filter(|other| partition.isr.contains(&other.id)).count();
     in_sync > partition.replicas.len() / 2
 }
 
-/// Requests a replacement for a running replica with damaged records.
+/// Requests a replacement for a running replica if it has corrupt records.
 pub(crate) async fn replace_damaged(shared: &Shared, image: &MetadataImage, replica: &Replica) {
     let Some(reason) = replica.core().log.damage.found() else { return };
     let Some((_, partition)) = image.group(replica.group()) else { return };
@@ -45,7 +46,7 @@ pub(crate) async fn replace_damaged(shared: &Shared, image: &MetadataImage, repl
     }
 }
 
-/// Handles a replica that could not be opened because it is damaged.
+/// Handles a replica that could not be opened because it is corrupt.
 pub(crate) async fn replace_unopened(shared: &Shared, local: &LocalReplica, reason: &str) {
     let (partition, id) = (&local.partition, local.replica.id);
     if partition.replicas.len() == 1 {
@@ -56,7 +57,7 @@ pub(crate) async fn replace_unopened(shared: &Shared, local: &LocalReplica, reas
     }
     shared.note_failure(partition.group, reason);
     tell_unfit(shared, partition.group, id, reason);
-    // Recovery could not know that a new replica may replace this one.
+    // WAL recovery did not detect this corruption. Flag the replica so that a new one may replace it.
     if let Some(found) =
         locked(&shared.recovered).get_mut(&partition.group.0).filter(|found| found.replica == id.0)
     {
@@ -79,14 +80,14 @@ async fn ask_for_replacement(shared: &Shared, partition: &Partition, old: Replic
     }
 }
 
-/// Reports to the probe that a replica stops for good.
+/// Reports to the probe that a replica is stopping permanently.
 pub(crate) fn tell_unfit(shared: &Shared, group: RaftGroupId, replica: ReplicaId, reason: &str) {
     let probe = shared.seams.probe.of_replica(group.0, replica.0);
     probe.note(|of| ProbeEvent::Unfit { of, reason: reason.to_owned() });
 }
 
-/// Of two replicas of a group on this broker: whether to give up the older one now, so that the newer can
-/// run.
+/// When two replicas of a group are assigned to this broker, returns true if the older one can be retired so
+/// that the newer one can run.
 pub(crate) fn may_give_up(shared: &Shared, older: &LocalReplica) -> bool {
     let (group, id) = (older.partition.group, older.replica.id);
     let recovered =
@@ -95,8 +96,8 @@ pub(crate) fn may_give_up(shared: &Shared, older: &LocalReplica) -> bool {
     !can_run || others_suffice(&older.partition, id)
 }
 
-/// Closes a running replica that a newer one will replace. Transfers its leadership first, and does nothing
-/// while no other replica can take that.
+/// Closes and retires a running replica that a newer one will replace. Transfers leadership first, and does
+/// nothing while no other replica can take over.
 pub(crate) async fn give_up(shared: &Shared, replica: &Replica) {
     if replica.is_leader() {
         moves::give_away(shared, replica).await;

@@ -1,4 +1,4 @@
-//! Requests of consumers to a replica, and the replies.
+//! Request and response types for fetching records and listing offsets on a replica.
 
 use partition_log::ReadBatches;
 use wire::ids::{LeaderEpoch, Offset};
@@ -6,37 +6,39 @@ use wire::record::BatchHeader;
 
 use super::transactions::Aborted;
 
-/// What a reader gets of transactions.
+/// Isolation level of a read: which transactional records it returns.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Isolation {
-    /// Records that are committed, as if there were no transactions.
+    /// Committed records only. The broker filters out aborted records and transaction markers.
     #[default]
     Committed,
-    /// Everything up to the first transaction that is open, as it is stored, for readers who leave out what was aborted.
+    /// All batches below the last stable offset, unfiltered. The client skips aborted transactions itself, as
+    /// in Kafka's `read_committed`.
     Stored,
-    /// All that is stored.
+    /// All batches, including those of open and aborted transactions.
     Uncommitted,
 }
 
-/// Batches as stored, with the state of the replica at that moment.
+/// Result of a fetch: the batches, and the replica's offsets at the time of the read.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Fetched {
     /// Complete batches in offset order, all below the high watermark; empty if there are none yet.
     pub batches: ReadBatches,
     /// First offset that is not yet readable.
     pub high_watermark: Offset,
-    /// Offset behind the last record, also of transactions that are open.
+    /// Offset after the last record, including records of open transactions.
     pub end: Offset,
-    /// With [`Isolation::Stored`]: aborted transactions with records among them.
+    /// Aborted transactions that overlap `batches`. Set only with [`Isolation::Stable`].
     pub aborted: Vec<Aborted>,
     /// First offset that is still stored.
     pub log_start: Offset,
-    /// Epoch of the leader that the replica follows.
+    /// The current leader epoch as known to the replica.
     pub leader_epoch: LeaderEpoch,
 }
 
 impl Fetched {
-    /// True if a batch of this response belongs to an aborted transaction. Only reads with [`Isolation::Stored`] report those.
+    /// Returns true if a batch in this result belongs to an aborted transaction. Only reads with
+    /// [`Isolation::Stable`] report aborted transactions.
     #[must_use]
     pub fn is_aborted(&self, header: &BatchHeader) -> bool {
         let producer = header.producer().filter(|_| header.is_transactional()).map(|stamp| stamp.id);
@@ -47,29 +49,28 @@ impl Fetched {
     }
 }
 
-/// The requested offset.
+/// Selects the offset that a list-offsets request looks up.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OffsetSpec {
     /// The first offset that is still stored.
     Earliest,
-    /// The offset of the next record: the high watermark, which a quorum confirms to be the newest (read
-    /// index).
+    /// The high watermark, confirmed as current by a quorum (read index).
     Latest,
-    /// The offset behind the last record, also of transactions that are open; a quorum confirms it.
+    /// The offset after the last record, including records of open transactions. Confirmed by a quorum.
     End,
-    /// The first offset whose record has this timestamp or a later one, in ms since 1970.
+    /// The first offset whose record has this timestamp (Unix milliseconds) or a later one.
     Timestamp(i64),
-    /// As [`OffsetSpec::Timestamp`], but also among the records of open and aborted transactions.
+    /// Like [`OffsetSpec::Timestamp`], but also matches records of open and aborted transactions.
     UncommittedTimestamp(i64),
 }
 
-/// The answer to an [`OffsetSpec`].
+/// Result of looking up an [`OffsetSpec`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ListedOffset {
     /// The offset; `None` if all records are older than the timestamp.
     pub offset: Option<Offset>,
     /// Timestamp of the record at that offset, if a timestamp was requested.
     pub timestamp_ms: Option<i64>,
-    /// Epoch of the leader that answered.
+    /// Epoch of the leader that served the request.
     pub leader_epoch: LeaderEpoch,
 }

@@ -1,11 +1,12 @@
-//! Flushes applied data to disk, so that the WAL can delete it.
+//! Flushes applied data to disk so that the WAL can be truncated.
 //!
-//! A flush fsyncs the segments of each due replica and writes its state file. Then one checkpoint records all
-//! of them, and only after that may Raft purge. A later checkpoint deletes WAL files that are no longer
-//! needed. Any error here except a shortage is fatal (I3): nothing is retried on the same descriptor.
+//! A flush fsyncs the segments of each due replica and writes its state file. A single checkpoint then
+//! records all of them, and only after that may Raft purge its log. A later checkpoint deletes WAL files that
+//! are no longer needed. Any error other than resource exhaustion is fatal (I3): nothing is retried on the
+//! same file descriptor.
 //!
-//! A flush costs about a millisecond per replica, however little there is to write. So replicas with little
-//! new data wait: the WAL has their entries, and a restart applies them again.
+//! A flush costs about a millisecond per replica, however little there is to write. Replicas with little new
+//! data are therefore flushed less often: their entries are in the WAL and are replayed after a restart.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -36,48 +37,50 @@ use crate::runtime::causes;
 
 /// Interval for starting write-back of dirty segments, so that an fsync later has little to do.
 const WRITE_BACK_EVERY: Duration = Duration::from_millis(250);
-/// When the WAL is fuller than this, everything is flushed and purged, even entries that absent followers
-/// still need.
+/// WAL usage above which everything is flushed and purged, including entries that offline followers still
+/// need.
 const PRESSURE_PERCENT: u64 = 50;
-/// When the WAL is fuller than this, a warning is logged, at most once per `SAY_EVERY`.
+/// WAL usage above which a warning is logged, at most once per `WARNING_INTERVAL`.
 const NEARLY_FULL_PERCENT: u64 = 90;
 const SAY_EVERY: Duration = Duration::from_secs(10);
-/// More applied bytes than this are flushed at once, whatever the interval: about what a disk writes in a
-/// second.
+/// Unflushed bytes that trigger an immediate flush regardless of the interval. Roughly what a disk writes in
+/// one second.
 const DIRTY_BYTES_MAX: u64 = 256 << 20;
-/// A replica is due as soon as its new data exceeds this fraction of a segment: 1 MiB by default.
+/// A replica is due once its unflushed data reaches the segment size divided by this value (1 MiB by
+/// default).
 const SEGMENT_PART: u64 = 1024;
-/// Smaller replicas are flushed after 30 to 59 intervals, staggered by group id.
+/// Replicas with less unflushed data are flushed after 30 to 59 flush intervals, staggered by group id.
 const LOOKS_WAITED: u32 = 30;
-/// State files are written completely each time, and consist mostly of producers. So a replica is due only
-/// when its new data is this many times as large as its state.
+/// State files are rewritten in full on every flush and consist mostly of producer state. A replica is
+/// therefore due by size only when its unflushed data is this many times the size of its state.
 const STATE_TIMES: u64 = 4;
-/// The maximum wait also grows with the state: one more time for each `STATE_SMALL` of it, up to
-/// `PATIENCE_MAX` times. It is limited because a restart applies everything again that was not flushed.
+/// The maximum flush delay is multiplied by the state size in units of `STATE_UNIT_BYTES`, up to
+/// `MAX_DELAY_FACTOR`. The factor is capped because a restart replays everything that was not flushed.
 const STATE_SMALL: u64 = 64 << 10;
 const PATIENCE_MAX: u32 = 16;
-/// Number of replicas flushed at the same time; the filesystem's journal then combines several of them into
-/// one commit.
+/// Maximum number of replicas flushed concurrently, which lets the filesystem journal combine several of them
+/// into one commit.
 const AT_ONCE: usize = 8;
 /// Maximum number of WAL files freed after one flush. Up to half the size of each has to be copied.
 const FREED_AT_ONCE: usize = 4;
-/// How long to wait for a replica's files.
+/// Timeout for acquiring a replica's file lock.
 const FILES_WITHIN: Duration = Duration::from_millis(100);
-/// How long to wait until Raft has noticed the state on disk; if it takes longer, the next flush purges.
+/// How long to wait for Raft to pick up the flushed state as its snapshot. After a timeout, the next flush
+/// purges the log.
 const PURGE_WITHIN: Duration = Duration::from_secs(1);
 
 /// Which replicas to flush.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Extent {
-    /// Those that are due.
+    /// Replicas that are due according to the flush schedule.
     Due,
-    /// All that applied something since their last flush.
+    /// All replicas that applied entries since their last flush.
     Dirty,
-    /// Like `Dirty`, and Raft may purge everything on disk, even if followers still need it.
+    /// Like `Dirty`, and Raft may purge all flushed entries, even if followers still need them.
     Everything,
 }
 
-/// Decides when a replica is due.
+/// Decides when a replica is due for a flush.
 #[derive(Debug, Clone, Copy)]
 struct FlushSchedule {
     bytes: u64,
@@ -111,14 +114,15 @@ struct Flushed {
     files: OwnedMutexGuard<()>,
 }
 
-/// Runs until the scope stops; then flushes once more, so that a restart has nothing to apply again.
+/// Runs the periodic write-back and flush loop until `stop` is cancelled.
 pub(crate) async fn run(shared: Arc<Shared>, stop: CancellationToken) {
     let interval = Duration::from_millis(shared.storage.flush_interval_ms);
     let mut write_back = tokio::time::interval(WRITE_BACK_EVERY.min(interval));
     let mut next_flush = Instant::now() + interval;
     let mut next_word = Instant::now();
     let mut recent = RecentPages::new(shared.storage.page_cache_bytes);
-    // Until now this broker said that it takes nothing: nobody may send replicas to a disk that is not known.
+    // Until its free space is known, the broker advertises that it accepts no records, so that no replicas
+    // are sent to it.
     shared.gate.look().await;
     save_room(&shared).await;
     loop {
@@ -143,10 +147,10 @@ pub(crate) async fn run(shared: Arc<Shared>, stop: CancellationToken) {
         }
         save_room(&shared).await;
         let extent = match shared.gate.room() {
-            // On a full disk, only files that the WAL no longer needs can give it space.
+            // On a full disk, the WAL can gain space only by reusing files that it no longer needs.
             _ if pressed || shared.wal.pressure().disk_full => Extent::Everything,
             DiskRoom::Ample => Extent::Due,
-            // Space is needed now, and a flush deletes the files of expired records.
+            // Space is needed urgently, and a flush deletes expired segments.
             DiskRoom::Low | DiskRoom::Refusing | DiskRoom::Critical => Extent::Dirty,
         };
         let done = match flush(&shared, extent).await {
@@ -161,7 +165,8 @@ pub(crate) async fn run(shared: Arc<Shared>, stop: CancellationToken) {
     }
 }
 
-/// When disk space is low: limits the WAL to the space that it needs, and removes deleted topics early.
+/// Advertises the disk state to the cluster. When space is low, this shrinks the WAL to what it needs and
+/// causes deleted topics to be purged early.
 async fn save_room(shared: &Shared) {
     let is_short = shared.gate.room() > DiskRoom::Ample || shared.wal.pressure().disk_full;
     shared.metadata.say_short_of_room(is_short);
@@ -198,11 +203,11 @@ async fn start_write_back(shared: &Arc<Shared>, recent: &mut RecentPages) {
     recent.release_surplus(&shared.seams.io).await;
 }
 
-/// The replicas to flush.
+/// Returns the replicas to flush for the given scope.
 fn chosen(shared: &Shared, extent: Extent) -> Vec<Arc<Replica>> {
     let (turn, now) = (FlushSchedule::of(&shared.storage), Instant::now());
-    // Flushing these is cheaper than the WAL's alternative for freeing old files, which is to write their
-    // entries again.
+    // These groups keep old WAL files alive. Flushing them is cheaper than having the WAL rewrite their
+    // entries to free those files.
     let hold_back = if extent == Extent::Due { shared.wal.holders_of_old_files() } else { BTreeSet::new() };
     let mut replicas = shared.table.by_group();
     replicas.retain(|replica| {
@@ -217,7 +222,7 @@ fn chosen(shared: &Shared, extent: Extent) -> Vec<Arc<Replica>> {
     replicas
 }
 
-/// Flushes replicas that applied something since their last flush, with one checkpoint for all of them.
+/// Flushes the replicas selected by `scope` and records all of them in one checkpoint.
 pub(crate) async fn flush(shared: &Arc<Shared>, extent: Extent) -> Result<(), String> {
     let pressed = extent == Extent::Everything;
     shared.dirty.store(0, Ordering::Relaxed);
@@ -232,7 +237,7 @@ pub(crate) async fn flush(shared: &Arc<Shared>, extent: Extent) -> Result<(), St
     }
     let marks = flushed.iter().map(|flushed| flushed.mark).collect();
     match shared.wal.checkpoint(marks).await {
-        // Nothing was purged or deleted; the next flush does all of it again.
+        // Nothing was purged or deleted, so the next flush can safely repeat the work.
         Err(error) if error.is_shortage() => {
             tracing::warn!(
                 error = causes(&error),
@@ -251,13 +256,14 @@ pub(crate) async fn flush(shared: &Arc<Shared>, extent: Extent) -> Result<(), St
     Ok(())
 }
 
-/// Writes one replica's state to disk; `None` if it has nothing new.
+/// Writes one replica's state to disk. Returns `None` if the replica has nothing new or was skipped.
 async fn bring(
     shared: &Shared,
     replica: Arc<Replica>,
 ) -> Result<Option<Flushed>, state_file::StateFileError> {
     let log = replica.core().log.clone();
-    // If the lock stays taken, a snapshot is being installed, which writes its own checkpoint. Compaction lets go of it.
+    // A timeout means that a snapshot is being installed, which writes its own checkpoint. Compaction
+    // releases the lock between steps.
     let Ok(files) = timeout(FILES_WITHIN, log.files.clone().lock_owned()).await else { return Ok(None) };
     if !shared.is_open(&replica) {
         return Ok(None);
@@ -278,24 +284,24 @@ async fn finish_flush(shared: &Shared, flushed: Flushed) -> Arc<Replica> {
     let log = replica.core().log.clone();
     log.set_durable(manifest.clone());
     shared.seams.io.run(move || state_file::keep_two(&log, &manifest)).await;
-    // A waiting installation may start now. Earlier, its state file would have been deleted as an old one
-    // above.
+    // A pending snapshot installation may start from here on. Any earlier, the cleanup above would have
+    // deleted its state file.
     drop(files);
     drop(replica.core().group.trigger().snapshot().await);
     replica
 }
 
-/// Copies segment data out of WAL files that are less than half used, then releases the files. So the disk
-/// never holds more than twice the data of the logs.
+/// Copies segment data out of WAL files that are less than half used, then releases those files. This bounds
+/// disk usage to twice the size of the logs.
 async fn free_sparse_wal_files(shared: &Arc<Shared>) -> Result<(), String> {
-    // The usage of partitions that are still to be opened is not counted yet.
+    // WAL file usage is incomplete until all partitions have been opened.
     if !shared.is_ready() {
         return Ok(());
     }
     let wal = &shared.wal;
     let sparse = shared.wal_usage.sparse(wal.oldest_named_file(), wal.file_bytes() / 2);
     let mut finished = 0;
-    // One file after the other, so that each frees its space before the next copy needs some.
+    // Process the files sequentially, so that each one frees its space before the next copy needs more.
     for file in sparse {
         finished += usize::from(free_wal_file(shared, file).await?);
         if finished == FREED_AT_ONCE {
@@ -334,17 +340,18 @@ async fn free_wal_file(shared: &Arc<Shared>, file: u64) -> Result<bool, String> 
     Ok(any)
 }
 
-/// Syncs the segments first, then writes the state file that names them.
+/// Syncs the segments first, then writes the state file that references them.
 fn flush_one(log: &ReplicaLog) -> Result<Option<(Arc<Manifest>, GroupMark)>, state_file::StateFileError> {
     let mut inner = log.lock();
-    // A partially applied entry is not a state to keep.
+    // Never persist a state that contains a partially applied entry.
     if inner.partial.is_some() || inner.unflushed.take().is_none() {
         return Ok(None);
     }
     let manifest = Arc::new(inner.manifest());
     let plan = inner.log.flush_plan().map_err(state_file::StateFileError::Segments)?;
     drop(inner);
-    // Entries are applied while the disk is busy; the plan and the manifest were taken at the same moment.
+    // More entries may be applied during the sync. The plan and the manifest are consistent because both were
+    // captured under the same lock.
     if !mutant::on(Mutant::CheckpointBeforeSegmentSync) {
         plan.run().map_err(state_file::StateFileError::Segments)?;
     }
@@ -353,8 +360,8 @@ fn flush_one(log: &ReplicaLog) -> Result<Option<(Arc<Manifest>, GroupMark)>, sta
     Ok(mark_of(&log.seams.identity, &manifest).map(|mark| (manifest, mark)))
 }
 
-/// Lets Raft purge what the state on disk covers. While the WAL has space, a leader keeps entries that a
-/// lagging voter still needs: entries from memory are cheaper to send than segments.
+/// Lets Raft purge the entries covered by the flushed state. While the WAL has space, a leader keeps entries
+/// that a lagging voter still needs, because entries are cheaper to send than segments.
 async fn purge(replica: Arc<Replica>, pressed: bool) {
     let core = replica.core();
     let Some(index) = core.log.durable().and_then(|durable| Some(durable.last?.index)) else { return };

@@ -1,18 +1,18 @@
-//! The high watermark of one replica: the end of what it has applied. Tasks can wait for it to move.
+//! The high watermark of one replica: the end of its applied records. Tasks can wait for it to advance.
 //!
-//! **Invariant (I5):** it never goes back, and nothing at or above it is shown to a consumer.
+//! **Invariant (I5):** the high watermark never decreases, and consumers see nothing at or above it.
 
 use tokio::sync::watch;
 use wire::ids::Offset;
 
-/// The high watermark and its waiters. Cheap to read; moved once for each run of applied entries.
+/// A high watermark that tasks can wait on. Cheap to read, and advanced once per batch of applied entries.
 #[derive(Debug)]
 pub struct HighWatermark {
     value: watch::Sender<u64>,
 }
 
 impl HighWatermark {
-    /// A watermark at `start`.
+    /// Creates a watermark at `start`.
     #[must_use]
     pub fn new(start: Offset) -> Self {
         Self { value: watch::Sender::new(start.0) }
@@ -35,7 +35,7 @@ impl HighWatermark {
         });
     }
 
-    /// Waits until the watermark is beyond `offset`; returns at once if it is.
+    /// Waits until the watermark is greater than `offset`, and returns its value.
     ///
     /// # Cancel safety
     /// Nothing is lost when the future is dropped.

@@ -1,11 +1,11 @@
 //! Replaces a replica's segments with a snapshot pulled from a peer.
 //!
-//! **Invariant (I7):** when this returns, the segments, the state file that names them, and the checkpoint
-//! that names the state file are on disk, written in that order. Only then may Raft drop the entries that the
-//! snapshot covers.
+//! **Invariant (I7):** when an installation returns, the segments, the state file that references them, and
+//! the checkpoint that references the state file are on disk, written in that order. Only then may Raft drop
+//! the entries that the snapshot covers.
 //!
-//! Installing destroys the previous state before the checkpoint names the new one. A journal covers that gap:
-//! after a crash, [`resume`] completes the installation before the replica is opened.
+//! An installation destroys the previous state before the checkpoint references the new one. A journal covers
+//! that gap: after a crash, [`resume`] completes the installation before the replica is opened.
 
 use std::io;
 use std::sync::Arc;
@@ -24,8 +24,8 @@ use super::storage_wait::StorageWait;
 use crate::metadata::level;
 use crate::runtime::{ProbeEvent, causes};
 
-/// Installs completely pulled segments. Once the first file has been moved into place the installation must
-/// be completed, so it waits if the disk is full.
+/// Installs a snapshot whose segments have all been pulled. Once the first file has been moved into place the
+/// installation cannot be abandoned, so it waits if the disk is full.
 ///
 /// # Errors
 /// `StorageFull` if the replica is stopped while it waits. Any other error must stop the broker.
@@ -76,8 +76,9 @@ pub(crate) async fn install(
     Ok(())
 }
 
-/// If a snapshot is newer than everything committed here but has fewer records, it comes from a different
-/// history: somebody continued from an old copy. The data here stays unchanged.
+/// Rejects a snapshot that is newer than the local state but has fewer records. Such a snapshot comes from a
+/// divergent history, because a broker was started from an old copy of its data. The local data is left
+/// unchanged.
 fn check_history(log: &ReplicaLog, manifest: &Manifest) -> io::Result<()> {
     let (shown, end) = (log.high_watermark.get(), manifest.state.next_offset);
     if shown <= end {
@@ -89,8 +90,8 @@ fn check_history(log: &ReplicaLog, manifest: &Manifest) -> io::Result<()> {
     )))
 }
 
-/// Writes the state file that names the segments, and the checkpoint that names the state file, then removes
-/// the journal. Returns the shortage if one prevented it.
+/// Writes the state file and the checkpoint that references it, then removes the journal. Returns the
+/// exhausted resource and a reason if it has to be retried.
 async fn name_files(
     log: &Arc<ReplicaLog>,
     wal: &Wal,
@@ -138,7 +139,8 @@ pub(super) fn resume(
     Ok(mark_of(identity, &manifest))
 }
 
-/// The shortage, if nothing else caused the error.
+/// Returns the exhausted resource and a reason if `result` failed only because of resource exhaustion. Other
+/// errors are propagated.
 fn shortage<T, E>(
     done: Result<T, E>,
     is_shortage: impl Fn(&E) -> bool,
@@ -153,7 +155,7 @@ where
     }
 }
 
-/// Reports the content of the files to the probe.
+/// Reports the installed log to the probe.
 fn tell_installed(log: &ReplicaLog, upto: Option<LogPosition>) {
     let (probe, inner) = (&log.seams.probe, log.lock());
     probe.note(|of| ProbeEvent::Installed { of, upto, end: inner.log.next_offset().0 });
@@ -187,12 +189,12 @@ fn install_segments(
     inner.ledgers = manifest.ledgers.clone();
     inner.compaction = manifest.compaction;
     inner.transactions = manifest.transactions.clone();
-    // The snapshot covers that entry.
+    // The snapshot covers any partially applied entry.
     inner.partial = None;
     Ok(())
 }
 
-/// The checkpoint's record of a replica whose state file and segments are on disk.
+/// Builds the checkpoint record for a replica whose state file and segments are on disk.
 pub(crate) fn mark_of(identity: &Identity, manifest: &Manifest) -> Option<GroupMark> {
     let applied = manifest.position()?;
     let cut = manifest.state.mark();

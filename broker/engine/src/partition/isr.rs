@@ -13,21 +13,21 @@ use crate::config::ReplicaConfig;
 /// How far behind a voter may be and still count as in sync.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct LagLimits {
-    /// Size of the entries that the voter lacks.
+    /// Maximum total size of the entries that the voter is missing.
     pub max_bytes: u64,
-    /// Time since the voter last had all of the leader's entries.
+    /// Maximum time since the voter last had all of the leader's entries.
     pub max_ms: u64,
 }
 
-/// Limits from the configuration.
+/// Returns the lag limits from the configuration.
 pub(crate) fn limits(config: &ReplicaConfig) -> LagLimits {
     LagLimits { max_bytes: config.lag_max_bytes, max_ms: config.lag_max_ms }
 }
 
-/// The leader's log at one moment.
+/// The end of the leader's log at one point in time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Sample {
-    /// Monotonic time, ms.
+    /// Monotonic time in milliseconds.
     at_ms: u64,
     /// Last index of the leader's log.
     last_index: u64,
@@ -38,11 +38,11 @@ struct Sample {
 /// A voter's replication progress, as reported by Raft.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct VoterProgress {
-    /// The replica.
+    /// The voter's replica id.
     pub replica: ReplicaId,
     /// Last index known to be on its disk; `None` if unknown in this term.
     pub matched: Option<u64>,
-    /// False if its broker counts as dead, or returned with another disk than the one with this replica.
+    /// False if the voter's broker is considered dead, or has rejoined with a different disk.
     pub alive: bool,
 }
 
@@ -54,22 +54,23 @@ const SAMPLES_MAX: usize = 512;
 #[derive(Debug, Clone)]
 pub(crate) struct LagHistory {
     samples: VecDeque<Sample>,
-    /// Voters that were in sync when this leader began and have been alive ever since: they may take `max_ms`
-    /// to prove it.
+    /// Voters that were in sync when this leadership began and have been alive since. They get a grace period
+    /// of `max_ms` to report their progress.
     initial: BTreeSet<ReplicaId>,
     began_ms: u64,
 }
 
 impl LagHistory {
-    /// Starts a leader's history. `initial` is the previous leader's ISR. Its members stay in sync for
-    /// `max_ms` without proof, since a new leader does not know anybody's progress yet. A member that was
-    /// away in the meantime may have missed entries and is in sync only once it has them all.
+    /// Starts the history of a new leader. Members of `initial_isr`, the previous leader's ISR, stay in sync
+    /// for a grace period of `max_ms`, because a new leader does not know its followers' progress yet. A
+    /// member that was offline in the meantime may have missed entries, and is in sync only once it has
+    /// caught up.
     #[must_use]
     pub(crate) fn new(now_ms: u64, initial: BTreeSet<ReplicaId>) -> Self {
         Self { samples: VecDeque::new(), initial, began_ms: now_ms }
     }
 
-    /// Records the present state of the leader's log: its last index and the bytes proposed so far.
+    /// Records the current state of the leader's log: its last index and the bytes proposed so far.
     pub(crate) fn sample(&mut self, now_ms: u64, last_index: u64, bytes: u64) {
         let sample = Sample { at_ms: now_ms, last_index, bytes };
         let before = self.samples.back().map_or(0, |last| last.last_index);
@@ -123,8 +124,8 @@ impl LagHistory {
         let since_ms = self.samples.get(missing).map_or(now_ms, |sample| sample.at_ms);
         let covered_bytes = match missing.checked_sub(1).and_then(|before| self.samples.get(before)) {
             Some(sample) => sample.bytes,
-            // It lacks entries from before this history, so its lag is unknown: a new replica may lack nearly all of them.
-            // Only those that were in sync when the history began lack few.
+            // The voter is missing entries from before the first sample, so its lag is unknown: a new replica
+            // may be missing almost everything. Only members of the initial ISR are known to be close.
             None if !self.initial.contains(&voter.replica) => return false,
             None => self.samples.front().map_or(0, |sample| sample.bytes),
         };

@@ -1,5 +1,5 @@
-//! Measures the followers' lag for each replica that leads here, and reports changes of the ISR to the
-//! metadata group.
+//! Measures follower lag for each partition that this broker leads, and reports ISR changes to the metadata
+//! group.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -31,38 +31,38 @@ const MEASURE_EVERY: Duration = Duration::from_millis(200);
 const REPORT_EVERY: Duration = Duration::from_millis(400);
 /// Maximum number of reports in one proposal.
 const BATCH_MAX: usize = 2000;
-/// A proposal that takes longer is abandoned and made again.
+/// Timeout for one proposal, after which it is retried.
 const PROPOSE_WITHIN: Duration = Duration::from_secs(3);
 
-/// A group that is led here, with the history of its log in this term.
+/// Lag tracking for one group that this broker leads, valid for one term.
 struct Watched {
     term: u64,
     history: LagHistory,
-    /// Shows whether anything happened in the group since the last measurement.
+    /// Signals whether the group's Raft metrics changed since the last measurement.
     metrics: WatchReceiverOf<Types, RaftMetrics<Types>>,
-    /// True if every voter was up to date and there was nothing to report. That remains so until something
-    /// changes, so idle partitions need not be measured five times a second.
+    /// True if every voter was caught up and there was nothing to report. This holds until something changes,
+    /// so idle partitions do not have to be measured five times per second.
     is_calm: bool,
 }
 
 impl Watched {
     fn is_calm(&mut self) -> bool {
-        // Runs outside tokio's cooperative budget. Otherwise, after about a hundred changes in a row, a task
-        // would be told that there are no more.
+        // Bypass tokio's cooperative budget. Otherwise, after about a hundred consecutive changes, the poll
+        // would wrongly report no change.
         let happened = unconstrained(self.metrics.changed()).now_or_never().is_some();
         !happened && self.is_calm
     }
 }
 
-/// Everything outside the groups themselves that a measurement depends on.
+/// The cluster-wide inputs of a measurement: the metadata image and peer liveness.
 pub(super) struct ClusterView {
     pub(super) image: Arc<MetadataImage>,
-    /// Version of the verdicts on other brokers.
+    /// Version counter of the peer liveness states.
     pub(super) verdicts: u64,
 }
 
 impl ClusterView {
-    /// Groups for which something relevant has changed; `None` means all.
+    /// Returns the groups affected by changes since `before`. `None` means all groups.
     pub(super) fn changed_since(&self, before: &Self) -> Option<BTreeSet<RaftGroupId>> {
         if self.verdicts != before.verdicts || self.image.brokers != before.image.brokers {
             return None;
@@ -71,15 +71,15 @@ impl ClusterView {
     }
 }
 
-/// Runs until the scope stops.
+/// Measures lag and reports ISR changes until `stop` is cancelled.
 pub(crate) async fn run(shared: Arc<Shared>, stop: CancellationToken) {
     let began = Instant::now();
     let mut watched: BTreeMap<RaftGroupId, Watched> = BTreeMap::new();
     let mut next_report = began;
     let mut ticks = tokio::time::interval(MEASURE_EVERY);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    // At most one proposal is in flight. Lag is measured meanwhile, because missed measurements cannot be
-    // made up for.
+    // At most one proposal is in flight. Measuring continues in the meantime, because a missed sample cannot
+    // be recovered.
     let mut proposal: Option<BoxFuture<'_, ()>> = None;
     let verdicts = shared.groups.peers().subscribe();
     let mut view = ClusterView { image: shared.metadata.image(), verdicts: *verdicts.borrow() };
@@ -115,7 +115,7 @@ pub(crate) async fn run(shared: Arc<Shared>, stop: CancellationToken) {
     }
 }
 
-/// Marks these groups for another measurement; `None` means all.
+/// Marks the `changed` groups for another measurement. `None` means all groups.
 fn measure_again(watched: &mut BTreeMap<RaftGroupId, Watched>, changed: Option<BTreeSet<RaftGroupId>>) {
     match changed {
         Some(changed) => {
@@ -135,7 +135,7 @@ async fn report(shared: &Shared, reports: Vec<IsrReport>) {
     }
 }
 
-/// Measures one group. Returns a report if the image is outdated.
+/// Measures the lag of one group. Returns a report if the ISR in the image is out of date.
 fn measure(
     shared: &Shared,
     image: &MetadataImage,
@@ -158,8 +158,8 @@ fn measure(
         metrics: core.group.metrics(),
         is_calm: false,
     };
-    // For a group that is new here, the first measurement may be older than the receiver of its metrics, so
-    // it is measured once more.
+    // The status of a newly tracked group may predate its metrics receiver, so the group is always measured a
+    // second time.
     let is_known = watched.get(&group).is_some_and(|lag| lag.term == status.term);
     if !is_known {
         watched.insert(group, fresh(status.term));
@@ -182,7 +182,8 @@ fn measure(
     let mut known = partition.isr.clone();
     known.sort_unstable();
     let epoch = replica.leader_epoch();
-    // The leader is reported first: the metadata group refuses an ISR from a leader that it does not know.
+    // The leader must be reported first, because the metadata group rejects an ISR from a leader that it does
+    // not know.
     let reported = partition.leader == Some(replica.id()) && partition.leader_epoch == epoch;
     lag.is_calm = is_known && all_have_all && reported && known == isr;
     (reported && known != isr).then_some(IsrReport { group, leader: replica.id(), epoch, isr })
@@ -201,9 +202,9 @@ fn voters(shared: &Shared, image: &MetadataImage, status: &GroupStatus) -> Vec<V
         .collect()
 }
 
-/// True if a voter can still have the entries that it acknowledged: its broker is alive and has the same
-/// disk. After a disk was lost, its replicas remain voters in name until they are replaced, even though their
-/// broker is back.
+/// Returns true if a voter can still have the entries that it acknowledged: its broker is alive and has the
+/// same disk. After a disk is lost, its replicas formally remain voters until they are replaced, even if the
+/// broker has rejoined.
 fn is_there(peers: &Peers, image: &MetadataImage, member: &Member) -> bool {
     let disk = image.broker(member.broker).map(|broker| broker.incarnation);
     let greeted = peers.hello(member.broker).map(|hello| hello.incarnation);

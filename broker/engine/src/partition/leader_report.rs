@@ -1,4 +1,4 @@
-//! Reports the leaders and epochs of the groups that are led here to the metadata group.
+//! Reports to the metadata group which partitions this broker leads, and in which epoch.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,16 +11,16 @@ use super::shared::Shared;
 use crate::metadata::command::{Command, LeaderReport};
 use crate::metadata::image::MetadataImage;
 
-/// Reports are collected for this long, because elections come in bursts when a broker dies.
+/// How long reports are batched, because elections come in bursts when a broker fails.
 const GATHER: Duration = Duration::from_millis(5);
 /// Interval between checks of all replicas, in case a notification was missed.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 /// Maximum number of reports in one proposal.
 const BATCH_MAX: usize = 2000;
-/// A proposal that takes longer is abandoned and made again.
+/// Timeout for one proposal, after which it is retried.
 const PROPOSE_WITHIN: Duration = Duration::from_secs(3);
 
-/// Runs until the scope stops.
+/// Reports leadership changes until `stop` is cancelled.
 pub(crate) async fn run(shared: Arc<Shared>, stop: CancellationToken) {
     let mut look_at = Instant::now();
     loop {
@@ -54,7 +54,7 @@ pub(crate) async fn run(shared: Arc<Shared>, stop: CancellationToken) {
     }
 }
 
-/// The report for this replica, if it leads and the image does not show that yet.
+/// Returns a report if this replica is the leader and the image does not show that yet.
 fn due(replica: &Replica, image: &MetadataImage) -> Option<LeaderReport> {
     if !replica.is_leader() {
         return None;

@@ -1,4 +1,5 @@
-//! The ledgers of queues on one replica: reads, and changes that a majority has on disk before they count.
+//! Reads and updates the ack state of the queues on one replica. An update takes effect once a majority has
+//! persisted it.
 
 use std::time::Duration;
 
@@ -13,11 +14,11 @@ use super::replica::Replica;
 use crate::queue::{Change, Ledger, QueueId, encode_changes};
 
 impl Replica {
-    /// The ledger of a queue, with everything that any leader confirmed before this call; `None` if the queue has not begun
-    /// here.
+    /// Linearizable read of a queue's ack state: includes every change that any leader confirmed before this
+    /// call. Returns `None` if the queue has no ack state on this partition yet.
     ///
     /// # Errors
-    /// As [`Replica::read_index`]: only the leader knows.
+    /// Same as [`Replica::read_index`]. Only the leader can serve this read.
     pub async fn ledger(&self, queue: QueueId, deadline: Instant) -> Result<Option<Ledger>, ApiError> {
         if !mutant::on(Mutant::DeskFromOldLedger) {
             self.read_index(deadline).await?;
@@ -25,25 +26,27 @@ impl Replica {
         Ok(self.look_at_ledger(queue, Clone::clone))
     }
 
-    /// Looks at the ledger as this replica has it.
+    /// Calls `inspect` with the local, possibly stale, ack state of a queue.
     pub fn look_at_ledger<T>(&self, queue: QueueId, look: impl FnOnce(&Ledger) -> T) -> Option<T> {
         self.core().log.lock().ledgers.get(queue).map(look)
     }
 
-    /// True if the queue has begun, as far as this replica knows.
+    /// Returns true if this replica has an ack state for the queue.
     #[must_use]
     pub fn has_ledger(&self, queue: QueueId) -> bool {
         self.core().log.lock().ledgers.get(queue).is_some()
     }
 
-    /// The queues that have a ledger here, each with the metadata's version that knew it.
+    /// Returns the queues that have an ack state on this replica, each with a metadata version in which the
+    /// queue existed.
     #[must_use]
     pub fn queues(&self) -> Vec<(QueueId, u64)> {
         let inner = self.core().log.lock();
         inner.ledgers.iter().map(|(queue, ledger)| (queue, ledger.born)).collect()
     }
 
-    /// Number of records that a queue has not done here; `None` if it has not begun.
+    /// Returns the number of records that a queue has not yet settled on this partition, or `None` if it has
+    /// no ack state yet.
     #[must_use]
     pub fn open_records(&self, queue: QueueId) -> Option<u64> {
         let inner = self.core().log.lock();
@@ -51,7 +54,8 @@ impl Replica {
         inner.ledgers.get(queue).map(|ledger| ledger.open_until(end))
     }
 
-    /// Proves that this replica leads now: what another leader confirmed meanwhile would be unknown here.
+    /// Confirms with a quorum that this replica is still the leader. A deposed leader would miss changes that
+    /// its successor has confirmed.
     ///
     /// # Errors
     /// `NotLeader`, `NotReady`.
@@ -60,13 +64,13 @@ impl Replica {
         core.groups.prove_leading(core.group_id(), within).await.map_err(|_| core.not_leader(None))
     }
 
-    /// Changes ledgers. The changes count once a majority has them on disk and they are applied here.
+    /// Proposes ack state changes. Returns once a majority has persisted them and they are applied locally.
     ///
     /// # Errors
-    /// `NotLeader` is definite; with `OutcomeUnknown` the changes may still come.
+    /// `NotLeader` is definite. After `OutcomeUnknown` the changes may still be applied.
     ///
     /// # Cancel safety
-    /// Dropping the future does not take the changes back.
+    /// Dropping the future does not cancel the proposal.
     pub async fn change_ledgers(
         &self,
         changes: &[(QueueId, Change)],

@@ -1,6 +1,6 @@
-//! The state of a replica after one applied entry. It is stored in the state file next to the segments, and
-//! is also the snapshot from which a lagging or new replica is built. It lists segments but does not contain
-//! them.
+//! The manifest: a replica's state as of one applied entry. It is stored in the state file next to the
+//! segments, and also serves as the Raft snapshot from which a lagging or new replica is built. It lists the
+//! segments but does not contain their data.
 
 use bytes::BufMut;
 use partition_log::{SegmentTimes, StateSnapshot, decode_times, encode_times};
@@ -14,49 +14,50 @@ use super::compaction_state::CompactionState;
 use super::transactions::Transactions;
 use crate::queue::Ledgers;
 
-/// Version without segment times, for state files and for brokers that know only feature level 1.
+/// Format version without segment append times. Used for state files and for brokers at feature level 1.
 const VERSION: u8 = 1;
-/// Version with segment times.
+/// Format version that adds segment append times.
 const VERSION_TIMES: u8 = 2;
-/// Version with segment times, which may be none, and ledgers. Used where there are queues.
+/// Format version that adds queue ack states. The append times may be empty. Used if the partition has
+/// queues.
 const VERSION_LEDGERS: u8 = 3;
-/// Version that has also how far the partition is compacted. Used where that was ever wanted.
+/// Format version that adds the compaction state. Used if compaction was ever requested.
 const VERSION_COMPACTED: u8 = 4;
-/// Version that has also its transactions. Used where there are any.
+/// Format version that adds the transaction state. Used if the partition has any.
 const VERSION_TRANSACTIONS: u8 = 5;
 
-/// State of a replica after one entry.
+/// State of a replica as of one applied entry.
 ///
 /// | offset | size | field, little endian |
 /// |---|---|---|
-/// | 0 | 1 | version = 1, or 2 with the times, or 3 with times and ledgers, or 4 with how far it is compacted, or 5 with all |
+/// | 0 | 1 | version: 1; 2 adds append times, 3 ack states, 4 compaction state, 5 transactions |
 /// | 1 | 17 | log id of the last applied entry, optional |
 /// | 18 | 17 | log id of the entry that set the membership, optional |
 /// | 35 | 4 | length m of the membership |
 /// | 39 | m | membership, as in a Raft entry |
-/// | 39 + m | 4 | from version 2 on: length t of the times |
-/// | 43 + m | t | from version 2 on: when the records of each segment were accepted, as in `segments.taken` |
-/// | 43 + m + t | 4 | from version 3 on: length q of the ledgers |
-/// | 47 + m + t | q | from version 3 on: what is done for each queue, in envelopes of [`crate::queue`] |
-/// | 47 + m + t + q | 48 | from version 4 on: how far it is compacted, as [`CompactionState`] |
-/// | 95 + m + t + q | 4 | version 5 only: length x of the transactions |
-/// | 99 + m + t + q | x | version 5 only: envelopes of [`Transactions`] |
+/// | 39 + m | 4 | since version 2: length t of the append times |
+/// | 43 + m | t | since version 2: append times of each segment, as in `segments.taken` |
+/// | 43 + m + t | 4 | since version 3: length q of the ack states |
+/// | 47 + m + t | q | since version 3: ack state of each queue, in envelopes of [`crate::queue`] |
+/// | 47 + m + t + q | 48 | since version 4: [`CompactionState`] |
+/// | 95 + m + t + q | 4 | version 5 only: length x of the transaction state |
+/// | 99 + m + t + q | x | version 5 only: envelopes of [`PartitionTransactions`] |
 /// | … | … | partition log state, in its own layout, to the end |
 #[derive(Debug, Clone)]
 pub struct Manifest {
     /// The last applied entry.
     pub last: Option<LogId>,
-    /// Members as of that entry.
+    /// Raft membership as of the last applied entry.
     pub membership: StoredMembership,
-    /// What is done of the partition for its queues, as of that entry.
+    /// Ack state of each queue as of the last applied entry.
     pub ledgers: Ledgers,
-    /// How far it is compacted.
+    /// Compaction progress.
     pub compaction: CompactionState,
-    /// Its transactions, as of that entry.
+    /// Transaction state as of the last applied entry.
     pub transactions: Transactions,
-    /// Segments, offsets, producers and epochs as of that entry.
+    /// Segments, offsets, producers and leader epochs as of the last applied entry.
     pub state: StateSnapshot,
-    /// How often compaction had replaced segments; not encoded.
+    /// Number of times that compaction had replaced segments when the manifest was captured. Not encoded.
     pub replacements: u64,
 }
 
@@ -66,16 +67,16 @@ pub enum ManifestError {
     /// The format is newer than this build.
     #[error("unsupported manifest version {0}: this build supports {VERSION} to {VERSION_TRANSACTIONS}")]
     Version(u8),
-    /// It ends too early.
+    /// The manifest is truncated.
     #[error("manifest is truncated")]
     Short,
-    /// A Raft part is invalid.
+    /// A log id or the membership is invalid.
     #[error("invalid Raft state in manifest")]
     Raft(#[from] EntryError),
-    /// The partition log's part is invalid.
+    /// The partition log state is invalid.
     #[error("invalid partition log state in manifest: {0}")]
     Log(String),
-    /// A ledger is invalid, or the transactions are.
+    /// The queue ack state or the transaction state is invalid.
     #[error("invalid queue ack state or transaction state in manifest")]
     Ledgers(#[from] CodecError),
 }
@@ -93,8 +94,8 @@ impl Manifest {
         self.encode_as(None, self.ledgers.encode())
     }
 
-    /// Encodes the manifest for a replica that pulls the segments. With `times`, that replica knows the real
-    /// age of the records.
+    /// Encodes the manifest for a replica that pulls the segments. `times` gives that replica the real age of
+    /// the records.
     #[must_use]
     pub fn encode_with(&self, times: &SegmentTimes) -> Vec<u8> {
         self.encode_as(Some(times), self.ledgers.encode_for_message())
@@ -137,7 +138,7 @@ impl Manifest {
     /// Decodes a manifest.
     ///
     /// # Errors
-    /// [`ManifestError`]. Nothing is allocated for declared lengths that are not there.
+    /// [`ManifestError`] if the bytes are invalid. Declared lengths are checked before any allocation.
     pub fn decode(bytes: &[u8]) -> Result<Self, ManifestError> {
         let (version, mut rest) = bytes.split_first().ok_or(ManifestError::Short)?;
         if !(VERSION..=VERSION_TRANSACTIONS).contains(version) {
@@ -179,7 +180,7 @@ fn put_part(part: &[u8], out: &mut Vec<u8>) {
     out.extend_from_slice(part);
 }
 
-/// Splits off a part that has its length in front. Returns the part and the rest.
+/// Splits off a length-prefixed section. Returns the section and the remaining bytes.
 fn part(bytes: &[u8]) -> Result<(&[u8], &[u8]), ManifestError> {
     let (length, rest) = bytes.split_first_chunk::<4>().ok_or(ManifestError::Short)?;
     let length = usize::try_from(u32::from_le_bytes(*length)).unwrap_or(usize::MAX);
@@ -247,7 +248,7 @@ mod tests {
         example.compaction.wanted.upto = Offset(258);
         let bytes = example.encode();
         let before = plain.len() - example.state.encode().len();
-        // Neither times nor ledgers, then the first of six numbers.
+        // Empty append times and ack states, then the six compaction fields, of which only the first is set.
         let golden = [&[0; 8][..], &[2, 1, 0, 0, 0, 0, 0, 0], &[0; 40]].concat();
         assert_eq!(
             (bytes[0], &bytes[1..before], &bytes[before..before + 56]),
@@ -269,7 +270,7 @@ mod tests {
         example.transactions.end(&end, Some(Offset(260)), 5);
         let bytes = example.encode();
         let before = plain.len() - example.state.encode().len();
-        // Neither times nor ledgers nor a compaction.
+        // The append times, ack states and compaction state are all empty.
         let from = before + 56;
         assert_eq!((bytes[0], &bytes[1..before], &bytes[before..from]), (5, &plain[1..before], &[0; 56][..]));
         let stored = &bytes[from..bytes.len() - example.state.encode().len()];

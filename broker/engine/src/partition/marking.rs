@@ -1,4 +1,5 @@
-//! Writes down in the partitions that this broker leads how transactions ended, as the metadata says, and tells the metadata so.
+//! Writes commit and abort markers to the partitions that this broker leads, as decided by the metadata
+//! group, and reports back when they are written.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,14 +21,15 @@ use crate::metadata::image::MetadataImage;
 use crate::metadata::level;
 use crate::transaction::{Identity, Outcome, State};
 
-/// How often it is looked for what failed, and for transactions that the metadata does not know.
+/// Interval for retrying failed marker writes and checking for orphaned transactions.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// Time for one partition, and for the metadata.
+/// Timeout for one write to a partition or one request to the metadata group.
 const WITHIN: Duration = Duration::from_secs(5);
-/// A transaction that the metadata does not know for so long was lost with a part of it. Unit: ms.
+/// An open transaction older than this that is unknown to the metadata group is orphaned: its metadata was
+/// lost.
 const LOST_AFTER_MS: i64 = 60_000;
 
-/// Runs until the scope stops.
+/// Writes transaction markers until `stop` is cancelled.
 pub(crate) async fn run(shared: Arc<Shared>, stop: CancellationToken) {
     let mut images = shared.metadata.watch();
     let mut busy: BTreeSet<RaftGroupId> = BTreeSet::new();
@@ -62,7 +64,7 @@ pub(crate) async fn run(shared: Arc<Shared>, stop: CancellationToken) {
             Some((group, written)) = writing.next(), if !writing.is_empty() => {
                 busy.remove(&group);
                 match written {
-                    // More may have come for it meanwhile.
+                    // More markers may have become pending for this group during the write.
                     Ok(()) => looked = None,
                     Err(error) => tracing::debug!(raft_group = %group, %error, "failed to write transaction markers, will retry"),
                 }
@@ -73,11 +75,11 @@ pub(crate) async fn run(shared: Arc<Shared>, stop: CancellationToken) {
     }
 }
 
-/// A marker to write: the producer, the number of its transaction, the outcome, and the stamp of a commit.
+/// A marker to write: the producer, the transaction number, the outcome, and the commit stamp, if any.
 type PendingMarker = (Identity, u64, Outcome, Option<CommitStamp>);
 type Ends = BTreeMap<RaftGroupId, (Arc<Replica>, Vec<PendingMarker>)>;
 
-/// What the partitions led here have not written down yet.
+/// Returns the markers that still have to be written to the partitions that this broker leads.
 fn to_write(shared: &Shared, image: &MetadataImage) -> Ends {
     let mut ends = Ends::new();
     for (_, one) in image.transactions.ending() {
@@ -96,7 +98,8 @@ fn to_write(shared: &Shared, image: &MetadataImage) -> Ends {
     ends
 }
 
-/// Aborts what is open here and unknown to the metadata: a cluster that went on without its majority has lost it.
+/// Adds abort markers for local open transactions that the metadata group does not know. An unclean recovery
+/// of the metadata can lose transactions.
 async fn add_lost(shared: &Shared, image: &MetadataImage, ends: &mut Ends) {
     if image.transactions.is_empty() {
         return;
@@ -111,7 +114,7 @@ async fn add_lost(shared: &Shared, image: &MetadataImage, ends: &mut Ends) {
             }
         }
     }
-    // This broker's image may be an old one, which does not know the transaction yet.
+    // The local image may be stale and not contain the transaction yet, so refresh it first.
     if lost.is_empty() || shared.metadata.refresh(Instant::now() + WITHIN).await.is_err() {
         return;
     }

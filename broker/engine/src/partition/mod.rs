@@ -1,4 +1,4 @@
-//! The replicas of this broker: produce, apply, fetch, and maintenance.
+//! The partition replicas on this broker: the produce, apply and fetch paths, and background maintenance.
 //!
 //! ```text
 //! produce ─► queue ─► proposer ─► openraft ─► WAL + followers ─► commit ─► apply (state_machine)
@@ -7,13 +7,13 @@
 //!                                        flush: segments fsynced ─► state file ─► checkpoint ─► Raft may purge
 //! ```
 //!
-//! [`Partitions`] runs the replicas that the metadata image assigns to this broker; a [`Replica`] is the
-//! handle of one.
+//! [`PartitionManager`] runs the replicas that the metadata image assigns to this broker. A [`Replica`] is
+//! the handle to one of them.
 //!
 //! **Invariants:** nothing at or above the high watermark is readable (I5); only `apply` assigns offsets
-//! (I6); `apply` is pure (I8); data is removed only by a committed command that names it (I11).
+//! (I6); `apply` is deterministic (I8); data is removed only by a committed command that names it (I11).
 //!
-//! Used by `api` and `node`; knows nothing of clients, protocols or authorisation.
+//! Used by `api` and `node`. This module is independent of clients, protocols and authorization.
 
 mod alone;
 mod batching;

@@ -1,10 +1,11 @@
-//! What a leader changes in its group: it transfers leadership to the preferred replica, and replaces
-//! replicas.
+//! Changes that a partition leader makes to its Raft group: leadership transfers to the preferred replica,
+//! and replica reassignment.
 //!
-//! Only one change at a time in a group (I10). Groups wait for none but transfers, which begin one after the other.
+//! Each group has at most one change in progress (I10). Groups do not wait for each other, except that
+//! leadership transfers are rate limited.
 //!
-//! A group that its preferred replica leads and that needs no changes is skipped until something happens in
-//! it or around it, so idle partitions cost next to nothing.
+//! A group that is led by its preferred replica and needs no changes is skipped until its Raft state or the
+//! cluster state changes, so idle partitions cost almost nothing.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex};
@@ -33,47 +34,51 @@ use crate::metadata::job::Order;
 use crate::metadata::level;
 use crate::raft::{Group, GroupStatus, Member, Types, Verdict};
 
-/// Interval between checks of the groups that are led here.
+/// Interval between checks of the groups that this broker leads.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
-/// The same while a replica comes or goes: that takes four steps, and small partitions should not spend their time between them.
+/// Check interval during a reassignment. It takes four steps, and waiting between them would dominate for
+/// small partitions.
 const LOOK_AGAIN: Duration = Duration::from_millis(50);
-/// Groups that are changed at the same time: each change waits for the disks of a majority, and none for another one.
+/// Maximum number of groups changed concurrently. Each change waits for the disks of a majority,
+/// independently of the others.
 const AT_ONCE: usize = 32;
 /// Delay before a new leader resumes its predecessor's unfinished membership change.
 const TAKEN_UP_AFTER: Duration = Duration::from_secs(3);
-/// From one transfer to the next: at most twenty a second per broker, since clients look for each new leader.
+/// Minimum interval between leadership transfers. Limited to 20 per second per broker, because clients must
+/// discover each new leader.
 const TRANSFER_PAUSE: Duration = Duration::from_millis(50);
-/// Turns of so long ago are made up for, since a busy broker looks at its groups less often.
+/// Unused transfer slots stay available for this long, because a busy broker checks its groups less often.
 const TRANSFERS_MADE_UP: Duration = Duration::from_millis(200);
-/// Deadline for one transfer.
+/// Timeout for one leadership transfer.
 const TRANSFER_WITHIN: Duration = Duration::from_secs(2);
-/// How long to wait for a membership change. One that takes longer continues by itself and is checked again
+/// How long to wait for a membership change. A slower change continues in the background and is checked again
 /// later.
 const CHANGE_WITHIN: Duration = Duration::from_secs(5);
-/// How long a replica on its way in waits for its broker: longer than a restart, since it begins anew on another one.
+/// How long the target broker of a reassignment may be offline before the reassignment is cancelled. Longer
+/// than a restart, because the copy would start over on another broker.
 const RECEIVER_AWAY: Duration = Duration::from_secs(30);
-/// Deadline for one renewal of the lease.
+/// Timeout for one renewal of the leader lease.
 const WARM_WITHIN: Duration = Duration::from_secs(1);
-/// A learner that lacks no more entries than this may become a voter.
+/// A learner that lags by at most this many entries may be promoted to voter.
 const PROMOTE_WITHIN_ENTRIES: u64 = 64;
 
-/// Shows whether anything has happened in a group.
+/// Signals changes to a group's Raft metrics.
 type Happenings = WatchReceiverOf<Types, RaftMetrics<Types>>;
 /// Groups that need no changes.
 type IdleGroups = BTreeMap<RaftGroupId, Happenings>;
 
-/// When this broker hands leaderships over.
+/// Rate limits the leadership transfers of this broker.
 #[derive(Default)]
 struct HandOvers {
     preferred: PreferredHandOvers,
-    /// No transfer begins before.
+    /// Earliest time at which the next transfer may start.
     next: Option<Instant>,
-    /// Groups that wait for that, and are not looked at until then.
+    /// Groups waiting for a transfer slot. They are not checked until one is available.
     waiting: BTreeSet<RaftGroupId>,
 }
 
 impl HandOvers {
-    /// True if it is the turn of a group's transfer, which then begins. Else the group waits.
+    /// Takes a transfer slot for `group`. If none is available, queues the group and returns false.
     fn take_turn(&mut self, group: RaftGroupId) -> bool {
         let now = Instant::now();
         let next = self.next_turn(now);
@@ -86,7 +91,8 @@ impl HandOvers {
         has_come
     }
 
-    /// Lets as many groups wait no longer as there are turns: else thousands would be looked at again for each one.
+    /// Wakes one waiting group per available slot. Waking all of them would recheck thousands of groups for
+    /// each slot.
     fn call_up(&mut self) {
         let now = Instant::now();
         let mut next = self.next_turn(now);
@@ -101,7 +107,7 @@ impl HandOvers {
     }
 }
 
-/// Runs until the scope stops.
+/// Drives leadership transfers and reassignments until `stop` is cancelled.
 pub(crate) async fn run(shared: Arc<Shared>, stop: CancellationToken) {
     let mut ticks = tokio::time::interval(LOOK_EVERY);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -109,11 +115,12 @@ pub(crate) async fn run(shared: Arc<Shared>, stop: CancellationToken) {
     let mut idle = IdleGroups::new();
     let verdicts = shared.groups.peers().subscribe();
     let mut view = ClusterView { image: shared.metadata.image(), verdicts: *verdicts.borrow() };
-    // All three, because the text names one shortage only.
+    // Track all three values, because the rejection reason describes only one exhausted resource.
     let refusal = || (shared.gate.refuses(), shared.log_is_full(), shared.refusal());
     let mut refused = refusal();
     let (mut due, mut looks) = (VecDeque::<Arc<Replica>>::new(), FuturesUnordered::new());
-    // Groups that are looked at, and whether nothing has changed around them since that began.
+    // Groups being checked, each with a flag that stays true while the cluster state relevant to it is
+    // unchanged.
     let mut busy: BTreeMap<RaftGroupId, bool> = BTreeMap::new();
     loop {
         while looks.len() < AT_ONCE
@@ -151,7 +158,8 @@ pub(crate) async fn run(shared: Arc<Shared>, stop: CancellationToken) {
         };
         open.retain(|replica| replica.is_leader() && !is_idle(&mut idle, replica));
         let is_moving = |replica: &Arc<Replica>| {
-            // Without a majority each look would only say once more that nothing goes on.
+            // Without a majority no progress is possible, and faster checks would only repeat the same
+            // warning.
             !replica.core().lacks_majority()
                 && view.image.group(replica.group()).is_some_and(|(_, partition)| partition.is_moving())
         };
@@ -163,25 +171,26 @@ pub(crate) async fn run(shared: Arc<Shared>, stop: CancellationToken) {
     }
 }
 
-/// Makes the changes that a group needs. Without any, returns a receiver that shows whether anything has happened there since.
+/// Makes the changes that a group needs. If it needs none, returns a receiver that signals later changes to
+/// its Raft metrics.
 async fn look_after(
     shared: &Arc<Shared>,
     image: Arc<MetadataImage>,
     replica: Arc<Replica>,
     hand_overs: &Mutex<HandOvers>,
 ) -> (RaftGroupId, Option<Happenings>) {
-    // Subscribed before the check, so that changes during it are noticed.
+    // Subscribe before the check, so that changes during the check are not missed.
     let mut metrics = replica.core().group.metrics();
     drop(metrics.borrow_and_update());
     let is_calm = look(shared, &image, &replica, hand_overs).await;
     (replica.group(), is_calm.then_some(metrics))
 }
 
-/// True if the group needed no changes and nothing has happened since.
+/// Returns true if the group needed no changes and its state has not changed since.
 fn is_idle(idle: &mut IdleGroups, replica: &Replica) -> bool {
     let Some(metrics) = idle.get_mut(&replica.group()) else { return false };
-    // Runs outside tokio's cooperative budget. Otherwise, after about a hundred changes in a row, a task
-    // would be told that there are no more.
+    // Bypass tokio's cooperative budget. Otherwise, after about a hundred consecutive changes, the poll would
+    // wrongly report no change.
     let happened = unconstrained(metrics.changed()).now_or_never().is_some();
     if happened || replica.core().log.damage.found().is_some() {
         idle.remove(&replica.group());
@@ -190,8 +199,8 @@ fn is_idle(idle: &mut IdleGroups, replica: &Replica) -> bool {
     true
 }
 
-/// Makes the changes that a group led by this replica needs. True if there are none and the passing of time
-/// alone will not cause any.
+/// Makes the changes that a group led by this replica needs. Returns true if none are needed and none will
+/// become due merely because time passes.
 async fn look(
     shared: &Arc<Shared>,
     image: &MetadataImage,
@@ -203,7 +212,8 @@ async fn look(
         return false;
     };
     if let Some(adding) = partition.adding {
-        // What an earlier leader says about this replica is refused from when the image knows of the present one.
+        // Wait until the image shows the current leader. From then on, reports from an earlier leader about
+        // the new replica are rejected.
         if partition.leader != Some(replica.id()) || partition.leader_epoch != replica.leader_epoch() {
             return false;
         }
@@ -216,7 +226,8 @@ async fn look(
             locked(hand_overs).preferred.note(replica.group(), Instant::now());
         }
     } else {
-        // Who could take over from one that must not lead shows in the group, in the image or in what the brokers say.
+        // A leader that must step down can also go idle: a new candidate shows up as a change in the Raft
+        // metrics, the image or the peer states.
         let stays = partition.preferred == replica.id() || must_not_lead(shared, image, replica);
         return stays && !status.changing;
     }
@@ -230,16 +241,17 @@ enum Step {
     AddLearner,
     /// The new replica is still catching up.
     Wait,
-    /// Make exactly these the voters.
+    /// Set the voters to exactly these replicas.
     Vote(BTreeSet<u64>),
     /// Report completion to the metadata group.
     Complete,
-    /// The new replica can never arrive: forget it as a learner, and tell the metadata group.
+    /// The new replica can never join: remove it as a learner and report the cancellation to the metadata
+    /// group.
     CallOff,
 }
 
-/// The next step until `new` is a voter and no voter satisfies `goes`. Every step can be repeated, so a new
-/// leader continues where its predecessor stopped.
+/// Returns the next step toward a membership in which `new` is a voter and no voter satisfies `is_leaving`.
+/// Every step is idempotent, so a new leader continues where its predecessor stopped.
 fn next_step(status: &GroupStatus, new: ReplicaId, goes: impl Fn(ReplicaId) -> bool) -> Step {
     let Some(member) = status.members.iter().find(|member| member.replica == new) else {
         return Step::AddLearner;
@@ -258,9 +270,9 @@ fn next_step(status: &GroupStatus, new: ReplicaId, goes: impl Fn(ReplicaId) -> b
     Step::Vote(voters.map(|member| member.replica.0).chain([new.0]).collect())
 }
 
-/// True if a member should not be in the group: it is being replaced, or it belongs to an abandoned
-/// replacement. If such members kept voting, lost disks would count, until they outvoted the live ones. A
-/// member with an id newer than the image is left alone.
+/// Returns true if a member should be removed from the group, because it is being replaced or belongs to an
+/// abandoned reassignment. If such members kept their votes, lost disks would accumulate until they
+/// outnumbered the live ones. A member whose id is newer than the image is kept.
 fn has_no_place(image: &MetadataImage, partition: &Partition, id: ReplicaId) -> bool {
     let unlisted = id < image.next_replica && partition.replica(id).is_none();
     unlisted || partition.removing == Some(id)
@@ -285,20 +297,23 @@ async fn replace(
         _ if !votes && (lacks_room || is_too_large) && fits_elsewhere(shared, image, partition, new) => {
             Step::CallOff
         }
-        // It may soon fall behind. But it takes the place of one that is lost at once: the next failure would stop the partition.
+        // Delay the promotion, because a replica on a full disk may soon fall behind. A lost voter is
+        // replaced immediately, though, because one more failure would take the partition offline.
         Step::Vote(_) if !votes && lacks_room && !loses_one(shared, image, partition, status) => Step::Wait,
         step => step,
     };
     if let Step::Vote(voters) = &mut step
         && !voters.contains(&replica.id().0)
     {
-        // Whoever leads is let go by another leader; the only replica first gets one beside it.
+        // A leader does not remove itself: it transfers leadership first. A sole voter first adds the new
+        // replica as a second voter.
         if let Some(to) = best_other(shared, image, partition, status) {
             transfer_in_turn(shared, replica, (partition, to), hand_overs).await;
             return;
         }
         if votes && (lacks_room || cannot_arrive(shared, image, new)) {
-            // It will not lead, and while it votes the partition stops without it.
+            // The new replica cannot take over, and the partition would depend on it while it votes, so
+            // remove it from the voters.
             *voters = ids(status.members.iter().filter(|member| member.votes && member.replica != new.id));
         } else if status.members.iter().filter(|member| member.votes).count() > 1 {
             return;
@@ -321,7 +336,8 @@ async fn replace(
     }
 }
 
-/// True if a voter that goes is no help any more: its broker is silent, or lost its disk.
+/// Returns true if an outgoing voter is already unavailable, because its broker is unresponsive or lost its
+/// disk.
 fn loses_one(shared: &Shared, image: &MetadataImage, partition: &Partition, status: &GroupStatus) -> bool {
     let peers = shared.groups.peers();
     let is_lost = |member: &Member| {
@@ -333,7 +349,7 @@ fn loses_one(shared: &Shared, image: &MetadataImage, partition: &Partition, stat
     status.members.iter().filter(goes).any(is_lost)
 }
 
-/// Makes the change of a step.
+/// Executes one step of a reassignment.
 async fn take_step(
     shared: &Shared,
     replica: &Replica,
@@ -371,14 +387,16 @@ async fn take_step(
     }
 }
 
-/// True if a broker refuses records for want of room, and not only because it has just started.
+/// Returns true if a broker rejects records because it is low on disk space, and not merely because it has
+/// just started.
 fn lacks_room(shared: &Shared, broker: BrokerId) -> bool {
     let hello = shared.groups.peers().hello(broker);
     hello.is_some_and(|hello| hello.refuses_records && hello.short_of_room)
 }
 
-/// True if another broker could take a replica for which there is no room where it is to go. What has to go there keeps what it has and
-/// waits: else it would be copied again and again.
+/// Returns true if another broker could host a replica that does not fit on its target. A replica that is
+/// tied to its target keeps its partial copy and waits instead, because otherwise it would be copied over and
+/// over.
 fn fits_elsewhere(shared: &Shared, image: &MetadataImage, partition: &Partition, new: MetaReplica) -> bool {
     let is_named = |order: &Order| matches!(order, Order::Move { group, .. } if *group == partition.group);
     let comes_back = partition.replicas.iter().any(|replica| replica.broker == new.broker);
@@ -393,10 +411,11 @@ fn fits_elsewhere(shared: &Shared, image: &MetadataImage, partition: &Partition,
         && image.brokers.values().any(|broker| takes_it(broker))
 }
 
-/// True if a replica on its way in would wait for a broker that is gone or is to have none, or that lost its disk.
+/// Returns true if a new replica can never join, because its broker is removed, draining or offline for too
+/// long, or lost its disk.
 fn cannot_arrive(shared: &Shared, image: &MetadataImage, new: MetaReplica) -> bool {
     let away = |since_ms: i64| {
-        // The cluster noted the time that its brokers agree on.
+        // `since_ms` is in cluster time, so compare it with cluster time.
         let away = shared.groups.peers().time().now_ms().saturating_sub(since_ms);
         u64::try_from(away).is_ok_and(|away| Duration::from_millis(away) >= RECEIVER_AWAY)
     };
@@ -406,7 +425,7 @@ fn cannot_arrive(shared: &Shared, image: &MetadataImage, new: MetaReplica) -> bo
             || broker.is_none_or(|broker| broker.draining || broker.fenced && away(broker.since_ms)))
 }
 
-/// The next step of taking a replica away that no other one replaces.
+/// Performs the next step of removing a replica without a replacement.
 async fn let_go(
     shared: &Shared,
     image: &MetadataImage,
@@ -418,7 +437,7 @@ async fn let_go(
         return;
     }
     if leaver == replica.id() {
-        // The next leader lets this replica go.
+        // Transfer leadership first. The next leader removes this replica.
         if let Some(to) = best_other(shared, image, partition, status) {
             transfer_in_turn(shared, replica, (partition, to), hand_overs).await;
         }
@@ -429,7 +448,7 @@ async fn let_go(
         .iter()
         .filter(|member| member.votes && !has_no_place(image, partition, member.replica))
         .collect();
-    // The change needs a majority of those that stay, too.
+    // The change also needs a majority of the remaining voters.
     let peers = shared.groups.peers();
     let lives =
         |member: &&&Member| member.replica == replica.id() || peers.verdict(member.broker) == Verdict::Alive;
@@ -459,8 +478,8 @@ async fn let_go(
     }
 }
 
-/// The group of a leader, with a valid lease. openraft refuses membership changes without one, and nothing
-/// else renews the lease of an idle partition.
+/// Renews the leader lease and returns the Raft group. openraft rejects membership changes without a valid
+/// lease, and nothing else renews the lease of an idle partition.
 async fn warmed(core: &Core) -> &Group {
     core.warm(WARM_WITHIN).await;
     &core.group
@@ -499,15 +518,16 @@ fn ids<'a>(members: impl Iterator<Item = &'a Member>) -> BTreeSet<u64> {
     members.map(|member| member.replica.0).collect()
 }
 
-/// True if any other suitable replica should lead instead of this one.
+/// Returns true if this replica should transfer leadership to any other eligible replica.
 fn must_not_lead(shared: &Shared, image: &MetadataImage, replica: &Replica) -> bool {
     let draining = image.broker(shared.broker).is_some_and(|broker| broker.draining);
-    // Damaged records cannot be sent to a follower that needs them either.
+    // A leader with corrupt records also cannot send them to followers that need them.
     let damaged = replica.core().log.damage.found().is_some();
     draining || damaged || replica.core().shortage().is_some() || shared.log_is_full()
 }
 
-/// The replica that should lead instead of this one; `None` if this one should, or no other can.
+/// Returns the replica that should take over leadership, or `None` if this replica should keep it or no other
+/// is eligible.
 fn successor(
     shared: &Shared,
     (image, partition): (&MetadataImage, &Partition),
@@ -525,8 +545,8 @@ fn successor(
         .then_some(preferred)
 }
 
-/// The replica to hand leadership to when this broker must not lead: the preferred one, otherwise the most up
-/// to date.
+/// Picks the transfer target for a leader that must step down: the preferred replica if it is eligible,
+/// otherwise the most up-to-date one.
 pub(crate) fn best_other(
     shared: &Shared,
     image: &MetadataImage,
@@ -545,8 +565,8 @@ pub(crate) fn best_other(
     candidates.first().copied()
 }
 
-/// True if a replica can lead at once: alive, accepting records, in sync and caught up. A transfer to a
-/// dead replica would block the group.
+/// Returns true if a replica can take over leadership immediately: it is alive, accepts records, is in the
+/// ISR and is caught up. A transfer to a dead replica would block the group.
 fn fit(
     shared: &Shared,
     image: &MetadataImage,
@@ -557,7 +577,7 @@ fn fit(
     let Some(target) = partition.replica(id) else { return false };
     let peers = shared.groups.peers();
     let alive = peers.verdict(target.broker) == Verdict::Alive;
-    // A broker that refuses records would hand the leadership on at once.
+    // A broker that rejects records would immediately transfer leadership again.
     let refuses = peers.hello(target.broker).is_some_and(|hello| hello.refuses_records);
     let eligible = image.broker(target.broker).is_some_and(|broker| broker.is_eligible());
     let votes = status.members.iter().any(|member| member.replica == id && member.votes);
@@ -567,7 +587,7 @@ fn fit(
     alive && !refuses && eligible && votes && near && partition.isr.contains(&id) && !image.is_lost(target)
 }
 
-/// Hands the leadership of a replica to any other that can take it.
+/// Transfers leadership to the best eligible replica, if there is one.
 pub(crate) async fn give_away(shared: &Shared, replica: &Replica) {
     let image = shared.metadata.image();
     let Some((_, partition)) = image.group(replica.group()) else { return };
@@ -577,7 +597,7 @@ pub(crate) async fn give_away(shared: &Shared, replica: &Replica) {
     }
 }
 
-/// Transfers the leadership of one group if that is its turn; false if it is not yet.
+/// Transfers leadership of one group if the rate limit allows it. Returns false if the group has to wait.
 async fn transfer_in_turn(
     shared: &Shared,
     replica: &Replica,

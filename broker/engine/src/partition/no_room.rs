@@ -1,4 +1,4 @@
-//! What a leader hears from a replica on its way in that has no room for its copy.
+//! Tracks, on the leader, reports from a learner that has no disk space for its copy of the partition.
 
 use std::sync::Mutex;
 use std::time::Duration;
@@ -7,10 +7,12 @@ use disk::locked;
 use tokio::time::Instant;
 use wire::ids::ReplicaId;
 
-/// How long a replica on its way in may lack room before it goes elsewhere: records that expire may make some.
+/// How long a learner may lack disk space before it is reassigned to another broker. Retention may free space
+/// in the meantime.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// The replica that said so last. It says so again each time that it is offered the copy, about once a second.
+/// The learner that most recently reported a full disk. It repeats the report for every snapshot offer, about
+/// once per second.
 #[derive(Debug, Default)]
 pub(crate) struct NoRoom(Mutex<Option<Said>>);
 
@@ -22,14 +24,14 @@ struct Said {
 }
 
 impl NoRoom {
-    /// A replica has no room now.
+    /// Records a disk-full report from `replica`.
     pub(crate) fn note(&self, replica: ReplicaId) {
         let (mut said, last) = (locked(&self.0), Instant::now());
         let before = said.filter(|said| said.replica == replica && said.last.elapsed() < PATIENCE);
         *said = Some(Said { replica, first: before.map_or(last, |said| said.first), last });
     }
 
-    /// True if a replica has had no room for long.
+    /// Returns true if `replica` has been reporting a full disk for at least `DISK_FULL_TIMEOUT`.
     pub(crate) fn lasts(&self, replica: ReplicaId) -> bool {
         locked(&self.0).is_some_and(|said| {
             let is_news = said.replica == replica && said.last.elapsed() < PATIENCE;

@@ -38,7 +38,7 @@ use crate::runtime::{Fatal, causes};
 const FIRST_ELECTIONS: u32 = 40;
 const FIRST_ELECTION_PAUSE: Duration = Duration::from_millis(100);
 
-/// Time for a majority of the metadata group to say what it has decided.
+/// Timeout for refreshing the metadata image from a quorum of the metadata group.
 const CURRENT_WITHIN: Duration = Duration::from_secs(2);
 
 /// Why a replica was not opened.
@@ -47,12 +47,12 @@ pub(crate) enum OpenError {
     /// The replica lost durable data or votes and must be replaced by one with a new id (I4).
     #[error("{0}")]
     Damaged(String),
-    /// A later attempt may succeed.
+    /// A transient failure. A later attempt may succeed.
     #[error("{0}")]
     Failed(String),
 }
 
-/// Combines a topic's settings with those that do not depend on it.
+/// Builds the log configuration from a topic's settings and the broker-wide `base`.
 pub(crate) fn log_config(topic: &Topic, base: LogConfig) -> LogConfig {
     let deletes = topic.cleanup().deletes;
     LogConfig {
@@ -104,8 +104,8 @@ pub(crate) async fn open(shared: &Arc<Shared>, local: &LocalReplica) -> Result<A
         ));
         let machine = PartitionMachine::new(log.clone(), shared.wal.clone(), io, storage_wait.clone());
         match shared.groups.open(open, Machine::new(machine), snapshots).await {
-            // Committed entries cannot be applied now, for lack of disk space or descriptors. The next
-            // attempt leaves them for later.
+            // Committed entries could not be applied for lack of disk space or file descriptors. Retry once,
+            // deferring them until the replica is open.
             Err(_) if storage_wait.puts_off() => {}
             opened => break opened.map_err(|error| OpenError::Failed(error.to_string()))?,
         }
@@ -149,7 +149,7 @@ fn start(shared: &Arc<Shared>, core: Arc<Core>) -> Arc<Replica> {
     Arc::new(Replica::new(core, queue))
 }
 
-/// Notifies the reports when this replica becomes leader or stops being it.
+/// Notifies the leader report task when this replica gains or loses leadership.
 async fn watch_leadership(shared: Arc<Shared>, core: Arc<Core>, stop: CancellationToken) {
     let mut metrics = core.group.server_metrics();
     loop {
@@ -165,7 +165,7 @@ async fn watch_leadership(shared: Arc<Shared>, core: Arc<Core>, stop: Cancellati
     }
 }
 
-/// The checkpoint's record of the replica; `None` if it has none yet.
+/// Returns the replica's record in the checkpoint, or `None` if it has none yet.
 async fn mark_of(shared: &Arc<Shared>, local: &LocalReplica) -> Result<Option<GroupMark>, OpenError> {
     let (group, id) = (local.partition.group, local.replica.id);
     let found = locked(&shared.recovered).get(&group.0).cloned();
@@ -190,7 +190,7 @@ async fn mark_of(shared: &Arc<Shared>, local: &LocalReplica) -> Result<Option<Gr
             Err(OpenError::Failed(format!("older replica {} still exists on this broker", found.replica)))
         }
         Some(found) => {
-            // The damaged replica never runs again; its files stay until the image permits their removal.
+            // The corrupt replica never runs again. Its files are kept until the image permits their removal.
             let replica = ReplicaId(found.replica);
             damage::tell_unfit(shared, group, replica, "replaced by a new replica");
             let removed = retire(shared, Retired { topic: TopicId(found.topic), group, replica }).await;
@@ -231,8 +231,9 @@ async fn resume_install(
     Ok(Some(installed))
 }
 
-/// Fails if the replica may have been here before: after a power cut the image may be older than the removal of what it lists. Its id
-/// would vote a second time (I4).
+/// Fails unless an up-to-date image confirms that the replica belongs on this broker. After a power failure,
+/// a stale image may list a replica that was already removed, and recreating it would let the same id vote
+/// twice (I4).
 async fn is_new(shared: &Arc<Shared>, local: &LocalReplica) -> Result<(), OpenError> {
     let behind = || OpenError::Failed("the local metadata may be stale".to_owned());
     let refreshed = || shared.metadata.refresh(Instant::now() + CURRENT_WITHIN);
@@ -241,9 +242,9 @@ async fn is_new(shared: &Arc<Shared>, local: &LocalReplica) -> Result<(), OpenEr
     if known.iter().any(|one| one.replica.id == local.replica.id) { Ok(()) } else { Err(behind()) }
 }
 
-/// True if entries are missing between the replica's files and the beginning of its Raft log. Entries are
-/// purged only after a checkpoint says that the files cover them, so this happens only after a fall back to
-/// an older checkpoint. The files may then include a newer snapshot that the checkpoint does not know.
+/// Returns true if entries are missing between the replica's files and the start of its Raft log. Entries are
+/// purged only after a checkpoint covers them, so this happens only after falling back to an older
+/// checkpoint. The files may then include a newer snapshot that this checkpoint does not record.
 fn lacks_entries(found: &RecoveredGroup) -> bool {
     found.purged > found.mark.map(|mark| mark.applied)
 }
@@ -296,8 +297,8 @@ fn open_log(seams: LogSeams, config: LogConfig, mark: Option<GroupMark>) -> Resu
 }
 
 fn restore(disk: &dyn Disk, dir: &Path, mark: &GroupMark) -> Result<(Arc<Manifest>, CutMark), OpenError> {
-    // An unreadable state file means damaged durable data. Nothing is truncated or deleted because of it
-    // (I11).
+    // An unreadable state file means that durable data is corrupt. Nothing is truncated or deleted in
+    // response (I11).
     let manifest = state_file::read(disk, dir, mark.state_index).map_err(|error: StateFileError| {
         if error.is_shortage() {
             OpenError::Failed(causes(&error))
@@ -319,8 +320,8 @@ fn log_error(fatal: &Fatal, error: &LogError) -> OpenError {
     }
 }
 
-/// Initialises the group if this replica was chosen for it and the group has never had a leader. All replicas
-/// would use the same members, so it does no harm if two of them try.
+/// Initializes the Raft group if this replica is its designated initializer and the group has never had a
+/// leader. All replicas would use the same members, so concurrent attempts are harmless.
 pub(crate) async fn initialise(shared: &Arc<Shared>, replica: &Replica, local: &LocalReplica) {
     let (partition, core) = (&local.partition, replica.core());
     if !is_initializer(replica, partition) || core.group.is_initialized().await.unwrap_or(true) {
@@ -340,12 +341,12 @@ pub(crate) async fn initialise(shared: &Arc<Shared>, replica: &Replica, local: &
     });
 }
 
-/// True if this replica was chosen to begin the group, and nobody led it yet.
+/// Returns true if this replica is the designated initializer of a group that has never had a leader.
 pub(super) fn is_initializer(replica: &Replica, partition: &Partition) -> bool {
     partition.initializer == replica.id() && partition.leader_epoch.0 == 0 && partition.leader.is_none()
 }
 
-/// The members that the group begins with.
+/// Returns the initial membership of the group.
 pub(super) fn first_members(partition: &Partition) -> BTreeMap<u64, BrokerRef> {
     let members = partition.initial_members.iter();
     members.map(|member| (member.id.0, BrokerRef { broker: member.broker.0 })).collect()

@@ -1,4 +1,5 @@
-//! What a replica tells of its past, and how its oldest records go when somebody asks for that.
+//! Queries on a replica's log (timestamps, leader epochs and producers), producer adoption, and on-demand
+//! deletion of records.
 
 use tokio::time::Instant;
 use wire::api_error::ApiError;
@@ -10,23 +11,24 @@ use super::command::Command;
 use super::fetch::Isolation;
 use super::replica::Replica;
 
-/// An idempotent producer as the partition remembers it.
+/// State of an idempotent producer on one partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ProducerDescription {
-    /// Its id.
+    /// The producer id.
     pub id: ProducerId,
-    /// Its epoch.
+    /// The producer epoch.
     pub epoch: u16,
-    /// The number of its last record; `None` if that is not known.
+    /// Sequence number of the producer's last record, if known.
     pub last_sequence: Option<u32>,
-    /// When it wrote last. Unit: ms since 1970.
+    /// Time of the producer's last write, in Unix milliseconds.
     pub last_ms: i64,
-    /// Offset of the first record of its open transaction.
+    /// Offset of the first record of the producer's open transaction, if any.
     pub transaction: Option<u64>,
 }
 
 impl Replica {
-    /// The record with the latest timestamp, and that; `None` if there is no record.
+    /// Returns the offset and timestamp of the record with the highest timestamp, or `None` if there are no
+    /// records.
     ///
     /// # Errors
     /// As [`Replica::read_index`]; [`ErrorCode::StorageFault`].
@@ -39,8 +41,9 @@ impl Replica {
         self.find_by_time(None, isolation).await
     }
 
-    /// The largest known epoch that is not above `epoch`, and the offset behind its last record. A new leader may still have to learn
-    /// what is committed: who heard of an earlier end would take its own records for lost.
+    /// Returns the largest known epoch not above `epoch`, and that epoch's end offset. Uses a read index,
+    /// because a new leader may not know the commit point yet, and a consumer given too low an end offset
+    /// would assume that the log was truncated.
     ///
     /// # Errors
     /// As [`Replica::read_index`].
@@ -54,8 +57,8 @@ impl Replica {
         Ok(epochs.end_of(epoch, log.log_start()..end))
     }
 
-    /// When the cluster took a record. `written_ms` is what its producer says, which counts where the cluster knows no better. Unit: ms
-    /// since 1970.
+    /// Returns the approximate time at which the cluster appended a record, in Unix milliseconds. The
+    /// producer's timestamp `producer_ms` is used unless it lies outside the recorded range of append times.
     #[must_use]
     pub fn taken_ms(&self, offset: Offset, written_ms: i64) -> i64 {
         match self.core().log.lock().log.taken(offset) {
@@ -64,7 +67,7 @@ impl Replica {
         }
     }
 
-    /// The producers that are remembered.
+    /// Returns the state of all known producers.
     #[must_use]
     pub fn producers(&self) -> Vec<ProducerDescription> {
         let inner = self.core().log.lock();
@@ -82,10 +85,10 @@ impl Replica {
         described.collect()
     }
 
-    /// Lets a producer of which nothing is known here go on with this batch.
+    /// Registers an unknown producer so that it can continue from the sequence number in `stamp`.
     ///
     /// # Errors
-    /// [`ErrorCode::NotLeader`]; [`ErrorCode::OutcomeUnknown`] if a majority did not answer in time.
+    /// [`ErrorCode::NotLeader`], or [`ErrorCode::OutcomeUnknown`] if a majority did not respond in time.
     pub async fn adopt_producer(&self, stamp: &ProducerStamp, deadline: Instant) -> Result<(), ApiError> {
         let (time_ms, next) = (self.core().now_ms(), stamp.first_sequence);
         let adopt = Command::Adopt { time_ms, producer: stamp.id, epoch: stamp.epoch, next };
@@ -94,11 +97,13 @@ impl Replica {
         Ok(())
     }
 
-    /// Moves the log start to an offset, or to the end of the log. As in Kafka, that may remove records of open transactions. Returns
-    /// the log start, which may be higher already.
+    /// Advances the log start offset to `before`, or to the log end if that is `None`. As in Kafka, this may
+    /// remove records of open transactions. Returns the resulting log start offset, which may already have
+    /// been higher.
     ///
     /// # Errors
-    /// [`ErrorCode::OffsetOutOfRange`]; [`ErrorCode::OutcomeUnknown`] if a majority did not answer in time; as [`Replica::read_index`].
+    /// [`ErrorCode::OffsetOutOfRange`], [`ErrorCode::OutcomeUnknown`] if a majority did not respond in time,
+    /// or the errors of [`Replica::read_index`].
     pub async fn delete_before(&self, before: Option<Offset>, deadline: Instant) -> Result<Offset, ApiError> {
         self.read_index(deadline).await?;
         let (core, end) = (self.core(), self.readable_end(Isolation::Uncommitted));

@@ -1,8 +1,7 @@
-//! Delays hand-overs to a preferred replica that soon gives leadership back: each time the next attempt waits
-//! twice as long.
+//! Exponential backoff for leadership transfers to a preferred replica that keeps giving leadership back.
 //!
-//! A replica gives leadership away when its disk is full or its records are damaged. If it got it back every
-//! few seconds, the partition would keep changing its leader for as long as that lasts.
+//! A replica steps down when its disk is full or its records are corrupt. Without a backoff it would regain
+//! leadership every few seconds, and the partition would keep changing leaders until the problem is fixed.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,26 +9,27 @@ use std::time::Duration;
 use tokio::time::Instant;
 use wire::ids::RaftGroupId;
 
-/// Minimum time that a replica leads before it hands leadership to the preferred one.
+/// Minimum time that a replica is leader before it transfers leadership to the preferred replica.
 const SETTLED_AFTER: Duration = Duration::from_secs(3);
-/// Maximum delay.
+/// Upper bound of the backoff.
 const WAIT_MAX: Duration = Duration::from_secs(600);
-/// Hand-overs longer ago than this no longer count.
+/// The backoff resets after this long without a transfer.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(900);
 
-/// This broker's hand-overs to preferred replicas: for each group the time of the last one and the number in
-/// a row.
+/// For each group, the time of this broker's last transfer to the preferred replica and the number of
+/// consecutive transfers.
 #[derive(Debug, Default)]
 pub(super) struct PreferredHandOvers(BTreeMap<RaftGroupId, (Instant, u32)>);
 
 impl PreferredHandOvers {
-    /// How long this broker must lead a group before it hands it to the preferred replica.
+    /// Returns how long this broker must lead a group before it transfers leadership to the preferred
+    /// replica.
     pub(super) fn wait(&self, group: RaftGroupId, now: Instant) -> Duration {
         let times = self.in_a_row(group, now);
         SETTLED_AFTER.saturating_mul(2_u32.saturating_pow(times)).min(WAIT_MAX)
     }
 
-    /// Records an attempt to hand a group to its preferred replica.
+    /// Records an attempt to transfer leadership to the preferred replica.
     pub(super) fn note(&mut self, group: RaftGroupId, now: Instant) {
         self.0.retain(|_, (at, _)| now.saturating_duration_since(*at) < FORGOTTEN_AFTER);
         let times = self.in_a_row(group, now);

@@ -1,11 +1,11 @@
-//! Proposes to forget idempotent producers that have been silent for a long time, also in partitions without
-//! new records. Only the leader proposes, and every replica applies the entry.
+//! Expires the state of idle idempotent producers, including in partitions that receive no new records. Only
+//! the leader proposes the expiry, and every replica applies the entry.
 //!
-//! The silence is measured with the time that the brokers agree on, so a broker with a wrong clock forgets
-//! nobody; in doubt all producers are kept.
+//! Idle time is measured in cluster time, so a broker with a wrong clock cannot expire producers. While
+//! cluster time is uncertain, all producers are kept.
 //!
-//! If a forgotten producer retries a batch that was already written, the batch is written twice. So producers
-//! are kept for longer than anybody retries, unless there are too many for the broker's memory.
+//! If an expired producer retries a batch that was already written, the batch is duplicated. Producers are
+//! therefore kept for longer than any client retries, unless there are too many to fit in memory.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,17 +19,17 @@ use super::shared::Shared;
 use super::state_machine::PRODUCER_EXPIRY_MS;
 use crate::metadata::level;
 
-/// Interval between checks.
+/// Interval between expiry checks.
 const LOOK_EVERY: Duration = Duration::from_secs(60);
-/// Deadline for one proposal.
+/// Timeout for one proposal.
 const PROPOSE_WITHIN: Duration = Duration::from_secs(5);
-/// With more producers than this (counted once per partition of this broker), those that can no longer have
-/// anything to retry are forgotten: the SDK sends a batch for a day at most (`delivery_timeout_ms`). A
-/// producer takes 50 to 300 bytes.
+/// From this many producers on (summed over the partitions of this broker), producers expire as soon as they
+/// can have nothing left to retry: the SDK retries a batch for at most one day (`delivery_timeout_ms`). Each
+/// producer uses 50 to 300 bytes.
 const MANY: usize = 1_000_000;
 const SILENCE_OF_MANY_MS: i64 = 24 * 3600 * 1000;
-/// With more producers than this, the broker's memory comes first. Producers are then forgotten after a
-/// silence that is much longer than two minutes, the default time for which a batch is sent.
+/// From this many producers on, protecting the broker's memory takes priority. The expiry is still much
+/// longer than the default delivery timeout of two minutes.
 const TOO_MANY: usize = 4_000_000;
 const SILENCE_OF_TOO_MANY_MS: i64 = 15 * 60 * 1000;
 
@@ -52,7 +52,8 @@ pub(super) async fn run(shared: Arc<Shared>, stop: CancellationToken) {
             total += inner.log.producers().len();
             internal += inner.log.producers().internal_len();
         }
-        // The broker's internal keys go first when memory is short, and never shorten the window of a client.
+        // Under memory pressure the broker's internal keys expire first. They never shorten the deduplication
+        // window of clients.
         let known = total - internal;
         let (internal_silence_ms, silence_ms) = (silence_ms(total), silence_ms(known));
         if silence_ms == SILENCE_OF_TOO_MANY_MS {
@@ -78,7 +79,7 @@ pub(super) async fn run(shared: Arc<Shared>, stop: CancellationToken) {
     }
 }
 
-/// Silence after which producers are forgotten, given the number of known producers.
+/// Returns the idle time in milliseconds after which producers expire, given the number of known producers.
 fn silence_ms(known: usize) -> i64 {
     match known {
         TOO_MANY.. => SILENCE_OF_TOO_MANY_MS,
@@ -87,8 +88,9 @@ fn silence_ms(known: usize) -> i64 {
     }
 }
 
-/// Producers whose last write was before this time are forgotten now; `None` if none are due. To avoid an
-/// entry for each producer, the oldest waits for others, up to a seventh longer than the silence.
+/// Returns the cutoff time for expiring producers, or `None` if no expiry is due. To avoid one entry per
+/// producer, the oldest producer is kept up to a seventh longer than `expiry_ms`, so that others expire with
+/// it.
 fn due(oldest_ms: Option<i64>, now_ms: i64, silence_ms: i64) -> Option<i64> {
     let before_ms = now_ms.saturating_sub(silence_ms);
     oldest_ms.filter(|oldest| *oldest < before_ms.saturating_sub(silence_ms / 7)).map(|_| before_ms)

@@ -1,13 +1,13 @@
-//! Combines waiting batches into Raft entries. One entry takes everything that waits, up to its size limit;
-//! while entries are being written, the next one fills up. There is no artificial delay (linger): under load,
-//! waiting for a free place in flight has the same effect.
+//! Combines queued produce requests into Raft entries and proposes them. An entry takes all queued batches up
+//! to its size limit, and the next one fills up while earlier entries are in flight. There is no linger
+//! delay: under load, waiting for an in-flight slot has the same effect.
 //!
-//! There is one task per replica. Entries are proposed and answered in order, so a producer's batches never
-//! overtake each other.
+//! There is one task per replica. Entries are proposed and completed in order, so a producer's batches are
+//! never reordered.
 //!
-//! A group that cannot commit must not keep the memory that the others of its broker need. So requests that wait behind
-//! its entries are refused once a majority is gone, and those in an entry give their space back as soon as it is on disk and
-//! nobody waits for it any more.
+//! A group that cannot commit must not hold memory that other partitions on the broker need. Queued requests
+//! are therefore rejected once the majority is lost, and proposed requests release their buffer space as soon
+//! as their entry is on disk and no caller is waiting for it.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -41,39 +41,39 @@ use crate::raft::Types;
 /// Maximum number of entries in flight. Eight give the same throughput as 256 with far fewer messages,
 /// because requests are then combined into larger entries under load.
 const IN_FLIGHT_MAX: usize = 8;
-/// How often an entry is proposed again after it met an expired lease.
+/// Maximum number of attempts to propose an entry that is rejected because the leader lease expired.
 const ATTEMPTS_MAX: u32 = 5;
-/// Deadline for one renewal of the lease.
+/// Timeout for one renewal of the leader lease.
 const WARM_FOR: Duration = Duration::from_millis(1000);
-/// While entries are stuck, it is looked this often for requests that need not wait any more.
+/// Interval between checks for expired or abandoned requests while entries are stalled.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 
 type RaftAnswer = Result<ClientWriteResult<Types>, GroupEnded>;
 
-/// The group stopped without an answer.
+/// The Raft group stopped without responding.
 #[derive(Debug)]
 struct GroupEnded;
 
-/// One entry, with the requests that wait for it.
+/// A Raft entry being proposed, with the requests that it contains.
 struct Entry {
     waiting: Vec<Waiting>,
-    /// Empty once it is in the log: then it is never proposed again.
+    /// The entry body. Cleared once the entry is in the local log, after which it is never proposed again.
     data: EntryData,
     attempts: u32,
     times: Times,
 }
 
-/// Moments in the life of an entry.
+/// Timestamps of a proposal, for latency statistics.
 #[derive(Debug, Clone, Copy)]
 struct Times {
     came: Instant,
     proposed: Instant,
-    /// When this broker's disk had it, if that was before the answer.
+    /// When the entry reached the local disk, if that happened before Raft responded.
     on_disk: Option<Instant>,
 }
 
 impl Times {
-    /// What [`Core::writes`] adds up.
+    /// Returns the values to add to [`ReplicaCore::writes`].
     fn counts(self, batches: usize) -> [u64; 5] {
         let now = Instant::now();
         let us = |from: Instant, to: Instant| {
@@ -85,7 +85,7 @@ impl Times {
     }
 }
 
-/// An entry that Raft has answered.
+/// A proposal with the result that Raft returned for it.
 struct Finished {
     entry: Entry,
     written: RaftAnswer,
@@ -95,17 +95,18 @@ struct Finished {
 pub(crate) struct Proposer {
     core: Arc<Core>,
     queue: mpsc::Receiver<Waiting>,
-    /// Requests taken from the queue that are in no entry yet.
+    /// Requests taken from the queue but not yet added to an entry.
     carried: VecDeque<Waiting>,
     in_flight: FuturesOrdered<BoxFuture<'static, Finished>>,
-    /// Entries that met an expired lease. They are proposed again, in order, once nothing is in flight.
+    /// Entries rejected because the leader lease expired. They are retried in order once nothing is in
+    /// flight.
     again: VecDeque<Entry>,
-    /// A later entry than those in `again` was accepted, so proposing them again would change the order.
+    /// True if an entry later than those in `retries` was accepted, so retrying them would reorder batches.
     overtaken: bool,
 }
 
 impl Proposer {
-    /// A proposer that takes requests from `queue`.
+    /// Creates a proposer that takes requests from `queue`.
     pub(crate) fn new(core: Arc<Core>, queue: mpsc::Receiver<Waiting>) -> Self {
         Self {
             core,
@@ -117,8 +118,8 @@ impl Proposer {
         }
     }
 
-    /// Runs until the replica stops. Then waiting requests are refused, and the outcome of those in flight is
-    /// reported as unknown.
+    /// Runs until the replica stops. Queued requests are then rejected, and requests in flight get an unknown
+    /// outcome.
     pub(crate) async fn run(mut self, stop: CancellationToken) {
         loop {
             let room = self.again.is_empty() && self.in_flight.len() < IN_FLIGHT_MAX;
@@ -136,7 +137,7 @@ impl Proposer {
         self.close().await;
     }
 
-    /// Answers the waiting requests whose time has passed, and without a majority all of them.
+    /// Fails queued requests whose deadline has passed, or all queued requests if the majority is lost.
     fn clear_out(&mut self) {
         while self.carried.len() < REPLICA_ITEMS_MAX
             && let Ok(waiting) = self.queue.try_recv()
@@ -156,7 +157,7 @@ impl Proposer {
         });
     }
 
-    /// Combines the waiting requests after `first` into one entry with it, and proposes the entry.
+    /// Combines `first` and the requests queued behind it into one entry, and proposes that entry.
     async fn start(&mut self, first: Waiting) {
         let mut waiting = self.gather(first);
         if waiting.is_empty() {
@@ -167,8 +168,7 @@ impl Proposer {
         let batches: Vec<Bytes> =
             waiting.iter_mut().flat_map(|waiting| std::mem::take(&mut waiting.batches)).collect();
         let data = encode_append(self.core.now_ms(), silent, &batches);
-        // The entry has a copy, so the buffers of the requests can be reused long before the entry is
-        // answered.
+        // The entry holds a copy, so the request buffers can be reused long before the entry commits.
         drop(batches);
         let now = Instant::now();
         let came = waiting.iter().map(|waiting| waiting.since).min().unwrap_or(now);
@@ -240,8 +240,8 @@ impl Proposer {
         }
     }
 
-    /// Raft refused the entry before it was appended. That is a definite failure, unless only the lease has
-    /// to be renewed.
+    /// Handles an entry that Raft rejected before appending it. This is a definite failure, unless the leader
+    /// lease only needs to be renewed.
     fn refused(&mut self, mut entry: Entry, forward: &ForwardToLeader<Types>) {
         let is_unwritten = forward.reason == ForwardReason::LeaseExpired && !entry.data.body.is_empty();
         if is_unwritten && entry.attempts < ATTEMPTS_MAX {
@@ -289,19 +289,19 @@ async fn next(carried: &mut VecDeque<Waiting>, queue: &mut mpsc::Receiver<Waitin
     }
 }
 
-/// Waits for Raft's answer. Answers the `acks=leader` requests earlier, as soon as the entry is on the
-/// leader's disk. From then on it takes no memory but that of those who still wait.
+/// Waits for Raft's result. Responds to `acks=leader` requests earlier, as soon as the entry is on the
+/// leader's disk. From then on, only requests whose callers are still waiting hold buffer space.
 async fn answered(
     mut entry: Entry,
     mut written: oneshot::Receiver<ClientWriteResult<Types>>,
     on_disk: oneshot::Receiver<LogPosition>,
 ) -> Finished {
     let needs_own_disk = entry.waiting.iter().any(|waiting| waiting.acks == Acks::Leader);
-    // If this fails, the entry was not appended, and Raft's own answer says why.
+    // If `on_disk` fails, the entry was not appended, and Raft's result gives the reason.
     let position = tokio::select! {
         biased;
         position = on_disk => position.ok(),
-        // A majority may be faster than this broker's disk.
+        // A majority may persist the entry before the local disk does.
         written = &mut written, if !needs_own_disk => {
             return Finished { entry, written: written.map_err(|_| GroupEnded) };
         }
@@ -329,7 +329,7 @@ fn durable(position: LogPosition) -> Written {
     Written { epoch, index, base_offset: None, duplicate: false }
 }
 
-/// Answers each request with the outcomes of its own batches.
+/// Responds to each request with the outcomes of its own batches.
 fn answer_applied(entry: &mut Entry, at: Written, mut outcomes: &[BatchOutcome]) {
     let count: usize = entry.waiting.iter().map(|waiting| waiting.count).sum();
     assert_eq!(outcomes.len(), count, "expected one outcome per batch");

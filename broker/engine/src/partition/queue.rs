@@ -1,8 +1,8 @@
-//! The proposer's queue: first in, first out, limited in bytes and number of requests. Each request has a
-//! ticket that tells a caller whose deadline has passed whether its batches were already proposed.
+//! The proposer's FIFO queue of produce requests, bounded in bytes and in requests. Each request has a
+//! ticket, which lets a caller that timed out find out whether its batches were already proposed.
 //!
-//! A request that is larger than an entry is queued in pieces, one right after the other: a producer's next request
-//! never gets between them, and none of them is proposed once the request was withdrawn.
+//! A request larger than one entry is queued as consecutive chunks. A producer's next request is never
+//! interleaved with them, and no chunk is proposed after the request is withdrawn.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
@@ -20,18 +20,18 @@ use wire::ids::{LeaderEpoch, Offset, RaftIndex};
 use super::batching::pieces;
 use super::receipt::Acks;
 
-/// Maximum size of one replica's requests, waiting and in flight. This is four times what eight full entries
-/// in flight need and more than a fast disk writes in a second, so it is reached only when the log cannot
-/// keep up.
+/// Maximum total size of one replica's queued and in-flight requests. This is four times the size of eight
+/// full in-flight entries and more than a fast disk writes in a second, so it is reached only when the log
+/// cannot keep up.
 pub(crate) const REPLICA_BYTES_MAX: usize = 32 << 20;
-/// Maximum number of one replica's requests; with very small batches this limit is reached first.
+/// Maximum number of queued requests per replica. With very small batches this limit is reached first.
 pub(crate) const REPLICA_ITEMS_MAX: usize = 8192;
-/// How long a produce request waits for space before it is refused.
+/// How long a produce request waits for queue space before it is rejected.
 const SLOWED_FOR: Duration = Duration::from_millis(500);
-/// Retry delay suggested to a refused producer.
+/// Retry delay suggested to a producer whose request was rejected.
 const RETRY_AFTER_MS: u32 = 200;
 
-/// State of a request with all its pieces, shared by the waiting caller and the proposer.
+/// State of a request and all its chunks, shared by the caller and the proposer.
 #[derive(Debug, Default)]
 pub(crate) struct Ticket(AtomicU8);
 
@@ -41,17 +41,17 @@ const WITHDRAWN: u8 = 2;
 const REFUSED: u8 = 3;
 
 impl Ticket {
-    /// The proposer takes a piece of the request. False if the request was withdrawn, or another piece refused.
+    /// Claims a chunk for proposal. Returns false if the request was withdrawn or another chunk was rejected.
     pub(crate) fn take(&self) -> bool {
         self.turn(PROPOSED)
     }
 
-    /// Withdraws the request. False if some of it was already taken.
+    /// Withdraws the request. Returns false if any chunk was already claimed or rejected.
     pub(crate) fn withdraw(&self) -> bool {
         self.turn(WITHDRAWN)
     }
 
-    /// True if the state is `to` from now on.
+    /// Moves the state from `QUEUED` to `to`. Returns true if the state is `to` afterwards.
     fn turn(&self, to: u8) -> bool {
         let turned = self.0.compare_exchange(QUEUED, to, Ordering::AcqRel, Ordering::Acquire);
         turned.is_ok() || turned == Err(to)
@@ -63,15 +63,15 @@ impl Ticket {
 pub(crate) struct Written {
     /// Epoch of the leader that wrote their entry.
     pub epoch: LeaderEpoch,
-    /// Place of the entry in the Raft log.
+    /// Index of the entry in the Raft log.
     pub index: RaftIndex,
     /// Offset of their first record; `None` while the entry is only on this leader's disk.
     pub base_offset: Option<Offset>,
-    /// True if an earlier attempt stored all of them.
+    /// True if an earlier attempt had already stored all the batches.
     pub duplicate: bool,
 }
 
-/// A piece of a request that waits to be proposed, at most one entry in size.
+/// A chunk of a produce request that is waiting to be proposed. At most one entry in size.
 #[derive(Debug)]
 pub(crate) struct Waiting {
     /// The batches, in order. The proposer drops them once the entry has a copy.
@@ -80,21 +80,21 @@ pub(crate) struct Waiting {
     pub count: usize,
     /// Size of the batches.
     pub bytes: usize,
-    /// When to answer.
+    /// The acknowledgement level, which determines when to respond.
     pub acks: Acks,
-    /// When it came.
+    /// When the request was queued.
     pub since: Instant,
-    /// After this nobody waits for the answer.
+    /// When the caller stops waiting for the response.
     pub deadline: Instant,
     /// Shared with the caller.
     pub ticket: Arc<Ticket>,
-    /// Receives the answer; `None` once it was sent.
+    /// Sends the response. `None` once it has been sent.
     pub reply: Option<oneshot::Sender<Result<Written, ApiError>>>,
-    /// Space reserved in queues and WAL for the whole request; released with its last piece.
+    /// Queue and WAL capacity reserved for the whole request. Released with its last chunk.
     pub room: Option<Arc<HeldBytes>>,
 }
 
-/// Space reserved for a request while it waits, and until it is on disk and nobody waits for it any more.
+/// Capacity reserved for a request. Held until the request is on disk and no caller is waiting for it.
 #[derive(Debug)]
 #[expect(dead_code, reason = "the permits are held only to be released on drop")]
 pub(crate) struct HeldBytes {
@@ -105,20 +105,20 @@ pub(crate) struct HeldBytes {
 }
 
 impl Waiting {
-    /// Sends the answer; the caller may be gone.
+    /// Sends the response, ignoring a caller that has stopped waiting.
     pub(crate) fn answer(&mut self, response: Result<Written, ApiError>) {
         if let Some(reply) = self.reply.take() {
             drop(reply.send(response));
         }
     }
 
-    /// Answers with an error. What is still queued of the request is not written either.
+    /// Responds with an error and prevents the remaining chunks of the request from being written.
     pub(crate) fn refuse(&mut self, error: &ApiError) {
         self.ticket.0.store(REFUSED, Ordering::Release);
         self.answer(Err(error.clone()));
     }
 
-    /// Gives the space of a piece back that is on disk, if nobody waits for its answer.
+    /// Releases the reservation of a chunk that is on disk, if no caller is waiting for its response.
     pub(crate) fn release(&mut self) {
         if self.reply.as_ref().is_none_or(oneshot::Sender::is_closed) {
             self.room = None;
@@ -126,45 +126,45 @@ impl Waiting {
     }
 }
 
-/// The caller's side of a queued piece.
+/// The caller's handle to a queued chunk.
 #[derive(Debug)]
 pub(crate) struct Queued {
     /// Shared with the proposer.
     pub ticket: Arc<Ticket>,
-    /// The answer.
+    /// Receives the response.
     pub answer: oneshot::Receiver<Result<Written, ApiError>>,
 }
 
-/// The callers' side of the queue.
+/// The sending side of a replica's produce queue.
 #[derive(Debug)]
 pub(crate) struct Queue {
     sender: mpsc::Sender<Waiting>,
-    /// Free space for this replica, in bytes.
+    /// Remaining byte budget of this replica.
     replica_room: Arc<Semaphore>,
-    /// Free space for the whole broker, in bytes.
+    /// Remaining byte budget of the whole broker.
     broker_room: Arc<Semaphore>,
     /// Free space in the WAL until files are released.
     wal_room: ByteBudget,
-    /// Lets callers wait for space in the order of their arrival, so that a producer's batches never overtake
-    /// each other.
+    /// Makes callers wait for capacity in arrival order, so that a producer's batches are never reordered.
     line: Mutex<()>,
 }
 
 impl Queue {
-    /// A queue, and the receiver for the proposer.
+    /// Creates a queue and the receiver for the proposer.
     pub(crate) fn new(broker_room: Arc<Semaphore>, wal_room: ByteBudget) -> (Self, mpsc::Receiver<Waiting>) {
         let (sender, receiver) = mpsc::channel(REPLICA_ITEMS_MAX);
         let replica_room = Arc::new(Semaphore::new(REPLICA_BYTES_MAX));
         (Self { sender, replica_room, broker_room, wal_room, line: Mutex::new(()) }, receiver)
     }
 
-    /// Bytes of this replica's requests.
+    /// Returns the bytes currently reserved by this replica's requests.
     #[cfg(test)]
     pub(crate) fn held_bytes(&self) -> usize {
         REPLICA_BYTES_MAX - self.replica_room.available_permits()
     }
 
-    /// Queues the batches of a request, in pieces that each fit into an entry; waits briefly for space, then refuses.
+    /// Queues the batches of a request in chunks that each fit into one entry. Waits briefly for capacity,
+    /// then rejects the request.
     ///
     /// # Errors
     /// [`ErrorCode::Overloaded`], [`ErrorCode::StorageFull`], [`ErrorCode::Timeout`] or
@@ -202,7 +202,7 @@ impl Queue {
             wal: self.wal_room.acquire(u64::try_from(bytes).unwrap_or(u64::MAX)).await,
         }));
         let ticket = Arc::new(Ticket::default());
-        // Nothing is queued until there is a place for every piece.
+        // Reserve a slot for every chunk before queuing any of them.
         let places = self.sender.reserve_many(pieces.len()).await.map_err(|_| closed())?;
         let queued = places.zip(pieces).map(|(place, batches)| {
             let (reply, answer) = oneshot::channel();
@@ -226,7 +226,7 @@ impl Queue {
 }
 
 async fn take_room(semaphore: &Arc<Semaphore>, bytes: usize) -> Result<OwnedSemaphorePermit, ApiError> {
-    // A request beyond the limit takes all of it, so it will eventually be accepted.
+    // A request larger than the limit acquires the whole limit, so that it is eventually accepted.
     let wanted = u32::try_from(bytes.min(REPLICA_BYTES_MAX)).unwrap_or(u32::MAX);
     semaphore.clone().acquire_many_owned(wanted).await.map_err(|_| closed())
 }
@@ -247,13 +247,14 @@ fn closed() -> ApiError {
     ApiError::new(ErrorCode::ShuttingDown, "the replica is stopping").retry_after_ms(RETRY_AFTER_MS)
 }
 
-/// The definite failure of a request whose deadline passed before it was proposed.
+/// Returns the definite error for a request whose deadline passed before it was proposed.
 pub(crate) fn too_late() -> ApiError {
     ApiError::new(ErrorCode::Timeout, "timed out before the batches were proposed")
         .reason("the batches were removed from the leader's queue; nothing was written")
 }
 
-/// The batches may or may not have been written, so only an idempotent producer can safely send them again.
+/// Returns the error for batches that may or may not have been written. Only an idempotent producer can
+/// safely retry them.
 pub(crate) fn unknown(reason: &str) -> ApiError {
     let code = match mutant::on(Mutant::UnknownToldAsFailure) {
         true => ErrorCode::Unavailable,

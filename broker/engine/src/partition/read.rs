@@ -1,4 +1,4 @@
-//! Fetches records, and finds offsets by name or timestamp. Reads stay below the high watermark (I5).
+//! Fetches records and looks up offsets by position or timestamp. Reads stay below the high watermark (I5).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,7 +22,7 @@ use crate::runtime::causes;
 
 /// Retry delay suggested to a consumer whose replica has not caught up yet.
 const RETRY_AFTER_MS: u32 = 100;
-/// How long a quorum may take to confirm that an offset is not stored.
+/// Timeout for confirming with a quorum that an offset is out of range.
 const PROOF_WITHIN: Duration = Duration::from_secs(1);
 
 impl Replica {
@@ -39,7 +39,7 @@ impl Replica {
         self.fetch_as(offset, max_bytes, Isolation::Committed).await
     }
 
-    /// As [`Replica::fetch`], for readers who know transactions.
+    /// Like [`Replica::fetch`], with an explicit isolation level.
     ///
     /// # Errors
     /// As [`Replica::fetch`].
@@ -58,7 +58,8 @@ impl Replica {
             self.check_beyond(offset, high_watermark, isolation).await?;
             high_watermark = self.readable_end(isolation);
             if offset > high_watermark {
-                // Whoever read more than is decided waits here until it is.
+                // The offset is beyond the last stable offset. Return no records until the open transactions
+                // end.
                 let (log_start, leader_epoch) = (log.log_start(), self.core().epoch());
                 let (batches, aborted) = (ReadBatches::default(), Vec::new());
                 return Ok(Fetched {
@@ -72,7 +73,8 @@ impl Replica {
             }
         }
         assert!(offset <= high_watermark, "offsets beyond the high watermark were handled above");
-        // Complete up to there, and whole whatever retention removes meanwhile.
+        // This snapshot of the aborted transactions is complete up to the high watermark, and concurrent
+        // retention does not affect it.
         let aborted = log.aborted();
         self.check_start(offset, high_watermark)?;
         if log.is_outdated() {
@@ -102,7 +104,7 @@ impl Replica {
         Ok(Fetched { batches, aborted, high_watermark, end: log.end.get(), log_start, leader_epoch })
     }
 
-    /// First offset that such a reader does not get yet.
+    /// Returns the first offset that is not yet readable at this isolation level.
     #[must_use]
     pub fn readable_end(&self, isolation: Isolation) -> Offset {
         self.end_for(isolation).get()
@@ -115,7 +117,8 @@ impl Replica {
         }
     }
 
-    /// Reads what is committed. What stands in place of aborted records and of markers at the end lets readers go on behind them.
+    /// Reads committed records only. If the range ends with aborted records or markers, appends an empty
+    /// filler batch so that consumers advance past them.
     async fn read_committed(
         &self,
         all_aborted: &[Aborted],
@@ -164,7 +167,7 @@ impl Replica {
         }
     }
 
-    /// Finds an offset; a quorum confirms [`OffsetSpec::Latest`].
+    /// Looks up an offset. [`OffsetSpec::Latest`] is confirmed by a quorum.
     ///
     /// # Errors
     /// As [`Replica::read_index`] for the latest offset, otherwise [`ErrorCode::StorageFault`].
@@ -174,7 +177,8 @@ impl Replica {
         match spec {
             OffsetSpec::Earliest => {
                 if core.is_leader() && !core.storage_wait.waits() {
-                    // A new leader may not have applied yet that the first records were removed. Without a majority, what it has counts.
+                    // A new leader may not have applied the latest log start offset yet. If no majority
+                    // responds, the local value is used.
                     let soon = deadline.min(Instant::now() + PROOF_WITHIN);
                     let _ = self.applied_all(soon, async || Ok(())).await;
                 }
@@ -202,7 +206,7 @@ impl Replica {
         isolation: Isolation,
     ) -> Result<Option<(Offset, i64)>, ApiError> {
         let core = self.core();
-        // In this order, so that the aborted transactions are complete up to `upto`.
+        // Read in this order, so that the list of aborted transactions is complete up to `upto`.
         let (upto, aborted) = (self.readable_end(isolation), core.log.aborted());
         let reader = core.log.reader();
         let searched = reader.clone();
@@ -225,7 +229,8 @@ impl Replica {
         }
     }
 
-    /// The high watermark; a quorum confirms that it is not older than this call (I9).
+    /// Returns the high watermark after a quorum has confirmed that it is at least as recent as this call
+    /// (I9).
     ///
     /// # Errors
     /// [`ErrorCode::NotLeader`], [`ErrorCode::NotReady`] without a quorum, [`ErrorCode::Timeout`].
@@ -237,8 +242,8 @@ impl Replica {
         let left = || deadline.saturating_duration_since(Instant::now());
         let proven = async || {
             if core.storage_wait.waits() {
-                // Fails at once while entries wait for disk space: that may take long, and other parts of the
-                // request must not wait as well.
+                // Fail immediately while entries are waiting for disk space. That may take a long time and
+                // must not block other parts of the request.
                 let why = core.gate.trouble().unwrap_or_default();
                 let error = ApiError::new(
                     ErrorCode::NotReady,
@@ -257,7 +262,8 @@ impl Replica {
         Ok(core.log.high_watermark.get())
     }
 
-    /// Returns once this leader has applied all that was committed before the call. `meanwhile` runs when it is known how far that is.
+    /// Waits until this leader has applied everything that was committed before the call. `after_read_index`
+    /// runs once the read index is known.
     async fn applied_all(
         &self,
         deadline: Instant,
@@ -283,7 +289,7 @@ impl Replica {
         }
     }
 
-    /// Waits until a record after `offset` is readable.
+    /// Waits until the record at `offset`, or a later one, is readable.
     ///
     /// # Cancel safety
     /// Changes nothing; can be dropped at any time.
@@ -291,7 +297,7 @@ impl Replica {
         self.readable_past_as(offset, Isolation::Committed).await;
     }
 
-    /// As [`Replica::readable_past`], for readers who know transactions.
+    /// Like [`Replica::wait_readable`], with an explicit isolation level.
     ///
     /// # Cancel safety
     /// As [`Replica::readable_past`].
@@ -299,9 +305,9 @@ impl Replica {
         self.end_for(isolation).passed(offset).await;
     }
 
-    /// Checks an offset beyond this replica's high watermark. It is out of range only if a quorum confirms
-    /// that this replica leads: a leader that was cut off may have missed newer commits, and a follower may
-    /// not have heard of them yet. Returns the high watermark if it has reached the offset in the meantime.
+    /// Validates an offset beyond this replica's high watermark. The offset is out of range only if a quorum
+    /// confirms that this replica is the leader, because a partitioned leader or a follower may be unaware of
+    /// newer commits. Succeeds if the log has reached the offset in the meantime.
     async fn check_beyond(
         &self,
         offset: Offset,

@@ -1,4 +1,5 @@
-//! Who reads a partition, and what they do with their time: asking for more, or working on what they have.
+//! Per-client fetch statistics for a partition: each client's position, and how its time splits between
+//! fetching and processing.
 
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex};
@@ -8,49 +9,49 @@ use disk::locked;
 use tokio::time::Instant;
 use wire::ids::Offset;
 
-/// Readers that are remembered; the one that asked least lately makes room.
+/// Maximum number of tracked readers. The least recently active one is evicted.
 const KNOWN_MAX: usize = 16;
-/// Time over which a reader's habits are averaged.
+/// Time window over which a reader's fetch and processing times are averaged.
 const HABITS: Duration = Duration::from_secs(60);
 
-/// The readers of one partition.
+/// Tracks the clients that fetch from one partition.
 #[derive(Debug, Default)]
 pub struct Readers(Mutex<Vec<Reader>>);
 
-/// A reader of a partition, as one replica sees it.
+/// Fetch statistics of one client, as seen by one replica.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Reader {
-    /// What it calls itself.
+    /// The client id.
     pub client: Arc<str>,
-    /// Where it asks from.
+    /// The client's IP address.
     pub host: Option<IpAddr>,
-    /// Offset behind the last record that it got.
+    /// Offset after the last record returned to the client.
     pub read: Offset,
-    /// Where it began last: not behind what it had got before.
+    /// Offset of the client's last non-sequential fetch, such as after a seek or a restart.
     pub began: Offset,
-    /// How often it began there again.
+    /// How many times in a row the client went back to `start_offset`.
     pub again: u32,
-    /// When it asked last.
+    /// When the client's last fetch arrived.
     pub asked: Instant,
-    /// When it was answered last.
+    /// When the last response was sent to the client.
     answered: Instant,
     asking: Duration,
     away: Duration,
 }
 
-/// One answer to a reader.
+/// One completed fetch, as input to the statistics.
 #[derive(Debug, Clone, Copy)]
 pub struct Answered {
-    /// The first offset that it asked for.
+    /// The requested offset.
     pub from: Offset,
-    /// Offset behind the last record that it got; `None` = it got none.
+    /// Offset after the last returned record; `None` if no records were returned.
     pub next: Option<Offset>,
-    /// When it asked.
+    /// When the fetch arrived.
     pub asked: Instant,
 }
 
 impl Reader {
-    /// Part of its time that it does not spend asking. Unit: percent.
+    /// Returns the percentage of time that the client spends between fetches.
     #[must_use]
     pub fn busy(&self) -> u64 {
         let (away, all) = (self.away.as_micros(), (self.away + self.asking).as_micros());
@@ -74,7 +75,7 @@ impl Reader {
 }
 
 impl Readers {
-    /// Remembers that somebody was answered.
+    /// Records a completed fetch by a client.
     pub fn note(&self, client: &Arc<str>, host: Option<IpAddr>, answer: Answered) {
         let now = Instant::now();
         let mut readers = locked(&self.0);
@@ -93,7 +94,7 @@ impl Readers {
         readers.push(Reader { client, host, read: next, began, again, asked, answered: now, asking, away });
     }
 
-    /// Those who read lately.
+    /// Returns the statistics of the recently active readers.
     #[must_use]
     pub fn all(&self) -> Vec<Reader> {
         locked(&self.0).clone()

@@ -7,14 +7,14 @@ use tokio::time::Instant;
 use wire::ids::{BrokerId, LeaderEpoch, Offset, RaftIndex};
 use wire::record::BatchHeader;
 
-/// When to answer a produce request.
+/// Acknowledgement level of a produce request: when the broker responds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub enum Acks {
-    /// As soon as it is in the proposer's queue; it may still be lost.
+    /// Respond once the request is queued. The records may still be lost.
     None,
-    /// As soon as it is on the leader's disk; a new leader may still drop it.
+    /// Respond once the entry is on the leader's disk. A new leader may still discard it.
     Leader,
-    /// When it is on disk on a majority of the voters and applied on the leader (I1).
+    /// Respond once a majority of the voters has the entry on disk and the leader has applied it (I1).
     #[default]
     All,
 }
@@ -29,12 +29,12 @@ impl fmt::Display for Acks {
     }
 }
 
-/// Batches for one partition that are answered together.
+/// Batches for one partition that are acknowledged together.
 #[derive(Debug, Clone)]
 pub struct ProduceBatches {
     /// Validated batches with their parsed headers, in the producer's order. At least one.
     pub batches: Vec<(BatchHeader, Bytes)>,
-    /// When to answer.
+    /// The acknowledgement level.
     pub acks: Acks,
     /// When the caller stops waiting. Before the append this is a definite failure; after it the outcome is
     /// unknown.
@@ -55,10 +55,10 @@ impl ProduceBatches {
     }
 }
 
-/// What happened to a produce request.
+/// The result of a successful produce request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Receipt {
-    /// The level that was reached, which is the one requested.
+    /// The acknowledgement level that was reached, which is always the requested one.
     pub level: Acks,
     /// Offset of the first record. Only with [`Acks::All`], because offsets are assigned when an entry is
     /// applied.
@@ -69,11 +69,12 @@ pub struct Receipt {
     pub leader_epoch: Option<LeaderEpoch>,
     /// Position in the Raft log; `None` with [`Acks::None`].
     pub raft_index: Option<RaftIndex>,
-    /// True if a change of leader can still undo it: with [`Acks::None`] and [`Acks::Leader`].
+    /// True if a leader change can still lose the records, which is the case with [`Acks::None`] and
+    /// [`Acks::Leader`].
     pub provisional: bool,
     /// True if an earlier attempt had already stored every batch; `base_offset` is the original one.
     pub duplicate: bool,
-    /// Brokers known to have had the entry on disk when the request was answered: with [`Acks::All`] a
-    /// majority of the voters, with [`Acks::Leader`] the leader.
+    /// Brokers known to have the entry on disk at the time of the response: a majority of the voters with
+    /// [`Acks::All`], the leader with [`Acks::Leader`].
     pub on_disk: Vec<BrokerId>,
 }

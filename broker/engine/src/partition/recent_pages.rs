@@ -13,7 +13,7 @@ use std::collections::VecDeque;
 use disk::Io;
 use partition_log::WrittenBack;
 
-/// Parts of segments, in the order in which their write-back started.
+/// Limits page cache usage. Holds segment ranges in the order in which their write-back started.
 #[derive(Debug)]
 pub(crate) struct RecentPages {
     parts: VecDeque<WrittenBack>,
@@ -31,8 +31,8 @@ impl RecentPages {
         self.parts.push_back(part);
     }
 
-    /// Releases the oldest parts above the limit. They should be on disk by now; pages that are not stay in
-    /// the cache.
+    /// Evicts the oldest ranges above the limit from the page cache. Their write-back has normally finished;
+    /// pages that are still dirty stay cached.
     pub(crate) async fn release_surplus(&mut self, io: &Io) {
         let surplus = self.take_surplus();
         if surplus.is_empty() {

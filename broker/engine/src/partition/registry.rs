@@ -1,4 +1,4 @@
-//! The partitions of this broker: runs their maintenance tasks and finds their replicas.
+//! The partition manager: runs the maintenance tasks for this broker's replicas and looks replicas up.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,10 +19,10 @@ use super::status::ReplicaStatus;
 use super::storage_gate::StorageGate;
 use super::{compaction, compare, flush, isr_report, leader_report, marking, moves, producers, retention};
 
-/// Number of leaderships handed over at the same time when the broker stops.
+/// Maximum number of concurrent leadership transfers during shutdown.
 const HAND_OVER_AT_ONCE: usize = 32;
 
-/// The partitions of this broker. Cheap to clone.
+/// Manages the partition replicas on this broker. Cheap to clone.
 #[derive(Clone)]
 pub struct Partitions(Arc<Shared>);
 
@@ -81,7 +81,7 @@ impl Partitions {
         locked(&self.0.failures).get(&group).cloned()
     }
 
-    /// When segments were last flushed, if they were since the start.
+    /// When segments were last flushed; `None` if there has been no flush since startup.
     #[must_use]
     pub fn last_flush(&self) -> Option<Instant> {
         *locked(&self.0.flushed)
@@ -93,25 +93,25 @@ impl Partitions {
         self.0.wal_usage.total()
     }
 
-    /// Memory for the newest records of all partitions.
+    /// The memory budget for caching the newest records of all partitions.
     #[must_use]
     pub fn newest_records(&self) -> &TailBudget {
         &self.0.tail_budget
     }
 
-    /// Segments that are open for readers.
+    /// Number of segments that are open for reading.
     #[must_use]
     pub fn open_segments(&self) -> usize {
         self.0.cache.len()
     }
 
-    /// The gate that refuses produce requests when the disk is almost full.
+    /// The guard that rejects produce requests when the disk is almost full.
     #[must_use]
     pub fn gate(&self) -> &StorageGate {
         &self.0.gate
     }
 
-    /// Why this broker takes no records, or not those of every partition; `None` if it takes them.
+    /// Returns why this broker rejects records for some or all partitions, or `None` if it accepts them.
     #[must_use]
     pub fn refusal(&self) -> Option<String> {
         self.0.refusal()
@@ -123,17 +123,17 @@ impl Partitions {
         self.0.is_ready()
     }
 
-    /// Waits until [`Partitions::is_ready`].
+    /// Waits until [`PartitionManager::is_ready`] returns true.
     ///
     /// # Cancel safety
-    /// Safe.
+    /// This method is cancel safe.
     pub async fn ready(&self) {
         // Cannot fail: the sender lives as long as `self`.
         drop(self.0.ready.subscribe().wait_for(|ready| *ready).await);
     }
 
-    /// Hands all leaderships to other replicas that can take them, until the deadline. Returns how many
-    /// remain here. Used for a graceful stop and for draining.
+    /// Transfers leadership of all partitions to eligible replicas, until `deadline`. Returns the number of
+    /// partitions that this broker still leads. Used for graceful shutdown and draining.
     pub fn hand_over(&self, deadline: Instant) -> BoxFuture<'_, usize> {
         self.give_away(deadline).boxed()
     }
@@ -151,34 +151,34 @@ impl Partitions {
         self.led().len()
     }
 
-    /// Replicas whose leadership somebody needs: nobody asks for that of a deleted topic.
+    /// Returns the leader replicas, except those of deleted topics, which need no leader.
     fn led(&self) -> Vec<Arc<Replica>> {
         let is_needed =
             |replica: &Arc<Replica>| replica.is_leader() && !replica.core().deleted.load(Ordering::Relaxed);
         self.all().into_iter().filter(is_needed).collect()
     }
 
-    /// Flushes now. With `everything`, Raft may also purge all that is on disk, even if followers still need
-    /// it.
+    /// Flushes immediately. With `purge_all`, Raft may also purge all flushed entries, even if followers
+    /// still need them.
     ///
     /// # Errors
-    /// What failed; it is fatal to the broker (I3).
+    /// A description of the failure, which is fatal to the broker (I3).
     pub async fn flush_now(&self, everything: bool) -> Result<(), String> {
         let extent = if everything { Extent::Everything } else { Extent::Dirty };
         flush::flush(&self.0, extent).await
     }
 
-    /// Flushes everything and stops, so that a restart has nothing to apply again.
+    /// Stops all replicas and flushes them, so that a restart has nothing to replay.
     ///
     /// # Errors
-    /// The error of the flush; the data is safe in the WAL nevertheless.
+    /// Fails if the flush fails. The data is still safe in the WAL.
     pub fn shutdown(&self, deadline: Duration) -> BoxFuture<'_, Result<(), String>> {
         self.close(deadline).boxed()
     }
 
     async fn close(&self, deadline: Duration) -> Result<(), String> {
-        // A replica that waits for disk space fails when it is stopped. Its group has already stopped by
-        // then, so this is not reported as a fault.
+        // A replica that is waiting for disk space fails when it is stopped. Close its Raft group at the same
+        // time, so that this is not reported as a fault.
         let waiting = self.all().into_iter().filter(|replica| replica.core().storage_wait.waits());
         let closed = waiting.map(|replica| self.0.groups.close(replica.group()));
         tokio::join!(futures::future::join_all(closed), self.0.tasks.shutdown(deadline));

@@ -18,18 +18,18 @@ use super::receipt::{Acks, ProduceBatches, Receipt};
 use super::reply::BatchOutcome;
 use super::standing::Standing;
 
-/// Where the time of writes went, in sums over all entries. Unit: µs.
+/// Write latency breakdown, summed over all entries, in microseconds.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct WriteTimes {
-    /// Entries of the log.
+    /// Number of Raft entries.
     pub entries: u64,
-    /// Batches in them.
+    /// Number of batches in those entries.
     pub batches: u64,
-    /// From the first request until the entry was proposed.
+    /// Time from the arrival of an entry's first request until the entry was proposed.
     pub queued_us: u64,
-    /// From then on, until this broker's disk had it.
+    /// Time from the proposal until the entry was on the local disk.
     pub disk_us: u64,
-    /// From the first request until a majority had it and it was applied.
+    /// Time from the arrival of an entry's first request until the entry was committed and applied.
     pub done_us: u64,
 }
 
@@ -37,10 +37,10 @@ pub struct WriteTimes {
 pub struct Replica {
     core: Arc<Core>,
     queue: Queue,
-    /// Highest number of a lease that any queue gave out here. Queues forget a partition while its topic is deleted, and come back in the
-    /// same epoch.
+    /// Highest lease number that any queue has issued on this replica. Stored here because queues drop their
+    /// partition state while a topic is deleted, and may resume in the same epoch if it is undeleted.
     pub last_lease: AtomicU64,
-    /// Who reads it here.
+    /// Fetch statistics of the clients that read from this replica.
     pub readers: Readers,
 }
 
@@ -53,13 +53,13 @@ impl Replica {
         &self.core
     }
 
-    /// Bytes of requests that wait to be written, or for an answer.
+    /// Returns the bytes of requests that are queued or awaiting a response.
     #[cfg(test)]
     pub(crate) fn held_bytes(&self) -> usize {
         self.queue.held_bytes()
     }
 
-    /// How long this replica has been leading.
+    /// Returns how long this replica has been the leader, or `None` if it is not.
     pub(crate) fn led_for(&self) -> Option<Duration> {
         let since = locked(&self.core.led_since);
         since.map(|since| since.elapsed())
@@ -71,7 +71,7 @@ impl Replica {
         self.core.name()
     }
 
-    /// The partition.
+    /// The topic id and partition index.
     #[must_use]
     pub fn at(&self) -> TopicIdPartition {
         TopicIdPartition { topic: self.core.topic, partition: self.core.partition }
@@ -89,19 +89,19 @@ impl Replica {
         self.core.id
     }
 
-    /// True if this replica leads.
+    /// True if this replica is the leader.
     #[must_use]
     pub fn is_leader(&self) -> bool {
         self.core.is_leader()
     }
 
-    /// True while the topic is filled out of a backup.
+    /// True while the topic is being restored from a backup.
     #[must_use]
     pub fn is_restoring(&self) -> bool {
         self.core.restoring.load(Ordering::Relaxed)
     }
 
-    /// First offset that is not yet readable here.
+    /// First offset that is not yet readable on this replica.
     #[must_use]
     pub fn high_watermark(&self) -> Offset {
         self.core.log.high_watermark.get()
@@ -113,13 +113,13 @@ impl Replica {
         self.core.log.log_start()
     }
 
-    /// The epoch that this replica follows.
+    /// The current leader epoch as known to this replica.
     #[must_use]
     pub fn leader_epoch(&self) -> LeaderEpoch {
         self.core.epoch()
     }
 
-    /// Where the time of its writes went during the last minute, while it led.
+    /// Returns the latency breakdown of the writes that this replica handled as leader in the last minute.
     #[must_use]
     pub fn writes(&self) -> WriteTimes {
         let [entries, batches, queued_us, disk_us, done_us] = self.core.writes.sums().counts;
@@ -133,7 +133,7 @@ impl Replica {
         reads
     }
 
-    /// How the partition is doing by this replica's word; only its leader knows.
+    /// Returns the partition health as measured by this replica. Only the leader knows it.
     #[must_use]
     pub fn standing(&self) -> Standing {
         self.core.standing()
@@ -145,12 +145,14 @@ impl Replica {
         self.core.not_leader(None)
     }
 
-    /// Writes batches that the caller has validated, and answers at the requested level.
+    /// Writes batches that the caller has validated, and returns once the requested acknowledgement level is
+    /// reached.
     ///
     /// # Errors
     /// Before the append, all definite: [`ErrorCode::NotLeader`], [`ErrorCode::NoLeader`],
     /// [`ErrorCode::StorageFull`], [`ErrorCode::NotEnoughReplicas`], [`ErrorCode::Overloaded`],
-    /// [`ErrorCode::Timeout`]. After it: [`ErrorCode::OutcomeUnknown`], and the definite refusals of `apply`:
+    /// [`ErrorCode::Timeout`]. After it: [`ErrorCode::OutcomeUnknown`], and the definite rejections by
+    /// `apply`:
     /// [`ErrorCode::OutOfOrderSequence`], [`ErrorCode::ProducerFenced`], [`ErrorCode::UnknownProducer`].
     ///
     /// # Cancel safety
@@ -165,7 +167,8 @@ impl Replica {
         if acks == Acks::None {
             return Ok(receipt);
         }
-        // A piece may be written although one before it was not: what became of the request is known once all have their answers.
+        // A chunk may be written even if an earlier one failed, so the outcome is known only once every chunk
+        // has a result.
         let mut failed: Option<ApiError> = None;
         for one in queued {
             match awaited(one, deadline).await {
@@ -186,16 +189,17 @@ impl Replica {
                 assert!(receipt.base_offset.is_some(), "an applied entry must have a base offset");
                 self.core.on_disk(index).await
             }
-            // This broker has answered because its own disk has it.
+            // With `acks=leader`, only the local disk is known to have the entry.
             _ => vec![self.core.broker],
         };
         Ok(receipt)
     }
 
-    /// Refuses what is known to fail before the append, where every refusal is definite.
+    /// Rejects a request that is certain to fail. This runs before the append, so every error is definite.
     fn admit(&self, acks: Acks) -> Result<(), ApiError> {
         let core = &self.core;
-        // Right after the topic came back, the replica may not have heard of it.
+        // Right after a topic is undeleted, the replica's `deleted` flag may be stale, so check the image
+        // too.
         let is_back =
             || core.metadata.image().topic_by_id(core.topic).is_some_and(|topic| topic.deleted_ms.is_none());
         if core.deleted.load(Ordering::Relaxed) && !is_back() {
@@ -211,8 +215,8 @@ impl Replica {
             return Err(shortage);
         }
         if core.lacks_majority() {
-            // With acks=all the outcome of a write that entered the log now would be unknown, and with the others it would
-            // take space that the other partitions of this broker need.
+            // With `acks=all`, a write appended now would have an unknown outcome. With other levels it would
+            // use up capacity that the other partitions on this broker need.
             return Err(core.no_majority());
         }
         let wanted = usize::try_from(core.config.load().min_insync_replicas).unwrap_or(usize::MAX);
@@ -229,7 +233,7 @@ impl Replica {
     }
 }
 
-/// Waits for the answer to one piece. If the deadline passes, the piece is withdrawn unless it was already
+/// Waits for the result of one chunk. If the deadline passes, the chunk is withdrawn unless it was already
 /// proposed.
 async fn awaited(queued: Queued, deadline: Instant) -> Result<Written, ApiError> {
     match timeout_at(deadline, queued.answer).await {
@@ -254,7 +258,8 @@ impl Receipt {
         }
     }
 
-    /// Adds the result of the next piece: the first determines the base offset, the last the position.
+    /// Merges the result of the next chunk. The first chunk determines the base offset, and the last one the
+    /// Raft position.
     fn add(&mut self, written: Written) {
         if self.level == Acks::All {
             self.duplicate = written.duplicate && (self.raft_index.is_none() || self.duplicate);

@@ -1,7 +1,4 @@
-//! What one replica has applied: its partition log, and the Raft position that it corresponds to.
-//!
-//! Only `apply` writes. The flusher and status queries take the same lock briefly. Consumers' reads do not
-//! take it; they use a reader of the log.
+//! The applied state of one replica: its partition log and the Raft position that it corresponds to.
 
 use std::io;
 use std::path::PathBuf;
@@ -39,20 +36,20 @@ pub(crate) struct Inner {
     pub membership: StoredMembership,
     /// What was applied since the last flush began; `None` if nothing was.
     pub unflushed: Option<Unflushed>,
-    /// The entry after `applied`, if a shortage interrupted it.
+    /// The entry after `applied`, if resource exhaustion interrupted its application.
     pub partial: Option<PartialEntry>,
-    /// What is done of the partition for its queues.
+    /// Ack state of each queue on this partition.
     pub ledgers: Ledgers,
-    /// How far it is compacted.
+    /// Compaction progress.
     pub compaction: CompactionState,
-    /// What was done of it here.
+    /// Statistics of the compaction rounds run by this replica.
     pub rounds: Rounds,
-    /// Which transactions are open, and which were aborted.
+    /// The open and aborted transactions.
     pub transactions: Transactions,
 }
 
-/// The part of an entry that was applied before a shortage interrupted it. Until the rest is applied, the log
-/// is in an intermediate state that must not be saved.
+/// The part of an entry that was applied before disk space or file descriptors ran out. Until the rest is
+/// applied, the log is in an intermediate state that must not be persisted.
 #[derive(Debug)]
 pub(crate) struct PartialEntry {
     /// Offset of its first record. Records from there on are not readable yet.
@@ -77,7 +74,8 @@ impl Inner {
         waits.bytes += u64::try_from(bytes).unwrap_or(u64::MAX);
     }
 
-    /// Why a producer's batch must not be stored; `None` if it should be.
+    /// Checks a producer's batch. Returns the outcome if the batch must not be appended, or `None` if it
+    /// should be.
     pub(crate) fn refusal(&self, stamp: &ProducerStamp, is_transactional: bool) -> Option<BatchOutcome> {
         if let Some(refused) = self.transactions.refusal(stamp, is_transactional) {
             return Some(refused);
@@ -93,7 +91,8 @@ impl Inner {
         }
     }
 
-    /// Batches from there on stand as they were written; compaction may have changed others.
+    /// Returns the offset from which batches are unchanged since they were appended. Compaction may have
+    /// rewritten earlier batches.
     pub(crate) fn whole_from(&self) -> Offset {
         self.log.log_start().max(self.compaction.wanted.upto)
     }
@@ -103,7 +102,7 @@ impl Inner {
         self.partial.as_ref().map_or_else(|| self.log.next_offset(), |partial| partial.from)
     }
 
-    /// Everything below is decided: no transaction with records there is open.
+    /// Returns the last stable offset: no open transaction has records below it.
     pub(crate) fn stable(&self) -> Offset {
         if mutant::on(Mutant::UndecidedSeen) {
             return self.end();
@@ -123,28 +122,28 @@ impl Inner {
             ledgers,
             compaction: self.compaction,
             transactions: self.transactions.clone(),
-            // Read first: what is replaced meanwhile counts for the next state.
+            // Read this first, so that a concurrent segment replacement is counted in the next manifest.
             replacements: self.log.replacements(),
             state: self.log.state(),
         }
     }
 }
 
-/// Known damage to a replica's stored records.
+/// Records the first corruption found in a replica's stored records.
 #[derive(Debug)]
 pub(crate) struct Damage {
     found: Mutex<Option<String>>,
-    /// Notified when the first damage is found.
+    /// Notified when corruption is first found.
     notify: Arc<Notify>,
 }
 
 impl Damage {
-    /// No damage yet; `notify` is notified when the first is found.
+    /// Creates a tracker that signals `notify` when corruption is first found.
     pub(crate) fn none(notify: Arc<Notify>) -> Self {
         Self { found: Mutex::default(), notify }
     }
 
-    /// Records the error of a read if it means damage.
+    /// Records a read error if it indicates corruption.
     pub(crate) fn note(&self, error: &LogError) {
         if !matches!(error, LogError::Corrupt { .. }) {
             return;
@@ -156,7 +155,7 @@ impl Damage {
         }
     }
 
-    /// The first damage that was found.
+    /// Returns the description of the first corruption found, if any.
     pub(crate) fn found(&self) -> Option<String> {
         locked(&self.found).clone()
     }
@@ -165,32 +164,32 @@ impl Damage {
 /// Identifies the replica that a log belongs to.
 #[derive(Debug, Clone)]
 pub(crate) struct Identity {
-    /// Its Raft group.
+    /// The replica's Raft group.
     pub group: RaftGroupId,
-    /// Its id in the group.
+    /// The replica's id in the group.
     pub replica: ReplicaId,
-    /// Its directory.
+    /// The directory that holds the replica's files.
     pub dir: PathBuf,
 }
 
-/// What a replica's log uses outside itself.
+/// The external dependencies of a replica's log.
 #[derive(Debug)]
 pub(crate) struct LogSeams {
-    /// The replica that it belongs to.
+    /// The replica that owns the log.
     pub identity: Identity,
-    /// Files.
+    /// Filesystem access.
     pub disk: Arc<dyn Disk>,
-    /// Stops the broker.
+    /// Stops the broker after a fatal error.
     pub fatal: Fatal,
     /// Provides the cluster's feature level.
     pub metadata: Metadata,
     /// Bytes applied since the last flush, for the whole broker.
     pub dirty: Arc<AtomicU64>,
-    /// Notified when stored records turn out to be damaged.
+    /// Notified when stored records turn out to be corrupt.
     pub damaged: Arc<Notify>,
-    /// Notified when a round of compaction is ordered.
+    /// Notified when a compaction round is requested.
     pub compact: Arc<Notify>,
-    /// Observer of events.
+    /// Reports this replica's events to an observer, such as a test.
     pub probe: ReplicaProbe,
 }
 
@@ -200,32 +199,33 @@ pub(crate) struct ReplicaLog {
     pub seams: LogSeams,
     inner: Mutex<Inner>,
     reader: ArcSwap<LogReader>,
-    /// What is below may be read, and is decided.
+    /// Records below this offset are readable and belong to no open transaction (Kafka's last stable offset).
     pub high_watermark: HighWatermark,
-    /// The end of what is applied; above `high_watermark` are records of open transactions.
+    /// The end of the applied records. Differs from `high_watermark` only while a transaction is open.
     pub end: HighWatermark,
     aborted: ArcSwap<Vec<Aborted>>,
     /// Term of the last applied entry. A leader knows the true high watermark once an entry of its own term
     /// is applied.
     applied_term: AtomicU64,
     applied_index: AtomicU64,
-    /// True while another replica may have removed deletions that are not carried out here.
+    /// True while another replica may have removed tombstones whose keys this replica has not compacted yet.
     is_outdated: AtomicBool,
-    /// Damage to its stored records.
+    /// Corruption found in the stored records.
     pub damage: Damage,
-    /// What a replica on its way in says of its room, while this one leads.
+    /// Disk-full reports from a learner, received while this replica is the leader.
     pub no_room: NoRoom,
     /// The newest state on disk.
     durable: Mutex<Option<Arc<Manifest>>>,
     /// Held while the replica's files and checkpoint are updated.
     pub files: Arc<tokio::sync::Mutex<()>>,
-    /// State files that the newest checkpoints name, oldest first; at most two. Each has its Raft index, and how often compaction had
-    /// replaced segments before.
+    /// The state files that the latest checkpoints reference, oldest first and at most two. Each element is
+    /// the file's Raft index and the number of segment replacements by compaction at that time.
     state_files: Mutex<Vec<(u64, u64)>>,
 }
 
 impl ReplicaLog {
-    /// The log of a replica that was opened with the state `inner`; `durable` is its newest state on disk.
+    /// Creates the log of a replica that was opened with the state `inner`. `durable` is its newest state on
+    /// disk.
     pub(crate) fn new(seams: LogSeams, inner: Inner, durable: Option<Arc<Manifest>>) -> Self {
         let log = Self {
             reader: ArcSwap::from_pointee(inner.log.reader()),
@@ -268,12 +268,12 @@ impl ReplicaLog {
         self.reader.load().log_start()
     }
 
-    /// The aborted transactions; complete up to the high watermark as it was before this call.
+    /// Returns the aborted transactions. The list is complete up to any high watermark read before this call.
     pub(crate) fn aborted(&self) -> Arc<Vec<Aborted>> {
         self.aborted.load_full()
     }
 
-    /// Notes whether readers have to wait for a round of compaction.
+    /// Updates the flag that blocks reads until a compaction round has finished.
     pub(crate) fn note_outdated(&self, inner: &Inner) {
         self.is_outdated.store(inner.compaction.is_behind(), Ordering::Release);
     }
@@ -295,7 +295,7 @@ impl ReplicaLog {
         let inner = self.lock();
         let (end, stable) = (inner.end(), inner.stable());
         if !Arc::ptr_eq(&self.aborted.load(), inner.transactions.aborted()) {
-            // Before the records are shown that it is about.
+            // Publish the aborted transactions before their records become readable.
             self.aborted.store(inner.transactions.aborted().clone());
         }
         let (term, index) = inner.applied.map_or((0, 0), |applied| (applied.leader_id.term, applied.index));
@@ -331,7 +331,7 @@ impl ReplicaLog {
         locked(&self.durable).clone()
     }
 
-    /// Records that a state is on disk, with all segments that it names.
+    /// Records that a manifest and all the segments that it references are on disk.
     pub(crate) fn set_durable(&self, manifest: Arc<Manifest>) {
         let mut durable = locked(&self.durable);
         let before = durable.as_ref().and_then(|before| before.last);
@@ -342,7 +342,8 @@ impl ReplicaLog {
         *durable = Some(manifest);
     }
 
-    /// Records the state file of a checkpoint. Returns the files that the two kept checkpoints name.
+    /// Records the state file of a new checkpoint. Returns the state files that the two retained checkpoints
+    /// reference.
     pub(crate) fn note_state_file(&self, newest: (u64, u64)) -> Vec<(u64, u64)> {
         let mut files = locked(&self.state_files);
         files.retain(|(index, _)| *index != newest.0);
@@ -363,16 +364,16 @@ impl ReplicaLog {
         self.publish();
     }
 
-    /// True if a snapshot replaced the files that `reader` uses; waits for a running installation. Errors of
-    /// such a reader do not mean damage.
+    /// Returns true if a snapshot replaced the files that `reader` uses. Waits for an installation in
+    /// progress. Errors from such a reader do not indicate corruption.
     pub(crate) async fn is_replaced(&self, reader: &Arc<LogReader>) -> bool {
         let _files = self.files.lock().await;
         !Arc::ptr_eq(reader, &self.reader())
     }
 
-    /// Releases records that the group has already removed, before this replica applies the entry that says
-    /// so. That entry then has no effect, because the log start never goes back. The next flush deletes the
-    /// files.
+    /// Advances the log start offset to the leader's before this replica has applied the corresponding entry.
+    /// That entry then has no effect, because the log start offset never decreases. The next flush deletes
+    /// the files.
     pub(crate) fn give_up_below(&self, log_start: Offset) -> io::Result<()> {
         let mut inner = self.lock();
         if inner.partial.is_none() && log_start > inner.log.log_start() {
@@ -388,8 +389,9 @@ impl ReplicaLog {
         self.seams.fatal.stop(reason);
     }
 
-    /// Fails once the broker must stop. After a failed sync, nothing may be built on the affected files: the
-    /// next sync of the same file would succeed, although its data would be lost in a power failure (I3).
+    /// Fails if the broker is stopping after a fatal error. After a failed sync, nothing may rely on the
+    /// affected files: the next sync of the same file would succeed, although its data would be lost in a
+    /// power failure (I3).
     pub(crate) fn may_go_on(&self) -> io::Result<()> {
         match self.seams.fatal.reason() {
             None => Ok(()),
@@ -400,7 +402,7 @@ impl ReplicaLog {
     }
 }
 
-/// Reports the batches in the log from an offset on to the probe, as a reader would get them.
+/// Reports the batches from offset `from` onward to the probe, as a consumer would read them.
 pub(crate) fn tell_stored(probe: &ReplicaProbe, log: &PartitionLog, from: Offset, read_back: bool) {
     let end = log.next_offset();
     if !probe.listens() || from >= end {

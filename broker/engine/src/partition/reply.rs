@@ -9,14 +9,14 @@ use wire::ids::Offset;
 /// The outcome of one batch in a committed entry. The same on every replica (I8).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum BatchOutcome {
-    /// Stored.
+    /// The batch was appended.
     Appended {
         /// Offset of the first record.
         base_offset: Offset,
     },
-    /// An earlier attempt stored it; nothing was stored now.
+    /// An earlier attempt already appended the batch, so it was not appended again.
     Duplicate {
-        /// Offset of the first record, assigned then.
+        /// Offset that the first record got in the earlier attempt.
         base_offset: Offset,
     },
     /// Not stored: the producer's sequence has a gap.
@@ -28,15 +28,15 @@ pub enum BatchOutcome {
     },
     /// Not stored: a newer instance of the producer has already written here.
     Fenced {
-        /// The newest known epoch.
+        /// The producer's latest known epoch.
         current: u16,
     },
-    /// Not stored: the batch is in the middle of a sequence, but the partition does not know the producer
-    /// (any more).
+    /// Not stored: the batch has a non-zero sequence number, but the producer is unknown or has expired.
     UnknownProducer,
     /// Not stored: the bytes are not a valid record batch.
     Corrupt,
-    /// Not stored: its producer has no transaction open here, or writes beside one.
+    /// Not stored: the batch is transactional but its producer has no open transaction on this partition, or
+    /// it is non-transactional while one is open.
     NotInTransaction,
 }
 
@@ -54,7 +54,7 @@ impl BatchOutcome {
         }
     }
 
-    /// True if [`BatchOutcome::error`] gives errors of this code.
+    /// Returns true if [`BatchOutcome::error`] can produce this error code.
     #[must_use]
     pub fn is_refusal(code: ErrorCode) -> bool {
         use ErrorCode::{

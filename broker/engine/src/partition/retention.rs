@@ -1,5 +1,5 @@
-//! Proposes a new log start when the oldest segments may be deleted. Only the leader proposes, and every
-//! replica applies the entry.
+//! Retention: proposes a new log start offset when the oldest segments can be deleted. Only the leader
+//! proposes, and every replica applies the entry.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,16 +16,17 @@ use super::shared::Shared;
 use super::storage_gate::DiskRoom;
 use crate::raft::AgreedTime;
 
-/// Interval between checks.
+/// Interval between retention checks.
 const LOOK_EVERY: Duration = Duration::from_secs(10);
 /// Interval between checks while disk space is low.
 const LOOK_EVERY_WHEN_LOW: Duration = Duration::from_secs(1);
-/// Records that are done before the log start of one of the brokers' own topics moves.
+/// Minimum number of settled records before the log start of an internal topic advances, unless all its
+/// records are settled.
 const DONE_AT_ONCE: u64 = 10_000;
-/// Deadline for one proposal.
+/// Timeout for one proposal.
 const PROPOSE_WITHIN: Duration = Duration::from_secs(5);
 
-/// Runs until the scope stops.
+/// Enforces retention until `stop` is cancelled.
 pub(crate) async fn run(shared: Arc<Shared>, stop: CancellationToken) {
     loop {
         let pause = if shared.gate.room() == DiskRoom::Ample { LOOK_EVERY } else { LOOK_EVERY_WHEN_LOW };
@@ -38,24 +39,24 @@ pub(crate) async fn run(shared: Arc<Shared>, stop: CancellationToken) {
     }
 }
 
-/// The log start according to retention, if it differs from the present one.
+/// Returns the log start offset that retention requires, if it is above the current one.
 fn target(core: &Core, time: &AgreedTime) -> Option<Offset> {
     let mut inner = core.log.lock();
     if inner.log.estimate_times(time.now_ms(), time.noted_early()) {
-        // Makes the next flush save the estimated segment times; otherwise they would start anew with each
-        // restart.
+        // Make the next flush persist the estimated segment times. Otherwise every restart would reset them.
         inner.note_unflushed(0);
     }
     let name = core.topic_name.load();
     if is_own(&name) && **name != AUDIT {
         return done_target(inner.ledgers.floor(), (inner.log.log_start(), inner.log.next_offset()));
     }
-    // What belongs to an open transaction was shown to nobody yet.
+    // Never delete records of open transactions, because `read_committed` consumers have not seen them yet.
     let target = inner.log.retention_target(time.for_removal().ok());
     target.map(|target| target.min(inner.stable())).filter(|target| *target > inner.log.log_start())
 }
 
-/// Records that the brokers themselves work on go once every queue has done them, whatever their age.
+/// Returns the new log start offset of an internal work topic. Its records are deleted once every queue has
+/// settled them, regardless of age.
 fn done_target(floor: Option<u64>, (log_start, end): (Offset, Offset)) -> Option<Offset> {
     let floor = floor.map(Offset).filter(|floor| *floor > log_start)?;
     let is_worth_it = floor.0 - log_start.0 >= DONE_AT_ONCE || floor >= end;
@@ -64,8 +65,8 @@ fn done_target(floor: Option<u64>, (log_start, end): (Offset, Offset)) -> Option
 
 async fn look(replica: &Replica) {
     let core = replica.core();
-    // While the time is in doubt, nothing is removed because of its age, and health reports that. Limits on
-    // size need no clock.
+    // While cluster time is uncertain, nothing is removed based on age, and the health check reports that.
+    // Size limits do not depend on the clock.
     let time = core.groups.peers().time();
     let Some(log_start) = target(core, &time) else { return };
     replica.report_lost_records(log_start).await;

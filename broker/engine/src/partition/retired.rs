@@ -1,10 +1,10 @@
-//! Replicas that will never run again but still have files.
+//! Cleanup of retired replicas, which will never run again but still have files on disk.
 //!
-//! The WAL forgets such a replica at once. Its files stay until the metadata image permits their removal, and
-//! the broker may restart before that. So a note is written next to them before the WAL forgets the replica;
-//! it tells the next start whose files they are.
+//! A retired replica is deleted from the WAL immediately. Its files are kept until the metadata image permits
+//! their removal, and the broker may restart before that. A marker file is therefore written next to them
+//! first, so that the next start can identify their owner.
 //!
-//! **Invariant (I11):** nothing is removed unless the image names it; files without a note are left alone.
+//! **Invariant (I11):** nothing is removed unless the image names it. Files without a marker are left alone.
 
 use std::path::Path;
 
@@ -16,12 +16,12 @@ use super::shared::{Retired, Shared};
 use crate::metadata::image::MetadataImage;
 use crate::raft::GroupError;
 
-/// Deletes a replica from the WAL for good. [`remove_files`] deletes its files later.
+/// Permanently deletes a replica from the WAL. [`remove_files`] deletes its files later.
 pub(crate) async fn retire(shared: &Shared, old: Retired) -> Result<(), GroupError> {
     let (disk, root) = (shared.seams.disk.clone(), shared.root.clone());
     if let Err(error) = shared.seams.io.run(move || write_note(disk.as_ref(), &root, old)).await {
         shared.seams.fatal.stop_on_failed_sync(&error);
-        // Continues even if the disk is too full for the note, because the deletion frees space.
+        // Continue even if the disk is too full for the marker file, because the deletion frees space.
         tracing::warn!(raft_group = %old.group, %error, "failed to write marker for retired replica, a restart would leave its files behind");
     }
     shared.groups.delete(old.group, old.replica).await?;
@@ -30,7 +30,7 @@ pub(crate) async fn retire(shared: &Shared, old: Retired) -> Result<(), GroupErr
     Ok(())
 }
 
-/// Removes files if the image permits it.
+/// Removes the files of the retired replicas that the image allows to be removed.
 pub(crate) async fn remove_files(shared: &Shared, image: &MetadataImage) {
     let is_free = |old: &Retired| image.may_remove(old.topic, old.group, old.replica);
     let gone: Vec<Retired> = locked(&shared.retired).extract_if(.., |old| is_free(old)).collect();
@@ -53,7 +53,7 @@ pub(crate) async fn find_retired(shared: &Shared) {
     let (disk, root) = (shared.seams.disk.clone(), shared.root.clone());
     match shared.seams.io.run(move || notes(disk.as_ref(), &root)).await {
         Ok(mut noted) => {
-            // Replicas that the WAL still knows were not retired.
+            // A replica that is still in the WAL was not actually retired.
             let recovered = locked(&shared.recovered).clone();
             noted
                 .retain(|old| recovered.get(&old.group.0).is_none_or(|known| known.replica != old.replica.0));

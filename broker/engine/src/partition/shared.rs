@@ -1,4 +1,4 @@
-//! What the tasks of this module share: the open replicas, and common resources.
+//! State shared by the partition manager's background tasks: the open replicas and broker-wide resources.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -23,46 +23,47 @@ use crate::metadata::Metadata;
 use crate::raft::Groups;
 use crate::runtime::{Seams, Tasks, memory_limit, open_files_max};
 
-/// Upper and lower limit for the size of all proposers' requests on this broker. The lower one is two of the
-/// largest messages.
+/// Upper and lower bound for the total size of pending produce requests on this broker. The lower bound fits
+/// two maximum-size messages.
 const BROKER_BYTES_MAX: usize = 256 << 20;
 const BROKER_BYTES_MIN: usize = 32 << 20;
 /// Index size of a full segment that is open for reading, and the limits for the number of open segments.
 const SEGMENT_INDEX_BYTES: usize = 2 << 20;
 const SEGMENTS_OPEN_MAX: usize = 256;
 const SEGMENTS_OPEN_MIN: usize = 16;
-/// Maximum size of the recent batches that one partition keeps in memory: more than consumers at its end
-/// usually lag behind.
+/// Maximum size of the recent batches that one partition caches in memory. Larger than the usual lag of a
+/// tailing consumer.
 const TAIL_BYTES_MAX: usize = 4 << 20;
-/// Replicas that are asked at once to write something: more than wait for a majority that is about to be missed.
+/// Maximum number of concurrent maintenance writes. High enough that replicas stuck on a not yet detected
+/// loss of majority do not block the rest.
 const ASKED_AT_ONCE: usize = 256;
 
-/// What the partitions of a broker need to run.
+/// Dependencies and configuration for starting the partition manager.
 pub struct PartitionsArgs {
-    /// Disk, clock, tasks.
+    /// Injected dependencies, such as the disk, the clock and the task spawner.
     pub seams: Seams,
     /// The shared WAL.
     pub wal: Wal,
-    /// What recovery found, by group; the metadata group is ignored.
+    /// Groups found by WAL recovery, by group id. The metadata group is ignored.
     pub recovered: BTreeMap<u64, RecoveredGroup>,
     /// Raft groups and peers.
     pub groups: Groups,
     /// The metadata group.
     pub metadata: Metadata,
-    /// This broker.
+    /// This broker's id.
     pub broker: BrokerId,
     /// Storage settings.
     pub storage: StorageConfig,
     /// Settings for in-sync replicas.
     pub replica: ReplicaConfig,
-    /// Memory for the newest records of all partitions. Unit: bytes. 0 means a tenth of what the broker may
-    /// use.
+    /// Memory in bytes for caching the newest records of all partitions. 0 means a tenth of the broker's
+    /// memory limit.
     pub tail_cache_bytes: u64,
     /// The data directory.
     pub root: PathBuf,
 }
 
-/// What the tasks of this module share.
+/// State shared by the partition manager's background tasks.
 pub(crate) struct Shared {
     args: PartitionsArgs,
     pub(super) tasks: Tasks,
@@ -70,30 +71,30 @@ pub(crate) struct Shared {
     pub(super) broker_room: Arc<Semaphore>,
     pub(super) copy_pace: Arc<CopyPace>,
     pub(super) cache: SegmentCache,
-    /// Memory for the newest records of all partitions.
+    /// Memory budget for caching the newest records of all partitions.
     pub(super) tail_budget: TailBudget,
     /// Segment data that is stored in WAL files.
     pub(super) wal_usage: WalUsage,
     pub(super) table: Table,
     pub(crate) recovered: Mutex<BTreeMap<u64, RecoveredGroup>>,
-    /// Replicas that the WAL has forgotten but that still have files.
+    /// Replicas that were deleted from the WAL but still have files on disk.
     pub(crate) retired: Mutex<Vec<Retired>>,
     /// Why a replica could not be opened, for operators.
     pub(crate) failures: Mutex<BTreeMap<RaftGroupId, String>>,
-    /// Set once the image has all that was decided before this broker started.
+    /// Set once the image contains everything that was committed before this broker started.
     pub(super) is_current: OnceCell<()>,
     pub(super) leadership: Notify,
     /// Groups whose leadership may have changed since the last report.
     leaders: Mutex<BTreeSet<RaftGroupId>>,
-    /// Notified when stored records of a replica turn out to be damaged.
+    /// Notified when a replica's stored records turn out to be corrupt.
     pub(super) damaged: Arc<Notify>,
-    /// Notified when a round of compaction is ordered.
+    /// Notified when a compaction round is requested.
     pub(super) compact: Arc<Notify>,
     /// Bytes applied since the last flush.
     pub(super) dirty: Arc<AtomicU64>,
-    /// When the last flush ended that had something to write.
+    /// When the last non-empty flush finished.
     pub(crate) flushed: Mutex<Option<Instant>>,
-    /// False if the filesystem has no hard links.
+    /// False if the filesystem does not support hard links.
     has_links: AtomicBool,
     /// True once every replica of the first image has been opened or has failed to open.
     pub(super) ready: watch::Sender<bool>,
@@ -150,13 +151,13 @@ impl Shared {
         }
     }
 
-    /// Why this broker takes no records, or not those of every partition; `None` if it takes them.
+    /// Returns why this broker rejects records for some or all partitions, or `None` if it accepts them.
     pub(crate) fn refusal(&self) -> Option<String> {
         let why = "the write-ahead log cannot allocate more files, and all existing files are in use";
         self.gate.trouble().or_else(|| self.log_is_full().then(|| why.to_owned()))
     }
 
-    /// True if the write-ahead log has no room, and gets none.
+    /// Returns true if the write-ahead log is full and cannot grow.
     pub(crate) fn log_is_full(&self) -> bool {
         let room = self.wal.budget();
         room.is_cut() && room.available() == 0
@@ -165,7 +166,7 @@ impl Shared {
     /// Log settings that do not depend on a topic.
     pub(crate) fn log_base(&self) -> LogConfig {
         let storage = &self.storage;
-        // Segments can leave data in WAL files only if it is durable there.
+        // Segments can reference data in WAL files only if it is durable there.
         let is_lent = storage.fsync && self.has_links.load(Ordering::Relaxed);
         let write_once_bytes = if is_lent { storage.write_once_bytes } else { u64::MAX };
         LogConfig {
@@ -182,8 +183,8 @@ impl Shared {
         isr::limits(&self.replica)
     }
 
-    /// Asks every replica that leads here, many at a time. One without a majority can write nothing: it is left out, or it would
-    /// hold up the others.
+    /// Runs `task` concurrently for every local leader replica. Leaders without a majority are skipped,
+    /// because they cannot commit and would delay the others.
     pub(crate) async fn ask_leaders<F>(&self, ask: impl Fn(Arc<Replica>) -> F)
     where
         F: Future<Output = ()>,
@@ -225,12 +226,12 @@ impl Shared {
         *self.ready.borrow()
     }
 
-    /// True until [`Shared::close`].
+    /// Returns true until the replica is closed by [`SharedContext::close`].
     pub(crate) fn is_open(&self, replica: &Arc<Replica>) -> bool {
         self.table.of_group(replica.group()).is_some_and(|open| Arc::ptr_eq(&open, replica))
     }
 
-    /// Finds out whether the filesystem has hard links. Without them segments cannot share files with the
+    /// Detects whether the filesystem supports hard links. Without them, segments cannot share files with the
     /// WAL.
     pub(super) async fn learn_links(&self) {
         let (disk, root) = (self.seams.disk.clone(), self.root.clone());
@@ -255,7 +256,7 @@ impl Shared {
         self.gate.watch(&self.tasks);
     }
 
-    /// Every replica of the first image has been opened or has failed to open.
+    /// Signals that every replica of the first image has been opened or has failed to open.
     pub(crate) fn note_ready(&self) {
         self.ready.send_if_modified(|ready| !std::mem::replace(ready, true));
     }

@@ -1,9 +1,9 @@
-//! Builds a lagging or new replica from a peer's segments.
+//! Snapshot transfer: builds a lagging or new replica from the leader's segments.
 //!
-//! The leader offers a manifest with the same content as a state file. The replica pulls the segments that it
-//! lacks into `incoming/` next to its own, in ranges over the bulk connection, and checks the length and
-//! CRC-32C of each. An interrupted transfer continues where it stopped, because complete segments and written
-//! ranges are kept. Only a complete set is installed.
+//! The leader offers a manifest with the same content as a state file. The replica pulls the missing segments
+//! into its `incoming/` directory, in ranges over the bulk connection, and verifies the length and CRC-32C of
+//! each. An interrupted transfer resumes where it stopped, because complete segments and written ranges are
+//! kept. Only a complete set is installed.
 //!
 //! A segment that fails its check on the leader too cannot be copied. The leader rejects requests for it, so
 //! that retries transfer nothing while no replica with an intact copy leads.
@@ -30,17 +30,17 @@ use super::storage_wait::StorageWait;
 use crate::metadata::{Metadata, level};
 use crate::raft::{RANGE_MAX, RangePuller, SnapshotExchange, SnapshotMeta, Untyped};
 
-/// A range of one segment.
+/// A request for a byte range of one segment.
 ///
 /// | offset | size | field, little endian |
 /// |---|---|---|
-/// | 0 | 8 | first offset of the segment |
-/// | 8 | 8 | position in its log file |
-/// | 16 | 4 | requested bytes; 0 asks the replica to check its whole segment, because the received copy failed the check |
-/// | 20 | 4 | its generation, if that is not 0 |
+/// | 0 | 8 | base offset of the segment |
+/// | 8 | 8 | position in the segment's log file |
+/// | 16 | 4 | requested bytes; 0 asks the source to verify its whole segment, because the received copy was corrupt |
+/// | 20 | 4 | generation of the segment, omitted if 0 |
 ///
-/// From a replica on its way in that has no room for the copy, [`NO_SEGMENT`] and its id come first. Earlier builds know no such
-/// segment, and refuse that without harm.
+/// A learner without disk space for the copy sends [`NO_SEGMENT`] as the base offset and its replica id as
+/// the position. Older builds harmlessly reject this as an unknown segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Range {
     base: Offset,
@@ -49,7 +49,7 @@ struct Range {
     generation: u32,
 }
 
-/// No segment begins there.
+/// Sentinel base offset that no real segment has.
 const NO_SEGMENT: Offset = Offset(u64::MAX);
 
 /// How long the leader rejects requests for a corrupt segment. Then it allows one more attempt, because the
@@ -85,7 +85,7 @@ impl Range {
     }
 }
 
-/// Transfers snapshots from and to one replica.
+/// Sends and receives snapshots for one replica.
 #[derive(Debug)]
 pub(crate) struct ReplicaSnapshots {
     log: Arc<ReplicaLog>,
@@ -110,7 +110,7 @@ impl ReplicaSnapshots {
 }
 
 impl ReplicaSnapshots {
-    /// True until the replica has all and takes its place in the partition.
+    /// Returns true while this replica is still being added to the partition.
     fn is_newcomer(&self) -> bool {
         let image = self.metadata.image();
         let adding = image.group(self.log.group()).and_then(|(_, partition)| partition.adding);
@@ -149,7 +149,8 @@ impl SnapshotExchange for ReplicaSnapshots {
             }
             let room = make_room(&log, &io, (&storage_wait, is_newcomer), &manifest).await;
             if is_newcomer && room.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::StorageFull) {
-                // The leader may send the replica elsewhere. Its answer does not matter here.
+                // Report the full disk so that the leader can reassign the replica. The response is
+                // irrelevant.
                 let says = Range { base: NO_SEGMENT, position: log.seams.identity.replica.0, length: 0, generation: 0 };
                 drop(pull.pull(says.encode()).await);
             }
@@ -199,9 +200,9 @@ impl SnapshotExchange for ReplicaSnapshots {
     }
 }
 
-/// Reserves space for the missing segments, or fails. Without any, first releases records that the leader has already
-/// removed. They may be what fills the disk, and no entry will release them here: the entries before the
-/// snapshot are not sent any more.
+/// Reserves disk space for the missing segments. On failure, drops the records that the leader has already
+/// deleted before returning the error. They may be what fills the disk, and no entry will delete them
+/// locally, because entries before the snapshot are no longer sent.
 async fn make_room(
     log: &Arc<ReplicaLog>,
     io: &Io,
@@ -209,7 +210,8 @@ async fn make_room(
     manifest: &Manifest,
 ) -> io::Result<CopyRoom> {
     let (disk, dir, reader) = (log.seams.disk.clone(), log.seams.identity.dir.clone(), log.reader());
-    // What is held is not collected: the same offsets may have had other bytes in an earlier offer.
+    // Discard pulled files for segments that the log already has, because an earlier offer may have had
+    // different bytes at the same offsets.
     let offered: Vec<_> = manifest.state.segments.iter().filter(|one| !reader.holds(one)).copied().collect();
     let collected =
         io.run(move || keep_collected(disk.as_ref(), &dir, &offered)).await.map_err(io::Error::other)?;
@@ -222,7 +224,7 @@ async fn make_room(
     room
 }
 
-/// Pulls the missing part of one segment and checks the whole.
+/// Pulls the missing part of one segment and verifies the complete segment.
 async fn pull_segment(
     log: &Arc<ReplicaLog>,
     io: &Io,
@@ -255,16 +257,16 @@ async fn pull_segment(
     let writer = Arc::into_inner(writer).ok_or_else(|| io::Error::other("a range is still being written"))?;
     let finished = io.run(move || writer.finish(&segment)).await;
     if let Err(LogError::Corrupt { .. }) = &finished {
-        // The peer may not know that its copy is damaged and would keep offering it. The answer does not
-        // matter here.
+        // Ask the peer to verify its copy. It may not know that the copy is corrupt and would keep offering
+        // it. The response is irrelevant.
         drop(pull.pull(Range { base: segment.base, position: 0, length: 0, generation: 0 }.encode()).await);
     }
     finished.map_err(|error| stored(log, error))
 }
 
-/// A failed write or sync stops the broker: the content of the files is unknown, and a later successful sync
-/// proves nothing (I3). Shortages and invalid data from the peer do not stop it: the leader will offer the
-/// snapshot again.
+/// Converts a storage error, and stops the broker if a write or sync failed: the file contents are then
+/// unknown, and a later successful sync proves nothing (I3). Resource exhaustion and invalid data from the
+/// peer are not fatal, because the leader will offer the snapshot again.
 fn stored(log: &ReplicaLog, error: LogError) -> io::Error {
     if let LogError::Disk(cause) = &error
         && is_failure(cause)
@@ -274,7 +276,8 @@ fn stored(log: &ReplicaLog, error: LogError) -> io::Error {
     io::Error::other(error)
 }
 
-/// Files that are gone went with their replica, which may be given up while it still pulls. No log has them yet.
+/// Returns true if a disk error must stop the broker. Missing files are not fatal: the replica may have been
+/// retired during the transfer, and no log uses those files yet.
 fn is_failure(cause: &DiskError) -> bool {
     !cause.is_shortage() && !matches!(cause, DiskError::NotFound { .. })
 }
@@ -293,7 +296,7 @@ fn open_writer(
     let writer = SegmentWriter::open(disk, dir, segment.base)?;
     let collected = writer.collected()?;
     if collected > segment.len || segment.generation > 0 && collected < segment.len {
-        // The file is a leftover of another manifest, or may be, so it is pulled again.
+        // The file may be left over from another manifest, so pull it again from the start.
         return Ok(Some((writer, 0)));
     }
     Ok(Some((writer, collected)))

@@ -1,4 +1,4 @@
-//! How a partition is doing by the word of its leader, which alone knows how far the other replicas are.
+//! Partition health as measured by the leader, which is the only replica that knows the followers' progress.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -6,25 +6,26 @@ use wire::ids::ReplicaId;
 
 use super::isr::VoterProgress;
 
-/// How a partition is doing, as its leader measured last.
+/// Replication health of a partition, as last measured by its leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Standing {
     /// All replicas are in sync.
     Whole,
     /// Some replicas are not in sync.
     Behind,
-    /// It has just begun to lead, or has not heard of every replica yet, or does not lead.
+    /// This replica is not the leader, was only just elected, or has not had a response from every replica
+    /// yet.
     Unknown,
-    /// Fewer replicas are in sync than `min_insync_replicas` demands: writes with acks=all are refused.
+    /// Fewer than `min_insync_replicas` replicas are in sync, so writes with `acks=all` are rejected.
     TooFew,
-    /// A majority of the replicas is gone: nothing can be committed.
+    /// A majority of the replicas is down, so nothing can be committed.
     NoMajority,
 }
 
 impl Standing {
     const ALL: [Self; 5] = [Self::Whole, Self::Behind, Self::Unknown, Self::TooFew, Self::NoMajority];
 
-    /// Its number among brokers, which never changes.
+    /// Returns the stable numeric code used in messages between brokers.
     #[must_use]
     pub fn number(self) -> u32 {
         match self {
@@ -36,13 +37,14 @@ impl Standing {
         }
     }
 
-    /// What a number means; one that only a newer broker knows says nothing.
+    /// Decodes a numeric code. Codes from newer brokers map to `Unknown`.
     #[must_use]
     pub fn from_number(number: u32) -> Self {
         Self::ALL.into_iter().find(|standing| standing.number() == number).unwrap_or(Self::Unknown)
     }
 
-    /// What the progress of its voters says of a partition, of which `in_sync` are in sync and `least` must be.
+    /// Derives the health from the voters' progress, the ISR size `in_sync` and the required minimum
+    /// `min_isr`.
     pub(crate) fn of(leader: ReplicaId, voters: &[VoterProgress], in_sync: usize, least: usize) -> Self {
         let there = voters.iter().filter(|voter| voter.alive || voter.replica == leader).count();
         let is_heard = |voter: &VoterProgress| voter.replica == leader || voter.matched.is_some();
@@ -60,11 +62,12 @@ impl Standing {
     }
 }
 
-/// The last measurement of a replica and the term that it was made in: what an earlier leadership found says nothing of this one.
+/// The last measured health and the term in which it was measured. A measurement from an earlier term is not
+/// valid for the current one.
 #[derive(Debug, Default)]
 pub(crate) struct Measured(AtomicU64);
 
-/// Bits that hold a [`Standing`].
+/// Number of low bits that hold the [`PartitionHealth`] code.
 const BITS: u32 = 3;
 const MASK: u64 = (1 << BITS) - 1;
 
@@ -73,7 +76,8 @@ impl Measured {
         self.0.store(term << BITS | u64::from(standing.number()), Ordering::Relaxed);
     }
 
-    /// What was found last, in whichever term: enough to know that there is nothing to look into.
+    /// Returns the last measurement regardless of term. Useful as a cheap check before reading the current
+    /// term.
     pub(crate) fn last(&self) -> Standing {
         Standing::from_number(u32::try_from(self.0.load(Ordering::Relaxed) & MASK).unwrap_or_default())
     }

@@ -1,4 +1,5 @@
-//! The state files of a replica: `state-<raft index>.snap` next to its segments, two at a time.
+//! Reads and writes a replica's state files, `state-<raft index>.snap` next to its segments. The two newest
+//! are kept.
 
 use std::path::{Path, PathBuf};
 
@@ -23,28 +24,29 @@ pub(crate) enum StateFileError {
     /// The file could not be written.
     #[error("failed to write state file")]
     Write(#[source] DiskError),
-    /// The file is not there or is damaged.
+    /// The file is missing or corrupt.
     #[error("failed to read state file {path}")]
     Read {
-        /// The file.
+        /// Path of the state file.
         path: PathBuf,
-        /// Why.
+        /// The underlying error.
         #[source]
         source: FrameError,
     },
     /// The content is intact but could not be decoded.
     #[error("failed to decode state file {path}")]
     Decode {
-        /// The file.
+        /// Path of the state file.
         path: PathBuf,
-        /// Why.
+        /// The underlying error.
         #[source]
         source: ManifestError,
     },
 }
 
 impl StateFileError {
-    /// True if the only cause is a shortage: the same call may succeed later.
+    /// Returns true if the error is due to exhausted disk space or file descriptors, so that a retry may
+    /// succeed.
     pub(crate) fn is_shortage(&self) -> bool {
         match self {
             Self::Segments(error) => error.is_shortage(),
@@ -77,8 +79,9 @@ pub(crate) fn read(disk: &dyn Disk, dir: &Path, index: u64) -> Result<Manifest, 
     Manifest::decode(&payload).map_err(|source| StateFileError::Decode { path, source })
 }
 
-/// Removes all state files except those that the two kept checkpoints name. If one cannot be removed, it
-/// takes a few kilobytes until the next flush.
+/// Removes all state files except those that the two retained checkpoints reference, and the compacted-away
+/// segments that neither needs. A state file that cannot be removed wastes a few kilobytes until the next
+/// flush.
 pub(crate) fn keep_two(log: &ReplicaLog, newest: &Manifest) {
     let kept = log.note_state_file((newest.last.map_or(0, |last| last.index), newest.replacements));
     let indexes: Vec<u64> = kept.iter().map(|(index, _)| *index).collect();

@@ -34,32 +34,33 @@ use crate::queue::decode_changes;
 use crate::raft::{SnapshotMeta, Types, Untyped};
 use crate::runtime::{ProbeEvent, causes};
 
-/// A producer is forgotten after this much silence, measured by the times in entries. Equal to the default
-/// retention, so that a producer is known for as long as its records exist.
+/// Idle time after which a producer expires, measured by entry timestamps. Equal to the default retention, so
+/// that a producer is known for as long as its records exist.
 pub(crate) const PRODUCER_EXPIRY_MS: i64 = 7 * 24 * 3600 * 1000;
-/// Silent producers are searched at every entry whose Raft index is a multiple of this, which is the same on
-/// every replica and after every restart.
+/// Idle producers are expired at every entry whose Raft index is a multiple of this value, which is
+/// deterministic across replicas and restarts.
 const EXPIRE_EVERY: u64 = 1024;
-/// Maximum number of entries applied before the high watermark moves and their proposers are answered. Limits
-/// the latency in a long run.
+/// Maximum number of entries applied before the high watermark advances and responses are sent. Bounds
+/// latency when many entries are applied in a row.
 const RUN_MAX: usize = 64;
 
-/// How long to wait until the local WAL has a committed entry on disk. If that takes longer, entries are
-/// written twice for a while.
+/// How long to wait for the local WAL to persist a committed entry. After a timeout, batches are written to
+/// both the WAL and the segment for `DOUBLE_WRITE_PERIOD`.
 const OWN_DISK_WITHIN: Duration = Duration::from_millis(500);
 const TWICE_FOR: Duration = Duration::from_secs(5);
 
 /// An entry's reply, and the channel to its proposer.
 type Reply = (ApplyResponder<Types>, PartitionReply);
 
-/// A partition's state machine, as openraft uses it.
+/// The openraft state machine of a partition.
 #[derive(Debug)]
 pub struct PartitionMachine {
     log: Arc<ReplicaLog>,
     wal: Wal,
     io: Io,
     storage_wait: StorageWait,
-    /// Entries are written twice until then, because this broker's disk was slow.
+    /// Set after the local disk was slow. Until this time, `apply` does not wait for the WAL and writes
+    /// batches to the segment as well.
     twice_until: Option<Instant>,
 }
 
@@ -68,9 +69,9 @@ impl PartitionMachine {
         Self { log, wal, io, storage_wait, twice_until: None }
     }
 
-    /// Where in the WAL the entry is, if the segment can refer to its batches there instead of writing them
-    /// again. A majority may have the entry on disk before this broker; then it waits briefly for its own
-    /// disk.
+    /// Returns the entry's location in the WAL, if the segment can reference its batches there instead of
+    /// writing them again. A majority may persist the entry before this broker does, in which case this waits
+    /// briefly for the local WAL.
     async fn place_of(&mut self, entry: &raft_store::Entry) -> Option<EntryPlace> {
         let EntryPayload::Normal(data) = &entry.payload else { return None };
         if !self.log.lock().log.wants_copy(data.body.len()) {
@@ -111,13 +112,13 @@ impl PartitionMachine {
             } else {
                 (Shortage::Room, "no disk space is left outside the reserve".to_owned())
             };
-            // The entries before it need not wait.
+            // Publish the entries applied so far, so that they do not wait for this one.
             self.publish(replies);
             self.storage_wait.pause(self.log.group(), (lack, &why), &mut waiting).await?;
         }
     }
 
-    /// Applies one entry; after a shortage, continues where it stopped.
+    /// Applies one entry. If an earlier attempt ran out of resources, resumes where that attempt stopped.
     fn apply_entry(
         &self,
         entry: &raft_store::Entry,
@@ -167,8 +168,8 @@ impl PartitionMachine {
         probe.note(|of| ProbeEvent::Applied { of, position, end: inner.log.next_offset().0 });
     }
 
-    /// Makes applied records readable, then answers their producers: a producer that reads right after its
-    /// answer finds its records.
+    /// Makes the applied records readable before responding to their producers, so that a producer can read
+    /// its own writes.
     fn publish(&self, replies: &mut Vec<Reply>) {
         self.log.publish();
         for (responder, reply) in replies.drain(..) {
@@ -176,8 +177,8 @@ impl PartitionMachine {
         }
     }
 
-    /// Stops the broker if an entry cannot be applied: a stopped replica can be repaired; a wrong one spreads
-    /// its errors.
+    /// Stops the broker when an entry cannot be applied. A stopped replica can be repaired, whereas a
+    /// diverged one would spread its errors.
     fn stop(&self, error: &dyn std::error::Error) -> io::Error {
         let why = causes(error);
         self.log.stop(&format!("failed to apply an entry of group {}: {why}", self.log.group()));
@@ -197,7 +198,7 @@ enum ApplyError {
 }
 
 impl ApplyError {
-    /// The shortage, if nothing else caused the error.
+    /// Returns the exhausted resource if that is the only cause of the error.
     fn lack(&self) -> Option<Shortage> {
         match self {
             Self::Log(error) if error.is_shortage() => Some(Shortage::of(error)),
@@ -271,7 +272,7 @@ fn apply_command(
         Command::Compact { time_ms, wanted, everywhere } => {
             let end = inner.log.next_offset();
             inner.compaction.order((wanted, everywhere), end, time_ms);
-            // No replica has their records any more.
+            // All replicas have compacted away the aborted records below this offset.
             inner.transactions.cut(inner.compaction.everywhere);
             Ok(PartitionReply::default())
         }
@@ -338,14 +339,13 @@ fn change_transaction(
     Ok(BatchOutcome::Appended { base_offset })
 }
 
-/// An append forgets producers whose last batch came in an entry before this time; `None` if it forgets
-/// nobody.
+/// Returns the cutoff time for the producers that an append expires, or `None` if it expires none.
 fn forgotten_before(silent: SilentProducers, index: u64, time_ms: i64) -> Option<i64> {
     let forgets = silent == SilentProducers::Forget && index.is_multiple_of(EXPIRE_EVERY);
     forgets.then(|| time_ms.saturating_sub(PRODUCER_EXPIRY_MS))
 }
 
-/// Where the WAL has the durable copy of an entry's body.
+/// Describes the durable copy of an entry body in the WAL.
 fn copy_of(place: &EntryPlace) -> DurableCopy {
     DurableCopy { file: place.file, path: place.path.clone(), offset: place.offset }
 }

@@ -10,19 +10,19 @@ use crate::raft::{GroupStatus, Role};
 pub struct ReplicaStatus {
     /// The topic.
     pub topic: TopicId,
-    /// The topic's name when the replica was opened.
+    /// The topic's name.
     pub topic_name: String,
     /// The partition.
     pub partition: PartitionIndex,
-    /// Its Raft group.
+    /// The partition's Raft group.
     pub group: RaftGroupId,
-    /// This replica.
+    /// This replica's id.
     pub replica: ReplicaId,
-    /// Its role in the group; `None` if the group has stopped.
+    /// This replica's Raft role; `None` if the group has stopped.
     pub role: Option<Role>,
     /// The leader, if this replica knows it.
     pub leader: Option<(ReplicaId, BrokerId)>,
-    /// Leader epoch that it follows.
+    /// The current leader epoch as known to this replica.
     pub leader_epoch: LeaderEpoch,
     /// First offset stored.
     pub log_start: Offset,
@@ -32,7 +32,7 @@ pub struct ReplicaStatus {
     pub size_bytes: u64,
     /// Number of segments.
     pub segments: usize,
-    /// On the leader: number of in-sync replicas as it sees them.
+    /// Number of in-sync replicas. Meaningful only on the leader.
     pub in_sync: usize,
     /// Raft index of the last applied entry.
     pub applied_index: u64,
@@ -45,7 +45,7 @@ pub struct ReplicaStatus {
 }
 
 impl Replica {
-    /// State of this replica now.
+    /// Returns the current state of this replica.
     #[must_use]
     pub fn status(&self) -> ReplicaStatus {
         let core = self.core();

@@ -1,15 +1,15 @@
-//! Keeps the disk from filling up: as free space shrinks towards and into a reserve, records are first
-//! refused and then no longer applied.
+//! Keeps the disk from filling up. As free space shrinks toward and into a reserve, the broker first rejects
+//! records and then stops applying them.
 //!
-//! | free, of the reserve | what happens |
+//! | free space | effect |
 //! |---|---|
-//! | less than twice the reserve | expired records and files of deleted topics are removed at once |
-//! | less than the reserve | leaders refuse produce requests and hand over to replicas on other brokers; followers continue, so that accepted records are replicated |
-//! | less than a quarter, at most 256 MiB | followers accept no more records |
-//! | less than an eighth | nothing is written to segments any more: entries wait in the WAL |
+//! | less than twice the reserve | expired records and files of deleted topics are removed immediately |
+//! | less than the reserve | leaders reject produce requests and transfer leadership; followers keep replicating accepted records |
+//! | less than a quarter of the reserve, at most 256 MiB | followers accept no more records |
+//! | less than an eighth of the reserve | nothing more is written to segments, and entries wait in the WAL |
 //!
-//! The last eighth is reserved for checkpoints, state files and votes. They are small, and without them no
-//! space can be freed.
+//! The last eighth is kept for checkpoints, state files and votes. They are small, and no space can be freed
+//! without them.
 
 use std::error::Error;
 use std::path::PathBuf;
@@ -24,34 +24,34 @@ use crate::runtime::{Tasks, open_files_max};
 /// Interval between queries of the free space. In between, applied bytes are subtracted.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-/// Appends up to this size are accepted even without space: they may be the ones that remove old records and
-/// so free some.
+/// Appends up to this size are accepted even on a full disk, because they may carry the command that deletes
+/// old records.
 const SMALL_BYTES: usize = 1 << 10;
 
 /// State of the free space on the data directory's filesystem.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum DiskRoom {
-    /// Enough.
+    /// There is enough free space.
     Ample,
-    /// Low: retention runs at once.
+    /// Space is low, so retention runs immediately.
     Low,
-    /// Too little: produce requests are refused, reads continue, and leaderships go to brokers that accept records.
+    /// Produce requests are rejected and leadership moves to other brokers. Reads are still served.
     Refusing,
-    /// Almost none: replicas here accept no more records.
+    /// The disk is almost full, so followers on this broker also stop accepting records.
     Critical,
 }
 
-/// Limits for free space. Produce requests are refused below the *smaller* of `reject_bytes` and
+/// Free space thresholds. Produce requests are rejected below the *smaller* of `reject_bytes` and
 /// `reject_percent` of the disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RoomMarks {
-    /// Produce requests are refused when fewer bytes are free.
+    /// Produce requests are rejected when fewer bytes are free.
     pub reject_bytes: u64,
-    /// Produce requests are refused when less than this percentage of the filesystem is free; 0..=100.
+    /// Produce requests are rejected when less than this percentage (0 to 100) of the filesystem is free.
     pub reject_percent: u64,
 }
 
-/// Followers accept no records when fewer bytes than this are free, whatever the configuration says.
+/// Upper bound of the critical threshold, below which followers accept no records.
 const CRITICAL_BYTES: u64 = 256 * 1024 * 1024;
 
 impl RoomMarks {
@@ -63,19 +63,20 @@ impl RoomMarks {
         CRITICAL_BYTES.min(self.reject(total) / 4)
     }
 
-    /// Bytes that replicas on their way in leave free: they never make a broker refuse records, nor keep it from taking them again.
+    /// Returns the bytes that copies for new replicas must leave free, so that they never cause or prolong
+    /// the rejection of produce requests.
     fn newcomers(&self, total: u64) -> u64 {
         let reject = self.reject(total);
         reject.saturating_add(reject / 8)
     }
 
-    /// Bytes that records may never use.
+    /// Returns the bytes that records may never use.
     fn last(&self, total: u64) -> u64 {
         self.critical(total) / 2
     }
 
-    /// The state for a given amount of free space. Retention is forced below twice the refusing limit. The
-    /// state improves only when the free space is a sixteenth above a limit, so that it does not alternate.
+    /// Classifies the free space. Retention is forced below twice the reject threshold. To prevent flapping,
+    /// the state improves only when the free space is a sixteenth above a threshold.
     #[must_use]
     pub fn judge(&self, space: Space, before: DiskRoom) -> DiskRoom {
         let reject = self.reject(space.total);
@@ -97,15 +98,15 @@ impl RoomMarks {
 /// The filesystem to watch.
 #[derive(Debug, Clone)]
 pub struct Volume {
-    /// Files.
+    /// Filesystem access.
     pub disk: Arc<dyn Disk>,
-    /// Runs calls of `disk` for async code.
+    /// Runs blocking `disk` calls for async code.
     pub io: Io,
     /// A path on the filesystem: the data directory.
     pub path: PathBuf,
 }
 
-/// The gate that every record passes before it is written to this disk; cheap to clone.
+/// Tracks free disk space and decides whether records may be written. Cheap to clone.
 #[derive(Debug, Clone, Default)]
 pub struct StorageGate(Arc<State>);
 
@@ -115,25 +116,26 @@ struct State {
     watched: OnceLock<(Volume, RoomMarks)>,
     /// Free space at the last query, minus what was applied since; `None` before the first query.
     space: Mutex<Option<Space>>,
-    /// Bytes that copies under way were promised and have not taken yet; changed under the lock of `space`.
+    /// Bytes reserved for snapshot transfers in progress and not yet written. Modified only while `space` is
+    /// locked.
     promised: AtomicU64,
     /// Number of replicas without disk space for their next entry.
     without_room: AtomicUsize,
-    /// Number of replicas without a descriptor for their next segment.
+    /// Number of replicas without a file descriptor for their next segment.
     without_descriptor: AtomicUsize,
 }
 
-/// What a replica lacks to store its next entry.
+/// The resource that a replica needs in order to store its next entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Shortage {
     /// Disk space, which all replicas share.
     Room,
-    /// A file descriptor. Replicas that already have theirs continue.
+    /// File descriptors. Replicas whose segment is already open are not affected.
     Descriptor,
 }
 
 impl Shortage {
-    /// The kind of shortage, determined from the disk error among its causes.
+    /// Determines the exhausted resource from the disk error in the error's source chain.
     pub(crate) fn of(shortage: &(dyn Error + 'static)) -> Self {
         let mut cause = Some(shortage);
         while let Some(error) = cause {
@@ -146,7 +148,7 @@ impl Shortage {
     }
 }
 
-/// Marks a replica that cannot store its next entry; dropped when it continues.
+/// Counts a replica as stalled on an exhausted resource until it is dropped.
 #[derive(Debug)]
 pub(crate) struct ShortageGuard(StorageGate, Shortage);
 
@@ -156,8 +158,8 @@ impl Drop for ShortageGuard {
     }
 }
 
-/// Room for the rest of a copy, given back when it is dropped. Copies that begin together get no more than there is, so none of them
-/// stops half way for want of what another one took.
+/// Disk space reserved for the rest of a snapshot transfer, released on drop. Concurrent transfers cannot
+/// reserve more than is available, so none of them stalls halfway because of another.
 #[derive(Debug)]
 pub(crate) struct CopyRoom {
     gate: StorageGate,
@@ -166,7 +168,8 @@ pub(crate) struct CopyRoom {
 }
 
 impl CopyRoom {
-    /// Takes room for the next part. False if records took it meanwhile.
+    /// Consumes space for the next chunk. Returns false if appended records have used up the space in the
+    /// meantime.
     pub(crate) fn take(&mut self, bytes: u64) -> bool {
         let taken = self.gate.take_above(self.mark, bytes);
         if taken {
@@ -189,13 +192,13 @@ impl Drop for CopyRoom {
 }
 
 impl StorageGate {
-    /// An open gate that watches no disk yet.
+    /// Creates a guard that watches no disk yet and accepts everything.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// The present state.
+    /// Returns the current disk space state.
     #[must_use]
     pub fn room(&self) -> DiskRoom {
         match self.0.room.load(Ordering::Relaxed) {
@@ -206,13 +209,14 @@ impl StorageGate {
         }
     }
 
-    /// True if produce requests are refused.
+    /// Returns true if produce requests are rejected.
     #[must_use]
     pub fn refuses(&self) -> bool {
         self.room() >= DiskRoom::Refusing
     }
 
-    /// What this broker cannot do for lack of space, as text; `None` if nothing.
+    /// Describes the current lack of disk space or file descriptors, or returns `None` if there is no
+    /// problem.
     #[must_use]
     pub fn trouble(&self) -> Option<String> {
         let waiting = |lack| self.count(lack).load(Ordering::Relaxed);
@@ -247,10 +251,10 @@ impl StorageGate {
         self.0.room.store(value, Ordering::Relaxed);
     }
 
-    /// Whether a follower can accept this many bytes of records from its leader.
+    /// Checks whether a follower can accept this many bytes of records from its leader.
     ///
     /// # Errors
-    /// Why not, for the leader's log.
+    /// The reason for the rejection, which the leader logs.
     pub(crate) fn admits(&self, bytes: usize) -> Result<(), String> {
         let is_short = self.room() == DiskRoom::Critical || self.0.without_room.load(Ordering::Relaxed) > 0;
         if bytes <= SMALL_BYTES || !is_short {
@@ -259,8 +263,8 @@ impl StorageGate {
         Err("the follower's disk is full".to_owned())
     }
 
-    /// Promises room to a copy of this size; `None` if there is not as much. A replica on its way in leaves the reserve alone, any other
-    /// one what followers leave free.
+    /// Reserves space for a snapshot transfer, or returns `None` if there is not enough. A new replica must
+    /// leave the whole reserve free, and an existing replica only the critical threshold.
     pub(crate) fn promise(&self, bytes: u64, is_newcomer: bool) -> Option<CopyRoom> {
         let mark = if is_newcomer { RoomMarks::newcomers } else { RoomMarks::critical };
         let space = locked(&self.0.space);
@@ -271,7 +275,7 @@ impl StorageGate {
         })
     }
 
-    /// Bytes that are left for replicas on their way in; `None` before the disk was asked.
+    /// Returns the bytes available to new replicas, or `None` before the first query of the disk.
     #[must_use]
     pub fn room_for_newcomers(&self) -> Option<u64> {
         let space = *locked(&self.0.space);
@@ -284,8 +288,7 @@ impl StorageGate {
         Some(space.free.saturating_sub(taken))
     }
 
-    /// Reserves space for records that are about to be applied. False if they would use space that records
-    /// may never use.
+    /// Accounts for records that are about to be applied. Returns false if they would use the hard reserve.
     pub(crate) fn take(&self, bytes: u64) -> bool {
         self.take_above(RoomMarks::last, bytes)
     }
@@ -312,7 +315,8 @@ impl StorageGate {
         ShortageGuard(self.clone(), lack)
     }
 
-    /// True if no partition may open its first segment, because others wait for a descriptor.
+    /// Returns true if replicas are waiting for a file descriptor. No partition may open its first segment
+    /// until they have one.
     pub(crate) fn lacks_descriptors(&self) -> bool {
         self.0.without_descriptor.load(Ordering::Relaxed) > 0
     }
@@ -324,9 +328,9 @@ impl StorageGate {
         }
     }
 
-    /// Sets the filesystem to watch. Until then there is space for everything.
+    /// Sets the filesystem to watch. Until this is called, all writes are allowed.
     pub fn guard(&self, volume: Volume, marks: RoomMarks) {
-        // A gate watches the same disk for as long as the broker runs.
+        // The watched volume never changes while the broker runs.
         let _ = self.0.watched.set((volume, marks));
     }
 
@@ -359,7 +363,7 @@ impl StorageGate {
         }
     }
 
-    /// Bytes of the whole disk, as it was last asked; `None` before the first time.
+    /// Returns the total size of the disk at the last query, or `None` before the first query.
     #[must_use]
     pub fn disk_bytes(&self) -> Option<u64> {
         locked(&self.0.space).map(|space| space.total)

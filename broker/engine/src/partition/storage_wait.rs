@@ -1,7 +1,8 @@
 //! Lets a replica wait for disk space and file descriptors instead of failing.
 //!
-//! A committed entry must be applied, and a full disk will have space again: records expire, topics are
-//! deleted, the disk grows. Until then the entry stays in the WAL, and the replica accepts no more entries.
+//! A committed entry must be applied, and a full disk eventually has space again: records expire, topics are
+//! deleted, or the disk is enlarged. Until then the entry stays in the WAL, and the replica accepts no more
+//! entries.
 
 use std::io;
 use std::sync::Arc;
@@ -16,7 +17,7 @@ use super::storage_gate::{CopyRoom, Shortage, ShortageGuard, StorageGate};
 /// Interval between attempts; there is no notification when space becomes available.
 const TRY_EVERY: Duration = Duration::from_millis(250);
 
-/// One replica's access to the broker's storage gate; cheap to clone.
+/// One replica's handle to the broker's [`DiskGuard`], with the ability to wait for space. Cheap to clone.
 #[derive(Debug, Clone)]
 pub(crate) struct StorageWait {
     gate: StorageGate,
@@ -26,11 +27,12 @@ pub(crate) struct StorageWait {
 
 #[derive(Debug, Default)]
 struct State {
-    /// While a replica is being opened it must not wait, because that would delay all other replicas.
+    /// False while the replica is being opened. It must not wait then, because that would delay all other
+    /// replicas.
     is_open: AtomicBool,
-    /// Opening the replica failed because of a shortage.
+    /// Opening the replica failed because a resource was exhausted.
     is_short: AtomicBool,
-    /// Opening was started again, this time without applying committed entries.
+    /// The open is being retried without applying committed entries.
     puts_off: AtomicBool,
     waits: AtomicBool,
 }
@@ -40,21 +42,22 @@ impl StorageWait {
         Self { gate, stop, state: Arc::default() }
     }
 
-    /// Ends the opening. From now on entries wait; until now, a shortage made the opening fail.
+    /// Marks the replica as open. From this point, resource exhaustion makes entries wait instead of failing
+    /// the open.
     pub(crate) fn opened(&self) {
         self.state.is_open.store(true, Ordering::Relaxed);
     }
 
-    /// True once after the opening failed because of a shortage: it should be retried without applying
-    /// entries.
+    /// Returns true, at most once, if the open failed because of resource exhaustion and should be retried
+    /// without applying entries.
     pub(crate) fn puts_off(&self) -> bool {
         self.state.is_short.load(Ordering::Relaxed) && !self.state.puts_off.swap(true, Ordering::Relaxed)
     }
 
-    /// Whether the replica can accept this many bytes of records from its leader.
+    /// Checks whether the replica can accept this many bytes of records from its leader.
     ///
     /// # Errors
-    /// Why not, for the leader's log.
+    /// The reason for the rejection, which the leader logs.
     pub(crate) fn admits(&self, bytes: usize) -> Result<(), String> {
         let is_opening = !self.state.is_open.load(Ordering::Relaxed);
         if self.waits() || (is_opening && self.state.puts_off.load(Ordering::Relaxed)) {
@@ -63,20 +66,20 @@ impl StorageWait {
         self.gate.admits(bytes)
     }
 
-    /// Reserves space for what is missing of a snapshot.
+    /// Reserves space for the missing segments of a snapshot.
     ///
     /// # Errors
-    /// `StorageFull` if there is not as much: it is offered again.
+    /// `StorageFull` if there is not enough space. The leader will offer the snapshot again.
     pub(crate) async fn room_for_copy(&self, bytes: u64, is_newcomer: bool) -> io::Result<CopyRoom> {
         self.gate.look().await;
         let why = || format!("not enough disk space for {bytes} bytes of missing segments");
         self.gate.promise(bytes, is_newcomer).ok_or_else(|| io::Error::new(io::ErrorKind::StorageFull, why()))
     }
 
-    /// Takes a part of that space.
+    /// Consumes part of a snapshot transfer's reservation.
     ///
     /// # Errors
-    /// `StorageFull` if records took it meanwhile: what was offered may have shrunk when it is offered again.
+    /// `StorageFull` if appended records have used up the space. The next snapshot offer may be smaller.
     pub(crate) async fn take_for_copy(&self, room: &mut CopyRoom, bytes: u64) -> io::Result<()> {
         if room.take(bytes) {
             return Ok(());
@@ -86,7 +89,7 @@ impl StorageWait {
         room.take(bytes).then_some(()).ok_or_else(|| io::Error::new(io::ErrorKind::StorageFull, why))
     }
 
-    /// Reserves space for this many bytes of records. False if there is none.
+    /// Allocates space for this many bytes of records. Returns false if there is not enough.
     pub(crate) async fn take(&self, bytes: u64) -> bool {
         if self.gate.take(bytes) {
             return true;
@@ -95,15 +98,16 @@ impl StorageWait {
         self.gate.take(bytes)
     }
 
-    /// True while an entry waits.
+    /// Returns true while an entry is waiting for disk space or a file descriptor.
     pub(crate) fn waits(&self) -> bool {
         self.state.waits.load(Ordering::Relaxed)
     }
 
-    /// Sleeps until the next attempt after a shortage. The caller keeps `waiting` until the entry is applied.
+    /// Sleeps until the next attempt after resource exhaustion. The caller keeps `stall_guard` until the
+    /// entry is applied.
     ///
     /// # Errors
-    /// If the replica is being opened or stopped: then it must not wait.
+    /// `StorageFull` if the replica is being opened or stopped, because it must not wait then.
     pub(crate) async fn pause(
         &self,
         group: RaftGroupId,
@@ -117,8 +121,8 @@ impl StorageWait {
         self.pause_midway(group, (lack, why), waiting).await
     }
 
-    /// Like [`StorageWait::pause`], but also waits while the replica is being opened, for work that must not
-    /// be started again.
+    /// Like [`DiskWaiter::wait_for_retry`], but also waits while the replica is being opened. For work that
+    /// cannot be restarted.
     ///
     /// # Errors
     /// `StorageFull` if the replica is being stopped.
@@ -144,7 +148,7 @@ fn given_up(why: &str) -> io::Error {
     io::Error::new(io::ErrorKind::StorageFull, why.to_owned())
 }
 
-/// Marks a replica that cannot store its next entry; dropped when it continues.
+/// Marks a replica as stalled until it is dropped.
 #[derive(Debug)]
 pub(crate) struct Waiting {
     state: Arc<State>,

@@ -13,7 +13,7 @@ use super::replica::Replica;
 /// Number of locks: enough that concurrent look-ups rarely need the same one.
 const SHARDS: usize = 64;
 
-/// An index by one of the two keys.
+/// A sharded map, used as an index by one of the two keys.
 #[derive(Debug)]
 struct Names<K, V>([RwLock<BTreeMap<K, V>>; SHARDS]);
 
@@ -97,7 +97,8 @@ impl Table {
     }
 }
 
-/// Topic ids are random, but partition numbers are not.
+/// Hashes a partition for shard selection. Topic ids are random, and adding the index spreads a topic's
+/// partitions over the shards.
 fn spread(topic: TopicId, partition: PartitionIndex) -> u64 {
     topic.0.as_u64_pair().1.wrapping_add(u64::from(partition.0))
 }

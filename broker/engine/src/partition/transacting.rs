@@ -1,4 +1,4 @@
-//! Transactions begin and end in a partition: entries of its log say so.
+//! Proposes the control entries that open and end transactions on a partition.
 
 use tokio::time::Instant;
 use wire::api_error::ApiError;
@@ -12,7 +12,8 @@ use super::transactions::{OpenHere, TransactionChange, TransactionEnd, encode_ch
 use crate::transaction::Identity;
 
 impl Replica {
-    /// True if the producer may write in its transaction of this number here, as far as this replica knows.
+    /// Returns true if, according to the local state, the producer's transaction `number` is open on this
+    /// partition.
     #[must_use]
     pub fn is_in_transaction(&self, by: Identity, number: u64) -> bool {
         self.core().log.lock().transactions.is_open(by, number)
@@ -24,17 +25,18 @@ impl Replica {
         !self.core().log.lock().transactions.is_empty()
     }
 
-    /// The transactions that are open here, by producer.
+    /// Returns the open transactions on this partition, by producer.
     #[must_use]
     pub fn open_transactions(&self) -> Vec<(ProducerId, OpenHere)> {
         let inner = self.core().log.lock();
         inner.transactions.open().map(|(id, open)| (id, *open)).collect()
     }
 
-    /// Lets a producer write in its transaction of this number.
+    /// Opens the producer's transaction `number` on this partition, which allows the producer to write to it.
     ///
     /// # Errors
-    /// `TransactionNotOpen` if it has ended; `NotLeader` is definite, with `OutcomeUnknown` it may still be opened.
+    /// `TransactionNotOpen` if the transaction has ended. `NotLeader` is definite. After `OutcomeUnknown` the
+    /// transaction may still be opened.
     pub async fn open_transaction(
         &self,
         by: Identity,
@@ -45,10 +47,10 @@ impl Replica {
         reply.iter().find_map(BatchOutcome::error).map_or(Ok(()), Err)
     }
 
-    /// Writes down how transactions ended.
+    /// Writes the commit or abort markers of ended transactions.
     ///
     /// # Errors
-    /// `NotLeader`, `OutcomeUnknown`. It may be repeated.
+    /// `NotLeader` or `OutcomeUnknown`. The call is idempotent and can be retried.
     pub async fn end_transactions(
         &self,
         ends: Vec<TransactionEnd>,

@@ -1,7 +1,9 @@
-//! What a partition knows of transactions: who may write in one, and which records readers never see.
+//! Transaction state of a partition: which producers have an open transaction, and which records were
+//! aborted.
 //!
-//! **Invariant:** a batch of a transaction is stored only between the entry that opens it here and the one that ends it. Both name its
-//! number, so that one which comes late does nothing.
+//! **Invariant:** a transactional batch is stored only between the entry that opens its transaction on this
+//! partition and the entry that ends it. Both entries carry the transaction number, so a delayed one has no
+//! effect.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,51 +17,52 @@ use wire::record::{ProducerStamp, marker};
 use super::reply::BatchOutcome;
 use crate::transaction::{Identity, Outcome};
 
-/// Kind of the envelope around the changes of an entry.
+/// Envelope kind of the transaction changes in a Raft entry.
 const CHANGES: u8 = 22;
-/// Kind of the envelopes in a state file.
+/// Envelope kind of the transaction state in a state file.
 const STORED: u8 = 23;
-/// Version of what is in them.
+/// Format version of both envelope payloads.
 const VERSION: u8 = 1;
-/// Transactions in one envelope.
+/// Maximum number of transactions in one envelope.
 const AT_ONCE: usize = 100_000;
-/// Nothing is on its way for so long that names a transaction which has ended. Unit: ms.
+/// How long an ended transaction is remembered. Longer than any request that refers to it can be in flight.
 const ENDED_FOR_MS: i64 = 2 * 3_600_000;
-/// Ends that are remembered at most.
+/// Maximum number of ended transactions that are remembered.
 const ENDED_MAX: usize = 1 << 16;
 
-/// A change of what a partition knows of transactions. Variants and fields are only ever appended: their order is the stored format.
+/// A change to a partition's transaction state. Only append variants and fields, because their order is the
+/// stored format.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TransactionChange {
-    /// The producer writes in this transaction from now on.
+    /// Opens a transaction, which allows its producer to write to the partition.
     Open {
         /// The producer.
         by: Identity,
-        /// Number of the transaction.
+        /// The transaction number.
         number: u64,
     },
-    /// The transaction ended.
+    /// Commits or aborts a transaction.
     End(TransactionEnd),
 }
 
-/// How a transaction ended. Field order is part of the stored format.
+/// The commit or abort of a transaction. Field order is part of the stored format.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TransactionEnd {
-    /// Its producer; who writes with an older epoch is fenced.
+    /// The transaction's producer. Writes with an older epoch are fenced.
     pub by: Identity,
-    /// Its number.
+    /// The transaction number.
     pub number: u64,
-    /// How it ended.
+    /// Whether the transaction was committed or aborted.
     pub outcome: Outcome,
-    /// The batch that says so to Kafka's clients.
+    /// The control batch (transaction marker) that Kafka clients read.
     pub marker: Vec<u8>,
 }
 
 impl TransactionEnd {
-    /// An end that is written down at this time. Unit: ms since 1970.
+    /// Creates a transaction end whose marker has the timestamp `time_ms`, in Unix milliseconds.
     ///
     /// # Errors
-    /// Never in practice.
+    /// Fails if the marker cannot be encoded, which does not happen in practice.
     pub fn new(by: Identity, number: u64, outcome: Outcome, time_ms: i64) -> Result<Self, ApiError> {
         let marker = marker(by.id, by.epoch, outcome == Outcome::Commit, time_ms)?;
         Ok(Self { by, number, outcome, marker: marker.into() })
@@ -77,13 +80,13 @@ pub(crate) fn decode_transaction_changes(bytes: &[u8]) -> Result<Vec<Transaction
 /// A transaction that is open in a partition. Field order is part of the stored format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OpenHere {
-    /// Its number.
+    /// The transaction number.
     pub number: u64,
-    /// Epoch of its producer.
+    /// The producer epoch.
     pub epoch: u16,
-    /// Offset of its first record here.
+    /// Offset of the transaction's first record in this partition, if it has one.
     pub first: Option<u64>,
-    /// Time of the entry that opened it. Unit: ms since 1970.
+    /// Time of the entry that opened the transaction, in Unix milliseconds.
     pub since_ms: i64,
 }
 
@@ -94,33 +97,33 @@ struct Ended {
     time_ms: i64,
 }
 
-/// Records of an aborted transaction. Field order is part of the stored format.
+/// The offset range of an aborted transaction. Field order is part of the stored format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Aborted {
-    /// Its producer.
+    /// The producer id.
     pub producer: ProducerId,
-    /// Its first record.
+    /// Offset of the transaction's first record.
     pub first: u64,
-    /// The marker behind its last one.
+    /// Offset of the abort marker, which follows the last record.
     pub last: u64,
-    /// Up to there everything was decided when it ended.
+    /// The last stable offset right after the abort.
     pub stable: u64,
 }
 
-/// What a partition knows of transactions.
+/// Transaction state of one partition.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Transactions {
-    /// By producer.
+    /// Open transactions, by producer id.
     open: BTreeMap<u64, OpenHere>,
-    /// The last one of each producer that ended lately.
+    /// The most recently ended transaction of each producer, by producer id.
     ended: BTreeMap<u64, Ended>,
-    /// The same by their times.
+    /// Index of `ended` by end time, for expiry.
     ended_at: BTreeSet<(i64, u64)>,
-    /// In the order of their ends.
+    /// Aborted transactions, ordered by marker offset.
     aborted: Arc<Vec<Aborted>>,
 }
 
-/// A piece of a state file. Field order is part of the stored format.
+/// One chunk of the transaction state in a state file. Field order is part of the stored format.
 #[derive(Default, Serialize, Deserialize)]
 struct Stored {
     open: Vec<(u64, OpenHere)>,
@@ -129,36 +132,37 @@ struct Stored {
 }
 
 impl Transactions {
-    /// True if there never was one.
+    /// Returns true if no open, recently ended or aborted transaction is recorded.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.open.is_empty() && self.ended.is_empty() && self.aborted.is_empty()
     }
 
-    /// True if a producer may write in its transaction of this number.
+    /// Returns true if the producer's transaction `number` is open with the same producer epoch.
     #[must_use]
     pub fn is_open(&self, by: Identity, number: u64) -> bool {
         self.open.get(&by.id.0).is_some_and(|open| open.epoch == by.epoch && open.number == number)
     }
 
-    /// The open ones, by producer.
+    /// Returns the open transactions, by producer.
     pub fn open(&self) -> impl Iterator<Item = (ProducerId, &OpenHere)> {
         self.open.iter().map(|(id, open)| (ProducerId(*id), open))
     }
 
-    /// Everything below is decided, if the log ends at `end`.
+    /// Returns the last stable offset, given the log end offset `end`.
     #[must_use]
     pub fn stable(&self, end: Offset) -> Offset {
         self.open.values().filter_map(|open| open.first).min().map_or(end, |first| end.min(Offset(first)))
     }
 
-    /// The aborted ones, in the order of their ends.
+    /// Returns the aborted transactions, ordered by marker offset.
     #[must_use]
     pub fn aborted(&self) -> &Arc<Vec<Aborted>> {
         &self.aborted
     }
 
-    /// Why a producer's batch must not be stored; `None` if it may be.
+    /// Checks a batch against the transaction state. Returns the rejection, or `None` if the batch may be
+    /// stored.
     #[must_use]
     pub fn refusal(&self, stamp: &ProducerStamp, is_transactional: bool) -> Option<BatchOutcome> {
         if let Some(ended) = self.ended.get(&stamp.id.0)
@@ -171,14 +175,15 @@ impl Transactions {
         (!may).then_some(BatchOutcome::NotInTransaction)
     }
 
-    /// Notes where a batch of an open transaction is stored.
+    /// Records the offset of a transactional batch if it is the first one of its transaction.
     pub fn note(&mut self, producer: ProducerId, offset: Offset) {
         if let Some(open) = self.open.get_mut(&producer.0) {
             open.first.get_or_insert(offset.0);
         }
     }
 
-    /// Lets a producer write in a transaction; false if that has ended, or another one of the producer is open.
+    /// Opens a transaction. Returns false if it has already ended or the producer has another open
+    /// transaction.
     pub fn begin(&mut self, by: Identity, number: u64, time_ms: i64) -> bool {
         let has_ended = self.ended.get(&by.id.0).is_some_and(|ended| ended.number >= number);
         let is_other = self.open.get(&by.id.0).is_some_and(|open| open.number != number);
@@ -190,14 +195,15 @@ impl Transactions {
         true
     }
 
-    /// The first record of a transaction that is open and has one.
+    /// Returns the first offset of the transaction that `end` refers to, if it is open and has records.
     #[must_use]
     pub fn first_of(&self, end: &TransactionEnd) -> Option<Offset> {
         let open = self.open.get(&end.by.id.0).filter(|open| open.number == end.number)?;
         open.first.map(Offset)
     }
 
-    /// Notes that a transaction ended; `marker` is where that stands, if it had records.
+    /// Records the end of a transaction. `marker` is the offset of its marker, if the transaction had
+    /// records.
     pub fn end(&mut self, end: &TransactionEnd, marker: Option<Offset>, time_ms: i64) {
         let (id, number, epoch) = (end.by.id.0, end.number, end.by.epoch);
         let first = self.first_of(end);
@@ -236,14 +242,14 @@ impl Transactions {
         }
     }
 
-    /// Forgets what was aborted below the start of the log.
+    /// Removes the aborted transactions that ended below `log_start`.
     pub fn cut(&mut self, log_start: Offset) {
         if self.aborted.first().is_some_and(|one| one.last < log_start.0) {
             Arc::make_mut(&mut self.aborted).retain(|one| one.last >= log_start.0);
         }
     }
 
-    /// For a state file.
+    /// Encodes the state for a state file.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let open: Vec<(u64, OpenHere)> = self.open.iter().map(|(id, one)| (*id, *one)).collect();
@@ -262,10 +268,10 @@ impl Transactions {
         out
     }
 
-    /// Reads what a state file has.
+    /// Decodes the state from a state file.
     ///
     /// # Errors
-    /// If it is damaged, or written by a newer version.
+    /// Fails if the data is corrupt or was written by a newer version.
     pub fn decode(mut bytes: &[u8]) -> Result<Self, CodecError> {
         let (mut found, mut aborted) = (Self::default(), Vec::new());
         while !bytes.is_empty() {
@@ -290,7 +296,7 @@ pub(crate) fn aborted_between(aborted: &[Aborted], from: Offset, upto: Offset) -
             found.push(*one);
         }
         if one.stable >= upto.0 {
-            // Whatever ended later had its first record behind that.
+            // Every transaction that ended later started at or after `upto`.
             break;
         }
     }

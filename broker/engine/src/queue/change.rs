@@ -1,62 +1,64 @@
-//! Changes of ledgers as they stand in an entry of a partition's log.
+//! Changes to the ack state of queues, as encoded in a partition's Raft log entries.
 //!
-//! Variants and fields are only ever appended: their order is the stored format, kept by golden bytes in the tests.
+//! Variants and fields may only be appended: their order is the storage format, which the tests pin with
+//! golden bytes.
 
 use raft_store::codec::{self, CodecError};
 use serde::{Deserialize, Serialize};
 
 use super::settings::QueueId;
 
-/// Kind of the envelope around the changes of an entry.
+/// Envelope kind of the ack changes in a log entry.
 const CHANGES: u8 = 20;
-/// Version of what is in it.
+/// Format version of the envelope's payload.
 const VERSION: u8 = 1;
 
-/// What is known of a record that was handed out and is not done.
+/// Retry state of a record that was delivered but is not acknowledged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Tried {
-    /// How often it was handed out.
+    /// Number of times the record was delivered.
     pub attempts: u32,
-    /// How often that came to nothing: its worker said so, or its lease ran out.
+    /// Number of deliveries that failed, because the worker reported a failure or the lease expired.
     pub failures: u32,
-    /// It waits until then. Unit: ms since 1970, by the brokers' time.
+    /// Earliest time of the next delivery, in cluster time (Unix milliseconds).
     pub due_ms: i64,
-    /// Its worker said that it never will succeed: nobody gets it again, and its dead letter is to be written.
+    /// True if a worker rejected the record permanently. It is not redelivered and must be dead-lettered.
     pub rejected: bool,
 }
 
-/// One change of a queue's ledger. Offsets are those of the partition.
+/// A change to a queue's ack state in one partition. Offsets refer to that partition.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Change {
-    /// The queue begins at this offset; one that has begun stays as it is.
+    /// Initializes the queue's ack state. Has no effect if the state already exists.
     Open {
-        /// A version of the metadata that has the queue.
+        /// A metadata version in which the queue exists.
         born: u64,
-        /// The first record for it.
+        /// Offset of the first record that the queue delivers.
         first: u64,
     },
-    /// These records are done: ranges from the first offset to the one behind the last.
+    /// Acknowledges these offset ranges, given as (inclusive start, exclusive end).
     Done(Vec<(u64, u64)>),
-    /// These records were tried and come again.
+    /// Stores the retry state of these delivered but unacknowledged records.
     PutBack(Vec<(u64, Tried)>),
-    /// Everything from this offset on is to do, whatever was done before, and nothing below it.
+    /// Resets the queue to this offset: all earlier records count as acknowledged, and all others as
+    /// unacknowledged.
     Seek(u64),
-    /// The queue is gone, or reads this topic no longer.
+    /// Removes the ack state because the queue was deleted or no longer reads this topic.
     Close,
 }
 
-/// The changes of one entry.
+/// Encodes the ack changes of one log entry.
 ///
 /// # Errors
-/// If they take more than 16 MiB.
+/// Fails if the encoded changes exceed 16 MiB.
 pub fn encode_changes(changes: &[(QueueId, Change)]) -> Result<Vec<u8>, CodecError> {
     codec::encode(CHANGES, VERSION, &changes)
 }
 
-/// Reads the changes of an entry.
+/// Decodes the ack changes of one log entry.
 ///
 /// # Errors
-/// If they are damaged, or written by a newer version.
+/// Fails if the bytes are corrupt or were written by a newer version.
 pub fn decode_changes(bytes: &[u8]) -> Result<Vec<(QueueId, Change)>, CodecError> {
     codec::open(bytes, CHANGES)?.of_version(VERSION)?.decode()
 }

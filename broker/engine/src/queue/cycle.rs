@@ -24,7 +24,7 @@ pub fn find_cycle<'a>(
     settings: &'a QueueSettings,
 ) -> Option<String> {
     let mut pending: VecDeque<&str> = outputs(settings).collect();
-    // Each topic that was reached, and the topic before it.
+    // Maps each visited topic to its predecessor in the search.
     let mut reached: BTreeMap<&str, Option<&str>> = pending.iter().map(|topic| (*topic, None)).collect();
     let others = queues.filter(|queue| queue.name.0 != name).map(|queue| &queue.settings);
     let mut unvisited: Vec<&QueueSettings> = others.filter(|other| outputs(other).next().is_some()).collect();

@@ -1,14 +1,14 @@
-//! Who works on which record of a partition: the memory of its leader for one queue.
+//! The queue dispatcher: the partition leader's in-memory delivery state for one queue.
 //!
 //! ```text
-//!            ┌───────────── put back ──────────────┐
+//!            ┌──────────────── nack ───────────────┐
 //!            ▼                                     │
-//! log ─► in line ─► ready ─► leased ─► leaving ─► done in the ledger
+//! log ─► blocked ─► ready ─► leased ─► completing ─► acknowledged in the ack state
 //!  (its key is busy)  ▲                   ▲
-//!               later ┘                   └─ given up: the dead letter is written
+//!             delayed ┘                   └─ dead-lettered: the dead letter is being written
 //! ```
 //!
-//! Times are those of the brokers, in ms since 1970.
+//! All times are cluster time, in Unix milliseconds.
 
 mod aside;
 
@@ -25,30 +25,33 @@ use super::line::Lines;
 use super::ranges::Ranges;
 use super::work::{Arrival, Cause, Dead, HandedOut, LeaseFault, Terms, Wanted};
 
-/// Records that one desk keeps track of. Where so many wait to come again, the queue reads no further.
+/// Maximum number of unacknowledged records that one dispatcher tracks. At the limit, the queue stops
+/// reading.
 const OPEN_MAX: usize = 100_000;
-/// The same for those that were never handed out and only wait for their time, which take far less memory.
+/// Maximum number of delayed records. The limit is higher because a record that was never delivered needs far
+/// less memory.
 const WAITING_MAX: usize = 4_000_000;
-/// Records whose last lease is remembered.
+/// Number of recently completed records whose final lease is remembered.
 const ENDINGS_MAX: usize = 4_096;
-/// Records that are ready before more are read.
+/// The dispatcher stops reading ahead while this many records are ready for delivery.
 const READY_ENOUGH: usize = 2_000;
-/// Marks the number of a lease of a keyed queue with one record of each key: the number is all that a later desk knows of a lease.
-/// Older brokers mark none.
+/// Flag bit in the lease number of a keyed queue, set if the lease covers at most one record per key. It is
+/// part of the number because a later dispatcher knows nothing else about the lease. Older brokers never set
+/// it.
 const ONE_OF_EACH_KEY: u64 = 1 << 31;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 enum Place {
     #[default]
     Ready,
-    /// Behind another record of its key, and not before this time.
+    /// Blocked by an earlier record with the same key, and not due before this time.
     InLine(i64),
     Later(i64),
     Leased {
         lease: u64,
         until_ms: i64,
     },
-    /// Its end is being written.
+    /// The record's acknowledgement or dead letter is being written.
     Leaving,
 }
 
@@ -63,13 +66,14 @@ struct Open {
     bytes: usize,
     record: Option<Arc<OwnedRecord>>,
     error: Option<Arc<str>>,
-    /// Its end was said before its turn in the line came, and may be noted already.
+    /// Whether the record was acknowledged before it reached the head of its key queue.
     end: End,
-    /// The lease that it had when one before it in the line came back.
+    /// The lease that was revoked when an earlier record with the same key was requeued.
     lost_lease: u64,
 }
 
-/// Whether a record in line has ended without its turn: its worker got it from an earlier desk.
+/// Progress of an acknowledgement for a record that is still blocked. Its worker received it from an earlier
+/// dispatcher.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 enum End {
     #[default]
@@ -96,48 +100,51 @@ impl Default for Open {
     }
 }
 
-/// The records of one partition that a queue has before it.
+/// Tracks the unacknowledged records of one queue in one partition and leases them to workers.
 #[derive(Debug)]
 pub struct Desk {
     terms: Terms,
-    /// Leases up to this one are those of earlier desks.
+    /// Lease numbers up to and including this one were issued by earlier dispatchers.
     first_lease: u64,
-    /// True if the queue was ever moved: a lease of an earlier desk may be from before that.
+    /// True if the queue has ever had a seek. A lease from an earlier dispatcher may then predate the seek.
     was_moved: bool,
     last_lease: u64,
-    /// The first offset that was not looked at.
+    /// The first offset that has not been read from the log.
     next: u64,
-    /// Records from `next` on that are done.
+    /// Acknowledged offsets at or above `next_offset`.
     done: Ranges,
-    /// Records from `next` on that were tried before this desk began.
+    /// Retry state of records at or above `next_offset` that earlier dispatchers delivered.
     tried: BTreeMap<u64, Tried>,
-    /// Records before `next` that are not done. Those that wait for their first attempt are only in `later`.
+    /// Unacknowledged records below `next_offset`. Delayed records that await their first delivery are only
+    /// in `delayed`.
     open: BTreeMap<u64, Open>,
     ready: BTreeSet<u64>,
     later: BTreeSet<(i64, u64)>,
-    /// Those of them that wait for a topic.
+    /// Offsets in `delayed` that are parked until a deleted topic is restored or purged, by topic.
     aside: BTreeMap<TopicId, Vec<u64>>,
     leased: BTreeSet<(i64, u64)>,
     lines: Lines,
     dead: Vec<Dead>,
-    /// Records that were removed from the log before they were done.
+    /// Number of records that were removed from the log before they were acknowledged.
     lost: u64,
     lost_ms: i64,
-    /// Records from `next` on whose end was said, by workers who got them from an earlier desk.
+    /// Offsets at or above `next_offset` that workers acknowledged with a lease from an earlier dispatcher.
     ended: BTreeSet<u64>,
-    /// Which lease the last records ended with, so that its holder can say so twice, and nobody else.
+    /// The final lease of each recently completed record, so that only its holder can repeat the
+    /// acknowledgement.
     endings: BTreeMap<u64, u64>,
-    /// The same in the order in which they ended.
+    /// The offsets in `final_leases`, in order of completion, for eviction.
     ended_last: VecDeque<u64>,
-    /// Records that wait for their first attempt and will not get one.
+    /// Delayed records that were cancelled before their first delivery.
     cancelled: BTreeSet<u64>,
-    /// Size of the records that are kept here.
+    /// Total size of the records cached in memory.
     held_bytes: usize,
 }
 
 impl Desk {
-    /// Goes on from a ledger in which everything is that earlier desks confirmed. `last_lease` is not below any lease that one
-    /// of them gave out: the leader's epoch stands in its upper half.
+    /// Creates a dispatcher from an ack state that includes everything that earlier dispatchers confirmed.
+    /// `last_lease` must be at least as high as every lease they issued; its upper 32 bits hold the leader
+    /// epoch.
     #[must_use]
     pub fn new(ledger: &Ledger, terms: Terms, last_lease: u64) -> Self {
         Self {
@@ -165,12 +172,12 @@ impl Desk {
         }
     }
 
-    /// The queue allows more failures from now on, or fewer.
+    /// Changes the number of failed deliveries after which a record is dead-lettered.
     pub fn set_max_attempts(&mut self, max_attempts: u32) {
         self.terms.max_attempts = max_attempts;
     }
 
-    /// Where to read on; `None` while there is enough to do.
+    /// The offset to read from next, or `None` while enough records are buffered.
     #[must_use]
     pub fn reads_from(&self) -> Option<u64> {
         let has_enough =
@@ -178,25 +185,25 @@ impl Desk {
         (!has_enough).then(|| self.done.end_of(self.next).unwrap_or(self.next))
     }
 
-    /// True if so many records wait to come again that the queue reads no further.
+    /// True if the limit on pending records is reached, so the queue stops reading.
     #[must_use]
     pub fn is_full(&self) -> bool {
         self.open.len() >= OPEN_MAX
     }
 
-    /// The first offset that was not looked at.
+    /// The first offset that has not been read from the log.
     #[must_use]
     pub fn next(&self) -> u64 {
         self.next
     }
 
-    /// True if the record is wanted: it was not looked at and is not done.
+    /// True if the record has not been read yet and is not acknowledged.
     #[must_use]
     pub fn wants(&self, offset: u64) -> bool {
         offset >= self.next && !self.done.contains(offset)
     }
 
-    /// Everything below `next` was looked at.
+    /// Marks all offsets below `next_offset` as read.
     pub fn seen_until(&mut self, next: u64) {
         self.next = self.next.max(next);
         self.done.remove_below(self.next);
@@ -204,7 +211,8 @@ impl Desk {
         self.ended = self.ended.split_off(&self.next);
     }
 
-    /// Offsets from [`Desk::next`] up to `end` whose records an earlier desk dead-lettered, without recording them as done.
+    /// Offsets from [`Dispatcher::next_offset`] up to `end` that an earlier dispatcher chose to dead-letter
+    /// but did not acknowledge.
     #[must_use]
     pub fn pending_dead_letters(&self, end: u64) -> Vec<u64> {
         let max_attempts = self.terms.max_attempts;
@@ -212,7 +220,7 @@ impl Desk {
         self.tried.range(..end).filter(|(_, tried)| is_dead(tried)).map(|(offset, _)| *offset).collect()
     }
 
-    /// Takes a record in. They come in the order of their offsets.
+    /// Adds a record read from the log. Records must be added in offset order.
     pub fn take_in(&mut self, arrival: Arrival, now_ms: i64) {
         let Arrival { offset, key, due_ms, expires_ms, bytes, record } = arrival;
         if !self.wants(offset) {
@@ -238,7 +246,8 @@ impl Desk {
         }
     }
 
-    /// The partition begins at `log_start`: what lies before it is gone.
+    /// Drops all records below `log_start`, the new log start offset, and counts the unacknowledged ones as
+    /// lost.
     pub fn cut(&mut self, log_start: u64, now_ms: i64) {
         let before = self.lost;
         if log_start > self.next {
@@ -259,7 +268,8 @@ impl Desk {
         self.dead.retain(|dead| dead.offset >= log_start);
     }
 
-    /// Nobody of its key is before the record any more. False if it is done already.
+    /// Schedules a record that no earlier record with the same key blocks. Returns false if its
+    /// acknowledgement is already committed.
     fn take_turn(&mut self, offset: u64, due_ms: i64, now_ms: i64) -> bool {
         let Some(open) = self.open.get_mut(&offset) else { return false };
         match open.end {
@@ -279,7 +289,8 @@ impl Desk {
         open.key
     }
 
-    /// Lets what is due go on. Returns the records whose leases ran out, for the ledger.
+    /// Makes due records ready and expires leases. Returns the retry state of the expired records, to be
+    /// written to the ack state.
     pub fn look_at_clock(&mut self, now_ms: i64) -> Vec<(u64, Tried)> {
         let due = |set: &mut BTreeSet<(i64, u64)>| {
             let later = set.split_off(&(now_ms.saturating_add(1), 0));
@@ -298,11 +309,12 @@ impl Desk {
         let (ran_out, mut tried) = (due(&mut self.leased), Vec::new());
         for (_, offset) in ran_out {
             let Some(open) = self.open.get(&offset) else { continue };
-            // One before it ran out as well, and took it along.
+            // An earlier record with the same key also expired, which revoked this lease.
             if !matches!(open.place, Place::Leased { .. }) {
                 continue;
             }
-            // Nobody came to a record while the one before it was not done.
+            // Only the first record of a key counts as failed: the worker cannot have started on those after
+            // it.
             let is_first = self.lines.turn(open.key).next().is_none_or(|first| first == offset);
             let came_back = if is_first {
                 self.fail(offset, now_ms, now_ms)
@@ -314,26 +326,26 @@ impl Desk {
         tried
     }
 
-    /// The last lease that was given out.
+    /// The most recently issued lease number.
     #[must_use]
     pub fn last_lease(&self) -> u64 {
         self.last_lease
     }
 
-    /// When [`Desk::look_at_clock`] has something to do next.
+    /// The next time at which [`Dispatcher::tick`] has work to do.
     #[must_use]
     pub fn next_event_ms(&self) -> Option<i64> {
         let first = |set: &BTreeSet<(i64, u64)>| set.first().map(|(at, _)| *at);
         [first(&self.later), first(&self.leased)].into_iter().flatten().min()
     }
 
-    /// True if a worker would get something now.
+    /// True if at least one record is ready for delivery.
     #[must_use]
     pub fn is_ready(&self) -> bool {
         !self.ready.is_empty()
     }
 
-    /// Leases the next records to a worker.
+    /// Leases the next ready records to a worker.
     pub fn hand_out(&mut self, wanted: Wanted, now_ms: i64) -> Vec<HandedOut> {
         let Wanted { most, bytes, lease_ms, in_order } = wanted;
         let (mut chosen, mut taken, mut follower, mut has_followers) = (Vec::new(), 0, None, false);
@@ -356,7 +368,7 @@ impl Desk {
             }
         }
         self.last_lease += 1;
-        // The count passes over the mark.
+        // Skip the numbers that have the flag bit set.
         self.last_lease += self.last_lease & ONE_OF_EACH_KEY;
         let lease = self.last_lease | if self.terms.keyed && !has_followers { ONE_OF_EACH_KEY } else { 0 };
         let until_ms = now_ms.saturating_add(i64::from(lease_ms));
@@ -374,8 +386,8 @@ impl Desk {
         HandedOut { offset, attempt, failures, lease, until_ms, bytes, record }
     }
 
-    /// The next record of the key of one that is handed out, if it can go along. One that failed before is worked on alone: whatever it does
-    /// to its worker, it does not do to others.
+    /// Admits the next record with the same key as `offset` if it can be delivered in the same lease. A
+    /// record that has failed before is delivered alone, so that a poison record cannot affect others.
     fn follower(&mut self, offset: u64, now_ms: i64) -> Option<u64> {
         let before = self.open.get(&offset).filter(|open| open.failures == 0)?;
         let key = before.key?;
@@ -390,12 +402,14 @@ impl Desk {
         Some(next)
     }
 
-    /// Whether the holder of this lease still has the record. Leases of an earlier desk are good as long as nobody else has the
-    /// record, but not those with several records of a key: no desk knows whether another gave the first of them out again, and
-    /// then the others have to take effect again behind them.
+    /// Checks that this lease still holds for the record.
+    ///
+    /// A lease from an earlier dispatcher stays valid while no other worker holds the record, unless it
+    /// covers several records of one key. No dispatcher can know whether another one redelivered the first of
+    /// those records, in which case the others must be processed again after it.
     ///
     /// # Errors
-    /// [`LeaseFault`].
+    /// A [`LeaseError`] that says why the lease does not hold.
     pub fn check(&self, offset: u64, lease: u64) -> Result<(), LeaseFault> {
         let (count, is_marked) = (lease & !ONE_OF_EACH_KEY, lease & ONE_OF_EACH_KEY != 0);
         let is_of_before = count <= self.first_lease;
@@ -432,7 +446,8 @@ impl Desk {
         matches!(place, Some(Place::Leased { lease: held, .. }) if held == lease)
     }
 
-    /// The record is done once the ledger says so: until then it is with nobody. Its lease was checked.
+    /// Acknowledges a record whose lease the caller has checked. The record is not deliverable while the
+    /// acknowledgement is being committed.
     pub fn leave(&mut self, offset: u64, lease: u64) {
         self.note_ending(offset, lease);
         self.end(offset);
@@ -457,31 +472,33 @@ impl Desk {
         self.take_off(offset);
         if let Some(open) = self.open.get_mut(&offset) {
             match open.place {
-                // It leaves when its turn comes.
+                // The record completes when it reaches the head of its key queue.
                 Place::InLine(_) => open.end = End::Said,
                 _ => open.place = Place::Leaving,
             }
         }
     }
 
-    /// How often the record failed, as far as this desk knows.
+    /// Number of failed deliveries of the record that this dispatcher knows of.
     #[must_use]
     pub fn failures(&self, offset: u64) -> u32 {
         self.open.get(&offset).map_or(0, |open| open.failures)
     }
 
-    /// True if nobody has done anything with the record: it waits, and no attempt failed. `None` until the desk has looked at it.
+    /// True if the record is still delayed and has no failed delivery. `None` until the dispatcher has read
+    /// it.
     #[must_use]
     pub fn is_untouched(&self, offset: u64) -> Option<bool> {
         if offset >= self.next {
-            // It reads no further while so many wait.
+            // At the limit on delayed records the dispatcher stops reading, so the record cannot have been
+            // delivered.
             return (self.later.len() >= WAITING_MAX).then_some(true);
         }
         let is_untouched = |open: &Open| matches!(open.place, Place::Later(_)) && open.failures == 0;
         Some(self.open.get(&offset).is_none_or(is_untouched))
     }
 
-    /// The record is done whoever has it, and also if it waits for its first attempt.
+    /// Acknowledges a record without a lease, even if a worker holds it or it has never been delivered.
     pub fn cancel(&mut self, offset: u64) {
         if offset < self.next && !self.open.contains_key(&offset) {
             self.cancelled.insert(offset);
@@ -490,13 +507,13 @@ impl Desk {
         }
     }
 
-    /// Records that wait for their time, from one moment on: when, and their offsets.
+    /// Delayed records as (due time, offset) in ascending order, starting at `from`.
     pub fn soon(&self, from: (i64, u64)) -> impl Iterator<Item = (i64, u64)> + '_ {
         let waits = self.later.range(from..).copied();
         waits.filter(|(_, offset)| !self.cancelled.contains(offset))
     }
 
-    /// The ledger says that the record is done: the next one of its key may go.
+    /// Removes a record whose acknowledgement is committed, and unblocks the next record with the same key.
     pub fn gone(&mut self, offset: u64, now_ms: i64) {
         if offset >= self.next {
             self.ended.remove(&offset);
@@ -505,7 +522,7 @@ impl Desk {
         }
         let Some(open) = self.open.get_mut(&offset) else { return };
         if let Place::InLine(_) = open.place {
-            // Those behind it wait for those before it all the same.
+            // Keep the record in its key queue, because later records must still wait for the earlier ones.
             open.end = End::Noted;
             return;
         }
@@ -516,7 +533,7 @@ impl Desk {
         }
     }
 
-    /// It is the turn of the next record of a key.
+    /// Unblocks the next record with this key.
     fn go_on(&mut self, key: u64, now_ms: i64) {
         while let Some(next) = self.lines.next(key) {
             self.lines.admit_next(key);
@@ -532,7 +549,8 @@ impl Desk {
         }
     }
 
-    /// The holder of a lease failed with the record, which comes again at `due_ms`. Returns what the ledger has to say of it.
+    /// Records a failed delivery and schedules a retry at `due_ms`. Returns the retry state to write to the
+    /// ack state.
     pub fn put_back(&mut self, offset: u64, due_ms: i64, error: Option<Arc<str>>, now_ms: i64) -> Tried {
         if let Some(open) = self.open.get_mut(&offset) {
             open.error = error.or(open.error.take());
@@ -541,13 +559,14 @@ impl Desk {
         self.fail(offset, due_ms, now_ms)
     }
 
-    /// The holder of a lease lets the record go to another worker. Returns what the ledger has to say of it.
+    /// Releases a leased record for redelivery at `due_ms` without counting a failure. Returns the retry
+    /// state to write to the ack state.
     pub fn release(&mut self, offset: u64, due_ms: i64, now_ms: i64) -> Tried {
         self.take_off(offset);
         self.come_again(offset, due_ms, now_ms)
     }
 
-    /// A worker that was given a record never heard of it: that was no attempt.
+    /// Requeues a leased record that never reached its worker. The delivery does not count as an attempt.
     pub fn take_back(&mut self, offset: u64, lease: u64, now_ms: i64) {
         let Some(open) = self.open.get_mut(&offset) else { return };
         if let Place::Leased { lease: held, until_ms } = open.place
@@ -559,7 +578,8 @@ impl Desk {
         }
     }
 
-    /// The holder of a lease keeps the record until then. False if nobody has it, since the lease is that of an earlier desk.
+    /// Extends the lease until `until_ms`. Returns false if the record is not leased, because the lease came
+    /// from an earlier dispatcher.
     pub fn extend(&mut self, offset: u64, until_ms: i64) -> bool {
         let Some(open) = self.open.get_mut(&offset) else { return false };
         let Place::Leased { lease, until_ms: before } = open.place else { return false };
@@ -568,13 +588,14 @@ impl Desk {
         self.leased.insert((until_ms, offset))
     }
 
-    /// The holder of a lease says that the record never will succeed. Returns what the ledger has to say of it.
+    /// Marks a record as permanently rejected by its worker. Returns the retry state to write to the ack
+    /// state.
     pub fn reject(&mut self, offset: u64, error: Option<Arc<str>>) -> Tried {
         let open = self.open.entry(offset).or_default();
         open.rejected = true;
         let tried = Tried { attempts: open.attempts, failures: open.failures, due_ms: 0, rejected: true };
         if let Place::InLine(_) = open.place {
-            // It is given up when its turn comes.
+            // The record is dead-lettered when it reaches the head of its key queue.
             open.error = error;
         } else {
             self.give_up(offset, Cause::Rejected, error);
@@ -582,10 +603,10 @@ impl Desk {
         tried
     }
 
-    /// Nobody will get the record again: its dead letter is to be written.
+    /// Stops delivering the record and queues its dead letter for writing.
     fn give_up(&mut self, offset: u64, cause: Cause, error: Option<Arc<str>>) {
         self.take_off(offset);
-        // Whoever had it last comes too late.
+        // Lease 0 matches no lease, so a late settlement from the last holder is rejected.
         self.note_ending(offset, 0);
         let open = self.open.entry(offset).or_default();
         open.place = Place::Leaving;
@@ -593,18 +614,18 @@ impl Desk {
         self.dead.push(Dead { offset, attempts: open.attempts, cause, error });
     }
 
-    /// Records that were given up since the last call.
+    /// Returns the records that were selected for dead-lettering since the last call.
     pub fn take_dead(&mut self) -> Vec<Dead> {
         std::mem::take(&mut self.dead)
     }
 
-    /// Size of the records that are kept here.
+    /// Total size of the records cached in memory.
     #[must_use]
     pub fn held_bytes(&self) -> usize {
         self.held_bytes
     }
 
-    /// Keeps no records any more: those that are handed out later are read again.
+    /// Frees all cached records. They are read from the log again when they are delivered.
     pub fn let_go(&mut self) {
         if self.held_bytes == 0 {
             return;
@@ -613,7 +634,7 @@ impl Desk {
         self.held_bytes = 0;
     }
 
-    /// Records that failed and wait come again now.
+    /// Makes all records that await a retry due immediately.
     pub fn hurry(&mut self, now_ms: i64) {
         let waiting: Vec<(i64, u64)> = self.later.range((now_ms, 0)..).copied().collect();
         for (due_ms, offset) in waiting {
@@ -624,31 +645,32 @@ impl Desk {
         }
     }
 
-    /// Records that workers have now.
+    /// Number of records currently leased to workers.
     #[must_use]
     pub fn leased(&self) -> usize {
         self.leased.len()
     }
 
-    /// Records that were removed from the log before they were done, in the time of this desk.
+    /// Number of records that were removed from the log unacknowledged since this dispatcher was created.
     #[must_use]
     pub fn lost(&self) -> u64 {
         self.lost
     }
 
-    /// When the last of them were. Unit: ms since 1970.
+    /// When records were last lost, in Unix milliseconds.
     #[must_use]
     pub fn lost_ms(&self) -> i64 {
         self.lost_ms
     }
 
-    /// Records that wait for their time.
+    /// Number of records that are delayed or await a retry.
     #[must_use]
     pub fn waiting(&self) -> usize {
         self.later.len()
     }
 
-    /// What is known of a record; `None` if it is done or was not looked at.
+    /// The record's attempt count, state description, and due or lease expiry time. `None` if it is
+    /// acknowledged or has not been read.
     #[must_use]
     pub fn word(&self, offset: u64) -> Option<(u32, &'static str, Option<i64>)> {
         let open = self.open.get(&offset)?;
@@ -668,7 +690,8 @@ impl Desk {
         self.come_again(offset, due_ms, now_ms)
     }
 
-    /// The record waits: until its time, or as one that was given up.
+    /// Schedules the record for redelivery at `due_ms`, or dead-letters it if it was rejected or has no
+    /// attempts left.
     fn come_again(&mut self, offset: u64, due_ms: i64, now_ms: i64) -> Tried {
         let Some(open) = self.open.get_mut(&offset) else { return Tried { due_ms, ..Tried::default() } };
         let (attempts, failures, key) = (open.attempts, open.failures, open.key);
@@ -687,7 +710,8 @@ impl Desk {
         Tried { attempts, failures, due_ms, rejected: false }
     }
 
-    /// What a worker got together with a record that came back comes again behind it.
+    /// Revokes the leases of later records with the same key, so that they are redelivered after the requeued
+    /// record at `offset`.
     fn call_back_behind(&mut self, key: u64, offset: u64, now_ms: i64) {
         let behind: Vec<u64> = self.lines.turn(Some(key)).rev().take_while(|at| *at > offset).collect();
         for later in behind {
@@ -715,7 +739,7 @@ impl Desk {
         }
     }
 
-    /// Takes a record out of the set that its place names.
+    /// Removes a record from the `ready`, `delayed` or `leased` set, according to its state.
     fn take_off(&mut self, offset: u64) {
         match self.open.get(&offset).map(|open| open.place) {
             Some(Place::Ready) => {

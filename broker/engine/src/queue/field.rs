@@ -1,16 +1,17 @@
-//! Fields of values that are JSON, each as it was written: a number loses no digit.
+//! Looks up fields in JSON record values. Fields are compared as raw text, so numbers lose no precision.
 
 use std::collections::BTreeMap;
 
 use serde_json::value::RawValue;
 
-/// What lies deeper is not found: each level reads the text again.
+/// Maximum nesting depth that is searched. Each level parses the text again.
 const DEPTH_MAX: usize = 64;
 
-/// True if what stands at the path in a JSON text fits, or one of several: a path goes through all members of a list, unless it
-/// names one by its number. Of a text its letters are looked at, of everything else what was written.
+/// True if any value at `path` in the JSON text satisfies `predicate`. A path descends into all elements of
+/// an array unless it gives an index. Strings are unescaped first; other values are passed as raw JSON.
 pub(super) fn any(json: &[u8], path: &[String], fits: &mut dyn FnMut(&str) -> bool) -> bool {
-    // Most of what is searched has no such field, and need not be understood. With a backslash a name may be written in other letters.
+    // Skip parsing if a field name does not occur in the text, which is the common case. If the text has a
+    // backslash, a name may be escaped.
     let has = |part: &[u8]| json.windows(part.len()).any(|found| found == part);
     let is_number = |name: &str| name.bytes().all(|byte| byte.is_ascii_digit());
     let is_likely = path.iter().all(|name| is_number(name) || has(name.as_bytes())) || has(b"\\");

@@ -1,36 +1,37 @@
-//! Which records a queue, a reader, or somebody who searches wants: by key and headers, and in a search by their values, too.
+//! Record filters for queues, consumers and searches. Filters match on keys and headers; search filters can
+//! also match on values.
 //!
 //! ```text
 //! key = "7"                                   the key, as text
-//! header.type = created                       a header of this name has the value
-//! header.region ~ "eu-*" and not header.test  `*` is any text; a name alone asks whether it is there
+//! header.type = created                       a header with this name has the value
+//! header.region ~ "eu-*" and not header.test  `*` matches any text; a bare name tests for presence
 //! key != 7 or (header.a = 1 and header.b = 2)
-//! value.order = 4711                          a search only: this field of a value that is JSON; `value` is all of it
+//! value.order = 4711                          searches only: a field of a JSON value; `value` is the whole value
 //! ```
 
 use std::fmt;
 
 use super::field;
 
-/// Longest filter. Unit: bytes.
+/// Maximum length of a filter, in bytes.
 const TEXT_BYTES_MAX: usize = 4_096;
-/// Deepest nesting of brackets and `not`.
+/// Maximum nesting depth of parentheses and `not`.
 const DEPTH_MAX: usize = 64;
 
-/// A filter that was understood.
+/// A parsed filter expression.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Filter {
     text: String,
     node: Node,
 }
 
-/// Why a text is no filter.
+/// A syntax error in a filter expression.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{what} at character {at}")]
 pub struct FilterError {
-    /// What is wrong.
+    /// Description of the error.
     what: String,
-    /// Where, counted from 1.
+    /// Character position of the error, starting at 1.
     at: usize,
 }
 
@@ -46,18 +47,18 @@ enum Node {
 enum Field {
     Key,
     Header(String),
-    /// What stands there in JSON; without names, the value as it is.
+    /// A path into a JSON value. An empty path selects the whole value.
     Value(Vec<String>),
 }
 
-/// What a filter looks at.
+/// The parts of a record that a filter is evaluated against.
 struct Looked<'a, N, V> {
     key: Option<&'a [u8]>,
     headers: &'a [(N, V)],
     value: Option<&'a [u8]>,
 }
 
-/// A text with gaps for any text, as the pieces between the gaps.
+/// A wildcard pattern, stored as the literal segments between the `*` wildcards.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Pattern(Vec<String>);
 
@@ -66,7 +67,7 @@ impl Filter {
     /// filters can contain them.
     ///
     /// # Errors
-    /// What is wrong, and where.
+    /// The syntax error and its position.
     pub fn parse(text: &str) -> Result<Self, FilterError> {
         Self::read(text, false)
     }
@@ -80,10 +81,11 @@ impl Filter {
         Self::read(text, false)
     }
 
-    /// Reads what somebody searches for, which may speak of values. Queues keep to what all brokers of a cluster understand.
+    /// Parses a search filter, which may also refer to record values. Queue filters cannot, because every
+    /// broker in the cluster must support them.
     ///
     /// # Errors
-    /// What is wrong, and where.
+    /// The syntax error and its position.
     pub fn of_search(text: &str) -> Result<Self, FilterError> {
         reject_comparisons(text)?;
         Self::read(text, true)
@@ -102,19 +104,19 @@ impl Filter {
         }
     }
 
-    /// As it was written.
+    /// The source text of the filter.
     #[must_use]
     pub fn text(&self) -> &str {
         &self.text
     }
 
-    /// True if a record passes.
+    /// True if a record with this key and these headers matches the filter.
     #[must_use]
     pub fn passes<N: AsRef<str>, V: AsRef<[u8]>>(&self, key: Option<&[u8]>, headers: &[(N, V)]) -> bool {
         self.node.holds(&Looked { key, headers, value: None })
     }
 
-    /// The same for a filter that may speak of the value.
+    /// Like [`Filter::matches`], for a search filter that may also refer to the value.
     #[must_use]
     pub fn finds<N: AsRef<str>, V: AsRef<[u8]>>(
         &self,
@@ -165,7 +167,7 @@ impl Pattern {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Word {
-    /// Letters, digits and what else names and values have.
+    /// An unquoted keyword, name or value.
     Plain(String),
     Quoted(String),
     /// One of `( ) = ~`, or `!=`.
@@ -182,7 +184,7 @@ impl fmt::Display for Word {
     }
 }
 
-/// The words of a text, each with the place of its first character.
+/// Splits a filter into tokens, each with the position of its first character.
 fn words(text: &str) -> Result<Vec<(usize, Word)>, FilterError> {
     let mut words = Vec::new();
     let mut rest = (1..).zip(text.chars()).peekable();
@@ -193,7 +195,7 @@ fn words(text: &str) -> Result<Vec<(usize, Word)>, FilterError> {
             ')' => Word::Sign(")"),
             '~' => Word::Sign("~"),
             '=' => {
-                // Whoever writes programs types two.
+                // Accept `==` as a synonym for `=`.
                 rest.next_if(|(_, c)| *c == '=');
                 Word::Sign("=")
             }
@@ -234,7 +236,7 @@ fn reject_comparisons(text: &str) -> Result<(), FilterError> {
     Ok(())
 }
 
-/// The text up to the closing quote. A backslash takes the next character as it is.
+/// Reads a quoted string up to the closing quote. A backslash escapes the next character.
 fn quoted(
     quote: char,
     at: usize,
@@ -254,9 +256,9 @@ fn quoted(
 struct Parser {
     words: Vec<(usize, Word)>,
     at: usize,
-    /// The place behind the text.
+    /// The position just past the last character, reported for errors at the end of the filter.
     end: usize,
-    /// It may speak of values.
+    /// True if the filter may refer to record values.
     knows_values: bool,
 }
 

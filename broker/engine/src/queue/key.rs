@@ -1,8 +1,9 @@
-//! Which records have one key.
+//! Hashes record keys for per-key ordering in keyed queues.
 
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 
-/// Number of a key; records without one have none. Two keys in 10¹⁹ share a number, and then merely wait for each other.
+/// Hashes a record key; `None` if the record has no key. Collisions (about 1 in 10¹⁹ per pair) only make two
+/// keys wait for each other.
 #[must_use]
 pub fn key_hash(key: Option<&[u8]>) -> Option<u64> {
     key.map(|key| BuildHasherDefault::<DefaultHasher>::default().hash_one(key))

@@ -1,4 +1,4 @@
-//! What every replica of a partition knows of the queues that read it.
+//! The replicated acknowledgement state of the queues that read a partition.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -11,34 +11,35 @@ use super::change::{Change, Tried};
 use super::ranges::Ranges;
 use super::settings::QueueId;
 
-/// Kind of the envelope around a ledger in a replica's state file.
+/// Envelope kind of an ack state in a replica's state file.
 const LEDGER: u8 = 21;
-/// Version of what is in it.
+/// Format version of the envelope's payload.
 const VERSION: u8 = 1;
 
-/// What is done of a partition for one queue. Field order is part of the stored format.
+/// The acknowledgement state of one queue in one partition. Field order is part of the storage format.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Ledger {
-    /// A version of the metadata that has the queue: whoever knows less must not take it for deleted.
+    /// A metadata version in which the queue exists. A broker with older metadata must not treat the queue as
+    /// deleted.
     pub born: u64,
-    /// How often the queue was moved to another place: what was given up before may be given up once more.
+    /// Number of seeks on this queue. After a seek, a record can be dead-lettered a second time.
     pub seeks: u32,
-    /// All records below are done.
+    /// The ack floor: all records below this offset are acknowledged.
     pub floor: u64,
-    /// Records above the floor that are done.
+    /// Acknowledged offsets above the ack floor.
     pub done: Ranges,
-    /// Records above the floor that were tried and are not done.
+    /// Retry state of delivered but unacknowledged records, by offset.
     pub tried: BTreeMap<u64, Tried>,
 }
 
 impl Ledger {
-    /// True if the record is done.
+    /// True if the record is acknowledged.
     #[must_use]
     pub fn is_done(&self, offset: u64) -> bool {
         offset < self.floor || self.done.contains(offset)
     }
 
-    /// Number of records that are not done, of a partition that ends before `end`.
+    /// Number of unacknowledged records in a partition whose end offset is `end`.
     #[must_use]
     pub fn open_until(&self, end: u64) -> u64 {
         end.saturating_sub(self.floor).saturating_sub(self.done.count())
@@ -48,7 +49,7 @@ impl Ledger {
         for &(first, end) in ranges {
             let end = end + u64::from(mutant::on(Mutant::DoneOneTooFar));
             self.done.add(first.max(self.floor), end);
-            // Few records are tried again, and a range may be long.
+            // Iterate over the retry entries rather than the range: retries are few, and a range may be long.
             while let Some(offset) = self.tried.range(first..end.max(first)).next().map(|(offset, _)| *offset)
             {
                 self.tried.remove(&offset);
@@ -57,7 +58,8 @@ impl Ledger {
         self.raise_floor(self.floor);
     }
 
-    /// Nothing below `floor` is to do any more.
+    /// Treats all offsets below `floor` as acknowledged, and advances the floor past any acknowledged range
+    /// that follows.
     fn raise_floor(&mut self, floor: u64) {
         let floor = self.floor.max(floor);
         self.floor = self.done.end_of(floor).unwrap_or(floor);
@@ -66,9 +68,10 @@ impl Ledger {
     }
 }
 
-/// A message between brokers has 16 MiB, and more in it than ledgers.
+/// Size budget for ack states in a peer message, which is limited to 16 MiB and also carries other data.
 const MESSAGE_BYTES: usize = 8 << 20;
-/// Most ranges, and most records that were tried, in one envelope: it may have 16 MiB.
+/// Maximum number of ranges, and of retry entries, in one envelope. Keeps an envelope below its limit of 16
+/// MiB.
 const PIECE: usize = 250_000;
 
 impl Ledger {
@@ -86,25 +89,25 @@ impl Ledger {
         done.chain(tried).collect()
     }
 
-    /// Adds another piece of the same ledger.
+    /// Merges another chunk of the same ack state into this one.
     fn add(&mut self, piece: Self) {
         piece.done.iter().for_each(|(first, end)| self.done.add(first, end));
         self.tried.extend(piece.tried);
     }
 }
 
-/// The ledgers of one partition.
+/// The ack states of all queues that read one partition.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Ledgers(BTreeMap<QueueId, Ledger>);
 
 impl Ledgers {
-    /// The ledger of a queue; `None` if it has not begun here.
+    /// The ack state of a queue, or `None` if it has not been initialized in this partition.
     #[must_use]
     pub fn get(&self, queue: QueueId) -> Option<&Ledger> {
         self.0.get(&queue)
     }
 
-    /// All ledgers.
+    /// Iterates over the ack states of all queues.
     pub fn iter(&self) -> impl Iterator<Item = (QueueId, &Ledger)> {
         self.0.iter().map(|(id, ledger)| (*id, ledger))
     }
@@ -115,7 +118,7 @@ impl Ledgers {
         self.0.is_empty()
     }
 
-    /// Applies a change. One that comes twice, or of a queue that is not here, changes nothing.
+    /// Applies a change. A duplicate change, or a change for a queue without an ack state, has no effect.
     pub fn apply(&mut self, queue: QueueId, change: &Change) {
         if let Change::Open { born, first } = change {
             let begin = || Ledger { born: *born, floor: *first, ..Ledger::default() };
@@ -143,7 +146,7 @@ impl Ledgers {
         }
     }
 
-    /// The partition's log begins at `log_start` from now on.
+    /// Raises every ack floor to at least `log_start`, the new log start offset.
     pub fn cut(&mut self, log_start: u64) {
         self.0.values_mut().for_each(|ledger| ledger.raise_floor(log_start));
     }
@@ -154,7 +157,7 @@ impl Ledgers {
         self.0.values().map(|ledger| ledger.floor).min()
     }
 
-    /// The ledgers for a state file, each in an envelope of its own, or in several if it is long.
+    /// Encodes the ack states for a state file. Each takes one envelope, or several if it is large.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
@@ -168,8 +171,8 @@ impl Ledgers {
         out
     }
 
-    /// The ledgers for a replica that gets them in one message: if they are long, without how often open records were tried. There
-    /// those count as new, and no more.
+    /// Encodes the ack states for transfer to a replica in a single message. If they are too large, the retry
+    /// state is omitted; the only effect is that the receiver treats those records as never delivered.
     #[must_use]
     pub fn encode_for_message(&self) -> Vec<u8> {
         let whole = self.encode();
@@ -180,10 +183,10 @@ impl Ledgers {
         Self(self.0.iter().map(|(queue, ledger)| (*queue, without_tried(ledger))).collect()).encode()
     }
 
-    /// Reads ledgers out of a state file.
+    /// Decodes the ack states from a state file.
     ///
     /// # Errors
-    /// If they are damaged, or written by a newer version.
+    /// Fails if the bytes are corrupt or were written by a newer version.
     pub fn decode(mut bytes: &[u8]) -> Result<Self, CodecError> {
         let mut ledgers = BTreeMap::new();
         while !bytes.is_empty() {

@@ -1,23 +1,23 @@
-//! Whose turn it is among the records of one key.
+//! Per-key FIFO ordering of records in keyed queues.
 
 use std::collections::{BTreeSet, HashMap};
 
-/// The records of a key that are not done.
+/// The unacknowledged records that share one key.
 #[derive(Debug, Default)]
 struct Line {
-    /// Those whose turn it is: one, or some that a worker got together.
+    /// The unblocked records: usually one, or several that were leased to a worker together.
     turn: BTreeSet<u64>,
     behind: BTreeSet<u64>,
 }
 
-/// The lines of all keys that have open records.
+/// The FIFO queues of all keys that have unacknowledged records.
 ///
-/// **Invariant:** in each line it is somebody's turn.
+/// **Invariant:** every key queue has at least one active record.
 #[derive(Debug, Default)]
 pub(super) struct Lines(HashMap<u64, Line>);
 
 impl Lines {
-    /// A record joins the line of its key. True if it is its turn.
+    /// Appends a record to the queue of its key. Returns true if it is active immediately.
     pub(super) fn join(&mut self, key: u64, offset: u64) -> bool {
         let line = self.0.entry(key).or_default();
         let is_first = line.turn.is_empty();
@@ -29,25 +29,25 @@ impl Lines {
         is_first
     }
 
-    /// Those whose turn it is together.
+    /// The offsets of the active records with this key.
     pub(super) fn turn(&self, key: Option<u64>) -> impl DoubleEndedIterator<Item = u64> + '_ {
         key.and_then(|key| self.0.get(&key)).into_iter().flat_map(|line| line.turn.iter().copied())
     }
 
-    /// The first one behind those.
+    /// The offset of the first blocked record with this key.
     pub(super) fn next(&self, key: u64) -> Option<u64> {
         self.0.get(&key)?.behind.first().copied()
     }
 
-    /// It is the turn of the first one behind as well.
+    /// Moves the first blocked record with this key into the active set.
     pub(super) fn admit_next(&mut self, key: u64) {
         if let Some(line) = self.0.get_mut(&key) {
             line.turn.extend(line.behind.pop_first());
         }
     }
 
-    /// The turn of a record is over; if it comes again, it waits behind those whose turn it still is. True if it was the last: then the
-    /// next one has to be admitted.
+    /// Removes a record from the active set and, if `requeue` is set, blocks it again. Returns true if only
+    /// blocked records remain, in which case the caller must admit the next one.
     pub(super) fn step_back(&mut self, key: u64, offset: u64, comes_again: bool) -> bool {
         let Some(line) = self.0.get_mut(&key) else { return false };
         line.turn.remove(&offset);

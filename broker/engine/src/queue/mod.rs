@@ -1,10 +1,13 @@
-//! Work queues as pure state machines: which records of a partition are done, who works on the others, and when one comes again.
+//! Work queues as pure state machines that track which records of a partition are acknowledged, leased or
+//! awaiting redelivery.
 //!
-//! A group in one of the [`Mode`]s here shares out records, not partitions. What must survive any broker stands in the
-//! [`Ledger`] of each partition, beside its records and replicated with them. What may be forgotten, above all who has which
-//! record now, is in the memory of the partition's leader: its [`Desk`].
+//! A group in one of the [`QueueMode`]s distributes individual records among workers instead of assigning
+//! partitions. Durable state is stored in each partition's [`AckState`], which is replicated with its
+//! records. Volatile state, mainly the current leases, is held in the partition leader's in-memory
+//! [`Dispatcher`].
 //!
-//! **Invariant:** a record that is done in the ledger is never handed out again; one that is not is never forgotten.
+//! **Invariant:** a record that is acknowledged in the ack state is never delivered again, and an
+//! unacknowledged record is never forgotten.
 //!
 //! **Invariant** (I8): no clock, no randomness, no I/O.
 

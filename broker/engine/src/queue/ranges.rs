@@ -1,13 +1,13 @@
-//! A set of offsets as ranges.
+//! A set of offsets, stored as ranges.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-/// Offsets as ranges that neither overlap nor touch: the first of each, and the one behind its last.
+/// A set of offsets, held as half-open ranges that neither overlap nor touch.
 ///
-/// Stored as a list of pairs: the distance from the end of the range before, and the length. With short distances each
-/// range takes two bytes.
+/// Serialized as a list of pairs: the gap since the end of the previous range, and the length. If both are
+/// small, a range takes two bytes.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "Vec<(u64, u64)>", into = "Vec<(u64, u64)>")]
 pub struct Ranges(BTreeMap<u64, u64>);
@@ -29,7 +29,8 @@ impl From<Ranges> for Vec<(u64, u64)> {
 }
 
 impl From<Vec<(u64, u64)>> for Ranges {
-    /// Pairs that no set of ranges has are taken as far as they make sense.
+    /// Decodes (gap, length) pairs. Invalid input is tolerated: offsets saturate, and empty ranges are
+    /// skipped.
     fn from(pairs: Vec<(u64, u64)>) -> Self {
         let (mut ranges, mut before) = (Self::default(), 0u64);
         for (distance, length) in pairs {
@@ -42,7 +43,7 @@ impl From<Vec<(u64, u64)>> for Ranges {
 }
 
 impl Ranges {
-    /// Adds the offsets from `first` to the one before `end`.
+    /// Adds the offsets in `first..end`.
     pub fn add(&mut self, first: u64, end: u64) {
         if first >= end {
             return;
@@ -59,7 +60,7 @@ impl Ranges {
         self.0.insert(first, end);
     }
 
-    /// The offset behind the range that has this one; `None` if the set lacks it.
+    /// The exclusive end of the range that contains `offset`, or `None` if the offset is not in the set.
     #[must_use]
     pub fn end_of(&self, offset: u64) -> Option<u64> {
         self.0.range(..=offset).next_back().map(|(_, end)| *end).filter(|end| *end > offset)
@@ -92,13 +93,13 @@ impl Ranges {
         self.0.len()
     }
 
-    /// True if there are none.
+    /// True if the set contains no offsets.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// The ranges in order, each as its first offset and the one behind its last.
+    /// The ranges in ascending order, as (inclusive start, exclusive end).
     pub fn iter(&self) -> impl Iterator<Item = (u64, u64)> + '_ {
         self.0.iter().map(|(first, end)| (*first, *end))
     }

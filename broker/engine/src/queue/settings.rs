@@ -1,7 +1,8 @@
-//! What its owner says of a queue.
+//! Queue configuration.
 //!
-//! Settings are stored as JSON, by the names of their fields: later versions add fields, and those that are missing have their
-//! default. Brokers that do not know a field must not write the settings again, which the feature level sees to.
+//! Settings are stored as JSON, keyed by field name. Later versions may add fields, and missing fields take
+//! their defaults. A broker that does not know a field must not rewrite the settings; the feature level
+//! enforces this.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -12,10 +13,10 @@ use wire::ids::GroupId;
 
 use crate::group::Subscription;
 
-/// What an endpoint begins with that is a topic of the cluster, as in `topic:orders.eu`.
+/// URL prefix of a push destination that is a topic in this cluster, as in `topic:orders.eu`.
 pub const TO_TOPIC: &str = "topic:";
 
-/// Identity of a queue; its name may be used again after a deletion.
+/// Unique id of a queue. Unlike the name, it is never reused after the queue is deleted.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct QueueId(pub Uuid);
@@ -26,34 +27,34 @@ impl fmt::Debug for QueueId {
     }
 }
 
-/// A queue as the metadata has it.
+/// A queue as stored in the cluster metadata.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Queue {
-    /// Identity.
+    /// The unique id of the queue.
     pub id: QueueId,
-    /// The group's name.
+    /// The queue name, which is also its group id.
     pub name: GroupId,
-    /// Counts its changes, from 1.
+    /// Version of the queue. Starts at 1 and increases with every change.
     pub version: u64,
-    /// When it was created. Unit: ms since 1970.
+    /// Creation time, in Unix milliseconds.
     pub created_ms: i64,
-    /// What its owner says.
+    /// The queue's configuration.
     pub settings: QueueSettings,
 }
 
-/// How records are shared out.
+/// How a queue distributes records among workers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Mode {
-    /// Any member gets any record.
+    /// Any worker can receive any record.
     #[default]
     Queue,
-    /// Records of one key come one after the other; other keys go on meanwhile.
+    /// Records with the same key are delivered in FIFO order. Different keys are processed concurrently.
     KeyedQueue,
 }
 
 impl Mode {
-    /// The word that users see.
+    /// The user-facing name of the mode.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -63,24 +64,25 @@ impl Mode {
     }
 }
 
-/// Where a new queue begins in partitions that are there. In those that come later it begins at their first record.
+/// Where a new queue starts in existing partitions. In partitions created later, it always starts at the
+/// first record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Start {
-    /// At the first record that is stored.
+    /// At the log start offset.
     #[default]
     Earliest,
-    /// Behind the last one.
+    /// After the last record.
     Latest,
 }
 
-/// How long a record waits between two attempts: the first time, then twice as long each time, up to the most.
+/// Exponential retry backoff: starts at `first_ms` and doubles after each attempt, up to `max_ms`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Backoff {
-    /// After the first attempt. Unit: ms.
+    /// Backoff after the first attempt, in milliseconds.
     pub first_ms: u64,
-    /// At most. Unit: ms.
+    /// Maximum backoff, in milliseconds.
     pub most_ms: u64,
 }
 
@@ -91,8 +93,8 @@ impl Default for Backoff {
 }
 
 impl Backoff {
-    /// The pause after this many attempts. `chance` spreads it over its upper half, so that records that failed together do
-    /// not come again together. Unit: ms.
+    /// The backoff after this many attempts, in milliseconds. `jitter` selects a value between half and all
+    /// of the nominal backoff, so that records that failed together are not retried together.
     #[must_use]
     pub fn pause_ms(&self, attempts: u32, chance: u64) -> u64 {
         let doubled = attempts.saturating_sub(1).min(40);
@@ -102,47 +104,49 @@ impl Backoff {
     }
 }
 
-/// A queue that hands out nothing for now.
+/// Why and since when a queue is paused. A paused queue delivers no records.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Paused {
-    /// Why, in words for its owner.
+    /// Human-readable reason for the pause.
     pub reason: String,
-    /// Since when. Unit: ms since 1970.
+    /// When the queue was paused, in Unix milliseconds.
     pub since_ms: i64,
 }
 
-/// What the owner of a queue says.
+/// The configuration of a queue.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct QueueSettings {
-    /// Topics that it reads.
+    /// The topics that the queue reads.
     pub topics: Subscription,
-    /// How records are shared out.
+    /// How records are distributed among workers.
     pub mode: Mode,
-    /// Where it begins.
+    /// Where the queue starts in partitions that existed when it was created.
     pub start: Start,
-    /// Partitions whose Raft group has this number or a higher one came after the queue. The cluster sets it.
+    /// Partitions whose Raft group id is at least this value were created after the queue. Set by the
+    /// cluster.
     pub next_group: u64,
-    /// How long a worker has for a record if it does not say. Unit: ms.
+    /// Default lease duration (visibility timeout), in milliseconds.
     pub lease_ms: u32,
-    /// A record that failed this often is given up; 0 = never.
+    /// Number of failed deliveries after which a record is dead-lettered; 0 means unlimited.
     pub max_attempts: u32,
-    /// How long a record waits before it comes again.
+    /// The backoff before a failed record is redelivered.
     pub backoff: Backoff,
-    /// A record that is older is given up. Unit: ms.
+    /// Time to live, in milliseconds. Older records expire instead of being delivered.
     pub ttl_ms: Option<u64>,
-    /// Topic for records that were given up.
+    /// The dead-letter topic.
     pub dead_letters: Option<String>,
-    /// Only records that it lets pass are handed out; the others count as done. In the words of [`super::Filter`].
+    /// A [`super::Filter`] expression. Only matching records are delivered; the others count as acknowledged.
     pub filter: Option<String>,
-    /// Set while nothing is handed out.
+    /// Set while the queue is paused.
     pub paused: Option<Paused>,
-    /// The broker itself is the worker, and hands records to an endpoint.
+    /// If set, the broker acts as the worker and pushes records to a webhook endpoint or another topic.
     pub push: Option<PushSettings>,
 }
 
 impl QueueSettings {
-    /// The topic that its records are written to, if they are not sent to an HTTP endpoint or handed to workers.
+    /// The topic that this queue routes its records to, or `None` if they go to a webhook endpoint or to
+    /// workers.
     #[must_use]
     pub fn to_topic(&self) -> Option<&str> {
         self.push.as_ref()?.url.strip_prefix(TO_TOPIC)
@@ -168,36 +172,38 @@ impl Default for QueueSettings {
     }
 }
 
-/// How records reach an HTTP endpoint, or another topic.
+/// Settings for pushing records to a webhook endpoint or another topic.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct PushSettings {
-    /// Where requests go; [`TO_TOPIC`] and a name = the broker writes the records to that topic.
+    /// The endpoint URL, or [`TOPIC_URL_PREFIX`] followed by the name of the topic that the broker writes the
+    /// records to.
     pub url: String,
-    /// Keys that requests are signed with, the newest first. Those that ran out are not used.
+    /// Secrets that requests are signed with, newest first. Expired secrets are not used.
     pub secrets: Vec<SigningSecret>,
-    /// Headers that each request carries, such as `authorization`.
+    /// Headers added to each request, such as `authorization`.
     pub headers: BTreeMap<String, Secret>,
-    /// Records in one request; 1 = each has its own, as its plain value.
+    /// Maximum number of records per request. With 1, the request body is the record's plain value.
     pub batch: u32,
-    /// Requests a second to the endpoint from the whole cluster; 0 = as many as it takes.
+    /// Cluster-wide rate limit for the endpoint, in requests per second; 0 means unlimited.
     pub rate: u32,
-    /// Time for an answer. Unit: ms.
+    /// Response timeout, in milliseconds.
     pub timeout_ms: u32,
-    /// What brokers below the feature level `PUSH_TERMS` would forget; it is not written where it says nothing.
+    /// Connection options, which brokers below the feature level `PUSH_TERMS` would drop. Not serialized if
+    /// all have their defaults.
     #[serde(skip_serializing_if = "PushConnectionOptions::is_default")]
     pub terms: PushTerms,
 }
 
-/// How an endpoint is reached.
+/// Options for connections to a webhook endpoint.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct PushTerms {
-    /// Requests that wait for an answer at a time, from the whole cluster; 0 = as the brokers find right.
+    /// Cluster-wide limit on concurrent requests; 0 lets the brokers choose.
     pub max_in_flight: u32,
-    /// Time to find the endpoint, to connect and to make the connection safe. Unit: ms.
+    /// Timeout for DNS resolution, connecting and the TLS handshake, in milliseconds.
     pub connect_timeout_ms: u32,
-    /// An endpoint that gets no records is connected to this often; 0 = never. Unit: ms.
+    /// Interval between connection probes of an idle endpoint, in milliseconds; 0 disables probing.
     pub probe_every_ms: u32,
 }
 
@@ -208,7 +214,7 @@ impl Default for PushTerms {
 }
 
 impl PushTerms {
-    /// True if everything is as unless told.
+    /// True if all options have their default values.
     #[must_use]
     pub fn is_usual(&self) -> bool {
         *self == Self::default()
@@ -229,16 +235,16 @@ impl Default for PushSettings {
     }
 }
 
-/// A key that requests are signed with.
+/// A secret that webhook requests are signed with.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SigningSecret {
-    /// `whsec_` and the key in base64.
+    /// `whsec_` followed by the base64-encoded key.
     pub secret: Secret,
-    /// It is used until then; `None` = without end. Unit: ms since 1970.
+    /// Expiry time in Unix milliseconds, or `None` if the secret does not expire.
     pub until_ms: Option<i64>,
 }
 
-/// A text that no log, error or debug output shows.
+/// A string that is redacted in logs, errors and debug output.
 #[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Secret(pub String);

@@ -1,4 +1,4 @@
-//! Desk and ledger together, as the leaders of a partition use them one after the other.
+//! Tests the dispatcher together with the ack state, as successive partition leaders use them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,24 +10,24 @@ use super::*;
 
 const QUEUE: QueueId = QueueId(Uuid::from_u128(1));
 
-/// One thing that happens to a partition with a queue. Numbers choose among what is there.
+/// A simulated event in a partition with a queue. Index values select one of the existing leases.
 #[derive(Debug, Clone)]
 enum Event {
     Write(u8),
     Receive(usize, bool),
-    /// A worker that got records together is gone before it hears of them.
+    /// A worker disconnects before it receives the records that were leased to it together.
     Unheard(usize),
-    /// The partition loses its first records.
+    /// Retention removes the first records of the partition.
     Cut(u64),
     Done(usize),
     PutBack(usize, i64),
     Reject(usize),
-    /// The letters of what was given up are written.
+    /// The pending dead letters are written.
     Bury,
     Time(i64),
-    /// What the leader wrote is committed.
+    /// The changes that the leader proposed are committed.
     Commit,
-    /// Another leader takes over; what was not committed is lost.
+    /// Another leader takes over, and uncommitted changes are lost.
     Failover,
 }
 
@@ -48,7 +48,7 @@ fn events() -> impl Strategy<Value = Vec<Event>> {
     proptest::collection::vec(event, 1..120)
 }
 
-/// A partition, its present leader's desk, and what is known from outside.
+/// A simulated partition with its current leader's dispatcher and the expected state to check against.
 struct Partition {
     keys: Vec<u8>,
     log_start: u64,
@@ -59,15 +59,15 @@ struct Partition {
     terms: Terms,
     epoch: u64,
     now_ms: i64,
-    /// Leases that workers have: offset and number.
+    /// Leases held by workers, as (offset, lease number).
     held: Vec<(u64, u64)>,
-    /// Records whose end was confirmed.
+    /// Offsets whose acknowledgement is committed.
     confirmed: BTreeSet<u64>,
     dead: BTreeSet<u64>,
-    /// Records that a worker rejected, before and after that was confirmed.
+    /// Offsets whose rejection is not committed yet. They move to `rejected` on commit.
     rejecting: Vec<u64>,
     rejected: BTreeSet<u64>,
-    /// How often each was handed out by one leader after the other.
+    /// Number of deliveries of each record, across all leaders.
     attempts: BTreeMap<u64, u32>,
 }
 
@@ -234,7 +234,7 @@ impl Partition {
         );
     }
 
-    /// Workers take and end what is left, until there is nothing.
+    /// Receives and acknowledges records until none remain.
     fn finish(&mut self) {
         let mut rounds = 0;
         while self.confirmed.len() < self.keys.len() {
@@ -335,7 +335,8 @@ fn a_lease_is_good_for_its_holder_alone() {
     );
 }
 
-/// Goal: a worker gets several records of a key together, and whatever it says, the last effect of each key is that of its last record.
+/// Goal: if a worker leases several records with one key, the last record of the key takes effect last,
+/// however they are settled.
 #[test]
 fn records_of_a_key_that_came_together_come_again_together() {
     let begin = |keys: &[u8]| {
@@ -361,7 +362,8 @@ fn records_of_a_key_that_came_together_come_again_together() {
     assert_eq!(ran_out.iter().map(|(offset, tried)| (*offset, tried.failures)).collect::<Vec<_>>(), [(0, 1)]);
 }
 
-/// Goal: a late word cannot end the last record of a key while one before it took effect after it.
+/// Goal: a late acknowledgement cannot complete the last record of a key if an earlier record was reprocessed
+/// after it.
 #[test]
 fn records_of_a_key_that_came_together_end_with_their_leader() {
     for failovers in 0..2 {
@@ -372,7 +374,7 @@ fn records_of_a_key_that_came_together_end_with_their_leader() {
         for event in [Event::Failover, Event::Receive(1, true), Event::Done(0), Event::Commit] {
             partition.happens(&event);
         }
-        // A third leader knows nothing of what the second gave out.
+        // A third leader does not know what the second leader delivered.
         (0..failovers).for_each(|_| partition.happens(&Event::Failover));
         assert_eq!(
             partition.desk.check(1, lease),

@@ -1,40 +1,40 @@
-//! What a desk takes in, and what it gives out.
+//! Input and output types of the queue dispatcher.
 
 use std::sync::Arc;
 
 use wire::record::OwnedRecord;
 
-/// What a queue demands of each record.
+/// The queue settings that control how the dispatcher delivers records.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Terms {
-    /// True if records of one key come one after the other.
+    /// True if records with the same key are delivered in FIFO order.
     pub keyed: bool,
-    /// A record that failed this often is given up; 0 = never.
+    /// Number of failed deliveries after which a record is dead-lettered; 0 means unlimited.
     pub max_attempts: u32,
 }
 
-/// A record out of the log.
+/// A record read from the log, to be added to the dispatcher.
 #[derive(Debug, Clone)]
 pub struct Arrival {
-    /// Its offset.
+    /// The record's offset.
     pub offset: u64,
-    /// Number of its key, if it has one.
+    /// Hash of the record's key, if it has one.
     pub key: Option<u64>,
-    /// It is handed out from then on.
+    /// Earliest delivery time, in Unix milliseconds.
     pub due_ms: i64,
-    /// It is given up from then on; `i64::MAX` = never.
+    /// Expiry time in Unix milliseconds, or `i64::MAX` if the record never expires.
     pub expires_ms: i64,
-    /// Its size.
+    /// Size of the record in memory, in bytes.
     pub bytes: usize,
-    /// The record itself, to be kept until it is handed out; without it, it is read again then.
+    /// The record, cached until it is delivered. If `None`, it is read from the log again on delivery.
     pub record: Option<Arc<OwnedRecord>>,
 }
 
 impl Arrival {
-    /// What a record takes beside its bytes.
+    /// Estimated memory overhead of a record, and of each header, in bytes.
     pub(super) const BYTES_MIN: usize = 64;
 
-    /// What a record takes while it is kept.
+    /// Estimated memory that a cached record uses, in bytes.
     #[must_use]
     pub fn size(record: &OwnedRecord) -> usize {
         let text = |bytes: &Option<bytes::Bytes>| bytes.as_ref().map_or(0, bytes::Bytes::len);
@@ -43,51 +43,51 @@ impl Arrival {
     }
 }
 
-/// What a worker wants.
+/// The limits and options of a worker's request for records.
 #[derive(Debug, Clone, Copy)]
 pub struct Wanted {
-    /// At most so many records.
+    /// Maximum number of records.
     pub most: usize,
-    /// No more than this with the last one.
+    /// Size limit in bytes. No more records are added once it is reached.
     pub bytes: usize,
-    /// How long it may take.
+    /// Lease duration, in milliseconds.
     pub lease_ms: u32,
-    /// It takes several records of a key at once, and works on them in their order.
+    /// True if the worker accepts several records with the same key and processes them in order.
     pub in_order: bool,
 }
 
-/// A record on its way to a worker.
+/// A record that the dispatcher has leased and that is about to be sent to a worker.
 #[derive(Debug, Clone)]
 pub struct HandedOut {
-    /// Its offset.
+    /// The record's offset.
     pub offset: u64,
-    /// Which attempt this is, from 1.
+    /// Number of this delivery attempt, starting at 1.
     pub attempt: u32,
-    /// How many of those before failed.
+    /// Number of earlier attempts that failed.
     pub failures: u32,
-    /// Number of the lease.
+    /// The lease number.
     pub lease: u64,
-    /// When the lease ends.
+    /// When the lease expires, in Unix milliseconds.
     pub until_ms: i64,
-    /// What it takes, as far as that is known without reading it again.
+    /// Size of the record in bytes, as far as it is known without reading the record again.
     pub bytes: usize,
-    /// The record; `None` if it has to be read again.
+    /// The cached record, or `None` if it must be read from the log again.
     pub record: Option<Arc<OwnedRecord>>,
 }
 
-/// Why a record was given up.
+/// Why a record was dead-lettered.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Cause {
-    /// It failed as often as the queue allows.
+    /// The record failed `max_attempts` times.
     Attempts,
-    /// It was not done in time.
+    /// The record's time to live elapsed before it was acknowledged.
     Expired,
-    /// Its worker said that it never will be.
+    /// A worker rejected the record permanently.
     Rejected,
 }
 
 impl Cause {
-    /// The word that users see.
+    /// The user-facing name of the reason.
     #[must_use]
     pub fn name(&self) -> &'static str {
         match self {
@@ -98,28 +98,28 @@ impl Cause {
     }
 }
 
-/// A record that was given up. It counts as done once its dead letter is written.
+/// A record that must be dead-lettered. It counts as acknowledged once its dead letter is written.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Dead {
-    /// Its offset.
+    /// The record's offset.
     pub offset: u64,
-    /// How often it was handed out.
+    /// Number of times the record was delivered.
     pub attempts: u32,
-    /// Why.
+    /// Why the record is dead-lettered.
     pub cause: Cause,
-    /// What its last worker said.
+    /// The last error that a worker reported for the record.
     pub error: Option<Arc<str>>,
 }
 
-/// Why a lease is good for nothing.
+/// Why a lease is not valid for a record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LeaseFault {
-    /// The record is done.
+    /// The record is already acknowledged.
     Done,
-    /// The lease ran out; the record waits for another worker, or has one.
+    /// The lease expired. The record awaits redelivery or is leased to another worker.
     RanOut,
-    /// A record of its key came back that is to be done before it.
+    /// The lease was revoked because an earlier record with the same key was requeued.
     Behind,
-    /// Nobody was given this lease.
+    /// The lease was never issued.
     Unknown,
 }

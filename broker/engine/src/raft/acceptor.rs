@@ -1,4 +1,4 @@
-//! Accepts connections of peers, checks their greetings, and serves their streams.
+//! Accepts connections from peers, validates their handshakes and spawns a session for each.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -13,10 +13,11 @@ use super::transport::connection::{self, Incoming, PeerAcceptor, Refusal, Traffi
 use super::transport::inbound;
 use crate::runtime::{AcceptLoop, BoxStream, Listener};
 
-/// Maximum number of open peer connections: two per broker and direction, and some that have not greeted yet.
+/// Maximum number of inbound peer connections. Each peer needs two; the rest is headroom for connections that
+/// have not completed the handshake.
 const CONNECTIONS_MAX: usize = 1024;
 
-/// Accepts peers until the scope is cancelled.
+/// Accepts peer connections until the task scope is cancelled.
 pub(crate) async fn listen(links: Arc<PeerLinks>, listener: Box<dyn Listener>) {
     let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     let mut accepting = AcceptLoop::new(listener, "peer", links.tasks.token(), Counter::default());
@@ -37,7 +38,7 @@ fn take_connection(links: &Arc<PeerLinks>, stream: BoxStream, from: SocketAddr, 
     });
 }
 
-/// Decides whether to accept a greeting.
+/// Validates the handshakes of inbound connections and starts their sessions.
 struct Acceptor(Arc<PeerLinks>);
 
 impl PeerAcceptor for Acceptor {

@@ -1,22 +1,23 @@
-//! The time that the brokers agree on. Everything that records when something was created, or removes
-//! something because of its age, uses it.
+//! Cluster time: a wall-clock time that the brokers agree on. It is used for all creation timestamps and for
+//! all age-based deletion.
 //!
-//! Each beat between brokers carries the sender's wall clock. The median of all clocks is the agreed time, so
-//! a single wrong clock changes nothing. The time that this broker knew before keeps running like a clock of
-//! its own; it decides where the others do not, for example when the broker is alone or one of two. It counts
-//! for this broker only: if two brokers have always had different times, neither is known to be right.
+//! Every heartbeat between brokers carries the sender's wall clock. Cluster time is the median of all clocks,
+//! so a single wrong clock has no effect. The last time that this broker trusted is extrapolated with the
+//! monotonic clock and breaks ties, for example when the broker is alone or one of two. This tie-breaker is
+//! local: if two brokers have always disagreed, neither is known to be correct.
 //!
-//! A beat says what its sender's clock showed when it left. However long it was on its way, the clock shows at
-//! least that by now, so of all beats the least delayed one is right: it makes the clock look fastest. A beat
-//! that makes it look slower is believed only if all others of [`SLOWER_AFTER`] do so too, because then the
-//! clock was set back. Until then its sender's clock counts as if the beat had not come, which is always safe.
+//! A heartbeat reports the sender's clock at the moment it was sent, so network delay can only make that
+//! clock look slow. The least delayed heartbeat, which makes the clock look fastest, is therefore the most
+//! accurate. A slower reading is accepted only if all heartbeats for [`SLOW_CLOCK_PERIOD`] are slower too,
+//! which means that the clock was set back. Until then the previous estimate stays in use, which is always
+//! safe.
 //!
-//! In doubt, data is kept. If there are two candidate times, the later one is recorded and the earlier one
-//! decides about removal. If the time jumped and no broker that was running confirms it (after a long stop,
-//! or when a clock was set), nothing is removed until the new time has run steadily for [`BELIEVED_AFTER`].
-//! That leaves time to notice and correct a wrong clock.
+//! While the time is uncertain, data is kept. Of two candidate times, the later one is used for timestamps
+//! and the earlier one for deletion. If the time jumps (after a long shutdown, or when a clock is set) and no
+//! running broker confirms the jump, nothing is deleted until the new time has advanced steadily for
+//! [`JUMP_GRACE_PERIOD`]. This gives operators time to notice and correct a wrong clock.
 //!
-//! **Invariant:** a time that only one clock shows never causes an immediate removal.
+//! **Invariant:** a time that only one clock reports never causes an immediate deletion.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -30,25 +31,30 @@ use wire::ids::BrokerId;
 
 use crate::runtime::Clock;
 
-/// Clocks further apart than this cannot both be right. Unit: ms.
+/// Maximum tolerated skew. Two clocks that differ by more cannot both be correct.
 const APART_MS: u64 = 60 * 1000;
-/// A larger jump needs confirmation by another broker. A restart may take this long. Unit: ms.
+/// Largest time jump that is accepted without confirmation by another broker. Large enough to cover a
+/// restart.
 const LEAP_MS: u64 = 10 * 60 * 1000;
-/// An unconfirmed jump is accepted after this long.
+/// An unconfirmed time jump is accepted after this long.
 const BELIEVED_AFTER: Duration = Duration::from_secs(60 * 60);
-/// A machine without a battery-backed clock learns the time within this long after its start.
+/// A machine without a battery-backed clock is expected to synchronize its clock within this long after
+/// startup.
 const SET_WITHIN: Duration = Duration::from_secs(10 * 60);
-/// A broker that has been silent for this long no longer counts if it contradicts the time known here. If it
-/// agrees, it still counts: a wrong clock must not become right because the other broker is cut off.
+/// After this much silence, a peer's clock is discarded if it disagrees with the locally trusted time. A
+/// clock that agrees is kept, so that a wrong local clock does not become trusted just because the peer is
+/// unreachable.
 const HAS_SAY: Duration = Duration::from_secs(5 * 60);
-/// A clock counts as slower than before once beats have come for this long and none of them says otherwise.
+/// A peer's clock is considered set back once all of its heartbeats have reported a slower time for this
+/// long.
 const SLOWER_AFTER: Duration = Duration::from_secs(30);
-/// After a longer silence beats may come that were sent before it.
+/// A longer gap between heartbeats resets a [`SlowClockStreak`], because the heartbeats that follow may have
+/// been sent before the gap.
 const SILENCE: Duration = Duration::from_secs(1);
-/// Health reports the clocks of brokers that were heard from within this time.
+/// Clock skew is reported only for peers that sent a heartbeat within this window.
 const HEARD_WITHIN: Duration = Duration::from_secs(60);
 
-/// A time, and the moment at which it was read.
+/// A wall-clock time, and the monotonic instant at which it was read.
 #[derive(Debug, Clone, Copy)]
 struct Mark {
     ms: i64,
@@ -56,41 +62,41 @@ struct Mark {
 }
 
 impl Mark {
-    /// The time at `now`, assuming that the clock ran steadily.
+    /// Extrapolates the wall-clock time to `now`, assuming that the clock advanced steadily.
     fn on(self, now: Instant) -> i64 {
         let gone = now.saturating_duration_since(self.at).as_millis();
         self.ms.saturating_add(i64::try_from(gone).unwrap_or(i64::MAX))
     }
 }
 
-/// The clock that another broker reported.
+/// The estimate of a peer's clock, built from its heartbeats.
 #[derive(Debug, Clone, Copy)]
 struct PeerClock {
     clock: Mark,
     verdict: ClockVerdict,
-    /// When the last beat came that may be of this clock.
+    /// Arrival time of the last heartbeat that was consistent with `clock`.
     heard: Instant,
-    /// Set while beats make the clock look slower.
+    /// Set while heartbeats report a time behind `clock`.
     slower: Option<Slower>,
 }
 
-/// Beats in a row that make a clock look slower than before.
+/// Consecutive heartbeats that report a time behind the current estimate of the peer's clock.
 #[derive(Debug, Clone, Copy)]
 struct Slower {
     first: Instant,
     last: Instant,
-    /// What the least delayed of them says.
+    /// The time reported by the least delayed heartbeat of the streak.
     clock: Mark,
 }
 
-/// A broker's opinion of its own clock. The numbers are sent to other brokers.
+/// A broker's assessment of its own clock. The discriminants are sent in heartbeats.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum ClockVerdict {
-    /// Not known.
+    /// The broker cannot tell whether its clock is correct.
     Unknown = 0,
-    /// It is right.
+    /// The clock agrees with the cluster time.
     Right = 1,
-    /// It is wrong: it differs from the others and from what this broker knew before.
+    /// The clock differs both from the other brokers' clocks and from the previously trusted time.
     Wrong = 2,
 }
 
@@ -113,7 +119,7 @@ impl PeerClock {
         Self { clock, verdict, heard: clock.at, slower: None }
     }
 
-    /// Takes in what a beat says that has just come.
+    /// Updates the estimate with the time from a heartbeat that has just arrived.
     fn hear(&mut self, heard: Mark, verdict: ClockVerdict) {
         let (now, shown) = (heard.at, self.clock.on(heard.at));
         if heard.ms >= shown {
@@ -134,7 +140,7 @@ impl PeerClock {
             return;
         }
         self.slower = Some(slower);
-        // What is said of a clock that was set back says nothing about the time that it showed before.
+        // A status reported after the clock was set back does not apply to the old estimate.
         if shown.abs_diff(heard.ms) <= APART_MS {
             (self.heard, self.verdict) = (now, verdict);
         }
@@ -145,7 +151,7 @@ impl PeerClock {
     }
 }
 
-/// The median of several clocks; two values if their number is even.
+/// The median of several clocks. The two middle values can differ if the number of clocks is even.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Median {
     earlier: i64,
@@ -164,18 +170,20 @@ impl Median {
     }
 }
 
-/// Why nothing is removed because of its age.
+/// Why the cluster time is uncertain. Age-based deletion is suspended while it is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Doubt {
-    /// This broker's clock differs from the others'. Unit: ms, positive if it is ahead.
+    /// The local clock differs from the other brokers' clocks by this many milliseconds (positive if it is
+    /// ahead).
     Apart(i64),
     /// No majority agrees on a time.
     Divided,
-    /// The time jumped, or there is no earlier time to compare with. It will be accepted after this long.
+    /// The time jumped, or there is no earlier time to compare it with. The new time will be accepted after
+    /// this duration.
     New(Duration),
 }
 
-/// A clock's deviation as text, to be followed by "the others'".
+/// Formats a clock skew, rounded to minutes, as a sentence fragment such as "5m ahead of" or "2h behind".
 #[must_use]
 pub fn away(by_ms: i64) -> String {
     let minutes = by_ms.unsigned_abs().saturating_add(30_000) / 60_000;
@@ -183,7 +191,7 @@ pub fn away(by_ms: i64) -> String {
     if by_ms > 0 { format!("{by} ahead of") } else { format!("{by} behind") }
 }
 
-/// The time that the brokers agree on. Cheap to clone.
+/// The wall-clock time that the brokers agree on. Cheap to clone.
 #[derive(Clone)]
 pub struct AgreedTime {
     clock: Clock,
@@ -193,14 +201,14 @@ pub struct AgreedTime {
 #[derive(Debug, Default)]
 struct Table {
     peers: BTreeMap<BrokerId, PeerClock>,
-    /// The last time that was not in doubt; `None` until a broker without a stored time first reads the
-    /// clocks.
+    /// The last trusted time. On a broker without a persisted time, it is `None` until the clocks are first
+    /// read.
     known: Option<Mark>,
-    /// The time that is in doubt, as read when the doubt began.
+    /// The unconfirmed time, sampled when the uncertainty began.
     doubted: Option<Mark>,
-    /// The time at the start of the broker.
+    /// The time at broker startup.
     began: Option<Mark>,
-    /// Times that may have been recorded before the clock was set.
+    /// Range of timestamps that may have been assigned before the clock was synchronized.
     early: Option<RangeInclusive<i64>>,
 }
 
@@ -215,7 +223,8 @@ struct Reading {
 impl Reading {
     fn release_ms(self) -> i64 {
         match self.doubt {
-            // All clocks agree on a jump, as after a long outage. Overdue records must not wait another hour.
+            // All clocks agree on a jump, as after a long outage. Overdue records must not be delayed for
+            // another hour.
             Some(Doubt::New(_)) => self.median.later,
             None | Some(Doubt::Apart(_) | Doubt::Divided) => self.median.earlier,
         }
@@ -227,21 +236,21 @@ impl AgreedTime {
         Self { clock, table: Arc::default() }
     }
 
-    /// Sets the last time that this broker was sure of, as stored before a restart.
+    /// Restores the last trusted time that was persisted before a restart.
     pub fn remember(&self, ms: i64) {
         locked(&self.table).known = Some(Mark { ms, at: Instant::now() });
     }
 
-    /// The time to record for something that happens now. Unit: ms since 1970.
+    /// Returns the timestamp for an event that happens now, as Unix time in milliseconds.
     #[must_use]
     pub fn now_ms(&self) -> i64 {
         self.reading().median.later
     }
 
-    /// The time to use when data is removed because of its age. Unit: ms since 1970.
+    /// Returns the time to use for age-based deletion, as Unix time in milliseconds.
     ///
     /// # Errors
-    /// Why nothing may be removed.
+    /// [`ClockUncertainty`] if the time is uncertain. Nothing may be deleted by age in that case.
     pub fn for_removal(&self) -> Result<i64, Doubt> {
         let reading = self.reading();
         reading.doubt.map_or(Ok(reading.median.earlier), Err)
@@ -254,14 +263,15 @@ impl AgreedTime {
         self.reading().release_ms()
     }
 
-    /// Times that this broker may have recorded wrongly for new data, because its clock was set only shortly
-    /// after its start.
+    /// Returns the range of timestamps that may be too old, because this broker assigned them after startup
+    /// but before its clock was synchronized.
     #[must_use]
     pub fn noted_early(&self) -> Option<RangeInclusive<i64>> {
         locked(&self.table).early.clone()
     }
 
-    /// Brokers heard from recently whose clocks differ from the agreed time. Unit: ms, positive if ahead.
+    /// Returns the clock skew, in milliseconds (positive if ahead), of each recently seen peer whose clock
+    /// differs from the cluster time by more than the tolerance.
     #[must_use]
     pub fn apart(&self) -> BTreeMap<BrokerId, i64> {
         let (reading, now) = (self.reading(), Instant::now());
@@ -272,8 +282,9 @@ impl AgreedTime {
         away.filter(|(_, by)| by.unsigned_abs() > APART_MS).collect()
     }
 
-    /// What this broker sends with each beat: its clock, as i64 ms since 1970, little endian, and one byte: 1
-    /// if it knows the clock to be right, 2 if it knows it to be wrong, otherwise 0.
+    /// Encodes the payload of a heartbeat: the local clock (Unix time in milliseconds, little-endian `i64`),
+    /// followed by one status byte (1 if the clock is known to be correct, 2 if it is known to be wrong,
+    /// otherwise 0).
     pub(crate) fn word(&self) -> Bytes {
         let reading = self.reading();
         let mut word = BytesMut::with_capacity(9);
@@ -282,14 +293,15 @@ impl AgreedTime {
         word.freeze()
     }
 
-    /// Takes in the clock from another broker's beat. Older brokers send none, which counts for nothing.
+    /// Records the clock from a peer's heartbeat payload. Older brokers send an empty payload, which is
+    /// ignored.
     pub(crate) fn hear(&self, broker: BrokerId, word: &[u8]) {
         let Some((ms, [verdict, ..])) = word.split_first_chunk::<8>() else { return };
         let heard = Mark { ms: i64::from_le_bytes(*ms), at: Instant::now() };
         locked(&self.table).hear(broker, heard, ClockVerdict::from_byte(*verdict));
     }
 
-    /// Forgets a broker that left the cluster.
+    /// Discards the clock of a broker that left the cluster.
     pub(crate) fn forget(&self, broker: BrokerId) {
         locked(&self.table).peers.remove(&broker);
     }
@@ -334,8 +346,8 @@ impl Table {
         Reading { own, median: with_past, doubt: Some(doubt) }
     }
 
-    /// Detects that the clock was set forward soon after the start. Times recorded until then are too old by
-    /// that jump.
+    /// Detects that the clock was set forward shortly after startup. Timestamps assigned before that are too
+    /// old by the size of the jump.
     fn notice_setting(&mut self, present: Median, expected: i64, now: Instant) {
         let began = *self.began.get_or_insert(Mark { ms: expected, at: now });
         let leapt = present.earlier.saturating_sub(expected) > LEAP_MS.cast_signed();
@@ -344,18 +356,19 @@ impl Table {
         }
     }
 
-    /// True if the time ran on as expected, or if a broker that is sure of its clock confirms it.
+    /// Returns true if the time advanced as expected, or if a peer that knows its clock to be correct
+    /// confirms it.
     fn is_believed(&self, median: Median, expected: i64, now: Instant) -> bool {
         let confirms = |peer: &PeerClock| peer.verdict == ClockVerdict::Right && peer.is_at(median, now);
         median.is_one() && (expected.abs_diff(median.later) <= LEAP_MS || self.peers.values().any(confirms))
     }
 
-    /// True if no broker that may be right reports another time.
+    /// Returns true if every peer either agrees with `median` or knows that its own clock is wrong.
     fn is_undisputed(&self, median: Median, now: Instant) -> bool {
         self.peers.values().all(|peer| peer.verdict == ClockVerdict::Wrong || peer.is_at(median, now))
     }
 
-    /// The time in doubt, once it has run steadily for long enough.
+    /// Tracks the unconfirmed time, and returns it once it has advanced steadily for [`JUMP_GRACE_PERIOD`].
     fn outlasted(&mut self, present: Median, now: Instant) -> Option<Median> {
         let goes_on = |doubted: &Mark| doubted.on(now).abs_diff(present.later) <= APART_MS;
         let since = self.doubted.filter(goes_on).unwrap_or(Mark { ms: present.later, at: now });
@@ -372,7 +385,7 @@ mod tests {
     const T: i64 = 1_800_000_000_000;
     const DAY: i64 = 24 * 3600 * 1000;
 
-    /// A broker's view of the time; the test moves the present.
+    /// One broker's clock table, with a simulated monotonic clock that the test advances.
     struct View {
         table: Table,
         now: Instant,
@@ -380,14 +393,14 @@ mod tests {
     }
 
     impl View {
-        /// A broker that was last sure of the time at `known`.
+        /// Creates a broker whose last trusted time is `trusted`.
         fn new(known: Option<i64>) -> Self {
             let began = Instant::now();
             let known = known.map(|ms| Mark { ms, at: began });
             Self { table: Table { known, ..Table::default() }, now: began, began }
         }
 
-        /// The present reading of a clock that showed `ms` at the beginning.
+        /// Returns the current reading of a clock that showed `ms` at the start of the test.
         fn clock(&self, ms: i64) -> i64 {
             Mark { ms, at: self.began }.on(self.now)
         }
@@ -397,14 +410,15 @@ mod tests {
             self.table.peers.insert(BrokerId(broker), PeerClock::new(clock, verdict));
         }
 
-        /// The time to record and the time for removal, minus the time since the beginning.
+        /// Returns the time for timestamps and the time for deletion, both minus the time elapsed in the
+        /// test.
         fn reading(&mut self, own: i64) -> (i64, Result<i64, Doubt>) {
             let reading = self.table.reading(self.clock(own), self.now);
             let gone = self.clock(0);
             (reading.median.later - gone, reading.doubt.map_or(Ok(reading.median.earlier - gone), Err))
         }
 
-        /// A beat that was on its way for this long. Unit: ms.
+        /// Delivers a heartbeat that was delayed by `delay_ms`.
         fn hear_late(&mut self, broker: u32, ms: i64, late_ms: i64) {
             let heard = Mark { ms: self.clock(ms) - late_ms, at: self.now };
             self.table.hear(BrokerId(broker), heard, Right);
@@ -437,7 +451,7 @@ mod tests {
         let mut wrong = View::new(Some(T));
         wrong.tell(1, T, Right);
         assert_eq!(wrong.reading(T + 8 * DAY), (T, Err(Doubt::Apart(8 * DAY))));
-        // Both have always had their own time.
+        // The two brokers have always disagreed.
         for own in [T, T + 8 * DAY] {
             let mut one = View::new(None);
             one.tell(2, 2 * T + 8 * DAY - own, Right);
@@ -464,7 +478,7 @@ mod tests {
     fn a_beat_that_is_held_up_does_not_make_its_senders_clock_slow() {
         let mut view = View::new(Some(T));
         for beat in 0..600_i64 {
-            // Every tenth beat comes as fast as any, and the others come up to 4 s late, all peers' at the same time.
+            // Every tenth heartbeat is on time. The others are up to 4 s late, for all peers at once.
             let late_ms = if beat % 10 == 0 { 0 } else { beat % 10 * 450 };
             for peer in 2..=5 {
                 view.hear_late(peer, T, late_ms);
@@ -472,7 +486,7 @@ mod tests {
             assert_eq!(view.reading(T), (T, Ok(T)), "heartbeat {beat}");
             view.now += Duration::from_millis(100);
         }
-        // Whoever was stopped for a while reads first what came long ago.
+        // A broker that was paused first reads heartbeats that arrived long ago.
         view.pass(2);
         view.hear_late(2, T, 120_000);
         view.hear_late(3, T, 120_000);
@@ -503,7 +517,7 @@ mod tests {
         assert_eq!(alone.reading(T + 8 * DAY), (T + 8 * DAY, Err(Doubt::New(BELIEVED_AFTER))));
         alone.pass(30);
         assert_eq!(alone.reading(T + 8 * DAY), (T + 8 * DAY, Err(Doubt::New(BELIEVED_AFTER / 2))));
-        // The clock is corrected: as if nothing had happened.
+        // Once the clock is corrected, the uncertainty ends immediately.
         assert_eq!(alone.reading(T), (T, Ok(T)));
         assert_eq!(alone.reading(T + 9 * DAY).1, Err(Doubt::New(BELIEVED_AFTER)));
         alone.pass(59);
@@ -555,7 +569,7 @@ mod tests {
         assert_eq!((machine.reading(5).0, machine.table.early.clone()), (T, None));
         assert_eq!(machine.reading(T + 30 * DAY).0, T + 30 * DAY);
         assert_eq!(machine.table.early, Some(T..=T + 60_000));
-        // A machine that was suspended is a different case: the times that it recorded were right.
+        // A machine that was suspended is different: the timestamps that it assigned were correct.
         let mut sleeper = View::new(Some(T));
         assert!(sleeper.reading(T).1.is_ok());
         sleeper.pass(11);

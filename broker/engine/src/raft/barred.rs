@@ -1,30 +1,34 @@
-//! Replicas that were given up: their group went on without them, and they may not know it.
+//! Fenced replicas: replicas that an unclean recovery excluded from their group, possibly without their
+//! knowledge.
 //!
-//! **Invariant (I10):** once a group went on without its majority, nothing that one of the lost replicas sends reaches
-//! it: no vote, no append, no snapshot. Two of them that come back together may elect a leader of their own, in any
-//! term.
+//! **Invariant (I10):** once a group has been recovered without its majority, it accepts no vote, append or
+//! snapshot from any of the lost replicas. This is necessary because two of them that return together could
+//! elect their own leader, in any term.
 
 use serde::{Deserialize, Serialize};
 use wire::ids::ReplicaId;
 
-/// The replicas of a group that were given up, as a rule: ids are handed out in order and never twice.
+/// The fenced replicas of a group. An upper bound is enough to describe them, because replica IDs are
+/// assigned in increasing order and never reused.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Barred {
-    /// Replicas below this id were given up, except for `but`.
+    /// All replicas with a lower ID are fenced, apart from `except`.
     pub below: ReplicaId,
-    /// The replica with which the group went on.
+    /// The surviving replica from which the group was recovered.
     pub but: ReplicaId,
 }
 
 impl Barred {
-    /// True if the replica was given up.
+    /// Returns true if the replica is fenced.
     #[must_use]
     pub fn has(self, replica: ReplicaId) -> bool {
         replica < self.below && replica != self.but
     }
 
+    /// Checks that messages from `replica` may be accepted.
+    ///
     /// # Errors
-    /// Why nothing of this replica is heard.
+    /// Returns the rejection reason if the replica is fenced.
     pub(crate) fn check(self, replica: u64) -> Result<(), String> {
         if self.has(ReplicaId(replica)) {
             return Err(format!("replica {replica} was fenced by an unclean recovery of its group"));

@@ -1,23 +1,23 @@
-//! A leader's claim to lead, which its voters have to confirm: see `leadership`.
+//! A replica's claim to be the leader, which a quorum of voters must confirm. See the `read_index` module.
 
 use std::collections::BTreeSet;
 
 use raft_store::Vote;
 use wire::ids::BrokerId;
 
-/// A claim to lead, and the voters that can confirm it.
+/// A claim to be the leader, and the voters that can confirm it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Claim {
-    /// The vote by which it leads.
+    /// The vote with which the leader was elected.
     pub(crate) vote: Vote,
-    /// The voters. During a membership change there are two sets, and each needs a majority.
+    /// The voter sets. During a membership change (joint consensus) there are two, and each needs a majority.
     pub(crate) voters: Vec<BTreeSet<u64>>,
-    /// The broker of each voter.
+    /// The broker that hosts each voter.
     pub(crate) places: Vec<(u64, BrokerId)>,
 }
 
 impl Claim {
-    /// True if these replicas include a majority of each set of voters.
+    /// Returns true if `confirmed` includes a majority of every voter set.
     pub(crate) fn is_proven(&self, by: &BTreeSet<u64>) -> bool {
         self.voters.iter().all(|voters| voters.intersection(by).count() > voters.len() / 2)
     }

@@ -1,15 +1,15 @@
-//! Detects what cannot happen in a healthy cluster: a leader that contradicts entries committed here, or two
-//! leaders in one term. Then a majority has lost data, for example because a broker runs on an old copy of
-//! its data directory.
+//! Detects Raft safety violations: a leader whose log conflicts with locally committed entries, or two
+//! leaders in one term. Either means that a majority has lost data, for example because a broker runs on an
+//! old copy of its data directory.
 //!
-//! **Invariant:** committed entries are never discarded for such a leader, nor kept next to its entries: the
-//! broker stops (I6).
+//! **Invariant:** committed entries are never discarded for such a leader, nor mixed with its entries. The
+//! broker stops instead (I6).
 
 use raft_store::{LogId, Vote};
 
 use super::transport::message::Append;
 
-/// What this replica knows for certain.
+/// The local replica's committed log ID and vote, against which incoming appends are checked.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct KnownState {
     pub(crate) committed: Option<LogId>,
@@ -17,7 +17,8 @@ pub(crate) struct KnownState {
 }
 
 impl KnownState {
-    /// Why an append cannot come from the leader of a healthy cluster; `None` if it can.
+    /// Returns a description of the safety violation if `append` cannot come from the leader of a healthy
+    /// cluster.
     pub(crate) fn contradicted_by(&self, append: &Append) -> Option<String> {
         let (ours, theirs) = (self.vote.leader_id, append.vote.leader_id);
         let both_lead = self.vote.committed && append.vote.committed;
@@ -29,8 +30,8 @@ impl KnownState {
         append.prev.iter().chain(entries).find_map(|id| self.contradicted_by_entry(id))
     }
 
-    /// Why an entry cannot be in a leader's log; `None` if it can. Terms never decrease within a log, so no
-    /// entry at or before a committed one has a later term.
+    /// Returns a description of the safety violation if the entry `id` cannot be in a valid leader's log.
+    /// Terms never decrease within a log, so no entry at or before a committed entry can have a later term.
     pub(crate) fn contradicted_by_entry(&self, id: &LogId) -> Option<String> {
         let committed = self.committed.as_ref()?;
         let contradicts = id.index <= committed.index && id.leader_id.term > committed.leader_id.term;
@@ -44,7 +45,7 @@ impl KnownState {
     }
 }
 
-/// The reason that is shown when the broker stops.
+/// Builds the fatal error message for a safety violation.
 pub(crate) fn stop_reason(group: u64, why: &str) -> String {
     format!(
         "raft group {group} conflicts with entries committed on this broker: {why}. A majority of its \

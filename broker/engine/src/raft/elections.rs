@@ -1,9 +1,9 @@
-//! Decides when a replica of this broker stands for election: after another broker died or restarted, or when
-//! a group has no leader.
+//! The election scheduler: decides when a local replica starts an election, either because the leader's
+//! broker died or restarted or because the group has no leader.
 //!
-//! Partition groups have no election timers, so all their elections start here. Three things trigger one: the
+//! Partition groups have no election timers, so all their elections start here. There are three triggers: the
 //! leader's broker is declared dead, a group opens without a leader, or the periodic sweep finds a group that
-//! the other two missed.
+//! the other two triggers missed.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,53 +18,54 @@ use super::liveness::Verdict;
 use super::peer_links::{Nudge, PeerLinks};
 use super::running_group::{GroupSummary, RunningGroup};
 
-/// Interval of the sweep over all groups. It takes well under a microsecond per group.
+/// Interval between sweeps over all groups. A sweep takes well under a microsecond per group.
 const SWEEP: Duration = Duration::from_secs(1);
-/// A group that opens without a leader waits this long for one to report before it elects. A leader sends a
-/// heartbeat as soon as it has a link.
+/// How long a group that opens without a leader waits for one before it starts an election. An existing
+/// leader sends a heartbeat as soon as its link is up.
 const WAIT_FOR_LEADER: Duration = Duration::from_millis(700);
 /// A restarted broker rejects heartbeats for groups that it has not opened yet, so leaders repeat them. They stop
 /// when no further replica there has responded for this long: the remaining ones are probably lost.
 const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Extra delay in ms of the first, second, third … candidate in line. A voter that has not noticed the death yet refuses its vote, so even the
-/// first candidate waits a little.
+/// Election delay in milliseconds, indexed by candidate rank. Even the first candidate waits briefly, because
+/// a voter that has not detected the leader's failure yet would reject the vote request.
 const STAGGER: [u64; 4] = [10, 300, 900, 1_500];
-/// Initial wait for the outcome of an election; it doubles with each attempt, up to sixteen times the initial
-/// value.
+/// Initial backoff between election attempts. It doubles with each attempt, up to sixteen times this value.
 const RETRY_MS: u64 = 120;
-/// Additional delay between retries for each place further down the line.
+/// Additional retry delay per candidate rank.
 const BEHIND_MS: u64 = 150;
-/// Elections without a pre-vote that a dead leader justifies. After that a pre-vote comes first, so that
-/// terms do not grow without need.
+/// Number of election attempts that skip the pre-vote after the leader has died. Later attempts start with a
+/// pre-vote, so that the term does not grow needlessly.
 const ATTEMPTS_WITHOUT_PRE_VOTE: u32 = 4;
-/// After a voter reported a longer log, this candidate pauses for this long, so that it does not interrupt
-/// the other's election.
+/// How long a candidate holds off after a voter reported a longer log, so that it does not disrupt that
+/// voter's election.
 const STAND_BACK: Duration = Duration::from_millis(1_000);
-/// Number of groups that elect or send heartbeats at once, with a pause after them. It limits the burst of
-/// votes that must be fsynced.
+/// Number of groups that start an election or send heartbeats at once, with a delay between batches. Limits
+/// the burst of votes that must be fsynced.
 const BATCH: usize = 500;
 const BATCH_PAUSE: Duration = Duration::from_millis(10);
-/// Queueing an election never takes longer, unless the group is stuck.
+/// Timeout for submitting a batch of commands to the groups. Only a stuck group takes this long.
 const ENQUEUE_DEADLINE: Duration = Duration::from_millis(100);
 
-/// Where a voter refused its vote since it had not noticed the leader's death, the candidate asks again this soon, so many times. Unit: ms.
+/// Delay before a fast retry, which follows a rejection by a voter that had not detected the leader's failure
+/// yet.
 const ASK_AGAIN_MS: u64 = 20;
 const ASKED_AGAIN_MAX: u32 = 5;
 
-/// A group that needs a leader.
+/// Election state of a group that needs a leader.
 struct Watched {
     due: Instant,
     attempts: u32,
-    /// Attempts that followed a refusal at once, and are not counted.
+    /// Number of fast retries after a rejected vote request. They do not count towards `attempts`.
     asked_again: u32,
     /// The leader is known to be gone, so no pre-vote is needed.
     skips_pre_vote: bool,
-    /// The lost leader, from which the order of the candidates is computed.
+    /// The previous leader, which determines the order of the candidates.
     lost: Option<ReplicaId>,
 }
 
 impl Watched {
-    /// Stands again at this time, unless it has asked too often.
+    /// Brings the next attempt forward to `at`, unless the fast retries are used up or a pre-vote is
+    /// required.
     fn ask_again(&mut self, at: Instant) {
         if self.skips_pre_vote && self.attempts > 0 && self.asked_again < ASKED_AGAIN_MAX {
             self.asked_again += 1;
@@ -82,16 +83,16 @@ struct LastSeen {
     links: u64,
 }
 
-/// A newly connected broker with replicas that have not responded to their leaders here yet.
+/// A newly connected broker whose replicas have not all responded to their local leaders yet.
 struct NewLink {
     opened: Instant,
     /// Number of groups in which the broker has not responded.
     unacked: usize,
-    /// When that number last fell.
+    /// When `unacked` last decreased.
     progressed: Instant,
 }
 
-/// The task that starts elections.
+/// The background task that starts elections.
 pub(crate) struct Elections {
     links: Arc<PeerLinks>,
     nudged: mpsc::Receiver<(u64, Nudge)>,
@@ -101,12 +102,12 @@ pub(crate) struct Elections {
 }
 
 impl Elections {
-    /// `nudged` delivers groups that may need a leader.
+    /// Creates the scheduler. `triggers` delivers the groups that may need a leader.
     pub(crate) fn new(links: Arc<PeerLinks>, nudged: mpsc::Receiver<(u64, Nudge)>) -> Self {
         Self { links, nudged, watched: BTreeMap::new(), peers: BTreeMap::new(), new_links: BTreeMap::new() }
     }
 
-    /// Runs until the scope is cancelled.
+    /// Runs until the task scope is cancelled.
     pub(crate) async fn run(mut self) {
         let stop = self.links.tasks.token();
         let mut changes = self.links.liveness.subscribe();
@@ -158,7 +159,7 @@ impl Elections {
         self.elect_due().await;
     }
 
-    /// A broker died or came back as a new process: the groups that it led need new leaders.
+    /// Schedules elections for the groups that were led by a broker that died or restarted.
     fn broker_lost(&mut self, broker: BrokerId, restarted: bool) {
         let mut count = 0_u32;
         for (group, port) in self.links.ports.all() {
@@ -180,8 +181,8 @@ impl Elections {
         }
     }
 
-    /// Sends a heartbeat, and resumes replication, in each group that is led here and whose replica on `broker`
-    /// has not responded within `window`. Returns the number of these groups.
+    /// Sends a heartbeat and resumes replication in each locally led group whose replica on `broker` has not
+    /// responded within `window`. Returns the number of such groups.
     async fn announce_leaders(&self, broker: BrokerId, window: Duration) -> usize {
         let mut led: Vec<(Arc<RunningGroup>, Vec<u64>)> = Vec::new();
         for (_, port) in self.links.ports.all() {
@@ -219,13 +220,13 @@ impl Elections {
         }
     }
 
-    /// The only other voter that lives has refused its vote.
+    /// Schedules a fast retry if the only other live voter rejected the vote request.
     fn refused(&mut self, group: u64) {
         let summary = self.links.ports.get(group).map(|port| port.summary());
         let Some((summary, lost)) = summary.zip(self.watched.get(&group).map(|watched| watched.lost)) else {
             return;
         };
-        // Where there are more, one refusal decides nothing, and another attempt would end this one.
+        // With more voters, one rejection is not decisive, and a new attempt would abort the current one.
         if self.candidates(&summary, lost).len() > 2 {
             return;
         }
@@ -245,9 +246,10 @@ impl Elections {
             self.watch(group, &summary);
             return;
         };
-        // The group is known to have had no leader for a while, so this replica tries now. A candidate
-        // notifies all voters with a longer log at the same time. The first in line gets a head start;
-        // otherwise they would split the vote each time. Beside the candidate there may be nobody else.
+        // The group is known to have been leaderless for a while, so this replica tries now. A candidate
+        // triggers all voters with a longer log at the same time, so the highest-ranked one gets a head
+        // start; otherwise they would split the vote every time. With at most two live voters, no delay is
+        // needed.
         let wait = match self.candidates(&summary, lost).len() {
             0..=2 => 0,
             _ => RETRY_MS / 8 + self.behind(&summary, lost) + self.links.seams.random.range(0..RETRY_MS / 8),
@@ -257,7 +259,8 @@ impl Elections {
         }
     }
 
-    /// Finds stopped groups, stuck hand-overs, and groups without a leader that nothing else reported.
+    /// Finds stopped groups, stuck leadership transfers, and leaderless groups that no other trigger
+    /// reported.
     async fn sweep(&mut self) {
         let mut stuck = Vec::new();
         for (group, port) in self.links.ports.all() {
@@ -298,7 +301,7 @@ impl Elections {
         let rank = self.rank(summary, lost);
         let newborn = summary.term == 0;
         let wait = match (newborn, lost) {
-            // A replica that has the initial membership was told to initialise the group.
+            // In term 0, only the replica that initialized the group has a membership, so it need not wait.
             (true, _) => Duration::ZERO,
             (false, Some(_)) => self.stagger(rank),
             (false, None) => WAIT_FOR_LEADER + self.stagger(rank),
@@ -310,8 +313,8 @@ impl Elections {
         );
     }
 
-    /// The live candidates. The order starts after the lost leader's id, so that the groups of a dead broker are
-    /// spread over the others.
+    /// Returns the live voters in rank order. The order starts at the previous leader's ID and wraps around,
+    /// so that the groups of a dead broker are spread over the remaining brokers.
     fn candidates(&self, summary: &GroupSummary, lost: Option<ReplicaId>) -> Vec<ReplicaId> {
         let mut line: Vec<ReplicaId> = summary
             .voters()
@@ -328,7 +331,7 @@ impl Elections {
         line.iter().position(|replica| *replica == summary.me).unwrap_or(0)
     }
 
-    /// How long this replica waits for the candidates before it, in ms.
+    /// Returns how long this replica waits for higher-ranked candidates, in milliseconds.
     fn behind(&self, summary: &GroupSummary, lost: Option<ReplicaId>) -> u64 {
         u64::try_from(self.rank(summary, lost)).unwrap_or(0) * BEHIND_MS
     }
@@ -351,7 +354,8 @@ impl Elections {
         in_batches(elections, |(port, pre)| async move { port.elect(pre).await }).await;
     }
 
-    /// Whether a watched group elects now, and whether it starts with a pre-vote.
+    /// Decides whether a pending group starts an election now. If so, returns the group and whether to run a
+    /// pre-vote first.
     fn consider(&mut self, group: u64, now: Instant) -> Option<(Arc<RunningGroup>, bool)> {
         let port = self.links.ports.get(group);
         let summary = port.as_ref().map(|port| port.summary());
@@ -370,15 +374,16 @@ impl Elections {
             watched.due = now + STAND_BACK / 2;
             return None;
         }
-        // Two replicas that come back together would elect one of them, even if they were given up meanwhile.
+        // Two replicas that restart together could elect one of themselves even though they were fenced in
+        // the meantime, so wait for current metadata.
         if group != RaftGroupId::METADATA.0 && self.links.awaits_news() {
             watched.due = now + Duration::from_millis(RETRY_MS / 2);
             return None;
         }
         if !quorum {
-            // Without a majority an election only increases the term. When there is a majority again, it may
-            // already follow a leader that this broker could not hear of, which must not be deposed without a
-            // pre-vote.
+            // Without a quorum, an election only increases the term. Once a quorum is reachable again, it may
+            // already follow a leader that this broker does not know about. That leader must not be deposed
+            // without a pre-vote.
             watched.skips_pre_vote = false;
             watched.due = now + Duration::from_millis(RETRY_MS + jitter);
             return None;

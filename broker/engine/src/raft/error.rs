@@ -1,61 +1,62 @@
-//! Errors of calls between brokers and of Raft groups.
+//! Error types for peer RPCs and Raft group operations.
 
 use wire::ids::{RaftGroupId, ReplicaId};
 
-/// Why a call to a peer failed.
+/// Why an RPC to a peer failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PeerError {
-    /// The request never left this broker, so it was definitely not served.
+    /// The request was never sent, so the peer definitely did not process it.
     #[error("peer is unreachable: {0}")]
     Unreachable(String),
-    /// The request was sent but not answered: it may have been served.
+    /// The request was sent but no response arrived. The peer may have processed it.
     #[error("peer did not respond: {0}")]
     Timeout(String),
-    /// The peer refused the request.
+    /// The peer rejected the request.
     #[error("peer rejected the request: {0}")]
     Refused(String),
 }
 
-/// Why a group could not be opened, closed or moved.
+/// Why an operation on a Raft group failed.
 #[derive(Debug, thiserror::Error)]
 pub enum GroupError {
-    /// The group does not run here.
+    /// The group is not running on this broker.
     #[error("raft group {0} is not running on this broker")]
     NotHere(RaftGroupId),
-    /// The group runs here already.
+    /// The group is already running on this broker.
     #[error("raft group {0} is already running on this broker")]
     Open(RaftGroupId),
-    /// The WAL refused.
+    /// A WAL operation for the group failed.
     #[error("WAL operation failed for raft group {group}")]
     Wal {
-        /// The group.
+        /// The affected group.
         group: RaftGroupId,
-        /// Why.
+        /// The underlying WAL error.
         #[source]
         source: raft_store::WalError,
     },
-    /// openraft refused to start or stopped for good.
+    /// openraft failed to start or stopped permanently.
     #[error("raft group {group} stopped: {reason}")]
     Stopped {
-        /// The group.
+        /// The affected group.
         group: RaftGroupId,
-        /// Why.
+        /// Why the group stopped.
         reason: String,
     },
-    /// This replica does not lead the group.
+    /// The local replica is not the leader of the group.
     #[error("this broker is not the leader of raft group {0}")]
     NotLeader(RaftGroupId),
-    /// The replica cannot take over: it is not a voter, its broker is not alive, or it lags.
+    /// The target of a leadership transfer is not eligible, for example because it is not a voter, its broker
+    /// is not alive, or it lags.
     #[error("cannot transfer leadership of raft group {group} to replica {to}: {reason}")]
     Unfit {
-        /// The group.
+        /// The affected group.
         group: RaftGroupId,
-        /// The intended leader.
+        /// The transfer target.
         to: ReplicaId,
-        /// Why not.
+        /// Why the target is not eligible.
         reason: String,
     },
-    /// It did not happen before the deadline and may still happen.
+    /// The operation timed out. It may still complete.
     #[error("operation on raft group {0} timed out")]
     Timeout(RaftGroupId),
 }

@@ -1,4 +1,4 @@
-//! The Raft groups of this broker: opens, closes and queries them, and hands over their leadership.
+//! Manages the Raft groups of this broker: opening, closing, status queries and leadership transfer.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -32,41 +32,43 @@ use super::transport::network::GroupNetwork;
 use super::types::{Profile, Types};
 use crate::runtime::{Listener, ProbeEvent, ReplicaProbe, Seams};
 
-/// Maximum number of groups waiting for the election task.
+/// Capacity of the queue of election triggers.
 const OPENED_MAX: usize = 16 << 10;
-/// A hand-over that takes longer is stuck: its target died, and the old leader would refuse writes forever.
+/// A leadership transfer that takes longer is considered stuck: its target has died, and the old leader would
+/// reject writes forever.
 const TRANSFER_PATIENCE: Duration = Duration::from_secs(1);
-/// Interval of the checks for a sign from a remembered leader. After `SILENT_LOOKS` checks in a row that find
-/// its broker alive but the leader silent, it is given up.
+/// Interval between checks for contact from the leader that a replica knew before it was reopened. The leader
+/// is considered lost after `MAX_SILENT_CHECKS` consecutive checks that find it silent while its broker is
+/// alive.
 const LOOK_FOR_LEADER: Duration = Duration::from_secs(1);
 const SILENT_LOOKS: u32 = 3;
-/// Maximum number of entries that the target may lack when a hand-over begins. It receives them during the
-/// hand-over.
+/// Maximum number of entries by which the target may lag when a leadership transfer starts. It catches up
+/// during the transfer.
 const TRANSFER_LAG_MAX: u64 = 1_000;
-/// Approximate amount that a group applies again when it opens after it was stopped in the middle of its
-/// work.
+/// Approximate number of bytes that a group reapplies when it opens after an unclean shutdown.
 const REAPPLIED_BYTES: usize = 1 << 20;
-/// Maximum wait for a quorum to renew the lease; waiting longer does not help.
+/// Timeout for a quorum to renew the leader lease. Waiting longer does not help.
 const WARM_PATIENCE: Duration = Duration::from_millis(500);
 
-/// Which group to open.
+/// Parameters for opening a Raft group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct OpenGroup {
-    /// The group.
+    /// The group to open.
     pub group: RaftGroupId,
-    /// This broker's replica of it.
+    /// The local replica of the group.
     pub replica: ReplicaId,
-    /// Its timing.
+    /// The group's timing profile.
     pub profile: Profile,
     /// Topic id; nil for the metadata group.
     pub topic: Uuid,
     /// Partition number.
     pub partition: u32,
-    /// Replicas of it that are not heard any more.
+    /// Replicas whose messages are rejected.
     pub barred: Barred,
 }
 
-/// All groups of a broker, with the WAL, links and verdicts that they share. Cheap to clone.
+/// All Raft groups of a broker, with the WAL, peer links and failure detector that they share. Cheap to
+/// clone.
 #[derive(Clone)]
 pub struct Groups(Arc<Inner>);
 
@@ -76,7 +78,8 @@ struct Inner {
 }
 
 impl Groups {
-    /// Starts to accept peers, to watch for silent ones, and to run elections. Groups are opened afterwards.
+    /// Starts the peer listener, the failure detector and the election scheduler. Groups are opened
+    /// afterwards.
     #[must_use]
     pub fn start(
         seams: &Seams,
@@ -108,7 +111,7 @@ impl Groups {
         &self.0.links
     }
 
-    /// The other brokers.
+    /// Returns a handle for communicating with the other brokers.
     #[must_use]
     pub fn peers(&self) -> Peers {
         Peers(self.0.links.clone())
@@ -120,11 +123,12 @@ impl Groups {
         &self.0.wal
     }
 
-    /// Opens a group; its log is created in the WAL if it is new. The group is not initialised.
+    /// Opens a group, creating its log in the WAL if necessary. Does not initialize the membership.
     ///
     /// # Errors
-    /// [`GroupError::Open`] if it runs already, [`GroupError::Wal`] if the WAL has no good log for this
-    /// replica, [`GroupError::Stopped`] if openraft cannot start on what it finds.
+    /// [`GroupError::AlreadyOpen`] if the group is already running, [`GroupError::Wal`] if the WAL has no
+    /// usable log for this replica, or [`GroupError::Stopped`] if openraft cannot start from the stored
+    /// state.
     pub async fn open(
         &self,
         spec: OpenGroup,
@@ -136,8 +140,8 @@ impl Groups {
             return Err(GroupError::Open(group));
         }
         let wal_error = |source| GroupError::Wal { group, source };
-        // Also needed if the log is in the table: an earlier attempt may still be creating it, or may have
-        // failed.
+        // Required even if the WAL already lists the log: an earlier attempt to create it may still be in
+        // progress, or may have failed.
         let spec = GroupSpec { group: group.0, replica: replica.0, topic, partition };
         self.0.wal.create_group(spec).await.map_err(wal_error)?;
         let mut log = self.0.wal.log(group.0, replica.0).map_err(wal_error)?;
@@ -178,7 +182,7 @@ impl Groups {
         Ok(raft)
     }
 
-    /// Stops a group and forgets it; its log stays. Does nothing if the group does not run.
+    /// Stops a group and unregisters it, but keeps its log. Does nothing if the group is not running.
     pub async fn close(&self, group: RaftGroupId) {
         if let Some(port) = self.0.links.ports.remove(group.0) {
             self.0.links.adopted(group.0);
@@ -196,13 +200,13 @@ impl Groups {
         deleted.map_err(|source| GroupError::Wal { group, source })
     }
 
-    /// State of a group; `None` if it does not run here.
+    /// Returns the status of a group, or `None` if it is not running on this broker.
     #[must_use]
     pub fn status(&self, group: RaftGroupId) -> Option<GroupStatus> {
         self.0.links.ports.get(group.0).map(|port| port.status())
     }
 
-    /// The groups that run here.
+    /// Returns the IDs of the groups that are running on this broker.
     #[must_use]
     pub fn ids(&self) -> Vec<RaftGroupId> {
         self.0.links.ports.ids()
@@ -212,11 +216,12 @@ impl Groups {
         self.0.links.ports.get(group.0).ok_or(GroupError::NotHere(group))
     }
 
-    /// Makes sure that this leader's lease is valid before a write, since an idle leader does not renew it.
-    /// Free if a quorum acknowledged it recently, otherwise one round trip.
+    /// Ensures that the leader lease is valid before a write, because an idle leader does not renew it.
+    /// Returns immediately if a quorum acknowledged the leader recently; otherwise takes one round trip.
     ///
     /// # Errors
-    /// [`GroupError::NotHere`], [`GroupError::NotLeader`], or [`GroupError::Timeout`] if no quorum answers.
+    /// [`GroupError::NotRunning`], [`GroupError::NotLeader`], or [`GroupError::Timeout`] if no quorum
+    /// responds.
     pub async fn ensure_warm(&self, group: RaftGroupId, profile: Profile) -> Result<(), GroupError> {
         let port = self.port(group)?;
         let fresh =
@@ -236,13 +241,13 @@ impl Groups {
         if warm { Ok(()) } else { Err(GroupError::Timeout(group)) }
     }
 
-    /// Hands leadership to another voter that is alive and has nearly the whole log. If that gets stuck, the
-    /// other live voters are asked to lead instead, because a leader that waits for a dead successor refuses
+    /// Transfers leadership to a live voter that is nearly caught up. If the transfer gets stuck, the other
+    /// live voters are asked to take over instead, because a leader that waits for a dead successor rejects
     /// writes forever.
     ///
     /// # Errors
-    /// [`GroupError::NotHere`], [`GroupError::NotLeader`], [`GroupError::Unfit`], or [`GroupError::Timeout`]
-    /// if the deadline passed first.
+    /// [`GroupError::NotRunning`], [`GroupError::NotLeader`], [`GroupError::IneligibleTarget`], or
+    /// [`GroupError::Timeout`] if the target did not become leader in time.
     pub async fn transfer(
         &self,
         group: RaftGroupId,
@@ -289,8 +294,8 @@ impl Groups {
         if lag > TRANSFER_LAG_MAX { Err(unfit("the replica is too far behind")) } else { Ok(()) }
     }
 
-    /// Recovers from a stuck hand-over: asks the other live voters to take over, one after another, until one
-    /// leads.
+    /// Recovers from a stuck leadership transfer by asking the other live voters to take over, one at a time,
+    /// until this replica is no longer the leader.
     async fn redirect_hand_over(&self, group: RaftGroupId, port: &Arc<RunningGroup>, failed: ReplicaId) {
         let status = port.status();
         let others = status.members.iter().filter(|member| {
@@ -322,11 +327,11 @@ impl Groups {
     }
 }
 
-/// Waits until a condition on a group's metrics holds. False if it does not hold in time or the group stops.
+/// Waits until a condition on a group's metrics holds. Returns false on timeout or if the group stops.
 async fn wait_for(port: &Arc<RunningGroup>, patience: Duration, holds: impl Fn() -> bool) -> bool {
     let waiting = async {
         loop {
-            // Subscribes before the check, so that no change is missed.
+            // Subscribe before checking the condition, so that no change is missed.
             let changed = port.changed();
             if holds() {
                 return true;
@@ -339,8 +344,8 @@ async fn wait_for(port: &Arc<RunningGroup>, patience: Duration, holds: impl Fn()
     tokio::time::timeout(patience, waiting).await.unwrap_or_else(|_| holds())
 }
 
-/// Tells the elections about a group once it has members; a new replica has none until its leader or its
-/// initialiser contacts it. Then waits for the leader that the replica remembers.
+/// Notifies the election scheduler once the group has voters, then monitors the previously known leader. A
+/// new replica has no voters until it is initialized or contacted by its leader.
 async fn announce(group: u64, port: Arc<RunningGroup>, links: Arc<PeerLinks>) {
     loop {
         let changed = port.changed();
@@ -355,12 +360,13 @@ async fn announce(group: u64, port: Arc<RunningGroup>, links: Arc<PeerLinks>) {
     await_leader(group, port, links).await;
 }
 
-/// A leader sends a heartbeat as soon as it has a link. If its broker is alive but the leader stays silent,
-/// it no longer leads, for example because its disk was wiped while this broker was down. Without this check
-/// the group would wait for it forever.
+/// Checks that the leader known from before the group was opened still exists. A leader sends a heartbeat as
+/// soon as its link is up. If it stays silent while its broker is alive, it is no longer the leader, for
+/// example because its disk was wiped while this broker was down. Without this check the group would wait for
+/// it forever.
 async fn await_leader(group: u64, port: Arc<RunningGroup>, links: Arc<PeerLinks>) {
     let (opened, remembered) = (Instant::now(), port.summary());
-    // If this replica leads, there is nobody to wait for.
+    // There is nothing to wait for if this replica is the leader.
     let Some((_, broker)) = remembered.leader.filter(|_| !remembered.leading) else { return };
     let mut silent = 0;
     while silent < SILENT_LOOKS {
@@ -379,7 +385,7 @@ async fn await_leader(group: u64, port: Arc<RunningGroup>, links: Arc<PeerLinks>
     links.nudge(group, Nudge::NoLeader);
 }
 
-/// Reports each time that this replica becomes leader.
+/// Reports a probe event each time this replica becomes leader.
 async fn tell_leading(mut metrics: WatchReceiverOf<Types, RaftServerMetrics<Types>>, probe: ReplicaProbe) {
     let mut told = None;
     loop {

@@ -1,4 +1,4 @@
-//! A broker's identity, which it sends at the start of every link.
+//! The peer handshake: the [`Hello`] message with which a broker identifies itself on every connection.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use raft_store::{Era, Start, Starts};
@@ -7,18 +7,18 @@ use wire::ids::{BrokerId, ReplicaId};
 
 use super::listeners::{GRPC, HTTP, Listeners};
 
-/// A broker's description of itself for its peers.
+/// The identity and state that a broker advertises to its peers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LocalIdentity {
     /// `node.id`.
     pub broker_id: BrokerId,
-    /// Identity of the data directory; a broker that lost its disk returns with a new one.
+    /// ID of the data directory. A broker that lost its disk returns with a new one.
     pub incarnation: Uuid,
     /// The cluster that the data directory belongs to; `None` until it has joined one.
     pub cluster_id: Option<Uuid>,
     /// The metadata group replica of this data directory.
     pub metadata_replica: ReplicaId,
-    /// Addresses for clients.
+    /// Advertised addresses for clients.
     pub listeners: Listeners,
     /// Address for peers, `host:port`.
     pub peer: String,
@@ -30,58 +30,59 @@ pub struct LocalIdentity {
     pub level: u32,
     /// `cluster.name`; empty if not reported.
     pub cluster_name: String,
-    /// The broker's starts that are recorded in its data directory.
+    /// The incarnations (broker starts) recorded in the data directory.
     pub starts: Starts,
     /// The disk is low on space: deleted data may be removed early.
     pub short_of_room: bool,
-    /// It refuses records, because it lacks disk space or descriptors: other replicas should lead.
+    /// The broker rejects writes because it is out of disk space or file descriptors, so other replicas
+    /// should lead.
     pub refuses_records: bool,
-    /// The era of the cluster that it belongs to.
+    /// The cluster's recovery epoch, as known to this broker.
     pub era: Era,
 }
 
-/// The first message on a link: the sender's identity and process.
+/// The handshake message, sent first on every connection. It identifies the sending broker and its process.
 ///
 /// | offset | bytes | field                                             |
 /// |-------:|------:|---------------------------------------------------|
 /// |      0 |     4 | magic `ALTP`                                      |
-/// |      4 |     2 | version of the peer protocol, 1                   |
-/// |      6 |     4 | broker id                                         |
-/// |     10 |     8 | process: random number of this start              |
-/// |     18 |    16 | incarnation                                       |
-/// |     34 |     1 | 1 if a cluster id is known, else 0                |
-/// |     35 |    16 | cluster id, zero if none                          |
-/// |     51 |     8 | replica id in the metadata group                  |
-/// |     59 |     … | gRPC, HTTP, peer address, rack, version: each a u16 length and UTF-8 |
-/// |      … |     4 | feature level; the greeting of a broker that knows only level 1 ends before it |
-/// |      … |     … | name of the cluster, a text as above              |
-/// |      … |     8 | number of the first start that the directory remembers |
-/// |      … |     2 | starts that it remembers                          |
+/// |      4 |     2 | peer protocol version, 1                          |
+/// |      6 |     4 | broker ID                                         |
+/// |     10 |     8 | process ID: random, chosen at startup             |
+/// |     18 |    16 | data directory ID                                 |
+/// |     34 |     1 | 1 if the cluster ID is known, else 0              |
+/// |     35 |    16 | cluster ID, zero if unknown                       |
+/// |     51 |     8 | replica ID in the metadata group                  |
+/// |     59 |     … | gRPC, HTTP and peer address, rack, version: strings (u16 length, then UTF-8) |
+/// |      … |     4 | feature level; a broker that supports only level 1 omits this and all later fields |
+/// |      … |     … | cluster name, a string                            |
+/// |      … |     8 | number of the first incarnation recorded in the data directory |
+/// |      … |     2 | count of recorded incarnations                    |
 /// |      … | 8 each | their tokens                                     |
-/// |      … |    32 | the receiver's last start that the sender knows of: incarnation, number, token; zero if none |
-/// |      … |     1 | 1 if its disk is low on space                     |
-/// |      … |     2 | number of client listeners, with the two above    |
-/// |      … |     … | each listener: its name and its address, texts as above |
-/// |      … |     1 | 1 if it refuses records                           |
-/// |      … |    16 | era of the cluster: number and token              |
+/// |      … |    32 | the receiver's last known incarnation: directory ID, number, token; zero if none |
+/// |      … |     1 | 1 if the disk is low on space                     |
+/// |      … |     2 | count of client listeners, including the two above |
+/// |      … |     … | name and address of each listener, as strings     |
+/// |      … |     1 | 1 if the broker rejects writes                    |
+/// |      … |    16 | recovery epoch: number and token                  |
 ///
-/// Integers are little endian. A text is at most 1024 bytes.
+/// Integers are little-endian. A string is at most 1024 bytes long.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Hello {
-    /// The sender.
+    /// The sender's identity.
     pub identity: LocalIdentity,
-    /// Random number of this start of the process: another one means that the broker restarted.
+    /// Random ID chosen at process startup. A different value means that the broker restarted.
     pub process: u64,
-    /// The receiver's last registered start, as far as the sender knows.
+    /// The receiver's last registered incarnation, as known to the sender.
     pub your_start: Option<KnownStart>,
 }
 
-/// A registered start of one data directory.
+/// A registered incarnation (broker start) of a specific data directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct KnownStart {
-    /// The data directory.
+    /// ID of the data directory.
     pub incarnation: Uuid,
-    /// The start.
+    /// The incarnation's number and token.
     pub start: Start,
 }
 
@@ -97,19 +98,19 @@ const MAGIC: [u8; 4] = *b"ALTP";
 /// Version of the peer protocol that this broker speaks.
 pub const PROTOCOL_VERSION: u16 = 1;
 const TEXT_MAX: usize = 1024;
-/// Maximum number of listeners in a greeting.
+/// Maximum number of listeners in a [`Hello`].
 const LISTENERS_MAX: usize = 16;
 /// Feature level of builds that do not report one.
 const LEVEL_UNSAID: u32 = 1;
 const FIXED_LEN: usize = 59;
 
-/// Why a greeting could not be decoded.
+/// Why a [`Hello`] could not be decoded.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum HelloError {
-    /// The bytes are not a greeting.
+    /// The bytes are not a valid handshake message.
     #[error("malformed handshake: {0}")]
     Malformed(&'static str),
-    /// The peer speaks another version of the protocol.
+    /// The peer uses a different protocol version.
     #[error(
         "peer protocol version mismatch: the peer uses version {theirs}, this broker uses version \
          {PROTOCOL_VERSION}"
@@ -121,7 +122,7 @@ pub enum HelloError {
 }
 
 impl Hello {
-    /// Encodes the greeting in the layout above.
+    /// Encodes the message in the layout documented on [`Hello`].
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let mut out = BytesMut::with_capacity(256);
@@ -160,10 +161,10 @@ impl Hello {
         out.freeze()
     }
 
-    /// Decodes the layout above. Bytes after the last field belong to later versions and are ignored.
+    /// Decodes the layout documented on [`Hello`]. Trailing bytes come from later versions and are ignored.
     ///
     /// # Errors
-    /// [`HelloError`], if the bytes are not a greeting of this version.
+    /// [`HelloError`] if the bytes are malformed or use a different protocol version.
     pub fn decode(mut bytes: &[u8]) -> Result<Self, HelloError> {
         if bytes.len() < FIXED_LEN {
             return Err(HelloError::Malformed("too short"));
@@ -209,7 +210,8 @@ impl Hello {
     }
 }
 
-/// Decodes the fields from the feature level on. Returns the addressee's last start.
+/// Decodes the feature level and all later fields into `identity`. Returns the receiver's last known
+/// incarnation.
 fn get_rest(identity: &mut LocalIdentity, mut bytes: &[u8]) -> Result<Option<KnownStart>, HelloError> {
     let cut = |_| HelloError::Malformed("truncated message");
     identity.level = bytes.try_get_u32_le().map_err(cut)?;

@@ -1,6 +1,6 @@
-//! The file `last-time` in a data directory: the last time that its broker was sure of. After a restart it
-//! shows whether the clock ran on or jumped. Framed; the payload is the time as i64 ms since 1970, little
-//! endian.
+//! Persists the last trusted cluster time in the data directory's `last-time` file. After a restart, it shows
+//! whether the clock advanced normally or jumped. The file is framed, and its payload is Unix time in
+//! milliseconds as a little-endian `i64`.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -16,14 +16,14 @@ use crate::runtime::{Seams, causes};
 
 const MAGIC: [u8; 8] = *b"ALTRTIME";
 const VERSION: u16 = 1;
-/// Interval between writes. A start is sure of the time if it comes soon after the last one; see `LEAP_MS` in
-/// `agreed_time.rs`.
+/// Interval between writes. A restarted broker trusts its clock if it is close to the persisted time; see
+/// `MAX_JUMP_MS` in `cluster_time.rs`.
 const WRITE_EVERY: Duration = Duration::from_secs(60);
 
-/// Reads the file. 0 if it is missing or damaged: then the time is unknown.
+/// Reads the persisted time. Returns 0, meaning unknown, if the file is missing or corrupt.
 ///
 /// # Errors
-/// Those of the disk.
+/// [`DiskError`] if the file cannot be read.
 pub fn read_last_time(disk: &dyn Disk, root: &Path) -> Result<i64, DiskError> {
     match read_framed(disk, &last_time_file(root), MAGIC) {
         Ok((_, payload)) => Ok(payload.first_chunk().map_or(0, |ms| i64::from_le_bytes(*ms))),
@@ -32,7 +32,8 @@ pub fn read_last_time(disk: &dyn Disk, root: &Path) -> Result<i64, DiskError> {
     }
 }
 
-/// Writes the file regularly until the token is cancelled. A time in doubt is not written.
+/// Persists the cluster time periodically until `stop` is cancelled. Skips the write while the time is
+/// uncertain.
 pub(crate) async fn keep(time: AgreedTime, seams: Seams, root: PathBuf, stop: CancellationToken) {
     let root: Arc<Path> = root.into();
     loop {
@@ -43,7 +44,7 @@ pub(crate) async fn keep(time: AgreedTime, seams: Seams, root: PathBuf, stop: Ca
             match seams.io.run(write).await {
                 Ok(()) => {}
                 Err(error) if error.is_failed_sync() => return seams.fatal.stop(causes(&error)),
-                // This only delays removals after the next start, so the broker need not stop.
+                // A failed write only delays deletions after the next restart, so the broker keeps running.
                 Err(error) => tracing::warn!(error = %error, "failed to persist the cluster time"),
             }
         }

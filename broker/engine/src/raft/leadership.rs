@@ -1,8 +1,8 @@
-//! Proves leadership for reads: a majority of voters must confirm this leader in answer to a question sent
-//! after the read began.
+//! Confirms leadership for linearizable reads, as in Raft's ReadIndex: a majority of voters must acknowledge
+//! the leader in response to a heartbeat that was sent after the read began.
 //!
-//! openraft's own record of the last confirmation is not enough. It counts an answer to an append also for
-//! later requests that end at the same entry, so the answer may be older than it claims.
+//! openraft's own record of the last acknowledgement is not sufficient. It also counts the response to an
+//! append for later requests that end at the same entry, so the acknowledgement may be older than it appears.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -18,11 +18,11 @@ use super::transport::frame::{Frame, HEARTBEAT, Kind};
 use super::transport::message::{Append, is_followed};
 
 impl Groups {
-    /// Proves that this replica leads its group now.
+    /// Confirms with a quorum that the local replica is still the leader of the group.
     ///
     /// # Errors
-    /// [`GroupError::NotHere`], [`GroupError::NotLeader`], or [`GroupError::Timeout`] if no majority confirms
-    /// it in time.
+    /// [`GroupError::NotRunning`], [`GroupError::NotLeader`], or [`GroupError::Timeout`] if no majority
+    /// confirms in time.
     pub async fn prove_leading(&self, group: RaftGroupId, within: Duration) -> Result<(), GroupError> {
         let port = self.port(group)?;
         let claim = port.claim().ok_or(GroupError::NotLeader(group))?;
@@ -30,7 +30,7 @@ impl Groups {
         let others = claim.places.iter().filter(|(replica, _)| *replica != port.me());
         let mut answers: FuturesUnordered<_> = others
             .map(|(replica, broker)| async {
-                // Without a previous entry this append fits any log; it only says who leads.
+                // An append without a previous log ID matches any log, so it only asserts leadership.
                 let append = Append { vote: claim.vote, prev: None, commit: None, entries: Vec::new() };
                 let frame = Frame::to_replica(Kind::Append, group.0, *replica, append.encode());
                 let link = self.links().link(*broker);

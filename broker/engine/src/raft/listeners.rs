@@ -1,5 +1,5 @@
-//! The client addresses of a broker: named listeners. A client that is redirected to another broker is given
-//! the address of the listener with the same name.
+//! A broker's advertised listeners: its client addresses by listener name. A client that is redirected to
+//! another broker receives the address of that broker's listener with the same name.
 
 use std::collections::BTreeMap;
 
@@ -15,19 +15,19 @@ pub const HTTP: &str = "http";
 pub struct Listeners(BTreeMap<String, String>);
 
 impl Listeners {
-    /// The address of a listener; `None` if the broker has no listener with this name.
+    /// Returns the address of the listener called `name`, or `None` if the broker has no such listener.
     #[must_use]
     pub fn address(&self, name: &str) -> Option<&str> {
         self.0.get(name).map(String::as_str)
     }
 
-    /// Names and addresses, by name.
+    /// Iterates over the `(name, address)` pairs, sorted by name.
     pub fn iter(&self) -> impl ExactSizeIterator<Item = (&str, &str)> {
         self.0.iter().map(|(name, address)| (name.as_str(), address.as_str()))
     }
 }
 
-/// Collects listeners; those without an address are left out.
+/// Collects listeners, skipping those with an empty address.
 impl<N: Into<String>, A: Into<String>> FromIterator<(N, A)> for Listeners {
     fn from_iter<T: IntoIterator<Item = (N, A)>>(listeners: T) -> Self {
         let named = listeners.into_iter().map(|(name, address)| (name.into(), address.into()));

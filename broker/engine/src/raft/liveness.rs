@@ -1,12 +1,12 @@
-//! Decides which brokers are alive, once per broker instead of once per group.
+//! The failure detector: tracks which peers are alive, once per broker rather than once per Raft group.
 //!
-//! Every frame from a broker is a sign of life, and beats make sure that there are enough of them. A wrong
-//! verdict costs at most an unnecessary election; it is never unsafe, because only votes decide who leads
+//! Every frame from a peer counts as contact, and heartbeats guarantee a minimum rate of frames. A false
+//! positive costs at most an unnecessary election. It is never unsafe, because only votes decide leadership
 //! (I2).
 //!
-//! Wrong verdicts close connections and start elections, which adds load and causes more wrong verdicts. Two
-//! rules break that loop. Time during which this broker was not running does not count as a peer's silence,
-//! and a peer that was declared dead by mistake gets a longer timeout for a while.
+//! False positives close connections and start elections, which adds load and causes more false positives.
+//! Two rules break that loop: time during which this broker was stalled does not count as peer silence, and a
+//! peer that was wrongly declared dead temporarily gets a longer timeout.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -19,40 +19,40 @@ use wire::ids::BrokerId;
 
 use super::identity::Hello;
 
-/// Each false verdict doubles a peer's timeout, up to this multiple of the configured one.
+/// Each false positive doubles a peer's timeout, up to this multiple of the configured timeout.
 const TIMEOUT_FACTOR_MAX: u32 = 4;
-/// A peer's timeout returns to the configured one this long after the last false verdict.
+/// A peer's timeout returns to the configured value this long after the last false positive.
 const EXTENDED_TIMEOUT_PERIOD: Duration = Duration::from_secs(60);
 
-/// This broker's verdict on another one.
+/// The state of a peer according to the local failure detector.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Verdict {
-    /// Heard from recently.
+    /// The peer was in contact recently.
     Alive,
-    /// Silent for more than half of the time after which it counts as dead, or not heard from yet.
+    /// The peer has been silent for at least half of the failure timeout, or has not been in contact yet.
     Suspect,
-    /// Silent for too long, or its process is gone.
+    /// The peer has been silent for the whole failure timeout, or its process has exited.
     Dead,
 }
 
-/// What is known about one peer.
+/// The failure detector's current view of one peer.
 #[derive(Debug, Clone)]
 pub struct PeerHealth {
-    /// Whether it is alive.
+    /// Whether the peer is alive, suspect or dead.
     pub verdict: Verdict,
-    /// Its last greeting.
+    /// The peer's latest handshake message.
     pub hello: Option<Arc<Hello>>,
-    /// True while this broker holds an open link to it.
+    /// True while this broker has an open link to the peer.
     pub connected: bool,
-    /// Time since it was last heard from.
+    /// Time since the last contact.
     pub silent: Duration,
-    /// Number of processes that greeted as this broker; it increases with each restart.
+    /// Number of processes seen with this broker ID. Increases with each restart of the peer.
     pub starts: u64,
-    /// Number of links opened to it.
+    /// Total number of links that have been opened to the peer.
     pub links: u64,
 }
 
-/// Refused because another live process uses the same broker id.
+/// A handshake was rejected because another live process uses the same broker ID.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("node.id {broker} is already in use by the live broker at {peer}: give each broker a unique node.id")]
 pub(crate) struct Taken {
@@ -69,16 +69,16 @@ struct Seen {
     extended_timeout: Option<(u32, Instant)>,
     verdict: Verdict,
     hello: Option<Arc<Hello>>,
-    /// Links that stand: one by its number, and one by each address that leads to it.
+    /// Number of open links: one by broker ID, plus one for each seed address that leads to the peer.
     open_links: u32,
     starts: u64,
     links: u64,
-    /// Increases with each verdict of death and each new process. Sessions that greeted before no longer
-    /// count as signs of life.
+    /// Incremented whenever the peer is declared dead or restarts. Traffic from older sessions does not count
+    /// as contact.
     session: u64,
 }
 
-/// The verdicts on all peers.
+/// Tracks the liveness of all peers.
 pub(crate) struct Liveness {
     dead_after: Duration,
     sweep_interval: Duration,
@@ -88,7 +88,7 @@ pub(crate) struct Liveness {
 }
 
 impl Liveness {
-    /// The owner calls [`Liveness::sweep`] every `sweep_interval`.
+    /// Creates a detector. The owner must call [`FailureDetector::sweep`] every `sweep_interval`.
     pub(crate) fn new(dead_after: Duration, sweep_interval: Duration) -> Self {
         Self {
             dead_after,
@@ -103,35 +103,36 @@ impl Liveness {
         self.changes.send_modify(|version| *version += 1);
     }
 
-    /// Notifies of every change of a verdict, process or link.
+    /// Subscribes to changes of any peer's liveness, process or links.
     pub(crate) fn subscribe(&self) -> watch::Receiver<u64> {
         self.changes.subscribe()
     }
 
-    /// Starts to expect signs of life from a broker.
+    /// Starts monitoring a broker.
     pub(crate) fn expect(&self, broker: BrokerId) {
         locked(&self.table).entry(broker).or_insert_with(Seen::unknown);
     }
 
-    /// Forgets a broker that left the cluster.
+    /// Stops monitoring a broker that left the cluster.
     pub(crate) fn forget(&self, broker: BrokerId) {
         if locked(&self.table).remove(&broker).is_some() {
             self.changed();
         }
     }
 
-    /// Whether to accept a greeting. Only one process may use a broker id: while it lives, any other is
-    /// refused, whatever data directory it has. The exception is a process that answers at the live one's own
-    /// address: it has replaced it.
+    /// Checks that the broker ID in `hello` is not used by another process. While a process is alive, any
+    /// other process with its ID is rejected, regardless of the data directory. The exception is a process
+    /// that responds at the live process's own address, because it must have replaced that process.
     pub(crate) fn admits(&self, hello: &Hello, at: Option<&str>) -> Result<(), Taken> {
         locked(&self.table).get(&hello.broker_id).map_or(Ok(()), |seen| seen.admits(hello, at))
     }
 
-    /// A broker greeted on a new connection: it answered `at` an address, or it connected by itself. Returns
-    /// the session to pass to [`Liveness::heard`].
+    /// Records a handshake on a new connection. `dialed_addr` is the address that this broker connected to,
+    /// or `None` for an inbound connection. Returns the session number to pass to
+    /// [`FailureDetector::record_contact`].
     ///
     /// # Errors
-    /// [`Taken`], as for [`Liveness::admits`]; nothing has changed then.
+    /// [`BrokerIdInUse`], as for [`FailureDetector::check_broker_id`]. The state is unchanged in that case.
     pub(crate) fn greeted(&self, hello: &Arc<Hello>, at: Option<&str>) -> Result<u64, Taken> {
         let mut table = locked(&self.table);
         let seen = table.entry(hello.broker_id).or_insert_with(Seen::unknown);
@@ -144,7 +145,7 @@ impl Liveness {
             seen.extend_timeout_if_only_slow(self.dead_after);
         }
         seen.starts += u64::from(restarted);
-        // Bytes still in transit from the previous process are not a sign of life of this one.
+        // Bytes still in transit from the previous process must not count as contact from this one.
         seen.session += u64::from(restarted);
         seen.hello = Some(hello.clone());
         seen.verdict = Verdict::Alive;
@@ -157,8 +158,8 @@ impl Liveness {
         Ok(session)
     }
 
-    /// Records a sign of life. False if the broker was declared dead since the session began: then its
-    /// connection must be closed.
+    /// Records contact from a peer. Returns false if the peer was declared dead or restarted since the
+    /// session began, in which case the caller must close the connection.
     pub(crate) fn heard(&self, broker: BrokerId, session: u64) -> bool {
         let mut table = locked(&self.table);
         let Some(seen) = table.get_mut(&broker) else { return false };
@@ -174,12 +175,12 @@ impl Liveness {
         true
     }
 
-    /// True if the broker was not declared dead since the session began.
+    /// Returns true if the peer has not been declared dead or restarted since the session began.
     pub(crate) fn current(&self, broker: BrokerId, session: u64) -> bool {
         locked(&self.table).get(&broker).is_some_and(|seen| seen.session == session)
     }
 
-    /// The link to a broker was opened.
+    /// Records that a link to the broker was opened.
     pub(crate) fn linked(&self, broker: BrokerId) {
         if let Some(seen) = locked(&self.table).get_mut(&broker) {
             seen.open_links += 1;
@@ -188,7 +189,7 @@ impl Liveness {
         self.changed();
     }
 
-    /// The link to a broker broke.
+    /// Records that a link to the broker was closed.
     pub(crate) fn unlinked(&self, broker: BrokerId) {
         if let Some(seen) = locked(&self.table).get_mut(&broker) {
             seen.open_links = seen.open_links.saturating_sub(1);
@@ -196,8 +197,8 @@ impl Liveness {
         self.changed();
     }
 
-    /// A broker's host refused a connection. Nobody listens there, so a broker that was heard from before is
-    /// dead.
+    /// Records that the broker's host refused a connection. No process is listening there, so a previously
+    /// seen broker without open links is declared dead.
     pub(crate) fn refused(&self, broker: BrokerId) {
         let mut table = locked(&self.table);
         let Some(seen) = table.get_mut(&broker) else { return };
@@ -212,13 +213,14 @@ impl Liveness {
         }
     }
 
-    /// Updates the verdicts on silent brokers.
+    /// Marks silent peers as suspect or dead.
     pub(crate) fn sweep(&self) {
         let now = Instant::now();
         let since_last_sweep =
             now.saturating_duration_since(std::mem::replace(&mut *locked(&self.last_sweep), now));
         // A late sweep means that this process was not scheduled, so heartbeats may be waiting unread in its
-        // sockets. Every sweep still counts one interval, so a starved broker detects a real failure in the end.
+        // sockets. Every sweep still counts as one interval, so a CPU-starved broker eventually detects a
+        // real failure.
         let stall = since_last_sweep.saturating_sub(self.sweep_interval);
         let mut died = Vec::new();
         let mut news = false;
@@ -243,12 +245,12 @@ impl Liveness {
         }
     }
 
-    /// The verdict on one broker; unknown brokers are dead.
+    /// Returns the liveness of a broker. Unknown brokers are reported as dead.
     pub(crate) fn verdict(&self, broker: BrokerId) -> Verdict {
         locked(&self.table).get(&broker).map_or(Verdict::Dead, |seen| seen.verdict)
     }
 
-    /// All peers.
+    /// Returns the health of all peers.
     pub(crate) fn all(&self) -> BTreeMap<BrokerId, PeerHealth> {
         let now = Instant::now();
         locked(&self.table).iter().map(|(broker, seen)| (*broker, seen.health(now))).collect()
@@ -297,8 +299,9 @@ impl Seen {
         current.map_or(1, |(factor, _)| factor)
     }
 
-    /// Called when a process that was declared dead reconnects. If the longest timeout would have covered its
-    /// silence, the verdict was false. A longer silence was a real outage and changes nothing.
+    /// Called when a process that was declared dead reconnects. If the maximum timeout would have covered its
+    /// silence, the detection was a false positive and the timeout is doubled. A longer silence was a real
+    /// outage and changes nothing.
     fn extend_timeout_if_only_slow(&mut self, dead_after: Duration) {
         let now = Instant::now();
         let silent = now.saturating_duration_since(self.last).saturating_sub(self.local_stall);

@@ -1,5 +1,5 @@
-//! The state machine that openraft knows: one type for all groups, so that openraft is compiled once. It hands on to the one of
-//! the group's kind.
+//! A type-erased state machine. All groups give openraft the same state machine type, so that openraft is
+//! instantiated only once. Calls are forwarded to the concrete metadata or partition state machine.
 
 use std::io;
 
@@ -19,7 +19,7 @@ fn untyped<T: Send + Sync + 'static>(snapshot: Snapshot<T>) -> Snapshot {
     Snapshot { meta: snapshot.meta, snapshot: Untyped::new(snapshot.snapshot) }
 }
 
-/// What openraft asks of a state machine, for any type of snapshot.
+/// Object-safe version of openraft's `RaftStateMachine`, with type-erased snapshot data.
 trait Steps: Send + Sync {
     fn applied(&mut self) -> BoxFuture<'_, io::Result<(Option<LogId>, StoredMembership)>>;
     fn take<'a>(&'a mut self, entries: Entries<'a>) -> BoxFuture<'a, io::Result<()>>;
@@ -54,14 +54,14 @@ impl<SM: RaftStateMachine<Types, SnapshotData: Send + Sync>> Steps for SM {
     }
 }
 
-/// A running Raft group.
+/// openraft's handle to a running Raft group.
 pub type Group = openraft::Raft<Types, Machine>;
 
-/// The state machine of any group.
+/// The type-erased state machine of a Raft group.
 pub struct Machine(Box<dyn Steps>);
 
 impl Machine {
-    /// Hides the type of a state machine.
+    /// Wraps a concrete state machine.
     #[must_use]
     pub fn new(machine: impl RaftStateMachine<Types, SnapshotData: Send + Sync>) -> Self {
         Self(Box::new(machine))
@@ -101,7 +101,7 @@ impl RaftStateMachine<Types> for Machine {
     }
 }
 
-/// What openraft asks of a builder, for any type of snapshot.
+/// Object-safe version of openraft's `RaftSnapshotBuilder`, with type-erased snapshot data.
 trait Builds: Send + Sync {
     fn build(&mut self) -> BoxFuture<'_, io::Result<Snapshot>>;
 }
@@ -112,7 +112,7 @@ impl<B: RaftSnapshotBuilder<Types, SnapshotData: Send + Sync>> Builds for B {
     }
 }
 
-/// Builds the snapshots of any group.
+/// The type-erased snapshot builder of a Raft group.
 pub struct SnapshotBuilder(Box<dyn Builds>);
 
 impl RaftSnapshotBuilder<Types> for SnapshotBuilder {

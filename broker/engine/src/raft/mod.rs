@@ -1,4 +1,4 @@
-//! Consensus: Raft groups, the links between brokers that they use, and which brokers are alive.
+//! Consensus: the Raft groups, the broker-to-broker transport that they share, and peer failure detection.
 
 mod acceptor;
 mod agreed_time;

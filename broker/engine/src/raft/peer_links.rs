@@ -1,5 +1,5 @@
-//! The links to the other brokers, and the Raft groups and services that this broker offers them. Higher
-//! layers use it through [`Peers`](super::peers::Peers).
+//! The links to the other brokers, and the Raft groups and RPC services that this broker exposes to them.
+//! Higher layers use this module through [`Peers`](super::peers::Peers).
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -19,15 +19,16 @@ use super::transport::frame::{FRAME_MAX, HEADER_LEN};
 use super::transport::link::{Link, Target};
 use crate::runtime::Seams;
 
-/// Maximum size of a call's body or reply. Unit: bytes.
+/// Maximum size of an RPC request or response body, in bytes.
 pub const CALL_MAX: usize = FRAME_MAX - HEADER_LEN;
 
-/// Why a group is to be looked at.
+/// Why the election scheduler should check a group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Nudge {
-    /// It was just opened, or its candidate cannot win.
+    /// The group may have no leader: it was just opened, its leader is silent, or its candidate cannot win.
     NoLeader,
-    /// A voter that follows another leader refused this broker's candidate, whose log is long enough.
+    /// A voter that follows another leader rejected the local candidate, although the candidate's log is up
+    /// to date.
     Refused,
 }
 
@@ -36,31 +37,32 @@ pub(crate) type Room = Box<dyn std::any::Any + Send>;
 /// Waits until the WAL has space for this many bytes.
 pub(crate) type Budget = Arc<dyn Fn(usize) -> BoxFuture<'static, Room> + Send + Sync>;
 
-/// A part of this broker that answers calls of peers. SEAM: one implementation per service.
+/// A service that handles RPCs from peers. SEAM: one implementation per service.
 pub trait PeerService: Send + Sync + 'static {
-    /// Answers one call; `Err` reaches the caller as [`super::PeerError::Refused`].
+    /// Handles one request. An `Err` reaches the caller as [`super::PeerError::Rejected`].
     fn handle(&self, from: Arc<Hello>, body: Bytes) -> BoxFuture<'static, Result<Bytes, String>>;
 }
 
-/// What sessions, groups and elections share.
+/// State shared by the inbound sessions, the Raft groups and the election scheduler.
 pub(crate) struct PeerLinks {
     state: Arc<PeerState>,
     pub(crate) ports: Ports,
     pub(crate) budget: Budget,
     services: Mutex<BTreeMap<u8, Arc<dyn PeerService>>>,
     links: Mutex<Links>,
-    /// Groups whose leader died or restarted, with the term in which it led: see `elections`.
+    /// Groups whose leader died or restarted, with that leader's term. See the `elections` module.
     lost_leaders: Mutex<BTreeMap<u64, u64>>,
-    /// Groups in which another voter has a longer log and should lead, with the time of that discovery.
+    /// Groups in which another voter has a longer log and should become leader, with the time at which that
+    /// was observed.
     outranked: Mutex<BTreeMap<u64, Instant>>,
-    /// Groups that the elections should check.
+    /// Queue of groups for the election scheduler to check.
     nudges: mpsc::Sender<(u64, Nudge)>,
 }
 
 #[derive(Default)]
 struct Links {
     brokers: BTreeMap<BrokerId, Arc<Link>>,
-    /// By address.
+    /// Links to seeds, by address.
     seeds: BTreeMap<String, Arc<Link>>,
 }
 
@@ -92,15 +94,16 @@ impl PeerLinks {
         })
     }
 
-    /// Checks for silent peers until the scope is cancelled.
+    /// Runs the failure detector until the task scope is cancelled.
     pub(crate) fn watch_silence(&self) -> impl Future<Output = ()> + Send + use<> {
         self.state.clone().watch_silence()
     }
 
-    /// Learns a broker's address from its greeting, if the image does not have it yet.
+    /// Records the address from a peer's handshake, which the metadata image may not have yet, and opens a
+    /// link to the peer.
     pub(crate) fn learned(self: &Arc<Self>, hello: &Hello) {
         if self.learn_address(hello) {
-            // Beats must flow in both directions.
+            // Heartbeats must flow in both directions.
             drop(self.link(hello.broker_id));
         }
     }
@@ -120,7 +123,7 @@ impl PeerLinks {
         all.into_iter().filter(|broker| *broker != me).for_each(|broker| drop(self.link(broker)));
     }
 
-    /// The link to a broker; opened if there is none.
+    /// Returns the link to a broker, opening it if necessary.
     pub(crate) fn link(self: &Arc<Self>, broker: BrokerId) -> Arc<Link> {
         let mut links = locked(&self.links);
         if let Some(link) = links.brokers.get(&broker) {
@@ -134,7 +137,7 @@ impl PeerLinks {
         link
     }
 
-    /// The link to the broker at an address; opened if there is none.
+    /// Returns the link to the broker at `addr`, opening it if necessary.
     pub(crate) fn seed(self: &Arc<Self>, addr: &str) -> Arc<Link> {
         let mut links = locked(&self.links);
         if let Some(link) = links.seeds.get(addr) {
@@ -158,7 +161,7 @@ impl PeerLinks {
         link.run(state, move |hello: &Hello| self.learned(hello)).await;
     }
 
-    /// Offers a service to the peers. A second handler for the same number replaces the first.
+    /// Registers the handler for a service number, replacing any previous handler.
     pub(crate) fn offer(&self, service: u8, handler: Arc<dyn PeerService>) {
         locked(&self.services).insert(service, handler);
     }
@@ -178,8 +181,8 @@ impl PeerLinks {
         if answer.len() > CALL_MAX { Err("response is too large".to_owned()) } else { Ok(answer) }
     }
 
-    /// True if this voter may ignore the lease of the leader that it follows: that broker is dead by this
-    /// broker's own verdict, or it restarted in the term in which it led.
+    /// Returns true if the local voter may ignore its leader's lease, because the local failure detector has
+    /// declared the leader's broker dead or the leader of the current term is known to be lost.
     pub(crate) fn waives_lease(&self, group: u64, summary: &GroupSummary) -> bool {
         if summary.leading {
             return false;
@@ -201,17 +204,18 @@ impl PeerLinks {
         locked(&self.outranked).remove(&group);
     }
 
-    /// A voter refused this broker's candidate because the voter's log is longer.
+    /// Records that a voter rejected the local candidate because the voter's log is longer.
     pub(crate) fn outranked(&self, group: u64) {
         locked(&self.outranked).insert(group, Instant::now());
     }
 
-    /// True if that happened within the given time.
+    /// Returns true if a voter with a longer log rejected the local candidate within `window`.
     pub(crate) fn is_outranked(&self, group: u64, within: Duration) -> bool {
         locked(&self.outranked).get(&group).is_some_and(|at| at.elapsed() < within)
     }
 
-    /// Makes the elections check a group now. If the queue is full, their next sweep finds it.
+    /// Asks the election scheduler to check a group now. If the queue is full, the next sweep finds the
+    /// group.
     pub(crate) fn nudge(&self, group: u64, why: Nudge) {
         let _ = self.nudges.try_send((group, why));
     }

@@ -1,5 +1,5 @@
-//! What this broker knows about itself and its peers: identities, addresses, greetings, and who may talk to
-//! it.
+//! Shared peer state: the local identity, the addresses of the peers, and the checks that decide which peers
+//! are accepted.
 
 mod refusals;
 
@@ -21,19 +21,19 @@ use super::proofs::{Outdated, Proofs};
 use crate::runtime::{Seams, Tasks};
 use refusals::Refusals;
 
-/// A broker that comes back waits no longer for news of its partitions: without a majority of the metadata group nobody
-/// can tell any.
+/// Maximum time for which a restarted broker delays partition elections while it waits for current metadata.
+/// The wait is bounded because no metadata arrives while the metadata group has no quorum.
 const NEWS_WITHIN: Duration = Duration::from_secs(3);
 
-/// Session of a broker's link to itself, which no verdict ends.
+/// Session number of a broker's link to itself, which the failure detector never ends.
 const OWN_SESSION: u64 = 0;
 
-/// Timing of the peers.
+/// Timing of heartbeats and failure detection between brokers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PeerConfig {
-    /// Interval between beats; `peer.beat_ms`.
+    /// Interval between heartbeats (`peer.beat_ms`).
     pub beat: Duration,
-    /// Silence after which a peer counts as dead; `peer.dead_ms`.
+    /// A peer that is silent for this long is declared dead (`peer.dead_ms`).
     pub dead: Duration,
 }
 
@@ -46,13 +46,13 @@ impl Default for PeerConfig {
 /// The address of a broker of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PeerAddress {
-    /// `host:port` of its peer listener.
+    /// `host:port` of the broker's peer listener.
     pub addr: String,
-    /// Its data directory.
+    /// ID of the broker's data directory.
     pub incarnation: Uuid,
 }
 
-/// A broker is too old for what the cluster stores and sends.
+/// A broker does not support the cluster's feature level.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
     "the cluster is at feature level {needed}, but broker {broker} supports only up to level {known}: \
@@ -60,13 +60,13 @@ pub struct PeerAddress {
 )]
 pub(crate) struct TooOld {
     pub(crate) broker: BrokerId,
-    /// Highest level that it supports.
+    /// Highest feature level that the broker supports.
     pub(crate) known: u32,
-    /// The cluster's level.
+    /// The cluster's feature level.
     pub(crate) needed: u32,
 }
 
-/// A broker was removed from the cluster with its data directory.
+/// A broker and its data directory were permanently removed from the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
     "broker {0} was removed from the cluster permanently; it can rejoin as a new broker with an empty \
@@ -74,7 +74,7 @@ pub(crate) struct TooOld {
 )]
 pub(crate) struct Removed(pub(crate) BrokerId);
 
-/// Shared by links, sessions and elections.
+/// State shared by the outbound links, the inbound sessions and the election scheduler.
 pub(crate) struct PeerState {
     pub(crate) seams: Seams,
     pub(crate) tasks: Tasks,
@@ -87,7 +87,7 @@ pub(crate) struct PeerState {
     pub(crate) proofs: Proofs,
     /// The cluster's feature level, as far as this broker knows it.
     level: AtomicU32,
-    /// True while this broker may have missed what was decided about its partitions.
+    /// True while this broker may have missed metadata changes that affect its partitions.
     awaits_news: AtomicBool,
     addresses: Mutex<Addresses>,
     refusals: Refusals,
@@ -95,9 +95,9 @@ pub(crate) struct PeerState {
 
 #[derive(Default)]
 struct Addresses {
-    /// From the metadata image.
+    /// Addresses from the metadata image.
     known: BTreeMap<BrokerId, PeerAddress>,
-    /// From greetings, before there is an image.
+    /// Addresses from handshakes, used for brokers that are not in the metadata image yet.
     learned: BTreeMap<BrokerId, String>,
 }
 
@@ -132,42 +132,43 @@ impl PeerState {
         self.identity.borrow().broker_id
     }
 
-    /// This broker's greeting. If the receiver's data directory is known, it includes that directory's last
-    /// registered start.
+    /// Builds this broker's handshake message. If the receiver's data directory is known, the message
+    /// includes that directory's last registered incarnation.
     pub(crate) fn hello_to(&self, directory: Option<(BrokerId, Uuid)>) -> Hello {
         let identity = self.identity.borrow().as_ref().clone();
         let your_start = directory.and_then(|(broker, disk)| self.proofs.last_start(broker, disk));
         Hello { identity, process: self.process, your_start }
     }
 
-    /// The broker's data directory according to the image.
+    /// Returns the broker's ID paired with its data directory ID from the metadata image.
     pub(crate) fn disk_of(&self, broker: BrokerId) -> Option<(BrokerId, Uuid)> {
         locked(&self.addresses).known.get(&broker).map(|peer| (broker, peer.incarnation))
     }
 
-    /// Sets the cluster's feature level. Brokers that do not support it are refused from then on.
+    /// Raises the cluster's feature level. Brokers that do not support it are rejected from then on.
     pub(crate) fn set_level(&self, level: u32) {
         self.level.fetch_max(level, Ordering::Relaxed);
     }
 
-    /// Sets whether this broker may have missed what was decided about its partitions.
+    /// Sets whether this broker may have missed metadata changes that affect its partitions.
     pub(crate) fn await_news(&self, awaits: bool) {
         self.awaits_news.store(awaits, Ordering::Relaxed);
     }
 
-    /// True while this broker's partitions stand for no election: they may have gone on without it.
+    /// Returns true while local partition replicas must not start elections, because they may have been
+    /// fenced.
     pub(crate) fn awaits_news(&self) -> bool {
         self.awaits_news.load(Ordering::Relaxed) && self.began.elapsed() < NEWS_WITHIN
     }
 
-    /// Whether a peer may talk to this broker. `at` is the address where it answered; `None` if it connected
-    /// by itself.
+    /// Checks whether a peer is accepted. `dialed_addr` is the address that this broker connected to, or
+    /// `None` for an inbound connection.
     pub(crate) fn judge(&self, theirs: &Hello, at: Option<&str>) -> Result<(), String> {
         self.judge_name(theirs, at)?;
         self.judge_directory(theirs, at).map_err(|old| old.to_string())
     }
 
-    /// Whether a peer is the broker that it claims to be, and belongs to this cluster.
+    /// Checks that a peer belongs to this cluster, supports its feature level and has a unique broker ID.
     pub(crate) fn judge_name(&self, theirs: &Hello, at: Option<&str>) -> Result<(), String> {
         let ours = self.identity.borrow();
         if self.proofs.is_removed(theirs.incarnation) {
@@ -180,7 +181,7 @@ impl PeerState {
                          cluster {theirs}"
                 ));
             }
-            // Members of one cluster accept each other while their operator renames it, one broker at a time.
+            // Matching cluster IDs are sufficient, so that a cluster can be renamed one broker at a time.
             (Some(_), Some(_)) => {}
             _ if theirs.cluster_name.is_empty() || theirs.cluster_name == ours.cluster_name => {}
             _ => {
@@ -204,29 +205,29 @@ impl PeerState {
         self.liveness.admits(theirs, at).map_err(|taken| taken.to_string())
     }
 
-    /// Logs that a peer was refused, unless that is known.
+    /// Logs that a peer was rejected, unless the same rejection was logged recently.
     pub(crate) fn note_refusal(&self, theirs: &Hello, why: &str) {
         if self.refusals.note(theirs, why) {
             tracing::warn!(broker = %theirs.broker_id, reason = why, "rejected peer");
         }
     }
 
-    /// Members of other clusters that take this broker for one of theirs.
+    /// Returns the brokers of other clusters that keep connecting to this broker.
     pub(crate) fn strangers(&self) -> BTreeSet<BrokerId> {
         self.identity.borrow().cluster_id.map(|own| self.refusals.strangers(own)).unwrap_or_default()
     }
 
-    /// Whether both brokers run on the newest state of their data directories.
+    /// Checks that neither this broker nor the peer runs on an outdated data directory.
     pub(crate) fn judge_directory(&self, theirs: &Hello, at: Option<&str>) -> Result<(), Outdated> {
         let ours = self.identity.borrow();
         if ours.broker_id == theirs.broker_id { Ok(()) } else { self.proofs.judge(&ours, theirs, at) }
     }
 
-    /// Accepts the greeting of a peer that answered `at` an address, or connected by itself. Before that,
-    /// nothing in it may have an effect.
+    /// Accepts a peer's handshake and returns its session number. Nothing in `hello` may take effect before
+    /// this call. `dialed_addr` is `None` for an inbound connection.
     ///
     /// # Errors
-    /// Why it is refused.
+    /// Returns the reason if the handshake is rejected.
     pub(crate) fn greeted(&self, hello: &Arc<Hello>, at: Option<&str>) -> Result<u64, String> {
         if hello.broker_id == self.me() {
             return Ok(OWN_SESSION);
@@ -234,40 +235,40 @@ impl PeerState {
         self.liveness.greeted(hello, at).map_err(|taken| taken.to_string())
     }
 
-    /// Records a sign of life, like [`Liveness::heard`]. A broker may have a link to itself, because one of
-    /// its seeds may be its own address under another name.
+    /// Records contact from a peer, like [`FailureDetector::record_contact`]. A broker can have a link to
+    /// itself, because one of its seeds may be its own address under another name.
     pub(crate) fn heard(&self, broker: BrokerId, session: u64) -> bool {
         broker == self.me() || self.liveness.heard(broker, session)
     }
 
-    /// Takes in another broker's clock. Ignores this broker's own over a link to itself, which would count
-    /// twice.
+    /// Records a peer's clock. Ignores this broker's own clock on a link to itself, which would otherwise
+    /// count twice.
     pub(crate) fn hear_time(&self, broker: BrokerId, word: &[u8]) {
         if broker != self.me() {
             self.time.hear(broker, word);
         }
     }
 
-    /// Like [`Liveness::current`].
+    /// Like [`FailureDetector::is_session_current`], but always true for a link to this broker itself.
     pub(crate) fn current(&self, broker: BrokerId, session: u64) -> bool {
         broker == self.me() || self.liveness.current(broker, session)
     }
 
-    /// Checks an accepted peer again, using its latest greeting, which may be newer than the link.
+    /// Revalidates an accepted peer against its latest handshake message, which may be newer than the link.
     pub(crate) fn judge_again(&self, peer: BrokerId) -> Result<(), String> {
         self.liveness.hello(peer).map_or(Ok(()), |hello| self.judge(&hello, None))
     }
 
-    /// Like [`PeerState::judge_again`], but only if something new is known about data directories since
-    /// `judged` was set.
+    /// Like [`PeerState::revalidate_peer`], but only if the known incarnations have changed since
+    /// `validated_version` was last updated.
     pub(crate) fn judge_news(&self, peer: BrokerId, judged: &AtomicU64) -> Result<(), String> {
         let version = self.proofs.version();
         let is_old = judged.swap(version, Ordering::Relaxed) != version;
         if is_old { self.judge_again(peer) } else { Ok(()) }
     }
 
-    /// Records the address that a broker reports, which the image may not have yet. False if the greeting is
-    /// this broker's own or has no address.
+    /// Records the address that a peer advertises, which the metadata image may not have yet. Returns false
+    /// if `hello` is from this broker itself or has no address.
     pub(crate) fn learn_address(&self, hello: &Hello) -> bool {
         if hello.broker_id == self.me() || hello.peer.is_empty() {
             return false;
@@ -302,19 +303,19 @@ impl PeerState {
         broker == self.me() || self.liveness.verdict(broker) == Verdict::Alive
     }
 
-    /// Ticks at every beat; the first tick comes within one interval. All links of a broker tick together, so
-    /// that an idle broker wakes up once per beat and not once per beat and link.
+    /// Returns the heartbeat timer, whose first tick comes within one interval. All links of a broker tick
+    /// together, so that an idle broker wakes up once per interval rather than once per link.
     pub(crate) fn beats(&self) -> Interval {
         let beat = self.config.beat;
         let into = self.began.elapsed().as_nanos().checked_rem(beat.as_nanos()).unwrap_or_default();
         let left = beat.saturating_sub(Duration::from_nanos(u64::try_from(into).unwrap_or_default()));
         let mut every = tokio::time::interval_at(Instant::now() + left, beat);
-        // A late tick is skipped, so that the links stay in step.
+        // Skip late ticks, so that the links stay synchronized.
         every.set_missed_tick_behavior(MissedTickBehavior::Skip);
         every
     }
 
-    /// Checks for silent peers until the scope is cancelled.
+    /// Runs the failure detector until the task scope is cancelled.
     pub(crate) async fn watch_silence(self: Arc<Self>) {
         let stop = self.tasks.token();
         let mut every = self.beats();

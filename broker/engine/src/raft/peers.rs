@@ -1,4 +1,4 @@
-//! The peers of this broker, as higher layers see them: addresses, greetings, and calls.
+//! The interface to other brokers that higher layers use: addresses, handshakes, liveness and RPCs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -21,10 +21,10 @@ use super::proofs::Proofs;
 use super::transport::connection::TrafficClass;
 use super::transport::frame::{Frame, Kind};
 
-/// Pause between attempts to reach a seed.
+/// Backoff between attempts to reach a seed.
 const SEED_RETRY: Duration = Duration::from_millis(50);
 
-/// The other brokers, as higher layers see them. Cheap to clone.
+/// A handle for communicating with the other brokers. Cheap to clone.
 #[derive(Clone)]
 pub struct Peers(pub(crate) Arc<PeerLinks>);
 
@@ -35,21 +35,21 @@ impl Peers {
         self.0.set_directory(brokers);
     }
 
-    /// Sets the cluster's feature level. Brokers that do not support it are refused from then on.
+    /// Raises the cluster's feature level. Brokers that do not support it are rejected from then on.
     pub fn set_level(&self, level: u32) {
         self.0.set_level(level);
     }
 
-    /// Sets whether this broker has just come back and may have missed what was decided about its partitions: until it
-    /// knows, none of them stands for election.
+    /// Sets whether this broker has just restarted and may have missed metadata changes that affect its
+    /// partitions. While this is set, up to a timeout, its partition replicas do not start elections.
     pub fn await_news(&self, awaits: bool) {
         self.0.await_news(awaits);
     }
 
-    /// Calls a service of a broker in the cluster. Fails at once if there is no link to it.
+    /// Sends an RPC to a service on another broker of the cluster. Fails immediately if the link is down.
     ///
     /// # Errors
-    /// [`PeerError`]; only after [`PeerError::Timeout`] is it unknown whether the call was served.
+    /// Any [`PeerError`]. Only [`PeerError::Timeout`] leaves it unknown whether the request was processed.
     pub async fn call(
         &self,
         broker: BrokerId,
@@ -61,11 +61,11 @@ impl Peers {
         self.0.link(broker).call(TrafficClass::Control, frame, deadline).await
     }
 
-    /// As [`Peers::call`], for bodies that may be large and answers that may take long: they travel on a connection of their own,
-    /// so that votes and beats never wait behind them.
+    /// Like [`Peers::call`], but for large or slow requests. Uses the bulk connection, so that votes and
+    /// heartbeats are never queued behind them.
     ///
     /// # Errors
-    /// As [`Peers::call`].
+    /// Same as [`Peers::call`].
     pub async fn call_beside(
         &self,
         broker: BrokerId,
@@ -77,10 +77,10 @@ impl Peers {
         self.0.link(broker).call(TrafficClass::Bulk, frame, deadline).await
     }
 
-    /// Calls a service of the broker at `host:port`, such as a seed; connects first if necessary.
+    /// Sends an RPC to a service on the broker at `host:port`, such as a seed. Connects first if necessary.
     ///
     /// # Errors
-    /// As [`Peers::call`].
+    /// Same as [`Peers::call`].
     pub async fn call_addr(
         &self,
         addr: &str,
@@ -95,7 +95,8 @@ impl Peers {
             match self.0.seed(addr).call(TrafficClass::Control, frame.clone(), left).await {
                 Err(PeerError::Unreachable(_)) if left > SEED_RETRY => tokio::time::sleep(SEED_RETRY).await,
                 Err(PeerError::Unreachable(why)) => {
-                    // A refused greeting is a final answer: the caller may have to give up.
+                    // Report a rejected handshake as a rejection, because the caller may have to stop
+                    // retrying.
                     let refusal = self.0.seed(addr).refusal();
                     return Err(refusal.map_or(PeerError::Unreachable(why), PeerError::Refused));
                 }
@@ -104,62 +105,63 @@ impl Peers {
         }
     }
 
-    /// Offers a service to the peers. A second handler for the same number replaces the first.
+    /// Registers the handler for a service number, replacing any previous handler.
     pub fn serve(&self, service: u8, handler: Arc<dyn PeerService>) {
         self.0.offer(service, handler);
     }
 
-    /// This broker's verdict on another; on itself it is always `Alive`.
+    /// Returns the liveness of a broker. The local broker is always `Alive`.
     #[must_use]
     pub fn verdict(&self, broker: BrokerId) -> Verdict {
         if broker == self.0.me() { Verdict::Alive } else { self.0.liveness.verdict(broker) }
     }
 
-    /// Members of other clusters that take this broker for one of theirs, and call it again and again.
+    /// Returns the brokers of other clusters that keep connecting to this broker as if it were a member of
+    /// their cluster.
     #[must_use]
     pub fn strangers(&self) -> BTreeSet<BrokerId> {
         self.0.strangers()
     }
 
-    /// What is known about every peer.
+    /// Returns the health of every peer.
     #[must_use]
     pub fn health(&self) -> BTreeMap<BrokerId, PeerHealth> {
         self.0.liveness.all()
     }
 
-    /// The time that the brokers agree on.
+    /// Returns the cluster time.
     #[must_use]
     pub fn time(&self) -> AgreedTime {
         self.0.time.clone()
     }
 
-    /// Saves the agreed time in the data directory regularly. `last` is the saved time; `None` if the
-    /// directory is new.
+    /// Starts persisting the cluster time in the data directory periodically. `last` is the previously
+    /// persisted time, or `None` if the directory is new.
     pub fn keep_time(&self, root: PathBuf, last: Option<i64>) {
         last.into_iter().for_each(|last| self.0.time.remember(last));
         let (tasks, time) = (&self.0.tasks, self.0.time.clone());
         tasks.spawn("last-time", 0, last_time::keep(time, self.0.seams.clone(), root, tasks.token()));
     }
 
-    /// The last greeting of a broker.
+    /// Returns the latest handshake message of a broker.
     #[must_use]
     pub fn hello(&self, broker: BrokerId) -> Option<Arc<Hello>> {
         self.0.liveness.hello(broker)
     }
 
-    /// A number that increases whenever a verdict, a process or a link changes.
+    /// Subscribes to a counter that increases whenever a peer's liveness, process or links change.
     #[must_use]
     pub fn subscribe(&self) -> watch::Receiver<u64> {
         self.0.liveness.subscribe()
     }
 
-    /// This broker's own greeting.
+    /// Returns this broker's own handshake message.
     #[must_use]
     pub fn own_hello(&self) -> Hello {
         self.0.hello_to(None)
     }
 
-    /// What is known about copies of data directories.
+    /// Returns the known incarnations, which are used to detect outdated data directories.
     pub(crate) fn proofs(&self) -> &Proofs {
         &self.0.proofs
     }

@@ -1,10 +1,11 @@
-//! Detects brokers that run on old copies of their data directories, and those of an earlier era of the cluster.
+//! Detects brokers that run on an old copy of their data directory or belong to an earlier recovery epoch.
 //!
-//! **Invariant (I4):** a broker whose directory lacks a registered start has lost votes or entries that it
-//! acknowledged. Nothing is exchanged with it: no votes, no appends, no replies to either.
+//! **Invariant (I4):** a broker whose data directory lacks a registered incarnation has lost votes or entries
+//! that it acknowledged. No votes, appends or responses are exchanged with it.
 //!
-//! Two copies of one cluster may run side by side, and each finds the other outdated. So a broker believes that its own data
-//! is outdated only if a [witness](Witnesses) says so; anybody else is merely refused.
+//! Two copies of one cluster may run side by side, each considering the other outdated. A broker therefore
+//! accepts that its own data is outdated only from a [trusted peer](TrustedPeers). Any other peer that makes
+//! this claim is simply rejected.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
@@ -18,19 +19,20 @@ use wire::ids::BrokerId;
 
 use super::identity::{Hello, KnownStart, LocalIdentity};
 
-/// A broker that may not talk to anyone until it has begun anew.
+/// Why a connection is rejected over outdated data. An outdated broker must reset its state before it can
+/// communicate again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Outdated {
-    /// It runs on an old copy.
+    /// The broker runs on an old copy of its data directory.
     #[error(
         "broker {0} runs on an old copy of its data directory and has lost the votes and \
              acknowledgements made since that copy"
     )]
     Copy(BrokerId),
-    /// The cluster went on without the majority that it belonged to.
+    /// The broker missed an unclean recovery of the cluster.
     #[error("broker {0} has metadata from before the cluster's recovery and must reset its metadata")]
     EarlierEra(BrokerId),
-    /// It says so of its peer, which has no reason to believe it.
+    /// The broker claims that its peer's data is outdated, but the peer does not trust it.
     #[error(
         "broker {0} reports that its peer's data is outdated, but is not in the peer's cluster.seeds: \
              it may belong to another copy of the cluster"
@@ -39,56 +41,60 @@ pub(crate) enum Outdated {
 }
 
 impl Outdated {
-    /// True if the data of this broker is outdated.
+    /// Returns true if `broker` is the one whose data is outdated.
     pub(crate) fn is_of(self, broker: BrokerId) -> bool {
         matches!(self, Self::Copy(outdated) | Self::EarlierEra(outdated) if outdated == broker)
     }
 }
 
-/// Addresses of brokers that are certainly of this broker's own cluster: what they say of its data counts. It counts only where
-/// this broker reached them itself, since anybody may connect.
+/// Addresses of brokers that are known to belong to this broker's cluster, and are therefore trusted to
+/// report that its data is outdated. Trust applies only to outbound connections, because any process can
+/// connect to this broker.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Witnesses {
     /// The configured seeds other than this broker.
     pub seeds: BTreeSet<String>,
-    /// Where the metadata has the other brokers; empty if it has this one elsewhere, as in a copy that was put up in another place.
+    /// Addresses of the other brokers in the metadata. Empty if the metadata lists this broker at a different
+    /// address, as it does when a copy of the cluster is started elsewhere.
     pub members: BTreeSet<String>,
 }
 
 impl Witnesses {
-    /// True if the broker at an address can tell an old copy. Without other seeds, members can: there is nobody else to ask.
+    /// Returns true if the broker at `dialed_addr` is trusted to report an old copy. Only seeds are trusted,
+    /// or members if there are no other seeds.
     fn know_copies(&self, at: Option<&str>) -> bool {
         let these = if self.seeds.is_empty() { &self.members } else { &self.seeds };
         at.is_some_and(|at| these.contains(at))
     }
 
-    /// True if the broker at an address can tell a later era. All seeds may be among those without which the cluster went on.
+    /// Returns true if the broker at `dialed_addr` is trusted to report a later recovery epoch. Members are
+    /// trusted too, because all seeds may have been lost in the recovery.
     fn know_eras(&self, at: Option<&str>) -> bool {
         at.is_some_and(|at| self.seeds.contains(at) || self.members.contains(at))
     }
 }
 
-/// Last registered start of each data directory.
+/// The last registered incarnation of each data directory.
 pub type RegisteredStarts = BTreeMap<(BrokerId, Uuid), Start>;
 
-/// Known registered starts; shared by all links.
+/// The registered incarnations that this broker knows about. Shared by all links.
 #[derive(Default)]
 pub(crate) struct Proofs {
     registered: Mutex<RegisteredStarts>,
     /// Data directories of brokers that were removed from the cluster.
     removed: Mutex<BTreeSet<Uuid>>,
     witnesses: Mutex<Witnesses>,
-    /// Increases with every new piece of information.
+    /// Incremented whenever peers must be revalidated.
     version: AtomicU64,
-    /// A registered start that is missing in this broker's own directory.
+    /// A registered incarnation that is missing from this broker's own data directory.
     outdated: watch::Sender<Option<Start>>,
-    /// A later era than this broker's own.
+    /// A recovery epoch that is later than this broker's own.
     later_era: watch::Sender<Option<Era>>,
 }
 
 impl Proofs {
-    /// Adds registered starts. Newer ones that are already known stay, because an image may be older than the
-    /// log.
+    /// Adds registered incarnations. Newer ones that are already known are kept, because a metadata image may
+    /// be older than the log.
     pub(crate) fn know(&self, starts: RegisteredStarts) {
         let mut news = false;
         let mut registered = locked(&self.registered);
@@ -115,7 +121,7 @@ impl Proofs {
         }
     }
 
-    /// Sets whose word about this broker's own data counts.
+    /// Sets the peers that are trusted to report that this broker's data is outdated.
     pub(crate) fn trust(&self, witnesses: Witnesses) {
         *locked(&self.witnesses) = witnesses;
     }
@@ -129,12 +135,12 @@ impl Proofs {
         locked(&self.removed).contains(&incarnation)
     }
 
-    /// A number that changes whenever peers should be checked again.
+    /// Returns a counter that changes whenever peers must be revalidated.
     pub(crate) fn version(&self) -> u64 {
         self.version.load(Ordering::Acquire)
     }
 
-    /// The last registered start of a directory, as far as this broker knows.
+    /// Returns the last known registered incarnation of a data directory.
     pub(crate) fn last_start(&self, broker: BrokerId, incarnation: Uuid) -> Option<KnownStart> {
         let registered = locked(&self.registered);
         registered.get(&(broker, incarnation)).map(|start| KnownStart { incarnation, start: *start })
@@ -147,17 +153,18 @@ impl Proofs {
         }
     }
 
-    /// Notifies if this broker's own directory turns out to be an old copy.
+    /// Subscribes to the discovery that this broker's own data directory is an old copy.
     pub(crate) fn outdated(&self) -> watch::Receiver<Option<Start>> {
         self.outdated.subscribe()
     }
 
-    /// Notifies if the cluster turns out to be in a later era than this broker.
+    /// Subscribes to the discovery that the cluster is in a later recovery epoch than this broker.
     pub(crate) fn later_era(&self) -> watch::Receiver<Option<Era>> {
         self.later_era.subscribe()
     }
 
-    /// Whoever has no cluster yet belongs to no era either.
+    /// Checks that both brokers are in the same recovery epoch. A broker that has not joined a cluster has no
+    /// epoch and always passes.
     fn judge_era(&self, ours: &LocalIdentity, theirs: &Hello, at: Option<&str>) -> Result<(), Outdated> {
         if ours.cluster_id.is_none() || ours.cluster_id != theirs.cluster_id || ours.era == theirs.era {
             return Ok(());
@@ -176,9 +183,9 @@ impl Proofs {
         Err(Outdated::EarlierEra(ours.broker_id))
     }
 
-    /// Whether this broker and a peer may talk, judged by their data directories. The greeting of a witness may
-    /// also prove that this broker itself runs on an old copy. `at` is the address where the peer answered; `None`
-    /// if it connected by itself.
+    /// Checks that neither this broker nor the peer has an outdated data directory. A trusted peer's
+    /// handshake can also prove that this broker itself runs on an old copy. `dialed_addr` is the address
+    /// that this broker connected to, or `None` for an inbound connection.
     pub(crate) fn judge(
         &self,
         ours: &LocalIdentity,

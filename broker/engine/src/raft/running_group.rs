@@ -1,4 +1,5 @@
-//! A running group, as transport and elections use it, whatever its kind and state machine.
+//! A running Raft group as seen by the transport and the election scheduler, independent of its state machine
+//! type.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -32,21 +33,22 @@ use super::transport::message::{Append, AppendRefusal, Offer, Transfer, VoteAsk,
 use super::types::Types;
 use crate::runtime::{Fatal, ProbeEvent, ReplicaProbe, Tasks};
 
-/// Maximum time for stopping a group.
+/// Timeout for stopping a group.
 const STOP_DEADLINE: Duration = Duration::from_secs(5);
-/// A hand-over that takes longer will not finish by itself. By then the other voters have been asked, too.
+/// A leadership transfer that takes longer will not complete on its own. By then the other voters have also
+/// been asked to take over.
 const HAND_OVER_MAX: Duration = Duration::from_secs(3);
 
-/// The state of a group that elections need, read from openraft's metrics without waiting.
+/// The group state that the election scheduler needs, read from openraft's metrics without blocking.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct GroupSummary {
     pub(crate) me: ReplicaId,
     pub(crate) term: u64,
     pub(crate) leader: Option<(ReplicaId, BrokerId)>,
     pub(crate) leading: bool,
-    /// It leads, but is waiting for a successor that does not take over.
+    /// This replica is the leader, but its leadership transfer has timed out.
     pub(crate) stuck: bool,
-    /// Members of the effective membership; true for voters.
+    /// Members of the effective membership. The flag is true for voters.
     pub(crate) members: Vec<(ReplicaId, BrokerId, bool)>,
     /// Why the group stopped, if it did.
     pub(crate) fatal: Option<String>,
@@ -58,18 +60,18 @@ impl GroupSummary {
     }
 }
 
-/// Maximum number of requests waiting in a group's append stream: far more than one leader's window.
+/// Capacity of a group's append queue. Far larger than one leader's in-flight window.
 const APPEND_QUEUE: usize = 256;
 
 /// The follower's side of a leader's pipelined appends.
 pub(crate) struct AppendSession {
-    /// Requests in order.
+    /// Append requests, in order.
     pub(crate) requests: mpsc::Sender<Append>,
-    /// Answers in the same order. The stream ends after the first refusal.
+    /// Responses, in request order. The stream ends after the first rejection.
     pub(crate) answers: BoxStream<'static, Result<Result<(), AppendRefusal>, String>>,
 }
 
-/// A Raft group of this broker.
+/// A Raft group that is running on this broker.
 pub(crate) struct RunningGroup {
     pub(crate) group: u64,
     pub(crate) raft: Group,
@@ -79,15 +81,15 @@ pub(crate) struct RunningGroup {
     /// Held while a snapshot is pulled and installed.
     pub(crate) receiving: tokio::sync::Mutex<()>,
     pub(crate) probe: ReplicaProbe,
-    /// The most recent hand-over.
+    /// The most recent leadership transfer.
     pub(crate) last_hand_over: Mutex<Option<HandOver>>,
     pub(crate) fatal: Fatal,
-    /// Replicas that are not heard.
+    /// Replicas whose messages are rejected.
     pub(crate) barred: Barred,
 }
 
-/// A hand-over: this leader told a successor to stand for election. From then on openraft refuses all writes
-/// in this term and sends no heartbeats, even if the successor never stands.
+/// A leadership transfer in which this leader asked a successor to start an election. From then on, openraft
+/// rejects all writes in this term and sends no heartbeats, even if the successor never starts the election.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct HandOver {
     term: u64,
@@ -97,18 +99,19 @@ pub(crate) struct HandOver {
 
 impl RunningGroup {
     fn seen<T>(&self, read: impl FnOnce(&RaftMetrics<Types>) -> T) -> T {
-        // Held only briefly: a longer borrow would block the group.
+        // Hold the borrow only briefly, because it blocks the group.
         read(&self.metrics.borrow_watched())
     }
 
-    /// Checks each append before openraft, which assumes that committed entries never change.
+    /// Returns a validator that checks each append before it reaches openraft, which assumes that committed
+    /// entries never change.
     fn guard(&self) -> Guard {
         let (metrics, fatal) = (self.metrics.clone(), self.fatal.clone());
         Guard { group: self.group, barred: self.barred, metrics, fatal }
     }
 }
 
-/// Refuses leaders that were given up, and stops the broker if an append contradicts entries that are committed here.
+/// Rejects fenced leaders, and stops the broker if an append conflicts with locally committed entries.
 struct Guard {
     group: u64,
     barred: Barred,
@@ -117,7 +120,7 @@ struct Guard {
 }
 
 impl Guard {
-    /// `vote`: by which the sender leads.
+    /// Validates a request from the leader that was elected with `vote`.
     fn check(&self, vote: &Vote, look: impl FnOnce(KnownState) -> Option<String>) -> Result<(), String> {
         self.barred.check(vote.leader_id.voted_for)?;
         let known = {
@@ -143,9 +146,9 @@ fn leader(
     metrics: &RaftMetrics<Types>,
     members: &[(ReplicaId, BrokerId, bool)],
 ) -> Option<(ReplicaId, BrokerId)> {
-    // Term 0 belongs to the initial membership, for which nobody was elected.
+    // Term 0 holds the initial membership and has no elected leader.
     let leader = metrics.current_leader.filter(|_| metrics.current_term > 0)?;
-    // After a restart a replica remembers its own vote, but it no longer leads (I9).
+    // After a restart, a replica remembers its own vote but is no longer the leader (I9).
     if leader == metrics.id && metrics.state != ServerState::Leader {
         return None;
     }
@@ -218,12 +221,13 @@ fn request(append: Append) -> AppendEntriesRequest<Types> {
     }
 }
 
-/// Removes entries that contradict a snapshot ending at `last`, and no others.
+/// Truncates only the entries that conflict with a snapshot ending at `last`.
 ///
-/// By itself, openraft removes everything after the last entry that it knows to be committed, and only then
-/// stores the snapshot. A crash in between would lose entries that this replica has acknowledged. So openraft
-/// is first given an append like the leader's, with the first entry that cannot be the leader's; it removes
-/// from there on, and then finds nothing more to remove.
+/// On its own, openraft truncates everything after the last entry that it knows to be committed, and only
+/// then stores the snapshot. A crash in between would lose entries that this replica has acknowledged. To
+/// avoid that, this function first sends openraft an empty append on the leader's behalf, which points at the
+/// first entry that cannot be in the leader's log. openraft truncates from there, and later finds nothing
+/// more to remove.
 pub(super) async fn remove_contradicting(raft: &Group, vote: Vote, last: LogId) {
     let differs = raft.with_raft_state(move |state| {
         let end = state.log_ids.last()?.index.min(last.index);
@@ -232,11 +236,12 @@ pub(super) async fn remove_contradicting(raft: &Group, vote: Vote, last: LogId) 
     let prev = LogId::new(last.leader_id, differs.await.ok().flatten().unwrap_or(last.index));
     let heartbeat =
         AppendEntriesRequest { vote, prev_log_id: Some(prev), entries: Vec::new(), leader_commit: None };
-    // If this is refused, the snapshot will be refused, too.
+    // If this append is rejected, the snapshot will be rejected too.
     drop(raft.append_entries(heartbeat).await);
 }
 
-/// Index of the first entry up to `end` whose term is later than `term`. Terms never decrease within a log.
+/// Returns the index of the first entry up to `end` whose term is later than `term`. Binary search works
+/// because terms never decrease within a log.
 fn first_of_later_term(end: u64, term: u64, term_of: impl Fn(u64) -> Option<u64>) -> Option<u64> {
     let is_later = |index| term_of(index).is_some_and(|here| here > term);
     let (mut from, mut to) = (0, end);
@@ -278,7 +283,7 @@ impl RunningGroup {
         })
     }
 
-    /// Id of this broker's replica.
+    /// Returns the ID of the local replica.
     pub(crate) fn me(&self) -> u64 {
         *self.raft.node_id()
     }
@@ -321,12 +326,13 @@ impl RunningGroup {
         AppendSession { requests, answers }
     }
 
-    /// Whether this replica can now take entries of this total size. `Err` says why not.
+    /// Checks that this replica currently has space for entries with a total size of `bytes`. Returns the
+    /// reason if not.
     pub(crate) fn admits(&self, bytes: usize) -> Result<(), String> {
         self.snapshots.admits(bytes)
     }
 
-    /// Asks this replica to take over leadership. True if it stands for election now.
+    /// Handles a request to take over leadership. Returns true if this replica starts an election.
     pub(crate) async fn take_over(&self, transfer: Transfer) -> Result<bool, String> {
         self.barred.check(transfer.from.leader_id.voted_for)?;
         let request = TransferLeaderRequest::new(transfer.from, transfer.to, transfer.last);
@@ -342,9 +348,9 @@ impl RunningGroup {
     ) -> Result<Vote, String> {
         let last = offer.meta.last_log_id.as_ref();
         self.guard().check(&offer.vote, |known| known.contradicted_by_entry(last?))?;
-        // Two transfers would write the same files, and installing one would take them from the other. If
-        // the leader offers again, the first transfer ends soon: its pulls have deadlines and end with
-        // their link.
+        // Concurrent transfers would write the same files, and installing one snapshot would remove files
+        // that the other needs. If the leader offers again, the first transfer ends soon, because its range
+        // requests time out or fail when their link closes.
         let Ok(_one) = self.receiving.try_lock() else {
             return Err("an earlier snapshot is still being received".to_owned());
         };
@@ -362,35 +368,36 @@ impl RunningGroup {
         self.snapshots.read_range(request).await
     }
 
-    /// Stands for election; with `pre` only after a successful pre-vote.
+    /// Starts an election. If `pre_vote` is set, a pre-vote must succeed first.
     pub(crate) async fn elect(&self, pre: bool) {
-        // The sweep finds groups that have stopped.
+        // The error is ignored because the election scheduler's sweep detects stopped groups.
         drop(self.raft.trigger().elect(pre).await);
     }
 
-    /// Sends a heartbeat to every member at once.
+    /// Sends a Raft heartbeat to every member immediately.
     pub(crate) async fn beat(&self) {
         drop(self.raft.trigger().heartbeat().await);
     }
 
-    /// Retries replication to these members at once.
+    /// Retries replication to these members immediately.
     pub(crate) async fn reset_backoff(&self, members: Vec<u64>) {
         drop(self.raft.trigger().reset_backoff(members).await);
     }
 
-    /// Starts to hand leadership over.
+    /// Starts a leadership transfer to the replica `to`.
     pub(crate) async fn hand_over(&self, to: ReplicaId) {
         let term = self.seen(|metrics| metrics.current_term);
         *locked(&self.last_hand_over) = Some(HandOver { term, to, at: Instant::now() });
         drop(self.raft.trigger().transfer_leader(to.0).await);
     }
 
-    /// Ends a stuck hand-over: votes for the successor in the next term, so that this replica stops leading.
+    /// Ends a stuck leadership transfer by voting for the successor in the next term, which makes this
+    /// replica step down.
     pub(crate) async fn step_down(&self) {
         let last_hand_over = *locked(&self.last_hand_over);
         let Some(HandOver { term, to, .. }) = last_hand_over else { return };
-        // Any vote for the next term ends this leadership. If that term has already begun, the vote is
-        // refused and not needed. The successor was chosen because its log is long enough.
+        // Any vote in the next term ends this leadership. If that term has already begun, the vote is
+        // rejected and is not needed. The successor was chosen because its log is sufficiently up to date.
         let vote = Vote::new(term + 1, to.0);
         let last = LogId::new(CommittedLeaderId { term: term + 1 }, u64::MAX);
         let mut request = VoteRequest::new(vote, Some(last));
@@ -400,15 +407,15 @@ impl RunningGroup {
         }
     }
 
-    /// Waits until the metrics change after this call; false if the group stopped.
+    /// Waits for the next metrics change after this call. Resolves to false if the group has stopped.
     pub(crate) fn changed(&self) -> impl Future<Output = bool> + Send + use<> {
         let mut metrics = self.metrics.clone();
-        // Marks the present value as seen; the caller reads it after this.
+        // Mark the current value as seen. The caller reads it after this call.
         drop(metrics.borrow_and_update());
         async move { metrics.changed().await.is_ok() }
     }
 
-    /// This replica's claim to lead; `None` if it does not lead.
+    /// Returns this replica's leadership claim, or `None` if it is not the leader.
     pub(crate) fn claim(&self) -> Option<Claim> {
         self.seen(|metrics| {
             let membership = metrics.membership_config.membership();
@@ -433,17 +440,18 @@ impl RunningGroup {
         })
     }
 
-    /// The request that asks a replica to take over from this leader; `None` if this replica does not lead.
+    /// Builds the request that asks the replica `to` to take over leadership. Returns `None` if this replica
+    /// is not the leader.
     pub(crate) fn transfer_request(&self, to: ReplicaId) -> Option<Transfer> {
         self.seen(|metrics| {
-            // The target was chosen for its log; the vote itself decides whether the log is long enough.
+            // No last log ID is needed: the election itself checks that the target's log is up to date.
             let leading = metrics.state == ServerState::Leader;
             leading.then_some(Transfer { from: metrics.vote, to: to.0, last: None })
         })
     }
 
-    /// On a follower: time since it heard from its leader; at most the time since it was opened or last
-    /// voted.
+    /// On a follower: returns the time since the last contact from the leader, capped at the time since the
+    /// replica was opened or last voted.
     pub(crate) async fn leader_silence(&self) -> Duration {
         use openraft::Instant;
         let heard = self.raft.with_raft_state(|state| state.vote_last_modified()).await;
@@ -457,7 +465,7 @@ impl RunningGroup {
     }
 }
 
-/// The groups of this broker by id.
+/// The Raft groups that are running on this broker, by group ID.
 #[derive(Default)]
 pub(crate) struct Ports(RwLock<BTreeMap<u64, Arc<RunningGroup>>>);
 
@@ -466,7 +474,7 @@ impl Ports {
         self.0.read().unwrap_or_else(PoisonError::into_inner).get(&group).cloned()
     }
 
-    /// Adds a group. False if there is already one with this id.
+    /// Adds a group. Returns false if a group with this ID already exists.
     pub(crate) fn insert(&self, group: u64, port: Arc<RunningGroup>) -> bool {
         match self.0.write().unwrap_or_else(PoisonError::into_inner).entry(group) {
             Entry::Occupied(_) => false,

@@ -1,4 +1,5 @@
-//! Snapshots: the leader offers a manifest, and the follower pulls missing data over the bulk connection.
+//! Snapshot transfer: the leader offers a manifest, and the follower pulls the missing data over the bulk
+//! connection.
 
 use std::io;
 use std::sync::Arc;
@@ -14,28 +15,28 @@ use super::transport::link::Link;
 use super::types::SnapshotMeta;
 use super::untyped::Untyped;
 
-/// Maximum size of a range. Unit: bytes.
+/// Maximum size of a snapshot range, in bytes.
 pub const RANGE_MAX: usize = 1 << 20;
-/// Deadline for one range. After it the transfer starts again and keeps what it already has.
+/// Timeout for pulling one range. After a timeout the transfer restarts, keeping the data already received.
 const RANGE_DEADLINE: Duration = Duration::from_secs(30);
 
 /// Transfers the snapshots of one group from and to its state machine's files.
 pub trait SnapshotExchange: Send + Sync + 'static {
-    /// On the leader: the manifest that a follower needs to pull the snapshot. At most 15 MiB.
+    /// On the leader: returns the manifest that a follower needs to pull the snapshot. At most 15 MiB.
     fn offer(&self, data: &Untyped) -> Bytes;
 
-    /// On the follower: whether its files have space for entries of this total size. The leader retries
-    /// refused entries.
+    /// On the follower: checks that there is disk space for entries with a total size of `bytes`. The leader
+    /// retries rejected entries.
     ///
     /// # Errors
-    /// Why not, for the leader's log.
+    /// Returns the rejection reason, which the leader logs.
     fn admits(&self, bytes: usize) -> Result<(), String> {
         let _ = bytes;
         Ok(())
     }
 
-    /// On the follower: pulls missing data, makes it durable, and returns what the state machine should
-    /// install.
+    /// On the follower: pulls the missing data, makes it durable, and returns the snapshot data for the state
+    /// machine to install.
     fn receive(
         &self,
         from: BrokerId,
@@ -59,11 +60,11 @@ pub struct RangePuller {
 }
 
 impl RangePuller {
-    /// Pulls one range. The format of the request is up to the [`SnapshotExchange`].
+    /// Pulls one range. The [`SnapshotExchange`] implementation defines the request format.
     ///
     /// # Errors
-    /// `TimedOut` or `NotConnected` if the leader did not answer, `Other` if it refused, `InvalidData` if it
-    /// sent more than a range may hold.
+    /// `Other`, wrapping the peer error, if the leader did not respond or rejected the request. `InvalidData`
+    /// if the response exceeds the maximum range size.
     pub async fn pull(&self, request: Bytes) -> io::Result<Bytes> {
         let frame = Frame::to_replica(Kind::Range, self.group, self.replica, vec![request]);
         let range =

@@ -9,22 +9,22 @@ use wire::ids::{BrokerId, ReplicaId};
 pub enum Role {
     /// Receives entries, does not vote.
     Learner,
-    /// Receives entries and votes.
+    /// Receives entries and can vote.
     Follower,
-    /// Stands for election.
+    /// Is requesting votes in an election.
     Candidate,
-    /// Leads.
+    /// Is the leader of the group.
     Leader,
-    /// Stopped.
+    /// Has shut down.
     Stopped,
 }
 
 /// A member of a group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Member {
-    /// Its replica id.
+    /// The member's replica ID.
     pub replica: ReplicaId,
-    /// Its broker.
+    /// The broker that hosts the replica.
     pub broker: BrokerId,
     /// False for a learner.
     pub votes: bool,
@@ -33,25 +33,25 @@ pub struct Member {
 /// State of a group, as known by this replica.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GroupStatus {
-    /// This replica.
+    /// The local replica.
     pub replica: ReplicaId,
-    /// Its role.
+    /// The local replica's role.
     pub role: Role,
-    /// Raft's term.
+    /// The current Raft term.
     pub term: u64,
     /// The leader of this term, if known.
     pub leader: Option<(ReplicaId, BrokerId)>,
-    /// Last entry of the log.
+    /// Index of the last log entry.
     pub last_index: Option<u64>,
-    /// Last entry known to be committed.
+    /// Index of the last local entry known to be committed.
     pub committed: Option<u64>,
-    /// Last entry that the leader called committed, also if it is not here.
+    /// Commit index reported by the leader, which may be beyond the end of the local log.
     pub told_committed: Option<u64>,
-    /// Last entry applied.
+    /// Index of the last applied entry.
     pub applied: Option<u64>,
-    /// Last entry covered by a snapshot.
+    /// Index of the last entry covered by a snapshot.
     pub snapshot: Option<u64>,
-    /// Last entry removed from the log.
+    /// Index of the last entry purged from the log.
     pub purged: Option<u64>,
     /// All members.
     pub members: Vec<Member>,
@@ -61,14 +61,14 @@ pub struct GroupStatus {
     pub membership_index: Option<u64>,
     /// `Err` holds the reason why the group stopped.
     pub running: Result<(), String>,
-    /// On the leader: the last entry that each other member is known to have.
+    /// On the leader: the index of the last entry known to be replicated to each member.
     pub matched: BTreeMap<ReplicaId, Option<u64>>,
-    /// On the leader: time since a quorum last acknowledged it. Unit: ms.
+    /// On the leader: milliseconds since a quorum last acknowledged it.
     pub quorum_age_ms: Option<u64>,
 }
 
 impl GroupStatus {
-    /// True if this replica leads.
+    /// Returns true if the local replica is the leader.
     #[must_use]
     pub fn is_leader(&self) -> bool {
         self.role == Role::Leader

@@ -1,4 +1,4 @@
-//! Raft types: one configuration for all groups.
+//! The openraft type configuration and the timing profiles of Raft groups.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use raft_store::{BrokerRef, CommittedLeaderId, Entry, EntryData, LeaderId, Vote}
 use super::untyped::Untyped;
 use crate::runtime::RaftRuntime;
 
-/// openraft's type configuration. All groups have the same one, so that openraft is compiled once.
+/// openraft's type configuration. All groups share it, so that openraft is instantiated only once.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Types;
 
@@ -44,17 +44,17 @@ pub type SnapshotMeta = openraft::SnapshotMeta<CommittedLeaderId, u64, BrokerRef
 /// Timing and limits of a group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Profile {
-    /// The metadata group: openraft's timers are on, so that it elects leaders and sends heartbeats by
-    /// itself.
+    /// The metadata group. openraft's timers are enabled, so it runs elections and sends heartbeats on its
+    /// own.
     Metadata,
-    /// A partition group: without timers, so that thousands of idle groups cost nothing. Liveness is decided
-    /// per broker.
+    /// A partition group. Timers are disabled, so that thousands of idle groups cost nothing. Failure
+    /// detection is per broker instead.
     Partition,
 }
 
 impl Profile {
-    /// How long a voter refuses other candidates after it heard from its leader; also the leader's lease.
-    /// Unit: ms.
+    /// Returns the leader lease in milliseconds. A voter also rejects other candidates for this long after
+    /// contact from its leader.
     #[must_use]
     pub const fn lease_ms(self) -> u64 {
         match self {
@@ -63,10 +63,10 @@ impl Profile {
         }
     }
 
-    /// openraft's configuration.
+    /// Builds the openraft configuration for this profile.
     ///
     /// # Errors
-    /// If openraft rejects the values; a test makes sure that it does not.
+    /// Fails if openraft rejects the values. A test ensures that it does not.
     pub(crate) fn config(self) -> Result<Arc<Config>, ConfigError> {
         let shared = Config {
             cluster_name: "altair".to_owned(),
@@ -82,7 +82,7 @@ impl Profile {
             // Sizes the statistics buffers of each group, which nothing reads.
             log_stage_capacity: Some(1),
             enable_pre_vote: Some(true),
-            // I9: after a restart, a former leader stands for election like every other replica.
+            // I9: after a restart, a former leader must win an election like any other replica.
             enable_leader_restore: Some(mutant::on(Mutant::ResumeAsLeader)),
             backoff: "20ms 40ms 80ms ...1s".to_owned(),
             ..Config::default()
@@ -98,7 +98,7 @@ impl Profile {
                 ..shared
             },
             Self::Partition => Config {
-                // Also the deadline of openraft's requests.
+                // Also used as the timeout of openraft's RPCs.
                 heartbeat_interval: 1_000,
                 election_timeout_min: 2_000,
                 election_timeout_max: self.lease_ms(),

@@ -1,22 +1,23 @@
-//! What openraft carries for a group without knowing its type, so that all groups are the same to it.
+//! Type-erased values, which let all Raft groups share one openraft type configuration.
 
 use std::any::{Any, type_name};
 use std::fmt;
 
-/// A reply or a snapshot of some group's state machine. Only the code of that kind of group knows its type.
+/// A type-erased state machine response or snapshot. Only the code for that kind of group knows the concrete
+/// type.
 pub struct Untyped(Box<dyn Any + Send + Sync>);
 
 impl Untyped {
-    /// Hides the type of a value.
+    /// Erases the type of `value`.
     #[must_use]
     pub fn new<T: Send + Sync + 'static>(value: T) -> Self {
         Self(Box::new(value))
     }
 
-    /// The value.
+    /// Downcasts to the concrete type.
     ///
     /// # Panics
-    /// If it is of another type: it would be another kind of group's.
+    /// Panics if the value is not a `T`, which means that it belongs to another kind of group.
     #[must_use]
     pub fn into_typed<T: 'static>(self) -> T {
         match self.0.downcast() {
@@ -25,10 +26,10 @@ impl Untyped {
         }
     }
 
-    /// Looks at the value.
+    /// Borrows the value as the concrete type.
     ///
     /// # Panics
-    /// As [`Untyped::into_typed`].
+    /// Same as [`TypeErased::downcast`].
     #[must_use]
     pub fn typed<T: 'static>(&self) -> &T {
         self.0.downcast_ref().unwrap_or_else(|| other_kind::<T>())

@@ -10,16 +10,16 @@ use tokio_util::sync::CancellationToken;
 
 use super::net::{BoxStream, Listener};
 
-/// Pause after an accept that failed because a resource ran out, usually file descriptors. The connection
-/// stays in the operating system's queue, so an immediate retry would fail again.
+/// Backoff after an accept fails from resource exhaustion, usually of file descriptors. The connection stays
+/// in the kernel's accept queue, so an immediate retry would fail again.
 const PAUSE: Duration = Duration::from_millis(50);
-/// Interval between log lines about failing accepts.
+/// Minimum interval between log messages about failed accepts.
 const REPORTED_EVERY: Duration = Duration::from_secs(10);
 
-/// Takes connections from a listener until the broker stops.
+/// Accepts connections from a listener until the broker stops.
 pub struct AcceptLoop {
     listener: Box<dyn Listener>,
-    /// Name of the listener in the log.
+    /// The listener's name, for log messages.
     name: &'static str,
     stop: CancellationToken,
     /// Counts accepts that failed.
@@ -28,7 +28,8 @@ pub struct AcceptLoop {
 }
 
 impl AcceptLoop {
-    /// Takes connections of a listener until `stop`; `name` is that of the listener.
+    /// Creates a loop that accepts from `listener` until `stop` is cancelled. `name` identifies the listener
+    /// in log messages.
     pub fn new(
         listener: Box<dyn Listener>,
         name: &'static str,
@@ -69,7 +70,7 @@ impl AcceptLoop {
     }
 }
 
-/// True if only the connection being accepted failed; the next one may be fine.
+/// Returns true if the error affects only the connection being accepted, so the next accept may succeed.
 fn is_of_one_connection(error: &io::Error) -> bool {
     matches!(
         error.kind(),
@@ -89,7 +90,7 @@ mod tests {
 
     use super::*;
 
-    /// Answers from a list, starting at its end; after that it has no connections.
+    /// A listener that returns scripted results, last element first, and then never completes another accept.
     struct Scripted(Mutex<Vec<io::Result<()>>>);
 
     impl Listener for Scripted {
@@ -107,8 +108,8 @@ mod tests {
         }
     }
 
-    /// Goal: a broker without free descriptors pauses between attempts, but not after a client that
-    /// disconnected. Method: the test's clock advances only while the loop sleeps.
+    /// Goal: the loop backs off when file descriptors are exhausted, but not after a client disconnects.
+    /// Method: the test's clock advances only while the loop sleeps.
     #[tokio::test(start_paused = true)]
     async fn accepting_pauses_when_descriptors_run_out_and_goes_on_after_an_aborted_connection() {
         let no_descriptor = || Err(io::Error::from_raw_os_error(24));

@@ -1,8 +1,10 @@
-//! A client's connection, which fails soon once the client's machine is gone, and stays while the client is only slow.
+//! A client connection that fails quickly if the client's host becomes unreachable, but stays open if the
+//! client is only slow.
 //!
-//! Neither setting of the kernel does that. Its keepalive is silent while bytes are on their way, and these it sends again for a
-//! quarter of an hour. `TCP_USER_TIMEOUT` ends connections, too, whose client is there and has no room for more. So the kernel is
-//! asked what became of bytes that nothing answers: `sock_diag(7)`, which is what `ss` shows.
+//! No socket option provides this. TCP keepalive is inactive while data is unacknowledged, and the kernel
+//! retransmits that data for about 15 minutes. `TCP_USER_TIMEOUT` also closes connections to live clients
+//! whose receive window is full. This module therefore queries the state of unacknowledged data with
+//! `sock_diag(7)`, the interface that `ss` uses.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -18,12 +20,14 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, Sleep};
 
-/// An idle connection is probed after this time, then in these intervals, and fails after so many probes without an answer.
+/// TCP keepalive settings: the idle time before the first probe, the interval between probes, and the number
+/// of unanswered probes after which the connection fails.
 const IDLE: Duration = Duration::from_secs(15);
 const PROBE_EVERY: Duration = Duration::from_secs(5);
 const PROBES: u32 = 3;
 
-/// How long bytes may be on their way, and how often they are looked at meanwhile.
+/// How often to check on unacknowledged data, and how long the client may be unresponsive before the
+/// connection fails.
 #[derive(Debug, Clone, Copy)]
 struct Patience {
     look_every: Duration,
@@ -33,21 +37,22 @@ struct Patience {
 const PATIENCE: Patience =
     Patience { look_every: Duration::from_secs(5), gone_after: Duration::from_secs(20) };
 
-/// What the kernel knows of the bytes that were written to a connection.
+/// The kernel's delivery state for the data written to a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Standing {
-    /// The other machine has them.
+    /// The client's host has acknowledged all data.
     Arrived,
-    /// Some are on their way, or wait until there is room for them.
+    /// Some data is in flight, or is waiting for the client's receive window to open.
     Waiting,
-    /// Some were sent again and again, or it was asked for room again and again, without an answer.
+    /// Repeated retransmissions or zero-window probes have not been acknowledged.
     Unanswered,
 }
 
-/// A client's connection.
+/// An accepted TCP connection that detects when the client's host becomes unreachable.
 pub(super) struct Accepted {
     stream: TcpStream,
-    /// Since when nothing shows that the client's machine is there; `None` = there is nothing that it should answer.
+    /// The time since which there has been no evidence that the client's host is reachable. `None` if no data
+    /// is awaiting acknowledgement.
     waits: Option<Instant>,
     look: Pin<Box<Sleep>>,
     patience: Patience,
@@ -55,7 +60,7 @@ pub(super) struct Accepted {
 
 impl Accepted {
     /// # Errors
-    /// As the operating system says.
+    /// Returns the operating system's error if a socket option cannot be set.
     pub(super) fn new(stream: TcpStream) -> io::Result<Self> {
         stream.set_nodelay(true)?;
         sockopt::set_tcp_keepidle(&stream, IDLE)?;
@@ -70,7 +75,7 @@ impl Accepted {
         Self { stream, waits: None, look, patience }
     }
 
-    /// Fails if the client's machine is gone. Wakes the task when it is time to look again.
+    /// Fails if the client's host is unreachable. Schedules the task to be woken for the next check.
     fn check(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
         while let Some(since) = self.waits
             && self.look.as_mut().poll(cx).is_ready()
@@ -89,7 +94,7 @@ impl Accepted {
         Ok(())
     }
 
-    /// Notes that the client was sent something.
+    /// Starts monitoring after data was written to the client.
     fn note(&mut self, written: &Poll<io::Result<usize>>) {
         if self.waits.is_none() && matches!(written, Poll::Ready(Ok(_))) {
             let now = Instant::now();
@@ -150,29 +155,30 @@ impl AsyncWrite for Accepted {
 }
 
 fn standing(stream: &TcpStream) -> Standing {
-    /// Timers of a connection: one sends bytes again, the other asks whether there is room by now.
+    /// Values of `idiag_timer`: the retransmission timer and the zero-window probe timer.
     const AGAIN: u8 = 1;
     const ROOM: u8 = 4;
-    /// Once may be a lost packet.
+    /// A single unacknowledged attempt may be ordinary packet loss.
     const LOST: u8 = 2;
     let asked = || diagnose(stream.local_addr()?, stream.peer_addr()?);
     match asked() {
         Ok((AGAIN | ROOM, LOST..)) => Standing::Unanswered,
         Ok((AGAIN | ROOM, _)) => Standing::Waiting,
-        // Where it may not be asked, keepalive alone has to do.
+        // If `sock_diag` is unavailable, rely on TCP keepalive alone.
         Ok(_) | Err(_) => Standing::Arrived,
     }
 }
 
-/// Which timer of a connection runs, and how often it ran out without an answer (`linux/inet_diag.h`):
+/// Returns the connection's active TCP timer and the number of times it has expired without an
+/// acknowledgement. Message layout (see `linux/inet_diag.h`):
 ///
-/// | bytes | question | bytes | answer |
+/// | bytes | request | bytes | response |
 /// |---|---|---|---|
 /// | 0–15 | header: length, type, flags, two zeros | 0–15 | header |
-/// | 16–23 | family, protocol, no more, all states | 16–17 | family, state |
+/// | 16–23 | family, protocol, no extensions, all states | 16–17 | family, state |
 /// | 24–27 | ports | 18 | timer |
-/// | 28–59 | addresses | 19 | how often |
-/// | 60–71 | interface, no cookie | 20– | more |
+/// | 28–59 | addresses | 19 | retransmit count |
+/// | 60–71 | interface, no cookie | 20– | unused here |
 fn diagnose(local: SocketAddr, peer: SocketAddr) -> io::Result<(u8, u8)> {
     const LENGTH: u32 = 72;
     const BY_FAMILY: u16 = 20;
@@ -199,7 +205,7 @@ fn diagnose(local: SocketAddr, peer: SocketAddr) -> io::Result<(u8, u8)> {
     }
     question.put_u32_ne(if let SocketAddr::V6(local) = local { local.scope_id() } else { 0 });
     question.put_u64_ne(u64::MAX);
-    // The kernel answers before the question is sent.
+    // The kernel queues the response before `sendto` returns, so a non-blocking receive is enough.
     let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
     let kernel =
         rustix::net::socket_with(AddressFamily::NETLINK, SocketType::DGRAM, flags, Some(netlink::SOCK_DIAG))?;
@@ -219,7 +225,8 @@ mod tests {
 
     use super::*;
 
-    /// Connects, and lives on without reading. If it is to be gone, a filter drops whatever comes: nothing is confirmed any more.
+    /// A Python client that connects and then never reads. In `gone` mode, a socket filter drops all incoming
+    /// packets, so nothing is acknowledged.
     const CLIENT: &str = r#"
 import ctypes, socket, struct, sys
 client = socket.create_connection(("127.0.0.1", int(sys.argv[1])))
@@ -230,8 +237,8 @@ client.send(b"!")
 sys.stdin.read()
 "#;
 
-    /// Goal: a machine that is gone is told from one that takes nothing. Method: more is written to both than all buffers hold, and
-    /// the one that takes nothing was written to first.
+    /// Goal: an unreachable client is distinguished from one that does not read. Method: write more to both
+    /// than the socket buffers hold, starting with the slow client.
     #[tokio::test]
     async fn a_client_whose_machine_is_gone_is_told_from_a_slow_one() {
         let patience =

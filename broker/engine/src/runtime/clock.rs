@@ -1,4 +1,4 @@
-//! This machine's wall clock. It decides nothing by itself: whatever records or compares times uses
+//! The local wall clock. It is never used directly for decisions: code that records or compares times uses
 //! [`AgreedTime`](crate::raft::AgreedTime), which also takes the other brokers' clocks into account.
 
 use std::fmt;

@@ -1,17 +1,18 @@
-//! How many files this process may have open, which limits partitions and connections.
+//! The process's open file limit, which bounds the number of partitions and connections.
 
 use rustix::process::{Resource, getrlimit};
 
-/// Files that a broker needs besides those of its partitions: log, peers, some clients.
+/// File descriptors that a broker needs besides those of its partitions: for the WAL, peer connections and
+/// some clients.
 const WANTED_MIN: u64 = 1024;
 
-/// Files, including connections, that the process may have open.
+/// Returns the process's limit on open files, including sockets.
 #[must_use]
 pub fn open_files_max() -> u64 {
     getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX)
 }
 
-/// Warns at startup if the limit is tight for the number of replicas.
+/// Logs a warning at startup if the open file limit is too low for the number of replicas.
 pub fn check_open_files(replicas: usize) {
     let (limit, wanted) = (open_files_max(), open_files_wanted(replicas));
     if limit < wanted {
@@ -25,8 +26,8 @@ pub fn check_open_files(replicas: usize) {
     }
 }
 
-/// Files that a broker with so many replicas needs. Each replica that has been written to keeps a file open; a quarter of all descriptors is reserved for
-/// everything else.
+/// Returns the open file limit needed for the given number of replicas. Each replica that has been written to
+/// keeps a file open, and a quarter of all descriptors is reserved for other uses.
 #[must_use]
 pub fn open_files_wanted(replicas: usize) -> u64 {
     let replicas = u64::try_from(replicas).unwrap_or(u64::MAX);

@@ -4,21 +4,22 @@ use std::sync::Arc;
 
 use disk::{Io, Submit};
 
-/// tokio's pool of blocking threads. The handle is kept, because the WAL's own thread submits work too.
+/// Submits jobs to tokio's blocking thread pool. It keeps a runtime handle because the WAL thread, which is
+/// outside the runtime, also submits jobs.
 struct BlockingThreads(tokio::runtime::Handle);
 
 impl Submit for BlockingThreads {
     fn submit(&self, job: Box<dyn FnOnce() + Send>) {
-        // The job reports its own result; the handle adds nothing.
+        // The job reports its own result, so the join handle is not needed.
         drop(self.0.spawn_blocking(job));
     }
 }
 
-/// Disk access in production: jobs run on the blocking threads of the current tokio runtime. The result may
-/// be used from any thread.
+/// Returns the production disk executor, which runs jobs on the current tokio runtime's blocking threads. It
+/// can be used from any thread.
 ///
 /// # Panics
-/// Outside a tokio runtime.
+/// Panics if called outside a tokio runtime.
 #[must_use]
 pub fn disk_io() -> Io {
     Io::new(Arc::new(BlockingThreads(tokio::runtime::Handle::current())))

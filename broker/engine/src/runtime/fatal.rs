@@ -1,20 +1,22 @@
-//! The only way to stop a broker that must not continue.
+//! Fatal shutdown: the only way to stop a broker that cannot safely continue.
 
 use std::sync::Arc;
 
 use tokio::sync::watch;
 
-/// Stops the broker when it would be wrong to continue: after a failed fsync, a panic, or an inconsistent
-/// state machine. A stopped replica can be repaired; a wrong one spreads its errors. Cheap to clone.
+/// Stops the broker when it is unsafe to continue: after a failed fsync, a panic, or an inconsistency in a
+/// state machine. A stopped replica can be repaired, whereas a corrupt one would spread its errors. Cheap to
+/// clone.
 #[derive(Clone, Debug)]
 pub struct Fatal(Arc<watch::Sender<Option<End>>>);
 
-/// Why a broker stops, and whether it starts again.
+/// The reason for stopping the broker, and whether to restart it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct End {
     reason: String,
     again: bool,
-    /// True if what the broker is about to answer still holds, and leaves first.
+    /// True if the responses to in-flight requests are still valid and should be sent before the broker
+    /// stops.
     answers: bool,
 }
 
@@ -25,7 +27,7 @@ impl Default for Fatal {
 }
 
 impl Fatal {
-    /// A handle that nobody has used yet.
+    /// Creates a handle on which no stop has been requested.
     #[must_use]
     pub fn new() -> Self {
         Self(Arc::new(watch::Sender::new(None)))
@@ -43,13 +45,14 @@ impl Fatal {
         }
     }
 
-    /// Like [`Fatal::stop`], for a broker that can recover by a restart: its supervisor starts it again at
-    /// once.
+    /// Like [`Fatal::stop`], for failures that a restart can fix: the supervisor restarts the broker
+    /// immediately.
     pub fn start_again(&self, reason: impl Into<String>) {
         self.end(End { reason: reason.into(), again: true, answers: false });
     }
 
-    /// Like [`Fatal::start_again`], for a broker whose word still counts: the requests that it serves end first.
+    /// Like [`Fatal::restart`], for a broker whose responses are still valid: in-flight requests complete
+    /// first.
     pub fn answer_and_start_again(&self, reason: impl Into<String>) {
         self.end(End { reason: reason.into(), again: true, answers: true });
     }
@@ -65,25 +68,25 @@ impl Fatal {
         });
     }
 
-    /// True if the broker is to be started again.
+    /// Returns true if the broker should be restarted after it stops.
     #[must_use]
     pub fn starts_again(&self) -> bool {
         self.0.borrow().as_ref().is_some_and(|end| end.again)
     }
 
-    /// True if the requests that are being served end before the broker does.
+    /// Returns true if in-flight requests should complete before the broker stops.
     #[must_use]
     pub fn answers_first(&self) -> bool {
         self.0.borrow().as_ref().is_some_and(|end| end.answers)
     }
 
-    /// The reason, once there is one.
+    /// Returns the reason for the stop, if one has been requested.
     #[must_use]
     pub fn reason(&self) -> Option<String> {
         self.0.borrow().as_ref().map(|end| end.reason.clone())
     }
 
-    /// Waits until someone asks the broker to stop, and returns the reason.
+    /// Waits until a stop is requested, and returns the reason.
     ///
     /// # Cancel safety
     /// Safe: the reason stays readable.
@@ -101,7 +104,7 @@ impl Fatal {
     }
 }
 
-/// An error with all its causes; the last one is usually the operating system's message.
+/// Formats an error with its chain of sources. The last one is usually the operating system's message.
 #[must_use]
 pub fn causes(error: &dyn std::error::Error) -> String {
     let chain = std::iter::successors(Some(error), |error| error.source());

@@ -1,4 +1,4 @@
-//! Lets hyper spawn its tasks in one of our scopes.
+//! A hyper executor that spawns tasks in a [`Tasks`] scope.
 
 use std::future::Future;
 

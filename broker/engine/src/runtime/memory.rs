@@ -1,20 +1,20 @@
-//! How much memory this process may use: the smallest limit among the machine and all control groups above
-//! the process.
+//! Determines the process's memory limit: the smallest of the machine's memory and the limits of all
+//! enclosing cgroups.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-/// A limit and where it comes from.
+/// A memory limit and its source.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MemoryLimit {
-    /// Unit: bytes.
+    /// The limit, in bytes.
     pub bytes: u64,
-    /// The control group's file; `None` if the limit is the machine's memory.
+    /// The cgroup file that sets the limit, or `None` if the limit is the machine's memory.
     pub set_by: Option<PathBuf>,
 }
 
 impl MemoryLimit {
-    /// An equal share of the limit if it is divided into `parts`, at most `most`.
+    /// Returns the limit divided by `divisor`, capped at `max`.
     #[must_use]
     pub fn part(&self, parts: u64, most: usize) -> usize {
         usize::try_from(self.bytes / parts).unwrap_or(usize::MAX).min(most)
@@ -30,7 +30,7 @@ impl fmt::Display for MemoryLimit {
     }
 }
 
-/// The tightest limit that applies to this process now.
+/// Returns the lowest memory limit that currently applies to this process.
 #[must_use]
 pub fn memory_limit() -> MemoryLimit {
     let info = rustix::system::sysinfo();
@@ -50,27 +50,27 @@ pub fn default_replica_limit(memory_bytes: u64, open_files: u64) -> u32 {
     u32::try_from(limit).unwrap_or(u32::MAX).max(1)
 }
 
-/// Memory that this process occupies now, mapped pages of files included; 0 where the system does not
-/// tell. Unit: bytes.
+/// Returns the process's resident set size (RSS) in bytes, including mapped file pages. Returns 0 if it is
+/// unavailable.
 #[must_use]
 pub fn memory_used() -> u64 {
     resident(&std::fs::read_to_string("/proc/self/status").unwrap_or_default())
 }
 
-/// `status` is what `/proc/self/status` says (proc(5)).
+/// Parses the RSS, in bytes, from the contents of `/proc/self/status` (see proc(5)).
 fn resident(status: &str) -> u64 {
     let kib = status.lines().find_map(|line| line.strip_prefix("VmRSS:")?.trim().strip_suffix(" kB"));
     kib.and_then(|kib| kib.trim().parse::<u64>().ok()).unwrap_or_default() * 1024
 }
 
-/// `groups` is the content of `/proc/self/cgroup` (see cgroups(7)), `root` the mount point of the control
-/// groups.
+/// Returns the lowest of `machine_bytes` and the cgroup limits. `cgroups` is the content of
+/// `/proc/self/cgroup` (see cgroups(7)), and `root` is the cgroup mount point.
 fn least(machine: u64, groups: &str, root: &Path) -> MemoryLimit {
     let mut limit = MemoryLimit { bytes: machine, set_by: None };
     for line in groups.lines() {
         let mut fields = line.splitn(3, ':').skip(1);
         let (Some(controllers), Some(group)) = (fields.next(), fields.next()) else { continue };
-        // Version 2 is mounted either alone or, beside version 1, in a directory of its own.
+        // cgroup v2 is mounted either at the root or, alongside v1, in the `unified` directory.
         let (mounts, file) = match controllers {
             "" => (vec![root.to_path_buf(), root.join("unified")], "memory.max"),
             _ if controllers.split(',').any(|name| name == "memory") => {
@@ -78,8 +78,8 @@ fn least(machine: u64, groups: &str, root: &Path) -> MemoryLimit {
             }
             _ => continue,
         };
-        // A container sees its own group as the root and may be given a path that does not exist there, so
-        // every level is tried.
+        // A container sees its own cgroup as the root and may be given a path that does not exist there, so
+        // every ancestor is tried.
         for mount in mounts {
             for above in Path::new(group.trim_start_matches('/')).ancestors() {
                 let file = mount.join(above).join(file);

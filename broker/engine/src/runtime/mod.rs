@@ -1,11 +1,11 @@
-//! Everything through which a broker touches the outside world: tasks, time, randomness, network, disk
-//! threads, and the fatal stop.
+//! The broker's interfaces to its environment: tasks, time, randomness, network, disk threads and fatal
+//! shutdown.
 //!
-//! All other modules are built on one [`Seams`]; a simulation passes its own and so controls the whole
-//! broker.
+//! All other modules get these dependencies from one [`Env`]. A simulation injects its own implementations
+//! and so controls the whole broker.
 //!
-//! **Invariant:** no other module spawns a task, reads a clock, opens a socket or draws a random number by
-//! itself. Waiting uses `tokio::time`, which a paused runtime controls.
+//! **Invariant:** no other module spawns a task, reads a clock, opens a socket or generates a random number
+//! directly. Sleeps and timeouts use `tokio::time`, which a paused runtime controls.
 
 mod accept;
 mod accepted;
@@ -40,35 +40,35 @@ pub use random::Random;
 pub use tasks::Tasks;
 pub use tls::{Accepted, PeerNet, Tls, TlsError, TlsFiles, TlsMode, UserFrom, lets_in};
 
-/// A broker's access to the outside world; cheap to clone.
+/// A broker's injected dependencies: disk, network, clock, randomness and tasks. Cheap to clone.
 #[derive(Clone)]
 pub struct Seams {
-    /// Files.
+    /// The file system.
     pub disk: Arc<dyn disk::Disk>,
-    /// How async code calls `disk`.
+    /// Runs blocking `disk` calls for async code.
     pub io: disk::Io,
-    /// Sockets.
+    /// The network.
     pub net: Arc<dyn Net>,
-    /// Wall clock; used only to agree on the time with other brokers.
+    /// The local wall clock. Used only as an input to cluster time.
     pub clock: Clock,
     /// Seeded randomness and ids.
     pub random: Random,
-    /// Owner of all tasks.
+    /// The scope that owns all tasks.
     pub tasks: Tasks,
-    /// Stops the broker for good.
+    /// Stops the broker after an unrecoverable error.
     pub fatal: Fatal,
-    /// What runs the write-ahead log's writer.
+    /// Selects how the WAL writer runs.
     pub wal: WalDriver,
     /// Observer of internal events; none in production.
     pub probe: Probe,
 }
 
-/// What runs the single writer of the write-ahead log.
+/// Selects whether the single writer of the write-ahead log runs on a thread or as a task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum WalDriver {
-    /// A thread of its own, which blocks on the disk.
+    /// A dedicated thread that blocks on disk I/O.
     #[default]
     Thread,
-    /// A task of [`Tasks`]: a simulation has no threads, and its disk does not block.
+    /// A task in [`Tasks`]. Used by simulations, which have no threads and a non-blocking disk.
     Task,
 }

@@ -1,7 +1,7 @@
 //! Resolves host names.
 //!
-//! The system's resolver blocks until its name servers answer. So each lookup runs on its own thread instead
-//! of those that serve the disk, and concurrent requests for the same name share one lookup.
+//! The system resolver blocks until the name servers respond. Each lookup therefore runs on its own thread
+//! rather than on the disk I/O threads, and concurrent requests for the same name share one lookup.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -14,7 +14,8 @@ use futures::FutureExt;
 use futures::future::Shared;
 use tokio::sync::oneshot;
 
-/// Result of a lookup. An `io::Error` cannot be cloned for several callers.
+/// The result of a lookup. The error is a kind and a message, because `io::Error` cannot be cloned for
+/// several callers.
 type Found = Result<Arc<[SocketAddr]>, (io::ErrorKind, String)>;
 type Resolve = dyn Fn(&str) -> io::Result<Vec<SocketAddr>> + Send + Sync;
 
@@ -24,8 +25,8 @@ pub(super) struct Names(Arc<Inner>);
 
 struct Inner {
     resolve: Box<Resolve>,
-    /// **Invariant:** one thread per entry. There are only as many names as peers, and as endpoints that are
-    /// looked up at a time.
+    /// Lookups in progress, by name. **Invariant:** there is one thread per entry. The number of entries is
+    /// bounded by the number of peers plus the webhook endpoints being resolved at the same time.
     under_way: Mutex<BTreeMap<String, Shared<oneshot::Receiver<Found>>>>,
 }
 
@@ -46,10 +47,10 @@ impl Names {
         Self(Arc::new(Inner { resolve: Box::new(resolve), under_way: Mutex::default() }))
     }
 
-    /// The addresses of `host:port`.
+    /// Resolves `host:port` to its socket addresses.
     ///
     /// # Errors
-    /// Those of the system's resolver.
+    /// Returns the system resolver's error.
     ///
     /// # Cancel safety
     /// Safe: the lookup continues, and the next call joins it.
@@ -78,7 +79,7 @@ impl Names {
             let found = (inner.resolve)(&asked);
             // Removed before the result is sent: later callers start a new lookup.
             locked(&inner.under_way).remove(&asked);
-            // All callers may have given up.
+            // All callers may have been cancelled.
             let _ = tell.send(found.map(Arc::from).map_err(|error| (error.kind(), error.to_string())));
         })?;
         under_way.insert(name.to_owned(), lookup.clone());
@@ -94,8 +95,8 @@ mod tests {
 
     use super::*;
 
-    /// Goal: a hanging resolver costs one thread per name, however often the name is requested, and delays
-    /// nobody else. Method: a resolver that blocks until the test releases it.
+    /// Goal: a hanging resolver uses one thread per name, however often the name is requested, and does not
+    /// delay other names. Method: a resolver that blocks until the test releases it.
     #[tokio::test]
     async fn a_name_is_looked_up_once_at_a_time_and_holds_nobody_else_up() {
         let asked = Arc::new(AtomicUsize::new(0));

@@ -1,4 +1,4 @@
-//! The network seam: listeners and connectors. Nothing else opens a socket.
+//! The injectable network interface, for listening and connecting. No other module opens a socket.
 
 use std::io;
 use std::net::SocketAddr;
@@ -13,7 +13,7 @@ use tokio::net::{TcpListener, TcpStream};
 use super::accepted::Accepted;
 use super::names::Names;
 
-/// Shared by all brokers of the process, since they share the system's resolver.
+/// The DNS resolver. It is shared by all brokers in the process, because they share the system resolver.
 static NAMES: LazyLock<Names> = LazyLock::new(Names::default);
 
 /// A two-way byte stream.
@@ -34,30 +34,30 @@ pub trait Listener: Send + Sync {
     /// The actual address, with the port that was assigned if port 0 was requested.
     ///
     /// # Errors
-    /// As the operating system says.
+    /// Returns the operating system's error.
     fn local_addr(&self) -> io::Result<SocketAddr>;
 }
 
-/// The network of one host. SEAM: sockets in production, a simulated network in the simulator.
+/// The network as seen by one host. SEAM: real sockets in production, a simulated network in the simulator.
 pub trait Net: Send + Sync {
     /// Listens on an address.
     ///
     /// # Errors
-    /// As the operating system says, for example when the port is taken.
+    /// Returns the operating system's error, for example if the port is in use.
     fn listen(&self, addr: SocketAddr) -> BoxFuture<'_, io::Result<Box<dyn Listener>>>;
 
     /// Connects to `host:port` within a deadline.
     ///
     /// # Errors
-    /// `TimedOut` after the deadline, otherwise the operating system's error; `ConnectionRefused` means that
-    /// the host is up but nobody listens.
+    /// Returns `TimedOut` after the deadline, and otherwise the operating system's error. `ConnectionRefused`
+    /// means that the host is up but nothing is listening on the port.
     fn connect<'a>(&'a self, addr: &'a str, deadline: Duration) -> BoxFuture<'a, io::Result<BoxStream>>;
 
-    /// The addresses of `host:port`, for those who must know them before they connect. A network without
-    /// names of its own has only addresses.
+    /// Resolves `host:port`, for callers that must know the addresses before they connect. The default
+    /// implementation accepts only IP addresses.
     ///
     /// # Errors
-    /// As the resolver says, which may take its time.
+    /// Returns the resolver's error, which can take a long time to arrive.
     fn lookup<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, io::Result<Arc<[SocketAddr]>>> {
         let found = addr.parse::<SocketAddr>().map(|address| Arc::from([address]));
         ready(

@@ -1,7 +1,7 @@
-//! Internal events of a broker for an observer, such as a simulation that checks invariants while it runs and
-//! injects faults at chosen moments.
+//! Reports a broker's internal events to an observer, such as a simulation that checks invariants while it
+//! runs and injects faults at chosen moments.
 //!
-//! In production nobody listens, and no events are built.
+//! In production there is no observer, and no events are constructed.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -11,13 +11,12 @@ use std::time::Duration;
 use raft_store::{GroupReplica, LogPosition, Observer, Vote, WalEvent};
 use wire::ids::MemberId;
 
-/// Something that happened in a broker. Events of one replica are reported in the order in which they
-/// happened.
+/// An internal broker event. The events of one replica are reported in the order in which they occurred.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ProbeEvent {
     /// An event of the write-ahead log.
     Wal(WalEvent),
-    /// A replica told a candidate that it votes for it.
+    /// A replica granted its vote to a candidate.
     Voted {
         /// The voter.
         of: GroupReplica,
@@ -28,34 +27,34 @@ pub enum ProbeEvent {
     Leads {
         /// The leader.
         of: GroupReplica,
-        /// Its term.
+        /// The leader's term.
         term: u64,
     },
-    /// A partition's replica was opened from its own files.
+    /// A partition replica was opened from its local files.
     Opened {
         /// The replica.
         of: GroupReplica,
         /// Last entry that the files contain.
         applied: Option<LogPosition>,
-        /// End of its partition log.
+        /// The end offset of the replica's partition log.
         end: u64,
     },
-    /// A replica is not opened because its files lost data: it must be rebuilt from its peers.
+    /// A replica was not opened because its files have lost data. It must be rebuilt from its peers.
     Unfit {
         /// The replica.
         of: GroupReplica,
-        /// What is missing.
+        /// A description of the missing data.
         reason: String,
     },
-    /// A batch is in a replica's partition log.
+    /// A batch is present in a replica's partition log.
     Stored {
         /// The replica.
         of: GroupReplica,
-        /// Its first offset.
+        /// The batch's base offset.
         base: u64,
-        /// The offset after it.
+        /// The offset that follows the batch.
         next: u64,
-        /// CRC-32C of its bytes.
+        /// The CRC-32C of the batch's bytes.
         digest: u32,
         /// True if it was read back from files, false if it was just appended.
         read_back: bool,
@@ -66,30 +65,30 @@ pub enum ProbeEvent {
         of: GroupReplica,
         /// The entry.
         position: LogPosition,
-        /// End of the partition log after it; 0 in the metadata group.
+        /// The end offset of the partition log after the entry, or 0 for the metadata group.
         end: u64,
     },
-    /// A high watermark moved.
+    /// A replica's high watermark changed.
     Watermark {
         /// The replica.
         of: GroupReplica,
-        /// Its new value.
+        /// The new high watermark.
         to: u64,
     },
-    /// A replica replaces its own files with a peer's snapshot.
+    /// A replica started to replace its local files with a peer's snapshot.
     Installing {
         /// The replica.
         of: GroupReplica,
         /// Last entry that the snapshot covers.
         upto: Option<LogPosition>,
     },
-    /// The snapshot is in place.
+    /// A replica finished installing a snapshot.
     Installed {
         /// The replica.
         of: GroupReplica,
         /// Last entry that the snapshot covers.
         upto: Option<LogPosition>,
-        /// End of the partition log; 0 in the metadata group.
+        /// The end offset of the partition log, or 0 for the metadata group.
         end: u64,
     },
     /// The metadata group found a snapshot among its files; it survives restarts without a checkpoint.
@@ -99,40 +98,40 @@ pub enum ProbeEvent {
         /// Last entry that the snapshot covers.
         upto: LogPosition,
     },
-    /// A leader begins to transfer its leadership.
+    /// A leader started a leadership transfer.
     TransferBegun {
         /// The leader.
         of: GroupReplica,
-        /// The replica that is to lead.
+        /// The target of the transfer.
         to: u64,
     },
-    /// The old leader learned that the other replica leads.
+    /// The old leader observed that the target replica has become leader.
     TransferDone {
         /// The old leader.
         of: GroupReplica,
-        /// The new one.
+        /// The new leader.
         to: u64,
     },
-    /// A leader knows which replicas are in sync.
+    /// A leader reports its in-sync replica set (ISR).
     InSync {
         /// The leader.
         of: GroupReplica,
-        /// Its term.
+        /// The leader's term.
         term: u64,
         /// The replicas, including the leader.
         replicas: BTreeSet<u64>,
     },
-    /// The coordinator of consumer groups heard from a member and tells it how long it may assume that it is
-    /// still a member.
+    /// The group coordinator received a request from a member and granted it a lease, during which it may
+    /// assume that it is still a member.
     Leased {
         /// The member.
         member: MemberId,
-        /// Counted from now.
+        /// The duration of the lease, starting now.
         lease: Duration,
-        /// Last entry of the metadata log that the coordinator knew.
+        /// The index of the last metadata log entry known to the coordinator.
         index: u64,
     },
-    /// A consumer group member is expelled; reported when this broker applies the entry.
+    /// A consumer group member was evicted. Reported when this broker applies the entry.
     Expelled {
         /// The member.
         member: MemberId,
@@ -143,7 +142,7 @@ pub enum ProbeEvent {
 
 type Listener = dyn Fn(&ProbeEvent) + Send + Sync;
 
-/// The observer of a broker; none by default. Cheap to clone.
+/// A handle for reporting events to a broker's observer. By default there is no observer. Cheap to clone.
 ///
 /// The listener is called from the broker's tasks and threads. It must not call the broker.
 #[derive(Clone, Default)]
@@ -155,20 +154,20 @@ impl Probe {
         Self(Some(Arc::new(listener)))
     }
 
-    /// True if somebody listens.
+    /// Returns true if the probe has a listener.
     #[must_use]
     pub fn listens(&self) -> bool {
         self.0.is_some()
     }
 
-    /// Reports an event, which is built only if somebody listens.
+    /// Reports an event. The event is constructed only if the probe has a listener.
     pub(crate) fn note(&self, event: impl FnOnce() -> ProbeEvent) {
         if let Some(listener) = &self.0 {
             listener(&event());
         }
     }
 
-    /// An observer of the write-ahead log that reports to this probe.
+    /// Returns a WAL observer that forwards its events to this probe.
     pub fn of_wal(&self) -> Observer {
         match self.0.clone() {
             Some(listener) => Observer::new(move |event| listener(&ProbeEvent::Wal(event.clone()))),
@@ -196,12 +195,12 @@ pub(crate) struct ReplicaProbe {
 }
 
 impl ReplicaProbe {
-    /// As [`Probe::listens`].
+    /// See [`Probe::is_enabled`].
     pub(crate) fn listens(&self) -> bool {
         self.probe.listens()
     }
 
-    /// As [`Probe::note`].
+    /// Like [`Probe::emit`], but passes this probe's replica to `event`.
     pub(crate) fn note(&self, event: impl FnOnce(GroupReplica) -> ProbeEvent) {
         self.probe.note(|| event(self.of));
     }

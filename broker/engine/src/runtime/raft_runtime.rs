@@ -1,4 +1,5 @@
-//! The runtime that openraft uses: tasks have an owner, randomness has a seed, time is tokio's.
+//! The async runtime for openraft: its tasks belong to a scope, its randomness is seeded, and its timers are
+//! tokio's.
 
 use std::cell::RefCell;
 use std::fmt;
@@ -56,14 +57,14 @@ impl<T> fmt::Debug for RaftTask<T> {
 }
 
 thread_local! {
-    /// Whence openraft's random numbers come on this thread. Raft's safety does not depend on them.
+    /// The source of openraft's random numbers on this thread. Raft's safety does not depend on them.
     static RANDOM: RefCell<SmallRng> = RefCell::new(
         SmallRng::try_from_rng(&mut SysRng).unwrap_or_else(|_| SmallRng::seed_from_u64(0x5EED)),
     );
 }
 
-/// Seeds the random numbers that openraft draws on this thread (election timeouts, jitter); a simulation
-/// calls it before it starts a broker.
+/// Seeds the random numbers that openraft uses on this thread (election timeouts, jitter). A simulation calls
+/// this before it starts a broker.
 pub fn set_raft_seed(seed: u64) {
     RANDOM.set(SmallRng::seed_from_u64(seed));
 }

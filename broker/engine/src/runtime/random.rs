@@ -29,13 +29,13 @@ impl Random {
         Ok(Self(Arc::new(Mutex::new(rng))))
     }
 
-    /// A uniform number.
+    /// Returns a uniformly distributed random number.
     #[must_use]
     pub fn u64(&self) -> u64 {
         locked(&self.0).next_u64()
     }
 
-    /// A uniform number that is not 0.
+    /// Returns a uniformly distributed random number other than 0.
     #[must_use]
     pub fn nonzero_u64(&self) -> u64 {
         loop {
@@ -46,13 +46,13 @@ impl Random {
         }
     }
 
-    /// A uniform number in the range; its start if the range is empty.
+    /// Returns a uniformly distributed random number in `range`, or the start of the range if it is empty.
     #[must_use]
     pub fn range(&self, range: Range<u64>) -> u64 {
         if range.is_empty() { range.start } else { locked(&self.0).random_range(range) }
     }
 
-    /// Bytes that nobody can guess.
+    /// Returns 32 random bytes, which are unpredictable as long as the seed is.
     #[must_use]
     pub fn bytes(&self) -> [u8; 32] {
         locked(&self.0).random()

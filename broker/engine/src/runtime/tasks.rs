@@ -23,7 +23,8 @@ tokio::task_local! {
 
 /// A scope of tasks; scopes form a tree. Cheap to clone; clones are the same scope.
 ///
-/// A panic in any task triggers [`Fatal`]: a stopped replica can be repaired; a wrong one spreads its errors.
+/// A panic in any task triggers [`Fatal`], because a stopped replica can be repaired, whereas a corrupt one
+/// would spread its errors.
 #[derive(Clone)]
 pub struct Tasks(Arc<Scope>);
 
@@ -41,11 +42,11 @@ struct Scope {
 struct Live {
     next: u64,
     killed: bool,
-    /// `None` while a task is being spawned.
+    /// The abort handle of each task, by ID. The handle is `None` while the task is being spawned.
     tasks: BTreeMap<u64, Option<AbortHandle>>,
 }
 
-/// Removes its task from the list when the task ends, is aborted, or unwinds.
+/// Removes a task from its scope's list of live tasks when the task completes, is aborted or panics.
 struct Leaving {
     scope: Arc<Scope>,
     id: u64,
@@ -89,7 +90,7 @@ impl Tasks {
         Self(Scope::new("root", CancellationToken::new(), fatal))
     }
 
-    /// A scope below this one; it can be cancelled alone and is cancelled with its parent.
+    /// Creates a child scope. It can be cancelled on its own, and is also cancelled with its parent.
     #[must_use]
     pub fn child(&self, name: &'static str) -> Self {
         let scope = Scope::new(name, self.0.token.child_token(), self.0.fatal.clone());
@@ -99,7 +100,8 @@ impl Tasks {
         Self(scope)
     }
 
-    /// Cancelled when this scope shuts down; long-running tasks end on it.
+    /// Returns the token that is cancelled when this scope shuts down. Long-running tasks should exit when
+    /// that happens.
     #[must_use]
     pub fn token(&self) -> CancellationToken {
         self.0.token.clone()
@@ -123,10 +125,10 @@ impl Tasks {
         self.len() == 0
     }
 
-    /// Runs a task in this scope. `shard` marks tasks that belong together, for runtimes that would keep them
-    /// on one thread. The present runtime ignores it: on two cores, a runtime for each took 2 to 10 % more
-    /// processor time, probably because a connection serves many groups, so that each record changed threads
-    /// twice. With many cores it may be worth another try, with connections pinned as well.
+    /// Spawns a task in this scope. `shard` identifies related tasks, for a runtime that keeps them on one
+    /// thread. The current runtime ignores it: on two cores, one runtime per core used 2 to 10% more CPU
+    /// time, probably because a connection serves many Raft groups, so each record changed threads twice.
+    /// With many cores and connections pinned as well, it may be worth another try.
     pub fn spawn(&self, name: &'static str, shard: u64, task: impl Future<Output = ()> + Send + 'static) {
         let _ = shard;
         drop(self.spawn_owned(name, task));
@@ -141,15 +143,15 @@ impl Tasks {
         self.spawn_boxed(name, task.boxed())
     }
 
-    /// Compiled once for each type of result, not for each task.
+    /// Takes a boxed future, so that it is monomorphized once per result type rather than once per task.
     fn spawn_boxed<T: Send + 'static>(
         &self,
         name: &'static str,
         task: BoxFuture<'static, T>,
     ) -> JoinHandle<Result<T, String>> {
-        // Listed before it is spawned, so that even a task that ends at once finds its entry. The lock is not
-        // held during the spawn: a runtime that is shutting down drops the task immediately, and the task's
-        // guard takes the lock.
+        // Register the task before spawning it, so that even a task that completes immediately finds its
+        // entry. The lock is not held during the spawn: a runtime that is shutting down drops the task
+        // immediately, and the task's guard takes the lock.
         let id = self.0.enlist();
         let leaving = Leaving { scope: self.0.clone(), id };
         let fatal = self.0.fatal.clone();
@@ -174,7 +176,7 @@ impl Tasks {
         handle
     }
 
-    /// Runs a future; everything that openraft spawns inside it belongs to this scope.
+    /// Runs a future in this scope, so that every task that openraft spawns from it belongs to the scope.
     pub(crate) async fn owning<F: Future>(&self, future: F) -> F::Output {
         OWNER.scope(self.clone(), future).await
     }
@@ -291,7 +293,7 @@ mod tests {
 
     #[test]
     fn a_task_that_spawns_while_its_runtime_goes_down_does_not_block_it() {
-        // Its drop, which runs while the runtime shuts down, spawns a task.
+        // Spawns a task when it is dropped, which happens while the runtime shuts down.
         struct SpawnsInDrop(Tasks);
         impl Drop for SpawnsInDrop {
             fn drop(&mut self) {

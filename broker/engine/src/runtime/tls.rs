@@ -1,8 +1,10 @@
-//! TLS around the streams of all listeners, and between brokers.
+//! TLS for all listeners and for inter-broker connections.
 //!
-//! Clients may show a certificate; brokers must. A broker is who has a certificate of the cluster's authority that is good for servers:
-//! one that is only good for clients does not let anybody in there. Names are checked by clients alone, since brokers move.
-//! Certificates can be changed while connections are open: new ones use the new.
+//! A certificate is optional for clients and required for brokers. A peer counts as a broker if its
+//! certificate was issued by the cluster's CA and is valid for server authentication, so a client-only
+//! certificate cannot connect to the peer listener. Only clients verify host names, because broker addresses
+//! change. Certificates can be reloaded while connections are open, and new connections then use the new
+//! ones.
 
 use std::fmt;
 use std::io;
@@ -30,49 +32,49 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use super::net::{BoxStream, Listener, Net};
 
-/// A client that has not finished its handshake by then is cut off.
+/// Connections that have not completed the handshake within this time are closed.
 const HANDSHAKE_WITHIN: Duration = Duration::from_secs(10);
-/// The first byte of a handshake; no protocol of ours begins with it.
+/// The first byte of a TLS handshake. None of the broker's plaintext protocols starts with it.
 const HANDSHAKE: u8 = 0x16;
-/// What brokers say to each other over TLS.
+/// The ALPN protocol name for inter-broker connections.
 const PEERS: &str = "altair-peer";
 
 /// Which connections use TLS.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum TlsMode {
-    /// None.
+    /// TLS is disabled.
     #[default]
     Off,
-    /// Those whose other end wants it: for the time in which a cluster changes over.
+    /// Both TLS and plaintext connections are accepted, for migrating a running cluster to TLS.
     Both,
-    /// All.
+    /// All connections must use TLS.
     Required,
 }
 
-/// What a certificate says about its owner that becomes the user's name.
+/// The field of a client certificate that provides the user name.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum UserFrom {
-    /// The common name of its subject.
+    /// The subject's common name.
     #[default]
     CommonName,
-    /// Its first DNS name.
+    /// The first DNS name among the subject alternative names.
     Dns,
-    /// Its first address of mail.
+    /// The first email address among the subject alternative names.
     Email,
-    /// Nothing: certificates make nobody a user.
+    /// Client certificates do not authenticate users.
     Nothing,
 }
 
-/// Certificates and their key, as PEM.
+/// The contents of the PEM files with certificates and private keys.
 #[derive(Clone, PartialEq, Eq)]
 pub struct TlsFiles {
-    /// The broker's certificate, with those between it and the authority.
+    /// The broker's certificate, followed by any intermediate certificates.
     pub certificate: Vec<u8>,
-    /// Its key.
+    /// The private key for `certificate`.
     pub key: Vec<u8>,
-    /// The authorities whose certificates are taken.
+    /// The trusted CA certificates.
     pub authorities: Vec<u8>,
-    /// The certificate that clients are shown, and its key, if it is another one.
+    /// A separate certificate and private key to present to clients, if configured.
     pub for_clients: Option<(Vec<u8>, Vec<u8>)>,
 }
 
@@ -82,28 +84,28 @@ impl fmt::Debug for TlsFiles {
     }
 }
 
-/// Why certificates cannot be used.
+/// An error loading the TLS certificates.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
-    /// A file is no PEM, or lacks what it should hold.
+    /// A file is not valid PEM, or does not have the expected content.
     #[error("{0}")]
     File(&'static str),
-    /// They do not fit together.
+    /// The certificates or keys were rejected, for example because a key does not match its certificate.
     #[error("invalid TLS certificate or key: {0}")]
     Unfit(#[from] Error),
 }
 
-/// What certificates make possible.
+/// The rustls configurations built from one set of certificates.
 struct Made {
     clients: ServerConfig,
     brokers: ServerConfig,
     to_brokers: Arc<ClientConfig>,
     judge: Arc<BrokerJudge>,
-    /// When the first certificate of the chain ends. Unit: ms since 1970.
+    /// The earliest expiry time among the broker's certificates, as Unix time in milliseconds.
     ends_ms: i64,
 }
 
-/// TLS as this broker speaks it.
+/// The broker's TLS mode and its reloadable certificates.
 pub struct Tls {
     mode: TlsMode,
     user_from: UserFrom,
@@ -116,13 +118,13 @@ impl fmt::Debug for Tls {
     }
 }
 
-/// A connection that was accepted: whether nobody else can read it, and the user that the other end's certificate names.
+/// An accepted connection, with its encryption status and the user authenticated by its client certificate.
 pub struct Accepted {
-    /// What is said over it.
+    /// The stream, which carries decrypted data if TLS is used.
     pub stream: BoxStream,
-    /// True if it uses TLS.
+    /// True if the connection uses TLS.
     pub is_private: bool,
-    /// The user.
+    /// The user named by the client certificate, if any.
     pub user: Option<Arc<str>>,
 }
 
@@ -131,10 +133,10 @@ fn certificates(pem: &[u8], fault: &'static str) -> Result<Vec<CertificateDer<'s
     found.ok().filter(|found| !found.is_empty()).ok_or(TlsError::File(fault))
 }
 
-/// A certificate with those between it and the authority, and its key.
+/// A certificate chain and its private key.
 type Pair = (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>);
 
-/// True if the first certificate of a PEM text is good for whoever opens a connection; what cannot be read is.
+/// Returns true if the first certificate in `pem` is valid for client authentication, or cannot be parsed.
 #[must_use]
 pub fn lets_in(pem: &[u8]) -> bool {
     certificates(pem, "")
@@ -151,14 +153,14 @@ fn is_for_clients(certificate: &CertificateDer<'_>) -> bool {
 }
 
 impl TlsFiles {
-    /// What brokers show each other.
+    /// Returns the certificate chain and key that this broker presents to other brokers.
     fn own(&self) -> Result<Pair, TlsError> {
         let chain = certificates(&self.certificate, "tls.cert does not contain a PEM certificate")?;
         let key = PrivateKeyDer::from_pem_slice(&self.key);
         Ok((chain, key.map_err(|_| TlsError::File("tls.key does not contain a PEM private key"))?))
     }
 
-    /// What clients are shown.
+    /// Returns the certificate chain and key that this broker presents to clients.
     fn shown(&self) -> Result<Pair, TlsError> {
         let Some((certificate, key)) = &self.for_clients else { return self.own() };
         let chain = certificates(certificate, "tls.clients_cert does not contain a PEM certificate")?;
@@ -199,7 +201,8 @@ impl Made {
         let mut to_brokers = if chain.first().is_none_or(is_for_clients) {
             to_brokers.with_client_auth_cert(chain, key)?
         } else {
-            // Whoever is alone visits nobody but itself, and its doors take visitors without a certificate.
+            // The certificate is valid only for servers. A single broker connects only to itself, and its
+            // client listeners do not require a client certificate.
             to_brokers.with_no_client_auth()
         };
         to_brokers.alpn_protocols = vec![PEERS.into()];
@@ -208,39 +211,42 @@ impl Made {
 }
 
 impl Tls {
-    /// TLS with these certificates.
+    /// Creates the TLS state from the given certificates.
     ///
     /// # Errors
-    /// [`TlsError`].
+    /// Returns [`TlsError`] if the certificates or keys are invalid.
     pub fn new(mode: TlsMode, user_from: UserFrom, files: &TlsFiles) -> Result<Self, TlsError> {
         Ok(Self { mode, user_from, made: ArcSwap::from_pointee(Made::new(files)?) })
     }
 
-    /// Uses other certificates for connections from now on.
+    /// Replaces the certificates for new connections.
     ///
     /// # Errors
-    /// [`TlsError`]: then the ones before stay.
+    /// Returns [`TlsError`] if the certificates or keys are invalid. The previous ones then remain in use.
     pub fn renew(&self, files: &TlsFiles) -> Result<(), TlsError> {
         self.made.store(Arc::new(Made::new(files)?));
         Ok(())
     }
 
-    /// When the broker's certificate ends, or one between it and the authority. Unit: ms since 1970.
+    /// Returns the earliest expiry time among the broker's certificates, including intermediates, as Unix
+    /// time in milliseconds.
     pub fn ends_ms(&self) -> i64 {
         self.made.load().ends_ms
     }
 
-    /// Takes a client's connection, which may use TLS or, during a change, not. `protocol` is what is spoken over it.
+    /// Accepts a connection with TLS or, in mode `both`, in plaintext. `protocol` is the ALPN name of the
+    /// application protocol.
     ///
     /// # Errors
-    /// If the handshake fails, or is not finished in time.
+    /// Returns an error if the handshake fails or times out.
     pub async fn accept(&self, stream: BoxStream, protocol: &str) -> io::Result<Accepted> {
         timeout(HANDSHAKE_WITHIN, self.greet(stream, protocol))
             .await
             .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
     }
 
-    /// Comes in by a door of a broker of this cluster, by whatever name it is reached: for probes.
+    /// Performs a client handshake with a listener of one of this cluster's brokers, without verifying its
+    /// host name. Used for health checks.
     ///
     /// # Errors
     /// If the handshake fails.
@@ -281,20 +287,22 @@ impl Tls {
     }
 }
 
-/// What a client without TLS is told. Whatever it speaks, people can read it.
+/// The response to a plaintext client on a TLS-only listener. It is HTTP, but is human-readable whichever
+/// protocol the client uses.
 const ONLY_TLS: &[u8] = b"HTTP/1.1 400 Bad Request\r\naltair-tls: required\r\ncontent-type: text/plain\r\n\
     content-length: 46\r\nconnection: close\r\n\r\nthis port speaks TLS only: use it, with https\n";
 
 async fn tell_plainly(mut stream: impl AsyncRead + AsyncWrite + Unpin) -> io::Result<()> {
     stream.write_all(ONLY_TLS).await?;
     stream.shutdown().await?;
-    // Closing a socket with unread bytes resets it, and the client would lose the answer.
+    // Drain the input: closing a socket with unread data resets the connection, and the client would lose the
+    // response.
     let mut heard = [0; 1024];
     while stream.read(&mut heard).await? > 0 {}
     Ok(())
 }
 
-/// When a certificate ends. Unit: ms since 1970.
+/// Returns a certificate's expiry time, as Unix time in milliseconds.
 fn end_of(certificate: &CertificateDer<'_>) -> Option<i64> {
     use x509_parser::prelude::{FromDer as _, X509Certificate};
     let (_, certificate) = X509Certificate::from_der(certificate).ok()?;
@@ -321,8 +329,8 @@ fn user_of(certificate: &CertificateDer<'_>, from: UserFrom) -> Option<Arc<str>>
     found.filter(|found| !found.is_empty()).map(Into::into)
 }
 
-/// Tells brokers from others, by their certificates and not by their names. The one that clients are shown
-/// instead is a broker's, too, whoever made it.
+/// Verifies that a certificate belongs to a broker, ignoring host names. The separate client-facing
+/// certificate, if there is one, is also accepted, regardless of its issuer.
 #[derive(Debug)]
 struct BrokerJudge(Arc<WebPkiServerVerifier>, Option<CertificateDer<'static>>);
 
@@ -357,7 +365,7 @@ impl ServerCertVerifier for BrokerJudge {
         if self.1.as_ref() == Some(own) {
             return Ok(ServerCertVerified::assertion());
         }
-        // The name is looked at last: everything else is right by then.
+        // The name is verified last, so a name mismatch implies that all other checks passed.
         match self.0.verify_server_cert(own, between, name, ocsp, now) {
             Err(Error::InvalidCertificate(
                 CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
@@ -389,14 +397,14 @@ impl ServerCertVerifier for BrokerJudge {
     }
 }
 
-/// The network between brokers, with TLS around each stream.
+/// The inter-broker network, which wraps every stream in TLS.
 pub struct PeerNet {
     net: Arc<dyn Net>,
     tls: Arc<Tls>,
 }
 
 impl PeerNet {
-    /// The network `net` with TLS.
+    /// Wraps `net` in TLS.
     #[must_use]
     pub fn new(net: Arc<dyn Net>, tls: Arc<Tls>) -> Self {
         Self { net, tls }
@@ -421,7 +429,7 @@ impl Net for PeerNet {
                 Ok::<_, io::Error>(Box::new(connector.connect(name, stream).await?) as BoxStream)
             };
             match timeout(deadline, secured).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {
-                // A broker that has not changed over yet hangs up.
+                // A broker that does not have TLS enabled yet closes the connection, so retry in plaintext.
                 Err(error)
                     if self.tls.mode == TlsMode::Both && error.kind() != io::ErrorKind::ConnectionRefused =>
                 {
@@ -448,7 +456,7 @@ impl Listener for PeerListener {
         async move {
             let (stream, from) = self.inner.accept().await?;
             let tls = self.tls.clone();
-            // The next broker does not wait for the handshake of this one.
+            // Run the handshake lazily, so that it does not delay accepting the next connection.
             let greeting = async move { Ok(tls.accept(stream, PEERS).await?.stream) }.boxed();
             Ok((Box::new(Promised::Greeting(greeting)) as BoxStream, from))
         }
@@ -460,7 +468,7 @@ impl Listener for PeerListener {
     }
 }
 
-/// A stream that is there once its handshake is over.
+/// A stream that completes its TLS handshake on first use.
 enum Promised {
     Greeting(BoxFuture<'static, io::Result<BoxStream>>),
     Open(BoxStream),
@@ -508,7 +516,7 @@ impl AsyncWrite for Promised {
     }
 }
 
-/// A stream of which one byte was read to see what it is.
+/// A stream whose first byte was read to detect TLS, and is returned again by the first read.
 struct Begun {
     first: Option<u8>,
     stream: BoxStream,

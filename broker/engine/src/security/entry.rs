@@ -1,7 +1,8 @@
-//! What the cluster keeps for its security: users, rules and keys, each as a text under a name of its own.
+//! The cluster's stored security state: users, ACLs, API keys, quotas and revoked sessions, each stored as
+//! JSON under its own path.
 //!
-//! The metadata group stores the texts and does not read them, so that brokers of two versions agree on them. What a broker does
-//! not know, it leaves alone.
+//! The metadata group treats the entries as opaque text, so that brokers of different versions agree on them.
+//! A broker ignores entries that it does not understand.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -18,57 +19,60 @@ use super::quota::{Quota, QuotaKind, Quotas};
 use super::rule::{ROLE, Rule, Rules};
 use crate::metadata::secret_text::SecretText;
 
-/// Keys begin with it, so that people and scanners know what they found.
+/// The prefix of every API key, so that people and secret scanners can recognize one.
 pub const KEY: &str = "altair_key_";
-/// What a login gives begins with it.
+/// The prefix of every session token.
 pub const SESSION: &str = "altair_session_";
-/// How long a login lasts. Unit: ms.
+/// Lifetime of a session, in milliseconds.
 pub const SESSION_MS: i64 = 12 * 3_600_000;
 
-/// A user.
+/// A stored user account.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct User {
-    /// Another one after each change of the password: what was given out before is good for nothing.
+    /// A random value that changes with each password change, which invalidates all earlier sessions.
     pub stamp: u64,
-    /// What checks the password: one for each hash; none if it logs in by other means only.
+    /// The SCRAM verifiers, one per hash algorithm. Empty if the user has no password.
     pub verifiers: Vec<Verifier>,
-    /// Its roles, without `role:`.
+    /// The user's roles, without the `role:` prefix.
     #[serde(default)]
     pub roles: Vec<String>,
-    /// When it was created. Unit: ms since 1970.
+    /// Creation time, as Unix time in milliseconds.
     pub created_ms: i64,
 }
 
-/// A key with which a program acts for a user.
+/// A stored API key, with which an application authenticates as a user.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Key {
-    /// Who it acts for.
+    /// The user that the key authenticates as.
     pub user: String,
-    /// SHA-256 of the key, in base64. It has 256 random bits, so there is nothing to guess.
+    /// The base64-encoded SHA-256 digest of the key. The key has 256 random bits, so it cannot be
+    /// brute-forced.
     pub digest: String,
-    /// When it was created. Unit: ms since 1970.
+    /// Creation time, as Unix time in milliseconds.
     pub created_ms: i64,
-    /// When it ends. Unit: ms since 1970.
+    /// Expiry time, as Unix time in milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expires_ms: Option<i64>,
-    /// What its owner noted.
+    /// A free-form note from the key's owner.
     #[serde(default)]
     pub note: String,
-    /// It is for whoever makes the first user, and ends with that.
+    /// True for the initial administrator's bootstrap key, which is valid only until that user has a
+    /// password.
     #[serde(default)]
     pub is_first: bool,
 }
 
-/// A session that its user has ended before its time.
+/// A session that was revoked by logging out before it expired.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EndedSession {
-    /// Whose it was.
+    /// The user that the session belonged to.
     pub user: String,
-    /// When it would have ended; until then it is remembered. Unit: ms since 1970.
+    /// The session's original expiry time, as Unix time in milliseconds. The revocation is kept until then.
     pub until_ms: i64,
 }
 
-/// What seals sessions, so that each broker knows what another one gave.
+/// The cluster-wide HMAC key that signs session tokens, so that any broker can verify a token issued by
+/// another.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Seal(String);
 
@@ -79,20 +83,21 @@ impl fmt::Debug for Seal {
 }
 
 impl Seal {
-    /// A new one out of random bytes.
+    /// Creates a key from random bytes.
     #[must_use]
     pub fn new(random: [u8; 32]) -> Self {
         Self(BASE64.encode(random))
     }
 
-    /// A code over a text that only brokers of this cluster can make.
+    /// Computes an HMAC over `text`, domain-separated by `purpose`. Only brokers of this cluster can compute
+    /// it.
     #[must_use]
     pub fn code(&self, what: &str, text: &str) -> Vec<u8> {
         let key = hmac::Key::new(hmac::HMAC_SHA256, self.0.as_bytes());
         hmac::sign(&key, format!("{what}\0{text}").as_bytes()).as_ref().to_vec()
     }
 
-    /// What a user gets who has logged in.
+    /// Issues a signed session token for a user who has logged in.
     #[must_use]
     pub fn session(&self, user: &str, stamp: u64, until_ms: i64) -> String {
         let told = format!("{stamp:x}.{until_ms}.{}", BASE64.encode(user));
@@ -100,7 +105,7 @@ impl Seal {
         format!("{SESSION}{told}.{code}")
     }
 
-    /// Reads a session: the user, the stamp, and when it ends.
+    /// Verifies a session token's signature, and returns its user, password stamp and expiry time.
     #[must_use]
     pub fn open_session(&self, text: &str) -> Option<(String, u64, i64)> {
         let (told, code) = text.strip_prefix(SESSION)?.rsplit_once('.')?;
@@ -114,75 +119,77 @@ impl Seal {
     }
 }
 
-/// One thing of those.
+/// One entry of the stored security state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Entry {
-    /// A user, under `user/NAME`.
+    /// A user, stored at `user/NAME`.
     User(User),
-    /// A rule, under `rule/ID`.
+    /// An ACL, stored at `rule/ID`.
     Rule(Rule),
-    /// A key, under `key/ID`.
+    /// An API key, stored at `key/ID`.
     Key(Key),
-    /// The seal, under `seal`.
+    /// The session signing key, stored at `seal`.
     Seal(Seal),
-    /// A quota, under `quota/KIND/NAME`.
+    /// A quota, stored at `quota/KIND/NAME`.
     Quota(Quota),
-    /// A session that was ended, under `ended/ID`.
+    /// A revoked session, stored at `ended/ID`.
     Ended(EndedSession),
-    /// When idempotency keys became their users' own, under `keys-own`. Unit: ms since 1970.
+    /// The time since which idempotency keys are scoped per user, as Unix time in milliseconds. Stored at
+    /// `keys-own`.
     KeysOwn(i64),
 }
 
-/// The name under which stands since when idempotency keys are their users' own.
+/// Path of the entry that records since when idempotency keys are scoped per user.
 pub const KEYS_OWN: &str = "keys-own";
 
-/// The name under which the seal stands.
+/// Path of the session signing key's entry.
 pub const SEAL: &str = "seal";
 
-/// The name under which a user stands.
+/// Returns the path of a user's entry.
 #[must_use]
 pub fn user_at(name: &str) -> String {
     format!("user/{name}")
 }
 
-/// The name under which a key stands.
+/// Returns the path of an API key's entry.
 #[must_use]
 pub fn key_at(id: &str) -> String {
     format!("key/{id}")
 }
 
-/// The name under which the end of a session stands.
+/// Returns the path of a revoked session's entry.
 #[must_use]
 pub fn ended_at(id: &str) -> String {
     format!("ended/{id}")
 }
 
-/// What stands in place of a session's id where all sessions of a user are over that would not end later. No id begins so.
+/// The pseudo session ID of a user's revocation cutoff, which revokes all of their sessions that expire no
+/// later than it does. No real session ID starts with `@`.
 #[must_use]
 pub fn ended_before(user: &str) -> String {
     format!("@{user}")
 }
 
-/// What a session is known by once it has ended. It does not tell the session.
+/// The ID under which a session is revoked. It is a digest, so it does not reveal the token.
 #[must_use]
 pub fn session_id(session: &str) -> String {
     key_digest(session).chars().take(22).collect()
 }
 
-/// The name under which a quota stands.
+/// Returns the path of a quota's entry.
 #[must_use]
 pub fn quota_at(kind: QuotaKind, name: &str) -> String {
     format!("quota/{}/{name}", kind.name())
 }
 
-/// The name under which a rule stands: the same rule twice is one.
+/// Returns the path of an ACL's entry. Identical ACLs have the same path.
 #[must_use]
 pub fn rule_at(rule: &Rule) -> String {
     format!("rule/{}", rule_id(rule))
 }
 
-/// What a rule is removed by.
+/// An ACL's ID, which is derived from its content and used to delete it.
 #[must_use]
 pub fn rule_id(rule: &Rule) -> String {
     let text = serde_json::to_string(rule).unwrap_or_default();
@@ -194,39 +201,41 @@ pub fn rule_id(rule: &Rule) -> String {
         .collect()
 }
 
-/// SHA-256 of a key.
+/// The base64-encoded SHA-256 digest of an API key or session token.
 #[must_use]
 pub fn key_digest(key: &str) -> String {
     BASE64.encode(digest::digest(&digest::SHA256, key.as_bytes()))
 }
 
-/// Things by name. Only those are copied that change.
+/// A copy-on-write map by name. Unchanged values are shared between copies.
 type Shared<T> = Arc<BTreeMap<String, Arc<T>>>;
 
-/// Everything, read.
+/// The parsed security state of the cluster.
 #[derive(Debug, Clone, Default)]
 pub struct Vault {
     /// Users by name.
     pub users: Shared<User>,
-    /// Rules by id.
+    /// ACLs by ID.
     pub rules: Shared<Rule>,
-    /// Keys by id.
+    /// API keys by ID.
     pub keys: Shared<Key>,
-    /// Sessions that were ended, by id.
+    /// Revoked sessions by ID.
     pub ended: Shared<EndedSession>,
-    /// When idempotency keys became their users' own, if they were not from the beginning. Unit: ms since 1970.
+    /// The time since which idempotency keys are scoped per user, as Unix time in milliseconds. Set only on
+    /// clusters that were upgraded to per-user keys.
     pub keys_own_since_ms: Option<i64>,
-    /// The seal; there is one as soon as there is a user.
+    /// The session signing key. It exists as soon as there is a user.
     pub seal: Option<Seal>,
-    /// The rules, arranged.
+    /// The ACLs, indexed for authorization.
     pub arranged: Rules,
-    /// Quotas.
+    /// All quotas.
     pub quotas: Quotas,
-    /// Roles of each user, with `role:` in front.
+    /// The roles of each user, prefixed with `role:`.
     pub roles: Shared<Vec<String>>,
 }
 
-/// What differs between two sets of texts: each name, and what stands there now.
+/// Compares two sets of raw entries. Returns each changed path with its new text, or `None` if it was
+/// removed.
 #[must_use]
 pub fn differences<'t>(
     before: &'t BTreeMap<String, SecretText>,
@@ -254,7 +263,7 @@ fn unset<T>(all: &mut Shared<T>, id: &str) -> Option<Arc<T>> {
 }
 
 impl Vault {
-    /// What stands under a name, for people: nothing that proves anything.
+    /// The entry at `path` as JSON for the audit log, without any secrets.
     #[must_use]
     pub fn shown(&self, at: &str) -> Value {
         let Some((kind, id)) = at.split_once('/') else { return Value::Null };
@@ -275,11 +284,11 @@ impl Vault {
         shown.unwrap_or_default()
     }
 
-    /// Reads texts that have changed. All others stay as they were read before.
+    /// Returns a copy with the changed entries applied. Unchanged entries are not parsed again.
     #[must_use]
     pub fn with<'t>(&self, changes: impl IntoIterator<Item = (&'t str, Option<&'t SecretText>)>) -> Self {
         let mut vault = self.clone();
-        // Whose rules have changed.
+        // The principals whose ACLs have changed.
         let mut whose = BTreeSet::new();
         for (at, text) in changes {
             whose.extend(vault.forget(at).map(|rule| rule.who.clone()));
@@ -300,7 +309,7 @@ impl Vault {
                 Ok(Entry::Seal(seal)) => vault.seal = Some(seal),
                 Ok(Entry::KeysOwn(since_ms)) => vault.keys_own_since_ms = Some(since_ms),
                 Ok(Entry::Quota(quota)) => vault.quotas.insert(quota),
-                // A newer broker wrote it.
+                // The entry was written by a newer broker.
                 Err(_) => tracing::debug!(%at, "ignoring unrecognized security entry"),
             }
         }
@@ -310,7 +319,7 @@ impl Vault {
         vault
     }
 
-    /// Does without what stood under a name; returns it if it was a rule.
+    /// Removes the entry at `path`, and returns it if it was an ACL.
     fn forget(&mut self, at: &str) -> Option<Arc<Rule>> {
         if at == SEAL {
             self.seal = None;
@@ -348,7 +357,7 @@ mod tests {
             let mut other = session.clone().into_bytes();
             other[at] = if other[at] == b'x' { b'y' } else { b'x' };
             let other = String::from_utf8(other).unwrap();
-            // The last sign of base64 may have bits that mean nothing.
+            // The last base64 character may contain unused bits.
             assert!(seal.open_session(&other).is_none() || at + 1 == session.len(), "{at}");
         }
         assert!(!format!("{seal:?}").contains("Bw"));

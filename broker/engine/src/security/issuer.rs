@@ -1,4 +1,5 @@
-//! Tokens of an OpenID Connect issuer, checked against its keys: whose they are, and until when. Pure.
+//! Validates OpenID Connect (OIDC) tokens against the issuer's keys, and extracts the user, roles and expiry
+//! time. Performs no I/O.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
@@ -9,61 +10,61 @@ use serde_json::Value;
 use super::rule::{ADMIN, ROLE, is_user};
 use super::signature::{PublicKey, keys};
 
-/// How far the issuer's clock may be from that of the brokers. Unit: s.
+/// Allowed clock skew between the issuer and the brokers, in seconds.
 const SKEW_S: i64 = 60;
 
-/// Whose tokens are taken, and what is read from them.
+/// Defines which OIDC tokens are accepted and which claims are read from them.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct IssuerConfig {
-    /// The address that stands in its tokens.
+    /// The issuer URL, which must equal the `iss` claim.
     pub issuer: String,
-    /// For whom the tokens have to be.
+    /// The audience that tokens must be issued for.
     pub audience: String,
-    /// ID tokens are logins as well.
+    /// Whether ID tokens are accepted in addition to access tokens.
     pub id_tokens: bool,
-    /// Only tokens that call themselves access tokens are logins (RFC 9068).
+    /// Whether to accept only tokens with the type `at+jwt` (RFC 9068).
     pub require_at_jwt: bool,
-    /// The claim that names the user.
+    /// The claim that contains the user name.
     pub user_claim: String,
-    /// The claim that lists roles, by its whole name or with dots between the names of objects; empty = none.
+    /// The claim that lists roles, as a literal name or a dot-separated path. Empty if roles are not read.
     pub roles_claim: String,
-    /// The role in it whose users administer the cluster; empty = none.
+    /// The role in that claim that maps to the cluster's `admin` role. Empty if there is none.
     pub admin_role: String,
 }
 
-/// An issuer with the keys that it has now.
+/// An OIDC issuer and its current signing keys.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Issuer {
     config: IssuerConfig,
     keys: Vec<PublicKey>,
 }
 
-/// What a token says.
+/// The identity extracted from a valid token.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Bearer {
-    /// The user.
+    /// The user name.
     pub user: String,
-    /// The user's roles, with `role:` in front.
+    /// The user's roles, prefixed with `role:`.
     pub roles: Vec<String>,
-    /// When it ends. Unit: ms since 1970.
+    /// Expiry time, including the allowed clock skew, as Unix time in milliseconds.
     pub until_ms: i64,
 }
 
-/// Why a token is not taken.
+/// The reason why a token was rejected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NoToken {
-    /// The issuer may have a new key.
+    /// The signing key is not in the JWKS. The issuer may have rotated its keys.
     #[error("the token is signed with a key that is not in the issuer's JWKS")]
     UnknownKey,
-    /// It is over.
+    /// The token has expired.
     #[error("the token has expired")]
     Ended,
-    /// It is not one that this cluster takes.
+    /// The token is malformed or fails validation.
     #[error("invalid token: {0}")]
     Wrong(String),
 }
 
-/// True if a text has the form of such a token.
+/// True if `text` has the three dot-separated parts of a JWT.
 #[must_use]
 pub fn is_token(text: &str) -> bool {
     text.split('.').count() == 3
@@ -73,13 +74,13 @@ fn wrong(why: impl Into<String>) -> NoToken {
     NoToken::Wrong(why.into())
 }
 
-/// What stands before the claims.
+/// The JOSE header of a JWT.
 #[derive(Deserialize)]
 struct Head {
     alg: String,
     kid: Option<String>,
     typ: Option<String>,
-    /// Whatever has to be understood, and is not.
+    /// Critical extensions. None are supported, so a token that has this field is rejected.
     crit: Option<Value>,
 }
 
@@ -88,18 +89,18 @@ fn read<T: DeserializeOwned>(part: &str) -> Option<T> {
 }
 
 impl Issuer {
-    /// An issuer, with its keys as it shows them.
+    /// Creates an issuer from its configuration and its JWKS document.
     ///
     /// # Errors
-    /// The text is no set of keys.
+    /// Fails if `jwks` is not a valid JWKS document.
     pub fn new(config: IssuerConfig, shown: &str) -> Result<Self, serde_json::Error> {
         Ok(Self { config, keys: keys(shown)? })
     }
 
-    /// Checks a token.
+    /// Validates a token and returns the identity in it.
     ///
     /// # Errors
-    /// [`NoToken`].
+    /// A [`TokenError`] that says why the token was rejected.
     pub fn read(&self, token: &str, now_ms: i64) -> Result<Bearer, NoToken> {
         let (signed, signature) = token.rsplit_once('.').unwrap_or_default();
         let (head, claims) = signed.split_once('.').unwrap_or_default();
@@ -140,7 +141,8 @@ impl Issuer {
         }
     }
 
-    /// An issuer signs more than logins with the same keys: who holds something else of it has not logged in here (RFC 8725, 3.11).
+    /// Rejects JWTs that are not meant for authentication, because an issuer signs other token types with the
+    /// same keys (RFC 8725, section 3.11).
     fn check_type(&self, named: &str, claims: &Value) -> Result<(), NoToken> {
         let named = named.to_ascii_lowercase();
         let named = named.strip_prefix("application/").unwrap_or(&named);
@@ -166,7 +168,7 @@ impl Issuer {
         if claim.is_empty() {
             return Vec::new();
         }
-        // Auth0 names claims of one's own by an address, which has dots itself.
+        // Try the literal name first, because Auth0 names custom claims with URLs, which contain dots.
         let found = claims.get(claim).or_else(|| {
             let mut path = claim.split('.').filter(|name| !name.is_empty());
             path.try_fold(claims, |found, name| found.get(name))
@@ -177,18 +179,18 @@ impl Issuer {
             _ => Vec::new(),
         };
         let administers = names.iter().any(|name| !name.is_empty() && *name == self.config.admin_role);
-        // Many programs of an issuer have a role of this name, and mean themselves.
+        // Ignore the issuer's own `admin` role, which often refers to a different application.
         let others = names.into_iter().filter(|name| *name != ADMIN);
         others.chain(administers.then_some(ADMIN)).map(|name| format!("{ROLE}{name}")).collect()
     }
 }
 
-/// True if a token is made out for this audience.
+/// True if the token was issued for `audience`.
 fn is_for(claims: &Value, audience: &str) -> bool {
     match claims.get("aud") {
         Some(Value::Array(all)) => all.iter().any(|one| one == audience),
         Some(one) => one == audience,
-        // Access tokens of Amazon Cognito name only the program that they were given to.
+        // Amazon Cognito access tokens have no `aud` claim and name only the client ID.
         None => {
             let is = |claim: &str, value: &str| claims.get(claim).is_some_and(|found| found == value);
             is("token_use", "access") && is("client_id", audience)
@@ -196,7 +198,8 @@ fn is_for(claims: &Value, audience: &str) -> bool {
     }
 }
 
-/// Nothing marks all ID tokens. Some issuers say what a token is; else there are claims that only ID tokens need.
+/// Detects ID tokens heuristically, because they have no standard marker. Uses the issuer's type claim if
+/// there is one, and otherwise looks for claims specific to ID tokens.
 fn is_id_token(claims: &Value) -> bool {
     let text = |name: &str| claims.get(name).and_then(Value::as_str).unwrap_or_default().to_ascii_lowercase();
     match (text("token_use").as_str(), text("typ").as_str()) {
@@ -206,7 +209,7 @@ fn is_id_token(claims: &Value) -> bool {
     }
 }
 
-/// When the token ends, in ms.
+/// Checks the `exp` and `nbf` claims, and returns the expiry time in milliseconds.
 fn check_time(claims: &Value, now_s: i64) -> Result<i64, NoToken> {
     let time = |name: &str| claims.get(name).and_then(seconds);
     let until_s = time("exp")
@@ -221,7 +224,7 @@ fn check_time(claims: &Value, now_s: i64) -> Result<i64, NoToken> {
     Ok(until_s.saturating_mul(1_000))
 }
 
-/// Some issuers write times with a fraction.
+/// Parses a timestamp in seconds. Some issuers include a fractional part.
 #[expect(clippy::cast_possible_truncation, reason = "out-of-range timestamps saturate, which is acceptable")]
 fn seconds(value: &Value) -> Option<i64> {
     value.as_i64().or_else(|| value.as_f64().map(|seconds| seconds as i64))
@@ -337,10 +340,10 @@ mod tests {
             let found = with(name, value.clone());
             assert!(matches!(found, Err(NoToken::Wrong(_))), "{name} {value}: {found:?}");
         }
-        // Another's key, also under a name that is known.
+        // Signed with a foreign key, under an unknown and under a known key ID.
         assert_eq!(issuer.read(&signed(&two, "two", &claims()), NOW_MS), Err(NoToken::UnknownKey));
         assert!(issuer.read(&signed(&two, "one", &claims()), NOW_MS).is_err());
-        // Changed, unsigned, or signed with what everybody knows.
+        // Signature removed, `alg: none`, HMAC with the public key as the secret, and malformed tokens.
         let token = signed(&one, "one", &claims());
         let (head, rest) = token.split_once('.').unwrap();
         let body = rest.split_once('.').unwrap().0;
@@ -397,7 +400,7 @@ mod tests {
             (None, json!({}), access),
             (Some("at+jwt"), json!({}), named),
             (Some("application/AT+JWT"), json!({ "nonce": "7" }), named),
-            // Keycloak repeats the nonce in its access tokens, and says what they are.
+            // Keycloak copies the nonce into its access tokens, but marks them with a `typ` claim.
             (Some("JWT"), json!({ "typ": "Bearer", "nonce": "7" }), access),
             (Some("JWT"), json!({ "typ": "ID" }), id),
             (Some("JWT"), json!({ "token_use": "id" }), id),

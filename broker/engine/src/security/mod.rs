@@ -1,4 +1,5 @@
-//! Who somebody is, and what they may do: pure, over what the metadata group keeps. `api` asks here for every request.
+//! Authentication, authorization and quota logic, as pure functions of the state in the metadata group. The
+//! `api` crate uses it for every request.
 
 mod entry;
 mod issuer;

@@ -1,4 +1,4 @@
-//! How much one user, one client or one topic may use, so that the others have the rest. Pure.
+//! Quota definitions for users, clients and topics, and the token bucket that enforces them. Performs no I/O.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -7,23 +7,23 @@ use serde::{Deserialize, Serialize};
 
 use super::rule::ANY;
 
-/// Whom a quota holds.
+/// The type of entity that a quota applies to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum QuotaKind {
     /// A user.
     User,
-    /// What a client calls itself.
+    /// A client ID.
     Client,
-    /// A topic, whoever uses it.
+    /// A topic, across all of its clients.
     Topic,
 }
 
 impl QuotaKind {
-    /// All of them.
+    /// All quota kinds.
     pub const EVERY: [Self; 3] = [Self::User, Self::Client, Self::Topic];
 
-    /// The word that users see.
+    /// The name shown to users.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -34,46 +34,46 @@ impl QuotaKind {
     }
 }
 
-/// What is counted.
+/// The quantity that a rate quota limits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Meter {
-    /// Bytes of records that are written.
+    /// Bytes of produced records.
     Produced,
-    /// Bytes of records that are read.
+    /// Bytes of fetched records.
     Fetched,
-    /// Requests.
+    /// Number of requests.
     Requests,
 }
 
 /// Limits of one user, client or topic at each broker. A limit that is `None` falls back to the default (`*`), if there is one.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Quota {
-    /// Whom it holds.
+    /// The type of entity that the quota applies to.
     pub kind: QuotaKind,
-    /// The name; `*` = the default for each name.
+    /// The entity's name, or `*` for the default that applies to each entity separately.
     pub name: String,
-    /// Bytes written. Unit: 1/s.
+    /// Maximum produced bytes per second.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub produced: Option<u64>,
-    /// Bytes read. Unit: 1/s.
+    /// Maximum fetched bytes per second.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fetched: Option<u64>,
-    /// Requests. Unit: 1/s.
+    /// Maximum requests per second.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub requests: Option<u64>,
-    /// Connections that are open.
+    /// Maximum number of open connections.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub connections: Option<u32>,
 }
 
 impl Quota {
-    /// One that limits nothing yet.
+    /// Creates a quota without any limits.
     #[must_use]
     pub const fn new(kind: QuotaKind, name: String) -> Self {
         Self { kind, name, produced: None, fetched: None, requests: None, connections: None }
     }
 
-    /// What may be used in a second.
+    /// The per-second limit for `metric`, if one is set.
     #[must_use]
     pub fn rate(&self, meter: Meter) -> Option<u64> {
         match meter {
@@ -83,7 +83,7 @@ impl Quota {
         }
     }
 
-    /// Lets so much be used in a second; `None` = without a limit.
+    /// Sets the per-second limit for `metric`. `None` removes the limit.
     pub fn set_rate(&mut self, meter: Meter, rate: Option<u64>) {
         match meter {
             Meter::Produced => self.produced = rate,
@@ -92,7 +92,7 @@ impl Quota {
         }
     }
 
-    /// True if it limits nothing.
+    /// True if no limit is set.
     #[must_use]
     pub fn is_idle(&self) -> bool {
         let rates = [self.produced, self.fetched, self.requests];
@@ -100,29 +100,29 @@ impl Quota {
     }
 }
 
-/// Quotas by whom they hold.
+/// All quotas, by entity type and name.
 #[derive(Debug, Clone, Default)]
 pub struct Quotas(BTreeMap<QuotaKind, BTreeMap<String, Quota>>);
 
 impl Quotas {
-    /// True if nobody has one.
+    /// True if no quota is defined.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// Adds one, or puts it in the place of that of the same name.
+    /// Adds a quota, replacing any quota of the same kind and name.
     pub fn insert(&mut self, quota: Quota) {
         self.0.entry(quota.kind).or_default().insert(quota.name.clone(), quota);
     }
 
-    /// Keeps those that fit.
+    /// Keeps only the quotas for which `keep` returns true.
     pub fn retain(&mut self, fits: impl Fn(&Quota) -> bool) {
         self.0.values_mut().for_each(|named| named.retain(|_, quota| fits(quota)));
         self.0.retain(|_, named| !named.is_empty());
     }
 
-    /// All of them.
+    /// Iterates over all quotas.
     pub fn all(&self) -> impl Iterator<Item = &Quota> {
         self.0.values().flat_map(BTreeMap::values)
     }
@@ -136,10 +136,11 @@ impl Quotas {
     }
 }
 
-/// What somebody is told to wait who may use nothing.
+/// The wait time reported if the rate is zero.
 const NEVER: Duration = Duration::from_secs(60);
 
-/// What is left of a rate: it fills by the rate, up to what a second gives, and a request may take more than there is.
+/// A token bucket that refills at `rate` per second and holds up to one second's worth. A request may
+/// overdraw it.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Balance {
     left: f64,
@@ -148,23 +149,23 @@ pub struct Balance {
 }
 
 impl Balance {
-    /// A full one.
+    /// Creates a full bucket.
     #[must_use]
     #[expect(clippy::cast_precision_loss, reason = "rates above 2^53 are effectively unlimited")]
     pub fn new(rate: u64, now: Duration) -> Self {
         Self { left: rate as f64, rate: rate as f64, at: now }
     }
 
-    /// True if it has as much as a new one.
+    /// True if the bucket has refilled completely, and so is equivalent to a new one.
     #[must_use]
     pub fn is_full(&self, now: Duration) -> bool {
         self.left + self.rate * now.saturating_sub(self.at).as_secs_f64() >= self.rate
     }
 
-    /// Takes something, and says how long to wait where there is nothing left; then nothing is taken.
+    /// Refills the bucket and consumes `amount`, which may overdraw it.
     ///
     /// # Errors
-    /// The time until there is something again.
+    /// If the bucket is empty, consumes nothing and returns the time until a token is available.
     #[expect(clippy::cast_precision_loss, reason = "rates above 2^53 are effectively unlimited")]
     pub fn take(&mut self, rate: u64, amount: u64, now: Duration) -> Result<(), Duration> {
         if rate == 0 {
@@ -182,7 +183,7 @@ impl Balance {
         Ok(())
     }
 
-    /// How long it takes until there is something again; nothing if there is.
+    /// The time until a token is available, or zero if one is available already.
     #[must_use]
     pub fn wait(&self) -> Duration {
         if self.left >= 1.0 {
@@ -192,7 +193,7 @@ impl Balance {
         wait.max(Duration::from_millis(1))
     }
 
-    /// Takes what was used already.
+    /// Consumes `amount` unconditionally, for usage that has already occurred.
     #[expect(clippy::cast_precision_loss, reason = "no single read reaches 2^53 bytes")]
     pub fn charge(&mut self, amount: u64) {
         self.left -= amount as f64;
@@ -271,7 +272,7 @@ mod tests {
                     prop_assert_eq!(balance.take(rate, amount, now), Ok(()));
                 }
                 taken += amount;
-                // One request may be larger than what is left.
+                // One request may overdraw the bucket.
                 let most = rate as f64 * (now.as_secs_f64() + 1.0) + amount as f64 + 1.0;
                 prop_assert!(taken as f64 <= most, "{} of {} at {:?}", taken, most, now);
             }

@@ -1,6 +1,7 @@
-//! Who may do what to which: rules like Kafka's ACLs, and the decision that follows from them.
+//! Access control lists (ACLs), modeled on Kafka's, and their evaluation.
 //!
-//! Nothing is allowed unless a rule says so, and a rule that denies wins over all that allow. Pure.
+//! Access is denied unless an ACL allows it, and a deny ACL overrides all allow ACLs. This module performs no
+//! I/O.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,72 +12,75 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use wire::topic_name;
 
-/// Name that stands for everybody, or everything.
+/// The wildcard that matches any principal, resource or host.
 pub const ANY: &str = "*";
-/// Names of roles begin with it where users are meant as well.
+/// The prefix that distinguishes roles from users in a principal name.
 pub const ROLE: &str = "role:";
-/// The role that may do everything.
+/// The role that has all permissions.
 pub const ADMIN: &str = "admin";
-/// Longest name of a user. Unit: bytes.
+/// Maximum length of a user name, in bytes.
 const NAME_BYTES_MAX: usize = 249;
 
-/// True if a text that somebody else vouches for can be the name of a user: it is no role, and not everybody.
+/// True if a name from an external source, such as a certificate or token, is a valid user name and not a
+/// role or the wildcard.
 #[must_use]
 pub fn is_user(name: &str) -> bool {
     let is_name = (1..=NAME_BYTES_MAX).contains(&name.len()) && !name.chars().any(char::is_control);
     is_name && name != ANY && !name.starts_with(ROLE)
 }
 
-/// What is done to a thing.
+/// The operation that an ACL allows or denies on a resource.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Right {
-    /// Everything.
+    /// All operations.
     All,
-    /// Read its records or offsets, and take part in it.
+    /// Read records or offsets, or join a group.
     Read,
     /// Write records.
     Write,
-    /// Make it.
+    /// Create the resource.
     Create,
-    /// Remove it.
+    /// Delete the resource.
     Delete,
-    /// Change it.
+    /// Modify the resource.
     Alter,
-    /// See that it is there, and how it does.
+    /// See that the resource exists, and view its status.
     Describe,
-    /// See its settings, as Kafka's tools say: it lets one see a topic, and the settings of brokers.
+    /// Kafka's `DESCRIBE_CONFIGS`. Allows describing a topic, and viewing broker settings.
     DescribeConfigs,
-    /// Change its settings, as they say: it lets one change a topic, and see the settings of brokers.
+    /// Kafka's `ALTER_CONFIGS`. Allows altering a topic, and viewing broker settings.
     AlterConfigs,
-    /// Write idempotently, as they say: whoever may write may do so, and it lets one do nothing.
+    /// Kafka's `IDEMPOTENT_WRITE`. Grants nothing, because `Write` already allows idempotent writes.
     IdempotentWrite,
 }
 
-/// What a request reads or changes.
+/// The type of resource that a request accesses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ResourceKind {
-    /// Brokers, and what concerns all of them.
+    /// The brokers and all cluster-wide state.
     Cluster,
     /// Topics by name, their partitions and records.
     Topic,
     /// Consumer groups and queues by name.
     Group,
-    /// HTTP endpoints of queues, by the queue's name: through them the brokers call others.
+    /// Webhook subscriptions, by queue name. They are a separate resource because they make the brokers send
+    /// outbound requests.
     Subscription,
-    /// Transactions by the id of their producer.
+    /// Transactions, by the producer's transactional ID.
     TransactionalId,
 }
 
 impl Right {
-    /// Those that somebody can ask for, and all of these.
+    /// The native permissions, including `All`.
     pub const EVERY: [Self; 7] =
         [Self::All, Self::Read, Self::Write, Self::Create, Self::Delete, Self::Alter, Self::Describe];
-    /// Those that only rules have which Kafka's tools made: they find them again under their own words.
+    /// The Kafka-specific permissions. They are stored as they are, so that Kafka's tools list their ACLs as
+    /// they created them.
     pub const OF_KAFKA: [Self; 3] = [Self::DescribeConfigs, Self::AlterConfigs, Self::IdempotentWrite];
 
-    /// The word that users see.
+    /// The name shown to users.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -108,11 +112,11 @@ impl Right {
 }
 
 impl ResourceKind {
-    /// All of them.
+    /// All resource kinds.
     pub const EVERY: [Self; 5] =
         [Self::Cluster, Self::Topic, Self::Group, Self::Subscription, Self::TransactionalId];
 
-    /// The word that users see.
+    /// The name shown to users.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -125,23 +129,23 @@ impl ResourceKind {
     }
 }
 
-/// One rule. Field order is that in which rules are listed.
+/// One ACL entry. The field order defines the order in which ACLs are listed.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Rule {
-    /// A user, `role:NAME`, or `*`.
+    /// A user name, `role:NAME`, or `*`.
     pub who: String,
-    /// What the thing is.
+    /// The resource type.
     pub kind: ResourceKind,
-    /// Its name, the beginning of it, or `*`.
+    /// The resource name, a name prefix, or `*`.
     pub name: String,
-    /// True if all names that begin so are meant.
+    /// True if `name` is a prefix.
     #[serde(default)]
     pub prefix: bool,
-    /// What is done to it.
+    /// The operation that is allowed or denied.
     pub right: Right,
-    /// False if it is denied.
+    /// True to allow, false to deny.
     pub allow: bool,
-    /// An address, a network such as `10.1.0.0/16`, or `*`.
+    /// The client hosts that the ACL applies to: an IP address, a network such as `10.1.0.0/16`, or `*`.
     pub host: String,
 }
 
@@ -157,16 +161,16 @@ impl fmt::Display for Rule {
     }
 }
 
-/// Addresses that a rule, or a setting, is about.
+/// The set of IP addresses that an ACL or a setting applies to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Hosts {
-    /// All of them.
+    /// Any address.
     Any,
-    /// Those that begin like this one, and with how many bits; those of IPv4 are mapped into IPv6.
+    /// A network address and its prefix length in bits. IPv4 addresses are mapped into IPv6.
     Network(u128, u32),
 }
 
-/// The text is neither an address, nor a network, nor `*`.
+/// The text is not an IP address, a network or `*`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("invalid host: must be an IP address, a network such as 10.1.0.0/16, or *")]
 pub struct NoHost;
@@ -179,10 +183,10 @@ fn bits(address: IpAddr) -> u128 {
 }
 
 impl Hosts {
-    /// Reads an address, a network such as `10.1.0.0/16`, or `*`.
+    /// Parses an IP address, a network such as `10.1.0.0/16`, or `*`.
     ///
     /// # Errors
-    /// [`NoHost`].
+    /// [`InvalidHostPattern`] if the text is none of these.
     pub fn parse(text: &str) -> Result<Self, NoHost> {
         if text == ANY {
             return Ok(Self::Any);
@@ -196,7 +200,7 @@ impl Hosts {
         Ok(Self::Network(bits(address), length))
     }
 
-    /// True if the address is one of them. An unknown one is in no network.
+    /// True if the address matches. An unknown address matches only `Any`.
     #[must_use]
     pub fn hold(self, host: Option<IpAddr>) -> bool {
         match (self, host) {
@@ -211,53 +215,53 @@ impl Hosts {
 }
 
 impl Rule {
-    /// Checks what the types leave open.
+    /// Validates the `host` field.
     ///
     /// # Errors
-    /// [`NoHost`].
+    /// [`InvalidHostPattern`] if it cannot be parsed.
     pub fn check(&self) -> Result<(), NoHost> {
         Hosts::parse(&self.host).map(drop)
     }
 }
 
-/// Who wants to do what.
+/// A request to authorize: the principal, the operation and the resource.
 #[derive(Debug, Clone, Copy)]
 pub struct Question<'a> {
-    /// The user; empty = nobody has logged in.
+    /// The user name, or empty if the client is not authenticated.
     pub who: &'a str,
-    /// Roles of the user, with `role:` in front.
+    /// The user's roles, prefixed with `role:`.
     pub roles: &'a [String],
-    /// Where the request comes from.
+    /// The client's IP address.
     pub host: Option<IpAddr>,
-    /// What is done.
+    /// The requested operation.
     pub right: Right,
-    /// What the thing is.
+    /// The resource type.
     pub kind: ResourceKind,
-    /// Its name.
+    /// The resource name.
     pub name: &'a str,
 }
 
-/// What follows from the rules.
+/// The result of evaluating the ACLs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Decision {
-    /// Whether it may be done.
+    /// Whether the operation is allowed.
     pub allowed: bool,
-    /// The rule that decides; `None` if none speaks of it, and so it is denied.
+    /// The ACL that determined the result. `None` if no ACL matches, in which case access is denied.
     pub rule: Option<Arc<Rule>>,
 }
 
 type Named = BTreeMap<Cow<'static, str>, Vec<(Hosts, Arc<Rule>)>>;
 
-/// The rules of one user, role, or of everybody, for one kind of thing.
+/// The ACLs of one principal (a user, a role or `*`) for one resource kind.
 #[derive(Debug, Clone, Default)]
 struct Shelf {
     literal: Named,
     prefixes: Named,
-    /// Lengths of the prefixes.
+    /// The distinct lengths of the keys in `prefixes`.
     lengths: BTreeSet<usize>,
 }
 
-/// All rules, so arranged that a decision does not look at those of others.
+/// All ACLs, indexed by principal and resource so that authorization only examines the relevant ones.
 #[derive(Debug, Clone, Default)]
 pub struct Rules {
     of: BTreeMap<String, Arc<BTreeMap<ResourceKind, Shelf>>>,
@@ -272,7 +276,7 @@ impl FromIterator<Rule> for Rules {
 }
 
 impl Shelf {
-    /// Rules that speak of this name.
+    /// The ACLs whose resource pattern matches `name`.
     fn about<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a (Hosts, Arc<Rule>)> {
         let literal = [name, ANY].into_iter().filter_map(|name| self.literal.get(name));
         let begin = self.lengths.iter().filter_map(move |length| name.get(..*length));
@@ -281,14 +285,14 @@ impl Shelf {
 }
 
 impl Rules {
-    /// Arranges the rules of some users and roles anew, out of all rules.
+    /// Rebuilds the index for `principals` from the full set of ACLs.
     pub fn replace<'r>(&mut self, whose: &BTreeSet<String>, all: impl Iterator<Item = &'r Arc<Rule>>) {
         whose.iter().for_each(|who| _ = self.of.remove(who));
         all.filter(|rule| whose.contains(&rule.who)).for_each(|rule| self.add(rule.clone()));
     }
 
     fn add(&mut self, rule: Arc<Rule>) {
-        // What cannot be understood allows nothing, and denies everybody.
+        // Fail closed: with an unparsable host, an allow ACL is ignored and a deny ACL applies to every host.
         let hosts = Hosts::parse(&rule.host);
         let Some(hosts) = hosts.ok().or((!rule.allow).then_some(Hosts::Any)) else { return };
         let of = Arc::make_mut(self.of.entry(rule.who.clone()).or_default());
@@ -301,7 +305,7 @@ impl Rules {
         named.entry(Cow::Owned(rule.name.clone())).or_default().push((hosts, rule));
     }
 
-    /// True if there is a thing to which it is denied and whose name begins as that of the question.
+    /// True if a deny ACL applies to any resource whose name starts with the name in `request`.
     #[must_use]
     pub fn denies_below(&self, question: &Question<'_>) -> bool {
         let Question { who, roles, host, right, kind, name } = *question;
@@ -315,7 +319,7 @@ impl Rules {
         })
     }
 
-    /// True if it may be done to some thing of this kind, whatever its name.
+    /// True if the operation is allowed on at least one possible resource of this kind.
     #[must_use]
     pub fn decide_anywhere(&self, question: &Question<'_>) -> bool {
         let names =
@@ -327,7 +331,7 @@ impl Rules {
             .any(|(_, rule)| self.decide(&Question { name: &rule.name, ..*question }).allowed)
     }
 
-    /// Decides.
+    /// Evaluates the ACLs for a request.
     #[must_use]
     pub fn decide(&self, question: &Question<'_>) -> Decision {
         let Question { who, roles, host, right, kind, name } = *question;
@@ -339,7 +343,7 @@ impl Rules {
             let speaks = rule.right == Right::All
                 || rule.right == right
                 || rule.allow && rule.right.implies(right, kind);
-            // Who may read everything does not mean what the brokers write for themselves.
+            // A wildcard allow ACL does not cover internal topics.
             let is_beyond = rule.allow && rule.name == ANY && topic_name::is_own(name);
             if !speaks || is_beyond || !hosts.hold(host) {
                 continue;
@@ -453,7 +457,7 @@ mod tests {
         }
     }
 
-    /// The same decision without any order among the rules.
+    /// Reference implementation that evaluates the ACLs with a linear scan.
     fn plainly(rules: &[Rule], question: &Question<'_>) -> bool {
         let speaks = |rule: &&Rule| {
             let who = rule.who == question.who || question.roles.contains(&rule.who) || rule.who == ANY;

@@ -1,4 +1,5 @@
-//! Signatures of JSON Web Tokens (RFC 7515), checked with the public keys that an issuer shows (RFC 7517). Pure.
+//! Verifies JSON Web Signatures (RFC 7515) with the public keys in an issuer's JWKS (RFC 7517). Performs no
+//! I/O.
 
 use aws_lc_rs::signature::{self, EcdsaVerificationAlgorithm, RsaParameters, RsaPublicKeyComponents};
 use base64::Engine as _;
@@ -6,7 +7,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
 use serde::Deserialize;
 use serde_json::Value;
 
-/// A public key. Which fields there are depends on its kind.
+/// A public JSON Web Key. The fields that are present depend on the key type.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
 pub(super) struct PublicKey {
@@ -24,7 +25,8 @@ pub(super) struct PublicKey {
     y: String,
 }
 
-/// The keys of an issuer that sign. One that cannot be read here is no reason to do without the others.
+/// Parses the signing keys in a JWKS document. Keys that cannot be parsed are skipped, so that the others
+/// remain usable.
 pub(super) fn keys(text: &str) -> Result<Vec<PublicKey>, serde_json::Error> {
     #[derive(Deserialize)]
     struct Shown {
@@ -57,8 +59,8 @@ fn ecdsa(algorithm: &str) -> Option<(&'static str, &'static EcdsaVerificationAlg
 }
 
 impl PublicKey {
-    /// True if the key made this signature. The algorithm comes from the token, so it has to be one of this kind of key: nobody can sign
-    /// with what everybody knows.
+    /// True if `signature` is valid for this key. The algorithm comes from the untrusted token, so it must
+    /// match the key type. This prevents using the public key as an HMAC secret.
     pub(super) fn signed(&self, algorithm: &str, message: &[u8], signature: &[u8]) -> bool {
         let bytes = |text: &str| BASE64.decode(text).unwrap_or_default();
         if let Some(parameters) = rsa(algorithm) {
@@ -66,13 +68,13 @@ impl PublicKey {
             return self.kind == "RSA" && key.verify(parameters, message, signature).is_ok();
         }
         if let Some((curve, algorithm)) = ecdsa(algorithm) {
-            // A point as it is, not compressed (SEC 1, 2.3.3).
+            // An uncompressed curve point (SEC 1, section 2.3.3).
             let point = [vec![4], bytes(&self.x), bytes(&self.y)].concat();
             let key = signature::UnparsedPublicKey::new(algorithm, point);
             return self.kind == "EC" && self.curve == curve && key.verify(message, signature).is_ok();
         }
         let key = signature::UnparsedPublicKey::new(&signature::ED25519, bytes(&self.x));
-        // RFC 9864 gives EdDSA with this curve a name of its own.
+        // RFC 9864 defines `Ed25519` as the algorithm name for EdDSA with this curve.
         let is_edwards = matches!(algorithm, "EdDSA" | "Ed25519");
         is_edwards && self.kind == "OKP" && self.curve == "Ed25519" && key.verify(message, signature).is_ok()
     }

@@ -1,7 +1,7 @@
-//! Commands and their results.
+//! Commands of the transaction state machine, and their replies.
 //!
-//! New variants and fields are only ever appended, since their order is the stored format. Golden bytes in the tests of `metadata` check
-//! it.
+//! Variant and field order is part of the stored format, so new variants and fields may only be appended.
+//! Golden tests in `metadata` check the encoding.
 
 use serde::{Deserialize, Serialize};
 use wire::api_error::ApiError;
@@ -11,94 +11,103 @@ use wire::ids::{GroupId, ProducerId, TopicIdPartition};
 use super::owner::ProducerOwner;
 use crate::group::{CommitOffset, Committer, Refused};
 
-/// As whom a producer writes.
+/// The producer ID and epoch that a producer writes with.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Identity {
-    /// Its id.
+    /// The producer ID.
     pub id: ProducerId,
-    /// Raised to fence whoever wrote with this id before.
+    /// The producer epoch. It is incremented to fence earlier producers with the same ID.
     pub epoch: u16,
 }
 
-/// How a transaction ends.
+/// The outcome of a transaction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Outcome {
-    /// Readers see all of it.
+    /// All of the transaction's records become visible to consumers.
     Commit,
-    /// Readers see nothing of it.
+    /// None of the transaction's records become visible to consumers.
     Abort,
 }
 
-/// One change under a transactional id.
+/// A command that changes the state of one transactional ID.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TransactionCommand {
-    /// A producer begins. Whoever wrote under the transactional id before is fenced, and what it left open is aborted.
+    /// Initializes a producer. Fences the previous producer with this transactional ID and aborts its open
+    /// transaction.
     Begin {
-        /// Who it was until now, if it goes on after an error.
+        /// The producer's previous identity, if it resumes after an error.
         known: Option<Identity>,
-        /// What stays open for longer is aborted.
+        /// The transaction timeout. A transaction that stays open for longer is aborted.
         timeout_ms: u32,
-        /// Time agreed by the brokers. Unit: ms since 1970.
+        /// Cluster time, as Unix time in milliseconds.
         time_ms: i64,
-        /// A checksum of what a request writes that comes once under the id: if it was committed, that is the answer.
+        /// The checksum of an atomic request with an idempotency key. If the same request has already been
+        /// committed, the reply reports that instead.
         request: Option<u32>,
     },
-    /// Partitions belong to the transaction, which begins with the first ones.
+    /// Adds partitions to the transaction, and opens one if none is open.
     Join {
-        /// Who says so.
+        /// The producer that sent the request.
         by: Identity,
-        /// [`Transaction::ended`](super::Transaction::ended) as the proposer saw it: what comes late does not meet the next transaction.
+        /// The value of [`TransactionMetadata::last_ended`](super::TransactionMetadata::last_ended) that the
+        /// proposer saw. It keeps a delayed command from affecting the next transaction.
         after: u64,
-        /// The partitions.
+        /// The partitions to add.
         partitions: Vec<TopicIdPartition>,
-        /// Time agreed by the brokers. Unit: ms since 1970.
+        /// Cluster time, as Unix time in milliseconds.
         time_ms: i64,
     },
-    /// Offsets of a consumer group belong to the transaction.
+    /// Adds a consumer group's offsets to the open transaction.
     Hold {
-        /// Who says so.
+        /// The producer that sent the request.
         by: Identity,
-        /// [`Transaction::ended`](super::Transaction::ended) as the proposer saw it: what comes late does not meet the next transaction.
+        /// The value of [`TransactionMetadata::last_ended`](super::TransactionMetadata::last_ended) that the
+        /// proposer saw. It keeps a delayed command from affecting the next transaction.
         after: u64,
-        /// The group.
+        /// The consumer group.
         group: GroupId,
-        /// The member that read the records; `None` if the producer does not say: it is believed.
+        /// The member that read the records. If `None`, the producer named no member and membership is not
+        /// checked.
         member: Option<Committer>,
-        /// The member must own the partitions still when the transaction is committed.
+        /// True if the member must still own the partitions when the transaction commits.
         is_owner: bool,
-        /// The offsets; each is accepted or refused individually.
+        /// The offsets to add. Each is accepted or rejected individually.
         offsets: Vec<CommitOffset>,
-        /// Time agreed by the brokers. Unit: ms since 1970.
+        /// Cluster time, as Unix time in milliseconds.
         time_ms: i64,
     },
-    /// The transaction ends.
+    /// Commits or aborts the transaction.
     End {
-        /// Who says so.
+        /// The producer that sent the request.
         by: Identity,
-        /// [`Transaction::ended`](super::Transaction::ended) as the proposer saw it: what comes late does not meet the next transaction.
+        /// The value of [`TransactionMetadata::last_ended`](super::TransactionMetadata::last_ended) that the
+        /// proposer saw. It keeps a delayed command from affecting the next transaction.
         after: u64,
-        /// How.
+        /// Whether to commit or abort.
         outcome: Outcome,
-        /// The producer writes its next one with a higher epoch, which the answer has: what comes late cannot meet it.
+        /// True if the producer's next transaction uses a higher epoch, which the reply contains. Delayed
+        /// writes then cannot become part of it.
         renews: bool,
-        /// Time agreed by the brokers. Unit: ms since 1970.
+        /// Cluster time, as Unix time in milliseconds.
         time_ms: i64,
     },
-    /// A transaction has been open for too long: it is aborted, and its producer fenced.
+    /// Aborts a transaction that has exceeded its timeout, and fences its producer.
     TimeOut {
-        /// Its number.
+        /// The transaction number.
         number: u64,
-        /// Time agreed by the brokers. Unit: ms since 1970.
+        /// Cluster time, as Unix time in milliseconds.
         time_ms: i64,
     },
-    /// Like [`TransactionCommand::TimeOut`], but the producer can abort and continue with the next epoch (KIP-890). Since level 12.
+    /// Like [`TransactionCommand::TimeOut`], but the producer can abort and continue with the next epoch
+    /// (KIP-890). Requires feature level 12.
     Expire {
         /// The number of the transaction.
         number: u64,
         /// Cluster time, as Unix time in milliseconds.
         time_ms: i64,
     },
-    /// Like [`TransactionCommand::Begin`], but a new transactional id has an owner, and a full table evicts by owner. Since level 12.
+    /// Like [`TransactionCommand::InitProducer`], but a new transactional ID has an owner, and a full table
+    /// evicts by owner. Requires feature level 12.
     BeginAs {
         /// The user who sent the request; `None` for an anonymous client.
         owner: Option<ProducerOwner>,
@@ -114,7 +123,7 @@ pub enum TransactionCommand {
 }
 
 impl TransactionCommand {
-    /// Time agreed by the brokers. Unit: ms since 1970.
+    /// Returns the command's cluster time, as Unix time in milliseconds.
     pub(crate) fn time_ms(&self) -> i64 {
         match self {
             Self::Begin { time_ms, .. }
@@ -128,55 +137,56 @@ impl TransactionCommand {
     }
 }
 
-/// What a command did.
+/// The result of a successful [`TransactionCommand`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TransactionReply {
-    /// The producer writes as this one from now on.
+    /// The producer must write with this identity from now on.
     Begun(Identity),
-    /// The transaction before is ending: ask again when it has.
+    /// The previous transaction is still ending. Retry when it has completed.
     Wait,
-    /// The transaction has this number.
+    /// The partitions were added to the open transaction.
     Open {
-        /// Its number.
+        /// The transaction number.
         number: u64,
     },
-    /// All offsets belong to the transaction except these.
+    /// All offsets were added to the transaction except the rejected ones.
     Held {
-        /// In the order of the command.
+        /// The rejected offsets, in command order.
         refused: Vec<Refused>,
     },
-    /// The transaction ended so, now or before.
+    /// The transaction has ended with the requested outcome, through this command or an earlier one.
     Ended,
 }
 
-/// Why a command was refused. Nothing was changed. New variants are only ever appended.
+/// The reason why a transaction command was rejected. A rejected command changes nothing. New variants may
+/// only be appended.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum TransactionError {
-    /// Nobody began under the transactional id, or it was forgotten.
+    /// The transactional ID was never initialized, or has been evicted.
     #[error("no producer has been initialized with this transactional ID")]
     Unknown,
-    /// Another producer began under the transactional id, or the transaction took too long.
+    /// Another producer was initialized with the transactional ID, or the transaction timed out.
     #[error(
         "producer is fenced: another producer has taken over the transactional ID, or the transaction \
          timed out"
     )]
     Fenced,
-    /// No transaction is open that could go on, or end in this way.
+    /// There is no open transaction that the command could apply to.
     #[error("no transaction is open")]
     NotOpen,
-    /// A transaction has too many partitions.
+    /// The transaction would exceed the partition limit.
     #[error("a transaction can include at most {most} partitions")]
     TooManyPartitions {
-        /// How many there may be.
+        /// The maximum number of partitions.
         most: u32,
     },
-    /// A transaction holds too many offsets.
+    /// The transaction's pending offsets would exceed the size limit.
     #[error("the offsets in a transaction are limited to {most} bytes")]
     TooManyOffsets {
-        /// How many there may be.
+        /// The maximum size, in bytes.
         most: u32,
     },
-    /// Another request wrote under the id that is meant for one.
+    /// The idempotency key has already been used by a request with different records.
     #[error("the idempotency key was used for other records")]
     OtherRequest,
 }

@@ -1,20 +1,23 @@
-//! Transactions of producers as a pure state machine: who may write under a transactional id, what belongs to the transaction that is
-//! open, and how it ends.
+//! Producer transactions as a pure state machine. It tracks which producer may write under each transactional
+//! ID, the partitions and offsets of the open transaction, and the transaction's outcome.
 //!
 //! ```text
-//!            Join, Hold                 End, TimeOut, Begin
+//!        AddPartitions, AddOffsets      End, TimeOut, InitProducer
 //!  Idle ───────────────────► Open ─────────────────────────► Ending
 //!   ▲                                                          │
-//!   └── every partition of it has written down how it ended ◄──┘
+//!   └──── all partitions have written transaction markers ◄────┘
 //! ```
 //!
-//! Each transaction has a number that no other ever gets. Whatever comes late names an old one, and does nothing.
+//! Each transaction has a unique number that is never reused. A delayed command refers to an old number and
+//! has no effect.
 //!
-//! **Invariant:** of a number, one end is decided. Offsets that belong to it are committed with that decision, or never.
+//! **Invariant:** each transaction gets exactly one outcome. Its offsets are committed together with that
+//! decision, or not at all.
 //!
-//! **Invariant:** after [`TransactionCommand::Begin`] nobody writes who began before.
+//! **Invariant:** [`TransactionCommand::InitProducer`] fences every earlier producer with the same
+//! transactional ID.
 //!
-//! **Invariant** (I8): no clock, no randomness, no I/O. A refused command changes nothing.
+//! **Invariant** (I8): no clock, no randomness, no I/O. A rejected command changes nothing.
 
 mod command;
 mod eviction;
@@ -27,14 +30,14 @@ pub use one::{Held, HeldOffsets, State, Transaction};
 pub use owner::{ProducerOwner, tag_producer_id, untag_producer_id};
 pub use registry::Transactions;
 
-/// Ids that begin so are the brokers' own, one for each request that is written all or none.
+/// The prefix of internal transactional IDs. Brokers create one such ID for each atomic produce request.
 pub const ONCE: char = '\u{1}';
-/// Transactional ids of producers that are kept, and as many of requests; above it idle ones are evicted. Every broker has them in
-/// memory.
+/// Maximum number of transactional IDs, counted separately for producers and for atomic requests. Above the
+/// limit, idle IDs are evicted. Every broker keeps all of them in memory.
 pub const IDS_MAX: usize = 100_000;
-/// Partitions of one transaction.
+/// Maximum number of partitions in one transaction.
 pub const PARTITIONS_MAX: usize = 100_000;
-/// Bytes of the offsets that one transaction may hold.
+/// Maximum total size of the pending offsets in one transaction, in bytes.
 pub const HELD_BYTES_MAX: usize = 4 << 20;
-/// Longest time-out of a transaction: sinks that write at checkpoints ask for that much. Unit: ms.
+/// Maximum transaction timeout, in milliseconds. Sinks that commit at checkpoints request timeouts this long.
 pub const TIMEOUT_MAX_MS: u32 = 3_600_000;

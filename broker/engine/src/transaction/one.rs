@@ -1,4 +1,4 @@
-//! What is known under one transactional id, and the rules for it.
+//! The state of one transactional ID, and its transitions.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,73 +10,80 @@ use super::owner::{ProducerOwner, tag_producer_id};
 use super::{HELD_BYTES_MAX, PARTITIONS_MAX, TIMEOUT_MAX_MS};
 use crate::group::{CommitOffset, Committed, Committer, Refused};
 
-/// The last epoch that is given out: those of the format are signed, and the highest one means something else to clients.
+/// The highest producer epoch that is issued. Epochs are signed 16-bit values in the record format, and
+/// `i16::MAX` has a special meaning to clients.
 const EPOCH_LAST: u16 = i16::MAX.cast_unsigned() - 1;
 
-/// Offsets of a consumer group that belong to a transaction. Field order is part of the stored format.
+/// One consumer group's offsets that will be committed with a transaction. Field order is part of the stored
+/// format.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Held {
-    /// Who must own the partitions still when the transaction is committed; `None` if the next owner waits for its end.
+    /// The member that must still own the partitions when the transaction commits. If `None`, a new owner
+    /// waits for the transaction to end instead.
     pub owner: Option<Committer>,
-    /// The offsets.
+    /// The offsets to commit, by partition.
     pub offsets: BTreeMap<TopicIdPartition, Committed>,
 }
 
-/// Offsets of consumer groups that belong to a transaction.
+/// A transaction's pending offsets, by consumer group.
 pub type HeldOffsets = BTreeMap<GroupId, Held>;
 
-/// What is known under a transactional id. Field order is part of the stored format.
+/// The state of one transactional ID. Field order is part of the stored format.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Transaction {
-    /// Who may write.
+    /// The only producer identity that may currently write.
     pub producer: Identity,
-    /// Who the same producer was before its last new epoch; it may ask once more how it got that. `None` if somebody else began.
+    /// The same producer's identity before its last epoch bump, so that it can retry the request that caused
+    /// the bump. `None` if a different producer was initialized.
     pub before: Option<Identity>,
-    /// What stays open for longer is aborted.
+    /// The transaction timeout. A transaction that stays open for longer is aborted.
     pub timeout_ms: u32,
-    /// When something changed last. Unit: ms since 1970.
+    /// The time of the last change, as Unix time in milliseconds.
     pub changed_ms: i64,
-    /// Number of the last transaction of which the end is decided; 0 = there was none.
+    /// The number of the last transaction whose outcome was decided, or 0 if there is none.
     pub ended: u64,
-    /// How a producer's last transaction ended, which may have been an empty one; `None` since somebody began.
+    /// The outcome of the producer's last transaction, which may have been empty. Reset to `None` when a
+    /// producer is initialized.
     pub last: Option<Outcome>,
-    /// How far its transaction is.
+    /// The state of the current transaction.
     pub state: State,
-    /// Checksum of the only request that may write under this id; `None` for a producer's.
+    /// For an internal ID, the checksum of the only request that may write under it. `None` for a producer's
+    /// transactional ID.
     pub request: Option<u32>,
 }
 
-/// How far a transaction is. Field order is part of the stored format.
+/// The state of a transaction. Field order is part of the stored format.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum State {
-    /// None is open.
+    /// No transaction is in progress.
     Idle,
-    /// Records and offsets may join.
+    /// The transaction is open and accepts records and offsets.
     Open {
-        /// Its number.
+        /// The transaction number.
         number: u64,
-        /// When it began. Unit: ms since 1970.
+        /// When the transaction was opened, as Unix time in milliseconds.
         began_ms: i64,
-        /// The partitions that it writes to.
+        /// The partitions that the transaction writes to.
         partitions: BTreeSet<TopicIdPartition>,
-        /// What it commits for consumer groups.
+        /// The consumer group offsets to commit with the transaction.
         offsets: HeldOffsets,
     },
-    /// How it ends is decided.
+    /// The outcome is decided, and transaction markers are being written.
     Ending {
-        /// Its number.
+        /// The transaction number.
         number: u64,
-        /// How it ends.
+        /// Whether the transaction commits or aborts.
         outcome: Outcome,
-        /// Its producer, as partitions note it: whoever wrote with an older epoch is fenced there.
+        /// The producer identity to write in the markers. The partitions then fence producers with an older
+        /// epoch.
         producer: Identity,
-        /// The partitions that have not written it down yet.
+        /// The partitions that have not written their marker yet.
         partitions: BTreeSet<TopicIdPartition>,
     },
 }
 
 impl State {
-    /// The number of a transaction that is not over.
+    /// Returns the transaction number, unless the state is idle.
     #[must_use]
     pub fn number(&self) -> Option<u64> {
         match self {
@@ -85,13 +92,14 @@ impl State {
         }
     }
 
-    /// When the open transaction began. Unit: ms since 1970.
+    /// Returns when the open transaction began, as Unix time in milliseconds.
     #[must_use]
     pub fn began_ms(&self) -> Option<i64> {
         if let Self::Open { began_ms, .. } = self { Some(*began_ms) } else { None }
     }
 
-    /// The partitions of a transaction that is open, or those that have not written down yet how it ended.
+    /// Returns the partitions of an open transaction or, for an ending one, those that have not written their
+    /// marker yet.
     pub fn partitions(&self) -> impl Iterator<Item = &TopicIdPartition> {
         let partitions = match self {
             Self::Idle => None,
@@ -102,7 +110,8 @@ impl State {
 }
 
 impl Transaction {
-    /// A new one. `next` is the next number that nobody has.
+    /// Creates the state for a new transactional ID. `counter` holds the next unused number, from which the
+    /// producer ID is allocated.
     pub(super) fn new(
         (timeout_ms, request): (u32, Option<u32>),
         owner: Option<ProducerOwner>,
@@ -121,19 +130,20 @@ impl Transaction {
         }
     }
 
-    /// Partitions and offsets that belong to it.
+    /// Returns a relative estimate of the stored size, based on the number of partitions and pending offsets.
     pub(crate) fn weight(&self) -> usize {
         match &self.state {
             State::Idle => 0,
             State::Open { partitions, offsets, .. } => {
-                // The text beside an offset may be as long as some hundred partitions.
+                // An offset with its metadata string can be as large as a few hundred partition entries.
                 partitions.len() + offsets.values().map(|held| held.offsets.len()).sum::<usize>() * 200
             }
             State::Ending { partitions, .. } => partitions.len(),
         }
     }
 
-    /// What is to be committed for members that must own their partitions still, if this command commits the transaction.
+    /// If `command` commits the open transaction, returns the pending offsets whose member must still own
+    /// their partitions. Otherwise returns an empty list.
     pub(crate) fn owners(
         &self,
         command: &TransactionCommand,
@@ -154,7 +164,8 @@ impl Transaction {
         owned.map(|(group, owner, held)| (group, owner, held.offsets.iter().map(commit).collect())).collect()
     }
 
-    /// Applies a command. Returns the offsets that are committed with it. `refused`: those of the command that do not count.
+    /// Applies a command, and returns the reply and the offsets that the command commits. `rejected` lists
+    /// the command's offsets that failed validation and must be skipped.
     pub(super) fn apply(
         &mut self,
         command: &TransactionCommand,
@@ -185,19 +196,20 @@ impl Transaction {
                 let is_open = matches!(self.state, State::Open { .. });
                 let has_ended_so = self.last == Some(*outcome);
                 match (*by == self.producer, is_open) {
-                    // Its answer was lost.
+                    // A retry after the response was lost.
                     (false, false) if *renews && has_ended_so && self.before == Some(*by) => {}
                     (false, _) => return Err(TransactionError::Fenced),
                     (true, true) if *after == self.ended && *renews => {
                         committed = self.renew(*outcome, Some(*by), next);
                     }
                     (true, true) if *after == self.ended => committed = self.end(*outcome),
-                    // The producer does not know whether it wrote anything.
+                    // The producer aborts without knowing whether it wrote anything.
                     (true, false) if *renews && *outcome == Outcome::Abort => {
                         (self.before, self.last) = (Some(*by), Some(*outcome));
                         self.raise(next);
                     }
-                    // It did end so: the answer was lost, or this command came late, and another transaction is open by now.
+                    // The transaction already ended with this outcome. Either the response was lost, or the
+                    // command was delayed and another transaction is now open.
                     _ if has_ended_so && !*renews => {}
                     _ => return Err(TransactionError::NotOpen),
                 }
@@ -216,7 +228,7 @@ impl Transaction {
         Ok((reply, committed))
     }
 
-    /// A partition has written down how the transaction ended.
+    /// Records that a partition has written its transaction marker.
     pub(super) fn mark(&mut self, at: &TopicIdPartition) {
         if let State::Ending { partitions, .. } = &mut self.state {
             partitions.remove(at);
@@ -230,7 +242,7 @@ impl Transaction {
         self.last == Some(Outcome::Commit) && !matches!(self.state, State::Open { .. })
     }
 
-    /// True if another request has written under this id, or is about to.
+    /// Returns true if a different request has written, or is about to write, under this ID.
     fn is_taken_from(&self, request: u32) -> bool {
         self.request != Some(request) && (self.is_committed() || matches!(self.state, State::Open { .. }))
     }
@@ -249,7 +261,8 @@ impl Transaction {
         match self.state {
             State::Ending { .. } => return Ok(TransactionReply::Wait),
             State::Open { .. } => {
-                // Fenced twice, here and when it asks again: the old producer could else learn its successor's epoch by repeating its end.
+                // The epoch is bumped twice, here and on the retry. Otherwise the old producer could learn
+                // its successor's epoch by repeating its end request.
                 self.fence(known, next);
                 return Ok(TransactionReply::Wait);
             }
@@ -324,7 +337,8 @@ impl Transaction {
         Ok(TransactionReply::Held { refused: refused.to_vec() })
     }
 
-    /// Refuses others than the present producer, and what was meant for a transaction that has ended.
+    /// Rejects commands from any producer but the current one, and commands for a transaction that has
+    /// already ended.
     fn check(&self, by: Identity, after: u64) -> Result<(), TransactionError> {
         match (by == self.producer, after == self.ended) {
             (false, _) => Err(TransactionError::Fenced),
@@ -333,7 +347,7 @@ impl Transaction {
         }
     }
 
-    /// Ends an open transaction. Returns what it commits.
+    /// Ends the open transaction. Returns the offsets to commit, which are empty on abort.
     fn end(&mut self, outcome: Outcome) -> HeldOffsets {
         let ended = std::mem::replace(&mut self.state, State::Idle);
         let State::Open { number, partitions, offsets, .. } = ended else { return HeldOffsets::new() };
@@ -345,12 +359,13 @@ impl Transaction {
         if outcome == Outcome::Commit { offsets } else { HeldOffsets::new() }
     }
 
-    /// Aborts what is open, and lets its producer write no more.
+    /// Aborts the open transaction and fences its producer.
     fn fence(&mut self, known: Option<Identity>, next: &mut u64) {
         self.renew(Outcome::Abort, known, next);
     }
 
-    /// Ends what is open, and whoever wrote in it writes nothing more as the same. Returns what it commits.
+    /// Ends the open transaction and bumps the producer epoch, so that no more writes with the old epoch are
+    /// accepted. Returns the offsets to commit.
     fn renew(&mut self, outcome: Outcome, before: Option<Identity>, next: &mut u64) -> HeldOffsets {
         let committed = self.end(outcome);
         if let State::Ending { producer, .. } = &mut self.state {
@@ -374,7 +389,8 @@ fn new_identity(owner: Option<ProducerOwner>, next: &mut u64) -> Identity {
     Identity { id: tag_producer_id(ProducerId(take(next)), owner), epoch: 0 }
 }
 
-/// Numbers of producers and of transactions come from one counter: neither is ever given twice.
+/// Allocates the next number. Producer IDs and transaction numbers share one counter, so neither is ever
+/// reused.
 fn take(next: &mut u64) -> u64 {
     let taken = *next;
     *next += 1;

@@ -1,4 +1,5 @@
-//! All transactional ids of a cluster. Older states share what has not changed since.
+//! The registry of all transactional IDs in a cluster. It is copy-on-write: clones share every part that has
+//! not changed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -12,35 +13,35 @@ use super::spread::Spread;
 use super::{IDS_MAX, ONCE};
 use crate::group::Refused;
 
-/// What is known under all transactional ids.
+/// The state of all transactional IDs, with indexes for lookups.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Transactions {
     ids: Spread<String, Arc<Transaction>>,
-    /// Under which id a producer writes.
+    /// The transactional ID of each producer ID.
     producers: Spread<u64, String>,
-    /// How many ids there are of producers, and of single requests.
+    /// The number of producer transactional IDs (index 0) and of internal IDs for atomic requests (index 1).
     counts: [usize; 2],
-    /// Ids of open transactions, by their numbers.
+    /// The transactional IDs of open transactions, by transaction number.
     open: Arc<BTreeMap<u64, String>>,
-    /// Ids of transactions that some partitions have not written down yet, by their numbers.
+    /// The transactional IDs of transactions whose markers are still being written, by transaction number.
     ending: Arc<BTreeMap<u64, String>>,
-    /// Numbers of open transactions that commit offsets of a group.
+    /// The group and transaction number for each open transaction that has pending offsets for that group.
     holding: Arc<BTreeSet<(GroupId, u64)>>,
 }
 
 impl Transactions {
-    /// What is known under an id.
+    /// Looks up the state of a transactional ID.
     #[must_use]
     pub fn get(&self, id: &str) -> Option<&Arc<Transaction>> {
         self.ids.get(&id.to_owned())
     }
 
-    /// All ids.
+    /// Iterates over all transactional IDs and their state.
     pub fn iter(&self) -> impl Iterator<Item = (&String, &Arc<Transaction>)> {
         self.ids.iter()
     }
 
-    /// True if nothing was ever written in a transaction.
+    /// Returns true if there are no transactional IDs.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.counts == [0; 2]
@@ -51,18 +52,18 @@ impl Transactions {
         self.open.values().filter_map(|id| Some((id, self.get(id)?)))
     }
 
-    /// Transactions that some partitions have not written down yet, oldest first.
+    /// Returns the transactions whose markers are still being written, oldest first.
     pub fn ending(&self) -> impl Iterator<Item = (&String, &Arc<Transaction>)> {
         self.ending.values().filter_map(|id| Some((id, self.get(id)?)))
     }
 
-    /// True if a transaction of this number is not over.
+    /// Returns true if the transaction with this number is open or ending.
     #[must_use]
     pub fn is_under_way(&self, number: u64) -> bool {
         self.open.contains_key(&number) || self.ending.contains_key(&number)
     }
 
-    /// True if no transaction began to end since an earlier state.
+    /// Returns true if the set of ending transactions is unchanged since the earlier state `before`.
     #[must_use]
     pub fn is_ending_as(&self, before: &Self) -> bool {
         Arc::ptr_eq(&self.ending, &before.ending)
@@ -74,7 +75,7 @@ impl Transactions {
         self.producers.get(&producer.0)
     }
 
-    /// The number of a producer's open transaction, if a partition belongs to it.
+    /// Returns the number of the producer's open transaction, if that transaction includes the partition.
     ///
     /// # Errors
     /// [`TransactionError::Unknown`], [`TransactionError::Fenced`], [`TransactionError::NotOpen`].
@@ -88,7 +89,8 @@ impl Transactions {
         }
     }
 
-    /// True if an open transaction has an offset of the group for this partition: which one counts is not decided yet.
+    /// Returns true if an open transaction has a pending offset for this group and partition, so that the
+    /// committed offset is not stable yet.
     #[must_use]
     pub fn holds(&self, group: &GroupId, at: &TopicIdPartition) -> bool {
         self.pending_offsets(group).any(|held| held.offsets.contains_key(at))
@@ -112,11 +114,12 @@ impl Transactions {
         numbers.filter_map(|(_, number)| self.open.get(number))
     }
 
-    /// Applies a command. Returns the offsets that are committed with it. `refused`: offsets of the command that do not count; `next`: the
-    /// next number that nobody has.
+    /// Applies a command, and returns the reply and the offsets that the command commits. `rejected` lists
+    /// the command's offsets that failed validation and must be skipped. `next_number` is the next unused
+    /// number for producer IDs and transactions.
     ///
     /// # Errors
-    /// Why it was refused; nothing is changed then.
+    /// Returns the reason if the command is rejected. The state is then unchanged.
     pub fn apply(
         &mut self,
         id: &str,
@@ -145,7 +148,8 @@ impl Transactions {
         Ok(applied)
     }
 
-    /// Partitions have written down how transactions of these numbers ended.
+    /// Records that partitions have written their markers. Each element is a transaction number and a
+    /// partition.
     pub fn mark(&mut self, marked: &[(u64, TopicIdPartition)]) {
         for (number, at) in marked {
             let Some(id) = self.ending.get(number).cloned() else { continue };
@@ -153,7 +157,7 @@ impl Transactions {
         }
     }
 
-    /// Nobody will write anything down for a topic whose data is gone.
+    /// Removes a purged topic's partitions from all transactions, because they will never write a marker.
     pub fn topic_purged(&mut self, topic: TopicId) {
         let concerned = self.open.values().chain(self.ending.values()).cloned().collect::<Vec<String>>();
         for id in concerned {
@@ -175,8 +179,8 @@ impl Transactions {
         }
     }
 
-    /// Somebody committed these offsets of a group meanwhile, or removed them: that counts, and not what is held. All of the group if none
-    /// is named.
+    /// Discards a group's pending offsets for these partitions, or for all partitions if the list is empty.
+    /// Called when the offsets were committed or deleted outside the transaction, which takes precedence.
     pub fn give_up(&mut self, group: &GroupId, partitions: &[TopicIdPartition]) {
         for id in self.holding(group).cloned().collect::<Vec<String>>() {
             self.change(&id, |one| {
@@ -190,7 +194,8 @@ impl Transactions {
         }
     }
 
-    /// Adds what was read back from storage, or takes over what changed.
+    /// Inserts or replaces the state of a transactional ID and updates the indexes. Also used when loading
+    /// from storage.
     pub fn put(&mut self, id: &str, one: Transaction) {
         if let Some(before) = self.get(id).cloned() {
             self.leave_out(&before, &one);
@@ -221,7 +226,7 @@ impl Transactions {
         self.ids.insert(id.to_owned(), Arc::new(one));
     }
 
-    /// Takes a state out of the places where its successor does not stand.
+    /// Removes the index entries of `before` that no longer apply to `after`.
     fn leave_out(&mut self, before: &Transaction, after: &Transaction) {
         match &before.state {
             State::Idle => {}
@@ -257,8 +262,8 @@ impl Transactions {
         }
     }
 
-    /// Makes room for some more ids of a kind at once, so that this is seldom needed. Those of producers and of requests leave each other
-    /// alone.
+    /// Evicts idle IDs if the limit is exceeded. It evicts a batch at a time, so that this is rarely needed.
+    /// Producer and internal IDs are limited separately and never evict each other.
     fn forget_unused(&mut self, once: bool, begin: &TransactionCommand) {
         if self.counts[usize::from(once)] <= IDS_MAX {
             return;
@@ -267,7 +272,7 @@ impl Transactions {
         let victims: Vec<String> = if let TransactionCommand::BeginAs { time_ms, .. } = begin {
             select_victims(entries, IDS_MAX / 16, *time_ms)
         } else {
-            // Brokers at level 11 evict the least recently used ids of all users.
+            // Brokers at feature level 11 evict the least recently used IDs across all users.
             let idle = entries.filter(|(_, one)| one.state == State::Idle);
             let mut idle: Vec<_> = idle.map(|(id, one)| (one.changed_ms, id)).collect();
             idle.sort_unstable();
@@ -288,7 +293,7 @@ fn insert(index: &mut Arc<BTreeMap<u64, String>>, number: u64, id: &str) {
     }
 }
 
-/// True for the id of a single request.
+/// Returns true for the internal ID of an atomic request.
 fn is_once(id: &str) -> bool {
     id.starts_with(ONCE)
 }

@@ -1,12 +1,12 @@
-//! A map in parts that older states share: a change copies one of them.
+//! A sharded copy-on-write map. Clones share their shards, and a change copies only one shard.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Number of parts.
+/// Number of shards.
 const PARTS: u32 = 256;
 
-/// What decides in which part a key stands; the same on every broker.
+/// A key whose hash selects its shard. The hash is the same on every broker.
 pub(super) trait Spreads: Ord + Clone {
     fn spread(&self) -> u32;
 }
@@ -25,7 +25,7 @@ impl Spreads for u64 {
 
 type Parts<K, V> = BTreeMap<u32, Arc<BTreeMap<K, V>>>;
 
-/// A map with very many keys, of which few change at a time.
+/// A copy-on-write map for very many keys, of which only a few change at a time.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Spread<K, V>(Arc<Parts<K, V>>);
 
@@ -44,7 +44,7 @@ impl<K: Spreads, V: Clone> Spread<K, V> {
         self.0.values().flat_map(|part| part.iter())
     }
 
-    /// Returns what was there before.
+    /// Inserts a value and returns the previous one.
     pub(super) fn insert(&mut self, key: K, value: V) -> Option<V> {
         let part = Arc::make_mut(&mut self.0).entry(key.spread() % PARTS).or_default();
         Arc::make_mut(part).insert(key, value)

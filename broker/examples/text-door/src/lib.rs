@@ -1,14 +1,15 @@
-//! An example of a door: lines of text, for people with `nc`. It is no part of the shipped broker.
+//! An example protocol frontend: a line-based text protocol that can be used with `nc`. It is not part of the
+//! released broker.
 //!
 //! ```text
 //! PUT orders customer-7 two coffees   →  OK 3 0                        (partition, offset)
 //! GET orders 3 0                      →  RECORD 0 customer-7 two coffees, or NOTHING
-//! TOPICS                              →  TOPIC orders 6 for each one, then END
-//! anything else                       →  ERROR and what is wrong
+//! TOPICS                              →  TOPIC orders 6 for each topic, then END
+//! anything else                       →  ERROR and an error message
 //! ```
 //!
-//! A door decides nothing: it turns bytes into requests of [`Api`], and answers into bytes. A broker has it once its list of
-//! doors has the line `text_door::door(address)`.
+//! A frontend contains no broker logic: it decodes bytes into [`Api`] requests and encodes the responses. To
+//! enable this one, add `text_frontend::frontend(address)` to the broker's list of frontends.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -30,20 +31,20 @@ use wire::ids::{Offset, PartitionIndex};
 use wire::limits::INFLATED_BYTES_MAX;
 use wire::record::decode_records;
 
-/// Bytes of one line.
+/// Maximum length of a request line, in bytes.
 const LINE_MAX: usize = 64 << 10;
-/// A client that does not end its next line within this is cut off.
+/// A client that does not complete its next line within this time is disconnected.
 const LINE_WITHIN: Duration = Duration::from_secs(5 * 60);
-/// A client that does not take its answer within this is cut off.
+/// A client that does not read its response within this time is disconnected.
 const TAKEN_WITHIN: Duration = Duration::from_secs(30);
-/// How long the broker may work on one line.
+/// Time limit for handling one request.
 const ANSWER_WITHIN: Duration = Duration::from_secs(10);
-/// Bytes of batches that are read to find one record; the first batch comes whole.
+/// Fetch size for reading one record. One byte is enough, because the first batch is always returned in full.
 const FETCH_BYTES: usize = 1;
 
 const USAGE: &str = "commands are: PUT topic key value, GET topic partition offset, TOPICS";
 
-/// The door, to listen on this address.
+/// Creates the text frontend, which will listen on `address`.
 pub fn door(address: SocketAddr) -> Door {
     Door::new("text", address, |api, _| Ok(Arc::new(TextDoor(api.clone()))))
 }
@@ -60,7 +61,7 @@ impl Serve for TextDoor {
     }
 }
 
-/// Answers line by line until the client leaves or the broker stops.
+/// Handles one request per line until the client disconnects or the broker shuts down.
 async fn talk(api: Api, client: Client) {
     let stop = client.tasks.token();
     let mut stream = BufReader::new(client.stream);
@@ -84,7 +85,8 @@ async fn talk(api: Api, client: Client) {
     }
 }
 
-/// The next line with its end; `None` once the client has left. Of a line that is too long, the rest is dropped.
+/// Reads the next line, including its terminator. Returns `None` once the client has disconnected. An
+/// overlong line is truncated.
 async fn next_line(stream: &mut BufReader<BoxStream>) -> std::io::Result<Option<Vec<u8>>> {
     let mut line = Vec::new();
     loop {
@@ -94,7 +96,7 @@ async fn next_line(stream: &mut BufReader<BoxStream>) -> std::io::Result<Option<
         }
         let end = read.iter().position(|byte| *byte == b'\n');
         let taken = end.map_or(read.len(), |at| at + 1);
-        // One byte too many is kept, by which the line is known to be too long.
+        // Keep one byte more than the limit, so that the caller can detect an overlong line.
         let room = (LINE_MAX + 1).saturating_sub(line.len());
         line.extend(read.iter().take(taken.min(room)));
         stream.consume(taken);
@@ -183,7 +185,8 @@ fn topics(api: &Api, context: &RequestContext) -> Result<String, ApiError> {
     Ok(lines.collect::<Result<String, ApiError>>()? + "END\n")
 }
 
-/// Bytes as a part of a line.
+/// Converts bytes to text that is safe inside a response line, replacing control characters and invalid
+/// UTF-8.
 fn shown(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).replace(char::is_control, "\u{fffd}")
 }

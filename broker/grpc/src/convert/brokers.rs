@@ -1,4 +1,4 @@
-//! Brokers and the cluster.
+//! Protobuf conversions for brokers and cluster status.
 
 use api::{
     BrokerDescription, BrokerInspection, BrokerPartitions, BrokerState, ClusterMap, ClusterRecovery,

@@ -1,4 +1,5 @@
-//! Fetch: what is read, as batches or as plain records.
+//! Protobuf conversions for fetch requests and responses. Data is returned as record batches or as decoded
+//! records.
 
 use api::{FetchItem, Fetched, FetchedItem};
 use bytes::Bytes;
@@ -11,12 +12,12 @@ use wire::record::{BatchHeader, OwnedRecord, decode_records, dense};
 
 use super::bounded;
 
-/// Most bytes before a record in an answer: the number of its field, and its length.
+/// Maximum protobuf overhead per record in a response: the field tag and the length prefix.
 pub(crate) const FRAME_BYTES: usize = 6;
-/// What a fetched partition gets when the client asked for no bound.
+/// Per-partition fetch size if the client sets no limit.
 const PARTITION_BYTES_DEFAULT: usize = 1 << 20;
 
-/// The partitions of a fetch, checked for shape.
+/// Validates and converts the partitions of a fetch request.
 pub(crate) fn items(partitions: Vec<pb::PartitionFetch>) -> Result<Vec<FetchItem>, ApiError> {
     bounded(partitions.len())?;
     let items = partitions.into_iter().map(|item| FetchItem {
@@ -32,7 +33,7 @@ pub(crate) fn items(partitions: Vec<pb::PartitionFetch>) -> Result<Vec<FetchItem
     Ok(items.collect())
 }
 
-/// Bytes that an answer still has for records.
+/// The number of bytes that remain for records in a response.
 pub(crate) struct Room {
     left: usize,
     is_whole: bool,
@@ -43,7 +44,8 @@ impl Room {
         Self { left, is_whole: true }
     }
 
-    /// Takes room for a record if there is enough. The first one of an answer always fits, or a large one could never be read.
+    /// Reserves space for a record if enough remains. The first record of a response always fits; otherwise
+    /// an oversized record could never be read.
     pub(crate) fn take(&mut self, bytes: usize) -> bool {
         let fits = bytes <= self.left || self.is_whole;
         if fits {
@@ -54,8 +56,9 @@ impl Room {
     }
 }
 
-/// What was read from one partition, from `offset` on; as records if `plain`, for as long as there is room for them. Without `gaps`, in
-/// batches that lack no record. Says where to read on, too.
+/// Converts the data fetched from one partition, starting at `offset`. With `plain`, returns decoded records
+/// for as long as they fit in `budget`. Otherwise returns batches, which are rewritten to have no offset gaps
+/// unless `gaps` is set. The result includes the next offset to fetch.
 pub(crate) fn fetched(
     item: FetchedItem,
     offset: Offset,
@@ -93,7 +96,7 @@ pub(crate) fn fetched(
             .map(dense)
             .collect::<Result<Vec<_>, _>>()
             .map(|batches| {
-                // Without their gaps, batches may be larger than they are stored.
+                // Batches that were rewritten without gaps can be larger than the stored ones.
                 let wanted = batches.concat().into_iter().filter(|batch| next_offset(batch) > offset);
                 let (mut batches, mut left) = (Vec::new(), None);
                 for batch in wanted {
@@ -123,7 +126,7 @@ fn next_offset(batch: &Bytes) -> Offset {
     BatchHeader::parse(batch).map_or(Offset(0), |header| header.next_offset())
 }
 
-/// Records for as long as there is room, and the first one that is left.
+/// Decodes records until `budget` is exhausted. Also returns the offset of the first record that did not fit.
 fn plain_records(
     fetched: &Fetched,
     offset: Offset,
@@ -146,7 +149,7 @@ fn plain_records(
     Ok((records, None))
 }
 
-/// A record as it is read back.
+/// Converts a stored record to its protobuf form.
 pub(crate) fn record_out(record: OwnedRecord) -> pb::StoredRecord {
     let plain = pb::Record {
         key: record.key,

@@ -1,4 +1,4 @@
-//! Consumer groups as operators see and move them.
+//! Protobuf conversions for consumer group administration: listing, describing and resetting offsets.
 
 use api::{
     GroupDescription, GroupDescriptions, GroupMember, GroupPartition, GroupSummary, NamedGroup, ResetOffset,
@@ -49,7 +49,7 @@ pub(crate) fn moved(offsets: Vec<ResetOffset>) -> pb::ResetOffsetsResponse {
     pb::ResetOffsetsResponse { partitions: offsets.into_iter().map(one).collect() }
 }
 
-/// A group in short.
+/// Converts a group summary to its protobuf form.
 pub(crate) fn summary(group: GroupSummary) -> pb::GroupSummary {
     pb::GroupSummary {
         assignor: group.assignor_name().to_owned(),

@@ -1,4 +1,4 @@
-//! Between the messages about jobs and the types of `api`.
+//! Protobuf conversions for reassignment jobs.
 
 use wire::api_error::ApiError;
 use wire::ids::{BrokerId, PartitionIndex, TopicPartition};

@@ -1,4 +1,4 @@
-//! Members of consumer groups, and what they commit.
+//! Protobuf conversions for consumer group membership and offset commits.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use wire::pb;
 
 use super::{given, place, places, references};
 
-/// A member that wants to be one; its client id is in the request's context.
+/// Converts a join request. The member's client ID is passed in the request context.
 pub(crate) fn join(request: pb::JoinGroupRequest) -> JoinGroupRequest {
     JoinGroupRequest {
         group: request.group_id,

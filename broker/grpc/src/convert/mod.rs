@@ -1,4 +1,4 @@
-//! Between the messages of `altair.v1` and the types of `api`, by resource.
+//! Conversions between `altair.v1` protobuf messages and `api` types, with one module per resource.
 
 pub(crate) mod brokers;
 pub(crate) mod fetch;
@@ -19,14 +19,14 @@ use wire::error_code::ErrorCode;
 use wire::ids::{BrokerId, PartitionIndex, TopicPartition};
 use wire::pb;
 
-/// Partitions that one request may name; the message limit alone would let through millions.
+/// Maximum number of partitions in one request. The message size limit alone would allow millions.
 const ITEMS_MAX: usize = 10_000;
 
 pub(crate) fn invalid(message: impl Into<String>) -> ApiError {
     ApiError::new(ErrorCode::InvalidRequest, message)
 }
 
-/// At most [`ITEMS_MAX`] and at least one.
+/// Checks that a request has at least one and at most [`MAX_PARTITIONS_PER_REQUEST`] partitions.
 fn bounded(count: usize) -> Result<(), ApiError> {
     if count == 0 {
         return Err(invalid("the request contains no partitions"));
@@ -39,7 +39,7 @@ fn bounded(count: usize) -> Result<(), ApiError> {
     Ok(())
 }
 
-/// A text that is empty where there is none.
+/// Converts an empty string, which protobuf uses for an unset field, to `None`.
 pub(crate) fn given(text: String) -> Option<String> {
     (!text.is_empty()).then_some(text)
 }
@@ -57,7 +57,7 @@ fn references(partitions: Vec<TopicPartition>) -> Vec<pb::PartitionRef> {
     partitions.into_iter().map(reference).collect()
 }
 
-/// How old the broker's answers about the cluster are, if they are.
+/// Returns how long this broker's cluster metadata has been stale, or `None` if it is current.
 pub(crate) fn stale_ms(api: &Api) -> Option<u64> {
     api.stale_for().map(millis)
 }

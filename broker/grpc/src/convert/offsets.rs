@@ -1,4 +1,4 @@
-//! Offsets by name and by time.
+//! Protobuf conversions for offset lookups: earliest, latest or by timestamp.
 
 use api::{ListOffsetsRequest, OffsetItem, OffsetQuery, OffsetSpec};
 use wire::api_error::ApiError;
@@ -7,7 +7,7 @@ use wire::pb;
 
 use super::{bounded, invalid};
 
-/// The questions of a list-offsets, checked for shape.
+/// Validates and converts a `ListOffsets` request.
 pub(crate) fn request(request: pb::ListOffsetsRequest) -> Result<ListOffsetsRequest, ApiError> {
     use pb::partition_offset_query::At;
     bounded(request.partitions.len())?;
@@ -28,7 +28,8 @@ pub(crate) fn request(request: pb::ListOffsetsRequest) -> Result<ListOffsetsRequ
     })
 }
 
-/// One partition's offset; `high_watermark` stands in where no record is as new as the timestamp.
+/// Converts one partition's result. If no record is at or after the requested timestamp, the offset is the
+/// high watermark.
 pub(crate) fn found(item: OffsetItem) -> pb::PartitionOffset {
     let OffsetItem { topic, partition, topic_id, result } = item;
     let topic_id = topic_id.map(|id| id.to_string()).unwrap_or_default();

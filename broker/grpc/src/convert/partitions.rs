@@ -1,4 +1,4 @@
-//! What is left of lost replicas.
+//! Protobuf conversion for the result of an unclean partition recovery.
 
 use api::{Loss, PartitionRecovery};
 use wire::pb;

@@ -1,4 +1,4 @@
-//! Produce: records in, receipts out.
+//! Protobuf conversions for produce requests and their results.
 
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ fn acks_in(acks: i32) -> Result<Acks, ApiError> {
     }
 }
 
-/// A produce request, checked for shape.
+/// Validates and converts a produce request.
 pub(crate) fn request(request: pb::ProduceRequest) -> Result<ProduceRequest, ApiError> {
     bounded(request.partitions.len())?;
     let acks = acks_in(request.acks)?;
@@ -26,8 +26,8 @@ pub(crate) fn request(request: pb::ProduceRequest) -> Result<ProduceRequest, Api
     Ok(ProduceRequest { acks, items, idempotency_key: None })
 }
 
-/// Whose partitions a request may write. Clients find the leader of a partition by themselves, but neither where a record waits for
-/// its time nor which partition an idempotency key chooses.
+/// Decides whether a request may be forwarded to other brokers. Clients find partition leaders themselves,
+/// but they do not know where delayed records are stored or which partition an idempotency key selects.
 pub(crate) fn reach(request: &ProduceRequest) -> Reach {
     let waits = |record: &PlainRecord| record.deliver_at_ms != 0 || !record.delay.is_zero();
     let is_timed = |item: &ProduceItem| match &item.payload {
@@ -62,7 +62,7 @@ fn record_in(mut record: pb::Record) -> PlainRecord {
     }
 }
 
-/// A record that was sent and is not stored in its topic yet.
+/// Converts a record that was produced but is not stored in its topic yet, such as a delayed record.
 pub(crate) fn record_as_sent(record: PlainRecord) -> pb::Record {
     let plain = pb::Record {
         key: record.key,
@@ -76,7 +76,7 @@ pub(crate) fn record_as_sent(record: PlainRecord) -> pb::Record {
     plain.with_headers(record.headers)
 }
 
-/// The receipt of one partition.
+/// Converts the produce result of one partition.
 pub(crate) fn outcome(outcome: ProduceOutcome) -> pb::ProduceResult {
     let ProduceOutcome { topic, partition, result, scheduled, append_ms, .. } = outcome;
     let told = match result {

@@ -1,4 +1,4 @@
-//! Topics: what is wanted, and what there is.
+//! Protobuf conversions for topic requests and descriptions.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use wire::pb;
 
 use super::numbers;
 
-/// A topic to create, whose leaders may be waited for as long as `wait`.
+/// Converts a request to create a topic. `wait` is how long to wait for its partition leaders.
 pub(crate) fn create(request: pb::CreateTopicRequest, wait: Duration) -> CreateTopicRequest {
     let pb::CreateTopicRequest { name, partitions, replication_factor, config, labels, .. } = request;
     let (protected, dry_run, wait) = (request.protected, request.dry_run, (!wait.is_zero()).then_some(wait));
@@ -37,7 +37,7 @@ pub(crate) fn update(request: pb::UpdateTopicRequest) -> UpdateTopicRequest {
     UpdateTopicRequest { name, partitions, set, reset, labels, protected, dry_run }
 }
 
-/// What there is under each name.
+/// Converts the description, or the error, of each requested topic.
 pub(crate) fn named(topics: Vec<NamedTopic>) -> Vec<pb::TopicInfo> {
     let one = |NamedTopic { name, result }| match result {
         Ok(found) => topic(found),
@@ -46,7 +46,7 @@ pub(crate) fn named(topics: Vec<NamedTopic>) -> Vec<pb::TopicInfo> {
     topics.into_iter().map(one).collect()
 }
 
-/// The id of a topic.
+/// Parses a topic ID.
 pub(crate) fn id(text: &str) -> Result<TopicId, ApiError> {
     text.parse().map_err(|_| {
         let shown: String = text.chars().take(60).collect();

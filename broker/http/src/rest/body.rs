@@ -1,4 +1,4 @@
-//! Bodies of JSON, and what is wrong with them: where, and what was meant.
+//! Parses JSON request bodies. Errors include their location and suggest a correction for misspelled fields.
 
 use std::fmt;
 use std::marker::PhantomData;
@@ -10,13 +10,14 @@ use serde_path_to_error::{Path, Segment};
 use super::lookup::nearest;
 use crate::problem::{Place, Problem};
 
-/// Bytes of a pointer, and characters of the parser's message, that an error repeats: both quote the body, however long it is.
+/// Limit on how much of the body an error can echo: bytes of the JSON pointer, and characters of the parser's
+/// message.
 const QUOTED_MAX: usize = 400;
 
-/// Reads a body.
+/// Parses a JSON body.
 ///
 /// # Errors
-/// What is wrong with it, with line, column and a pointer.
+/// The parse error, with its line, column and JSON pointer.
 pub(super) fn read<T: DeserializeOwned>(body: &[u8]) -> Result<T, Problem> {
     let mut json = serde_json::Deserializer::from_slice(body);
     let read = serde_path_to_error::deserialize(&mut json).map_err(|error| {
@@ -27,8 +28,8 @@ pub(super) fn read<T: DeserializeOwned>(body: &[u8]) -> Result<T, Problem> {
     Ok(read)
 }
 
-/// Reads a list, and ends with the first item too many, before the memory for all of them is taken. `what` they are stands in the
-/// error.
+/// Deserializes a list of at most `max_len` items. It fails at the first excess item, before allocating
+/// memory for the rest. `item_name` names the items in the error.
 pub(super) fn list<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
     deserializer: D,
     most: usize,
@@ -59,7 +60,7 @@ pub(super) fn list<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
     deserializer.deserialize_seq(Reading(most, what, PhantomData))
 }
 
-/// RFC 6901.
+/// Formats a path as a JSON pointer (RFC 6901).
 fn pointer(path: &Path) -> String {
     let part = |segment: &Segment| match segment {
         Segment::Seq { index } => format!("/{index}"),
@@ -73,7 +74,7 @@ fn wrong(error: &serde_json::Error, pointer: Option<String>) -> Problem {
     let text = error.to_string();
     let place = format!(" at line {} column {}", error.line(), error.column());
     let text: String = text.strip_suffix(&place).unwrap_or(&text).chars().take(QUOTED_MAX).collect();
-    // serde names types of Rust.
+    // Replace the Rust type names in serde's messages.
     let text = text
         .replace("expected a nonzero u32", "expected a positive integer")
         .replace("expected u32", "expected a non-negative integer");
@@ -86,7 +87,8 @@ fn wrong(error: &serde_json::Error, pointer: Option<String>) -> Problem {
     Problem::invalid(format!("invalid JSON body: {text}"), hint).at(Place { pointer, position })
 }
 
-/// The known name nearest to an unknown one. serde says both in its message only, each between backticks.
+/// Builds a hint with the known field name that is closest to an unknown one. serde exposes both only in its
+/// message, in backticks.
 fn meant(message: &str) -> Option<String> {
     let mut names = message.strip_prefix("unknown field `")?.split('`').step_by(2);
     let unknown = names.next()?;

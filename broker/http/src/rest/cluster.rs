@@ -1,4 +1,4 @@
-//! Brokers, the cluster, and what goes through it.
+//! REST operations for brokers, cluster status and throughput statistics.
 
 use api::{BrokerDescription, BrokerState, ClusterStatus, TopicTraffic, TrafficSample};
 use engine::raft::{GRPC, HTTP};
@@ -11,9 +11,9 @@ use super::operation::{Answered, Asked, operations};
 use crate::document::document;
 use crate::problem::Problem;
 
-/// Seconds of one sample of the traffic.
+/// Length of one traffic sample, in seconds.
 const SAMPLE_SECONDS: f64 = 5.0;
-/// Topics that the statistics name.
+/// Maximum number of topics in the statistics.
 const TOPICS: usize = 50;
 
 operations! {
@@ -24,44 +24,44 @@ operations! {
     "GET /api/v1/stats" "Get recent throughput statistics" => new(stats);
 }
 
-/// All brokers.
+/// The list of brokers.
 #[derive(Serialize, JsonSchema)]
 struct Brokers {
-    /// By their ids.
+    /// All brokers, sorted by ID.
     brokers: Vec<Broker>,
 }
 
 document! {
     /// A broker.
     struct Broker from broker: BrokerDescription {
-        /// Its `node.id`.
+        /// The broker's `node.id`.
         id: u32 = broker.id.0,
-        /// `alive`, `fenced` or `draining`.
+        /// The broker's state: `alive`, `fenced` or `draining`.
         state: &'static str = match broker.state {
             BrokerState::Alive => "alive",
             BrokerState::Fenced => "fenced",
             BrokerState::Draining => "draining",
         },
-        /// Where clients reach it.
+        /// The advertised gRPC address.
         grpc_address: String = address(GRPC),
-        /// Where this API is.
+        /// The advertised HTTP address.
         http_address: String = address(HTTP),
-        /// As configured; may be empty.
+        /// The configured rack, or empty if there is none.
         rack: String = broker.rack,
-        /// Partitions that it leads.
+        /// Number of partitions that the broker leads.
         leaders: u32 = broker.leaders,
-        /// Partitions that it has a replica of.
+        /// Number of partition replicas that the broker hosts.
         replicas: u32 = broker.replicas,
-        /// `voter`, `learner` or `none`.
+        /// The broker's role in the metadata Raft group: `voter`, `learner` or `none`.
         metadata_role: &'static str = broker.metadata_role.name(),
-        /// Version of its program.
+        /// The broker's software version.
         version: String = broker.version,
-        /// Identity of its data directory.
+        /// The unique ID of the broker's data directory.
         incarnation: String = broker.incarnation.to_string(),
-        /// Names of the partitions that it leads; only for a single broker.
+        /// The partitions that the broker leads. Present only when describing a single broker.
         #[serde(skip_serializing_if = "Option::is_none")]
         leads: Option<Vec<String>> = None,
-        /// Names of those that it follows; only for a single broker.
+        /// The partitions for which the broker is a follower. Present only when describing a single broker.
         #[serde(skip_serializing_if = "Option::is_none")]
         follows: Option<Vec<String>> = None,
     } where {
@@ -70,93 +70,94 @@ document! {
 }
 
 document! {
-    /// The cluster.
+    /// The status of the cluster.
     struct Cluster from status: ClusterStatus {
-        /// Its identity.
+        /// The unique ID of the cluster.
         cluster_id: String = status.cluster_id.to_string(),
-        /// Its name.
+        /// The name of the cluster.
         cluster_name: String = status.cluster_name,
-        /// `healthy`, `degraded` or `unhealthy`.
+        /// The overall health: `healthy`, `degraded` or `unhealthy`.
         verdict: &'static str = status.verdict.name(),
-        /// Why it is not healthy.
+        /// The reasons why the cluster is not healthy.
         reasons: Vec<String> = status.reasons,
-        /// The broker that leads the metadata group; null = none is known.
+        /// The leader of the metadata Raft group, or null if it is unknown.
         controller_id: Option<u32> = status.controller.map(|broker| broker.0),
-        /// Grows with every change of the metadata.
+        /// Increases with every metadata change.
         metadata_version: u64 = status.metadata_version,
-        /// How many topics there are.
+        /// Number of topics.
         topics: u32 = status.topics,
-        /// How many partitions they have.
+        /// Total number of partitions.
         partitions: u32 = status.partitions,
-        /// Partitions without a leader that answers, the first thousand: they cannot be written.
+        /// Partitions without a responsive leader (at most 1,000 are listed). They cannot accept writes.
         leaderless: Vec<String> = names(&status.leaderless),
-        /// Partitions whose leader is without a majority of the replicas, the first thousand: they cannot be written.
+        /// Partitions whose leader cannot reach a majority of the replicas (at most 1,000 are listed). They
+        /// cannot accept writes.
         without_majority: Vec<String> = names(&status.without_majority),
-        /// Partitions that miss a replica in sync, the first thousand.
+        /// Partitions that are missing an in-sync replica (at most 1,000 are listed).
         under_replicated: Vec<String> = names(&status.under_replicated),
         /// All brokers.
         brokers: Vec<Broker> = status.brokers.into_iter().map(Broker::from).collect(),
-        /// What the brokers may use among themselves.
+        /// The active feature level, which determines the features that brokers may use with each other.
         feature_level: u32 = status.feature_level,
-        /// What that could be raised to now.
+        /// The highest feature level that can be activated now.
         feature_level_known: u32 = status.feature_level_known,
-        /// What time it is by the brokers.
+        /// The current cluster time, as Unix time in milliseconds.
         time_ms: i64 = status.time_ms,
-        /// How old all of this is, where no majority of the brokers that decide confirms it; else null.
+        /// The age of this information in milliseconds if no metadata quorum confirms it; otherwise null.
         stale_ms: Option<u64> = status.stale.map(millis),
     }
 }
 
-/// Whether the cluster does its work.
+/// The overall health of the cluster.
 #[derive(Serialize, JsonSchema)]
 struct ClusterHealth {
-    /// `healthy`, `degraded` or `unhealthy`.
+    /// The overall health: `healthy`, `degraded` or `unhealthy`.
     verdict: &'static str,
-    /// Why it is not healthy.
+    /// The reasons why the cluster is not healthy.
     reasons: Vec<String>,
 }
 
-/// What went through the cluster lately.
+/// Recent throughput of the cluster.
 #[derive(Serialize, JsonSchema)]
 struct Stats {
-    /// The newest rates.
+    /// The most recent rates.
     #[serde(flatten)]
     now: Rates,
-    /// The busiest topics, at most fifty.
+    /// The busiest topics (at most 50).
     topics: Vec<TopicStats>,
-    /// Rates of the last ten minutes, five seconds each, oldest first.
+    /// Rates for the last 10 minutes in 5-second samples, oldest first.
     history: Vec<Rates>,
 }
 
 document! {
-    /// What went through the cluster in five seconds.
+    /// Cluster throughput during one 5-second sample.
     #[derive(Clone, Default)]
     struct Rates from sample: TrafficSample {
-        /// When they end.
+        /// The end of the sample, as Unix time in milliseconds.
         time_ms: i64 = sample.time_ms,
-        /// Records that producers sent.
+        /// Records produced per second.
         records_in_per_second: f64 = per_second(sample.records_in),
-        /// Bytes of their batches.
+        /// Bytes of record batches produced per second.
         bytes_in_per_second: f64 = per_second(sample.bytes_in),
-        /// Records in the batches that consumers got.
+        /// Records per second in the batches sent to consumers.
         records_out_per_second: f64 = per_second(sample.records_out),
-        /// Bytes of those batches.
+        /// Bytes of record batches sent to consumers per second.
         bytes_out_per_second: f64 = per_second(sample.bytes_out),
-        /// Connections of clients.
+        /// Number of client connections.
         connections: u64 = sample.connections,
     }
 }
 
 document! {
-    /// What went into a topic in five seconds.
+    /// Write throughput of a topic during one 5-second sample.
     struct TopicStats from topic: TopicTraffic {
-        /// The topic.
+        /// The topic name.
         name: String = topic.name,
-        /// Records that were written.
+        /// Records written per second.
         records_per_second: f64 = per_second(topic.records_in),
-        /// Their bytes, by the average size of the topic's records.
+        /// Bytes written per second, estimated from the topic's average record size.
         bytes_per_second: f64 = per_second(topic.bytes_in),
-        /// Bytes on the leaders' disks.
+        /// Size of the topic on the leaders' disks, in bytes.
         size_bytes: u64 = topic.size_bytes,
     }
 }
@@ -175,7 +176,7 @@ async fn brokers(asked: Asked) -> Result<Answered<Brokers>, Problem> {
     Ok(Brokers { brokers: brokers.into_iter().map(Broker::from).collect() }.into())
 }
 
-/// The broker that the path names.
+/// Parses the `{broker}` path parameter.
 pub(super) fn broker_id(asked: &Asked) -> Result<BrokerId, Problem> {
     let id = asked.parameter("broker").parse();
     id.map(BrokerId).map_err(|_| {
@@ -202,7 +203,7 @@ async fn stats(asked: Asked) -> Result<Answered<Stats>, Problem> {
     let traffic = asked.api.traffic(&asked.context).await?;
     let history: Vec<Rates> = traffic.history.into_iter().map(Rates::from).collect();
     let topics = traffic.topics.into_iter().take(TOPICS).map(TopicStats::from);
-    // The newest sample may lack brokers that have not looked yet.
+    // Prefer the second newest sample, because some brokers may not have contributed to the newest one yet.
     let now = history.iter().rev().nth(1).or(history.last()).cloned().unwrap_or_default();
     Ok(Stats { now, topics: topics.collect(), history }.into())
 }

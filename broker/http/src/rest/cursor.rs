@@ -1,4 +1,5 @@
-//! How far somebody has read, as a text that goes to the client and comes back.
+//! Read cursors: a client's position in each partition, encoded as a string that the client sends back to
+//! resume.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -12,21 +13,22 @@ use super::lookup;
 use super::record::{Record, TopicMark};
 use crate::problem::Problem;
 
-/// A text of up to so many bytes goes with every message. A longer one names many partitions: it takes a tenth of the bytes that
-/// are read, or comes once a second.
+/// A cursor of up to this many bytes is sent with every record. A longer one, which covers many partitions,
+/// is sent only when it adds at most a tenth to the record bytes, or once per second.
 const SHORT: usize = 512;
 const SHARE: usize = 10;
 const TOLD_EVERY: Duration = Duration::from_secs(1);
 
-/// Offsets from here on are none, but times: where a partition is read from of which no leader said yet where that is.
+/// Positions at or above this value encode a timestamp instead of an offset. They are used for partitions
+/// whose leader has not yet resolved the start time to an offset.
 const TIME: u64 = 1 << 62;
 
-/// The next offset of each partition: `orders~1f0c29d7:0-17.1-5`, further topics behind commas. What follows the `~` is the topic's
-/// [`TopicMark`]; a text without it is understood, too.
+/// The next offset of each partition, formatted as `orders~1f0c29d7:0-17.1-5`, with commas between topics.
+/// The part after `~` is the [`TopicIdPrefix`], which is optional when parsing.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Cursor(BTreeMap<String, Offsets>);
 
-/// How far a topic was read.
+/// The read positions in one topic.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct Offsets {
     mark: Option<TopicMark>,
@@ -34,34 +36,36 @@ struct Offsets {
 }
 
 impl Cursor {
-    /// Notes that a record was seen.
+    /// Advances the cursor past `record`.
     pub(super) fn pass(&mut self, record: &Record) {
         let (topic, partition) = (record.topic.to_string(), PartitionIndex(record.partition));
         self.set(TopicPartition { topic, partition }, record.mark, record.record.offset.0 + 1);
     }
 
-    /// Notes the next offset of a partition.
+    /// Sets the next offset of a partition.
     pub(super) fn set(&mut self, at: TopicPartition, mark: Option<TopicMark>, next: u64) {
         let offsets = self.0.entry(at.topic).or_default();
         if TopicMark::differ(offsets.mark, mark) {
-            // They belong to an earlier topic of the same name.
+            // The stored offsets belong to an earlier topic with the same name.
             offsets.next.clear();
         }
         offsets.mark = mark.or(offsets.mark);
         offsets.next.insert(at.partition, next);
     }
 
-    /// Notes the time from which a partition is read, ms since 1970.
+    /// Sets the timestamp (Unix time in milliseconds) from which a partition is read.
     pub(super) fn set_time(&mut self, at: TopicPartition, mark: Option<TopicMark>, from_ms: i64) {
         self.set(at, mark, TIME + u64::try_from(from_ms).unwrap_or(0).min(TIME - 1));
     }
 
-    /// The next offset of a partition; `None` if nothing was read of it, or of an earlier topic of the same name only.
+    /// Returns the next offset of a partition, or `None` if the cursor has no offset for it or refers to an
+    /// earlier topic with the same name.
     pub(super) fn next_of(&self, at: &TopicPartition, mark: Option<TopicMark>) -> Option<u64> {
         self.place_of(at, mark).filter(|next| *next < TIME)
     }
 
-    /// The time from which a partition is read, ms since 1970, if no offset is known.
+    /// Returns the timestamp (Unix time in milliseconds) from which a partition is read, if its offset is not
+    /// known yet.
     pub(super) fn time_of(&self, at: &TopicPartition, mark: Option<TopicMark>) -> Option<i64> {
         i64::try_from(self.place_of(at, mark)?.checked_sub(TIME)?).ok()
     }
@@ -71,7 +75,8 @@ impl Cursor {
         offsets.next.get(&at.partition).copied()
     }
 
-    /// True if a text is meant as one: no place in a log has a colon, but for times.
+    /// Returns true if `text` should be parsed as a cursor. The only other positions that contain a colon are
+    /// timestamps.
     pub(super) fn is_cursor(text: &str) -> bool {
         !text.starts_with('@') && text.contains(':') && lookup::unmarked_time(text).is_none()
     }
@@ -122,11 +127,11 @@ impl FromStr for Cursor {
     }
 }
 
-/// How far a client is, and since when it does not know.
+/// Tracks a client's read position and decides when to send it an updated cursor.
 #[derive(Debug)]
 pub(super) struct Progress {
     cursor: Cursor,
-    /// Bytes of the text that it was told last, and of the messages since then.
+    /// Length in bytes of the last cursor sent. `bytes_since_sent` counts the record bytes read since then.
     text: usize,
     passed: usize,
     told: Instant,
@@ -141,13 +146,13 @@ impl Progress {
         &self.cursor
     }
 
-    /// Notes that a record was seen.
+    /// Advances the cursor past `record`.
     pub(super) fn pass(&mut self, record: &Record) {
         self.cursor.pass(record);
         self.passed += record.bytes();
     }
 
-    /// Notes that everything before this was seen, also what no record stands for.
+    /// Moves to `cursor`, which may skip offsets that produced no record.
     pub(super) fn reach(&mut self, cursor: Cursor) {
         if self.cursor != cursor {
             self.cursor = cursor;
@@ -155,18 +160,20 @@ impl Progress {
         }
     }
 
-    /// What to tell with a message. Whoever comes back with an older text gets the messages behind it again.
+    /// Returns the cursor to send with a record, if one is due. A client that resumes from an older cursor
+    /// receives the records after it again.
     pub(super) fn due(&mut self, now: Instant) -> Option<String> {
         let is_cheap = self.text <= SHORT || self.passed >= SHARE * self.text;
         (is_cheap || now.duration_since(self.told) >= TOLD_EVERY).then(|| self.tell(now))
     }
 
-    /// What to tell when there are no more messages for now; `None` if the client knows it.
+    /// Returns the cursor to send when there are no more records for now, or `None` if the client already has
+    /// it.
     pub(super) fn rest(&mut self, now: Instant) -> Option<String> {
         (self.passed > 0).then(|| self.tell(now))
     }
 
-    /// The cursor as text, which the client is told now.
+    /// Encodes the cursor and records that it is being sent to the client.
     pub(super) fn tell(&mut self, now: Instant) -> String {
         let text = self.cursor.to_string();
         (self.text, self.passed, self.told) = (text.len(), 0, now);

@@ -1,4 +1,4 @@
-//! Dead letters: messages that queues gave up, in topics of their own.
+//! REST operations to list, redrive and drop the records in dead-letter topics.
 
 use api::{DeadLetter, DeadLetterTopic, LetterQuery, SettleLettersRequest};
 use schemars::JsonSchema;
@@ -12,9 +12,9 @@ use super::{body, lookup};
 use crate::document::document;
 use crate::problem::Problem;
 
-/// Ids in one request.
+/// Maximum number of dead letter IDs in one request.
 const IDS_MAX: usize = 10_000;
-/// Why a message can be given up.
+/// The reasons for which a record can be dead-lettered.
 const REASONS: [&str; 3] = ["attempts", "expired", "rejected"];
 
 const CHOICE: &[Parameter] = &[
@@ -38,55 +38,56 @@ operations! {
         => taking(|asked, choice| settle(asked, choice, false)), patient();
 }
 
-/// Topics for dead letters.
+/// The list of dead-letter topics.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "Topics")]
 struct Topics {
-    /// By name.
+    /// The topics, sorted by name.
     topics: Vec<Topic>,
 }
 
 document! {
-    /// A topic for dead letters.
+    /// A dead-letter topic.
     #[schemars(rename = "DeadLetterTopic")]
     struct Topic from found: DeadLetterTopic {
-        /// Its name.
+        /// The topic name.
         topic: String = found.topic,
-        /// Dead letters that were neither sent again nor dropped.
+        /// Number of dead letters that have not been redriven or dropped.
         letters: u64 = found.letters,
-        /// The queues that give up to it.
+        /// The queues that use this dead-letter topic.
         queues: Vec<String> = found.queues,
     }
 }
 
-/// Dead letters.
+/// A page of dead letters.
 #[derive(Serialize, JsonSchema)]
 struct DeadLetters {
-    /// The oldest first.
+    /// The dead letters, oldest first.
     letters: Vec<Letter>,
-    /// `after` of the next page; null = this is the last one.
+    /// The `after` value for the next page, or null on the last page.
     next: Option<String>,
 }
 
 document! {
-    /// A message that was given up.
+    /// A dead-lettered record.
     #[schemars(rename = "DeadLetter")]
     struct Letter from letter: DeadLetter {
-        /// Its place, for example `orders.dlq/0@12`.
+        /// The position in the dead-letter topic, for example `orders.dlq/0@12`.
         id: String = letter.id,
-        /// `attempts`: it failed too often. `expired`: it got too old. `rejected`: a worker said that it can never succeed.
+        /// Why the record was dead-lettered: `attempts` (it reached the maximum number of attempts),
+        /// `expired` (it exceeded its TTL) or `rejected` (a worker reported a permanent failure).
         reason: String = letter.reason,
-        /// How often it was handed out.
+        /// Number of delivery attempts.
         attempts: u32 = letter.attempts,
-        /// What its last worker said.
+        /// The error that the last worker reported.
         error: String = letter.error,
-        /// Where the message is from, for example `orders/3@4711`.
+        /// The position of the original record, for example `orders/3@4711`.
         origin: String = letter.origin,
-        /// The queue that gave it up.
+        /// The queue that dead-lettered the record.
         queue: String = letter.queue,
-        /// When it was given up.
+        /// When the record was dead-lettered.
         time: String = time_text(letter.time_ms),
-        /// When it was given up, ms since 1970.
+        /// When the record was dead-lettered, as Unix time in milliseconds.
         time_ms: i64 = letter.time_ms,
         #[serde(flatten)]
         content: ContentDocument = ContentDocument::of(record.key.as_ref(), record.value.as_ref(), &record.headers),
@@ -95,33 +96,33 @@ document! {
     }
 }
 
-/// Which dead letters are meant; without any field, all of the topic.
+/// Selects dead letters. If no field is set, all dead letters in the topic are selected.
 #[derive(Deserialize, JsonSchema)]
 #[schemars(rename = "Choice")]
 #[serde(deny_unknown_fields)]
 struct Choice {
-    /// Only these.
+    /// Select only the dead letters with these IDs.
     #[serde(default, deserialize_with = "ids")]
     ids: Vec<String>,
-    /// Only those of this reason: `attempts`, `expired` or `rejected`.
+    /// Select by reason: `attempts`, `expired` or `rejected`.
     reason: Option<String>,
-    /// Only messages with this key.
+    /// Select only records with this key.
     key: Option<String>,
-    /// Only those that were given up since then: `@-1h`, `@2026-11-20T10:00Z`.
+    /// Select only records dead-lettered at or after this time, such as `@-1h` or `@2026-11-20T10:00Z`.
     from: Option<String>,
-    /// Only those that were given up before then.
+    /// Select only records dead-lettered before this time.
     until: Option<String>,
-    /// Say how many there are, and change nothing.
+    /// Count the matching dead letters without changing anything.
     dry_run: Option<bool>,
 }
 
-/// What became of dead letters.
+/// The result of redriving or dropping dead letters.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "SettledLetters")]
 struct Settled {
-    /// How many were sent again or dropped, or would be.
+    /// Number of dead letters that were redriven or dropped, or that would be in a dry run.
     letters: u64,
-    /// True if nothing was changed.
+    /// True if this was a dry run and nothing was changed.
     dry_run: bool,
 }
 
@@ -151,11 +152,11 @@ async fn letters(asked: Asked) -> Result<Answered<DeadLetters>, Problem> {
     Ok(DeadLetters { letters: found.letters.into_iter().map(Letter::from).collect(), next }.into())
 }
 
-/// The letters that are meant, of the topic that the path names.
+/// Builds the query for the selected dead letters in the `{topic}` of the path.
 fn query(asked: &Asked, choice: Choice) -> Result<LetterQuery, Problem> {
     let time = |text: Option<String>| text.map_or(Ok(0), |text| lookup::time(&asked.api, &text));
     let reason = choice.reason.unwrap_or_default();
-    // A misspelt one would mean no letter at all, and nobody would notice.
+    // Reject unknown reasons, because a typo would silently match nothing.
     if !reason.is_empty() && !REASONS.contains(&reason.as_str()) {
         let message = format!("unknown dead letter reason {}", shown(&reason));
         return Err(Problem::invalid(message, format!("valid reasons: {}", REASONS.join(", "))));

@@ -1,4 +1,4 @@
-//! What errors mean.
+//! REST operations that list and explain error codes.
 
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -15,33 +15,33 @@ operations! {
     "GET /api/v1/errors/{code}" "Explain an error by code or name" => new(explain);
 }
 
-/// All errors.
+/// The list of error codes.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "Errors")]
 struct Errors {
-    /// By their codes.
+    /// All errors, sorted by code.
     errors: Vec<Explained>,
 }
 
 document! {
-    /// What an error means.
+    /// The documentation of an error code.
     #[schemars(rename = "ExplainedError")]
     struct Explained from code: ErrorCode {
-        /// The same everywhere.
+        /// The stable error code, which is the same in all protocols.
         code: &'static str = code.code(),
-        /// Its name.
+        /// The symbolic name of the error code.
         name: &'static str = code.name(),
-        /// What happened.
+        /// A short summary of the error.
         title: &'static str = code.title(),
-        /// Why it happens.
+        /// The typical cause.
         cause: &'static str = code.cause(),
-        /// What to do.
+        /// How to fix the error.
         next_step: &'static str = code.next_step(),
-        /// The command that helps; `<topic>` and `<group>` stand for names.
+        /// A command that helps to diagnose or fix the error. `<topic>` and `<group>` are placeholders.
         command: Option<&'static str> = code.command(),
-        /// The same request may succeed later or elsewhere.
+        /// True if the same request may succeed later or on another broker.
         retriable: bool = code.retriable(),
-        /// The request certainly had no effect.
+        /// True if the request is known to have had no effect.
         definite: bool = code.definite(),
     }
 }

@@ -1,6 +1,8 @@
-//! Server-Sent Events: their ids are cursors, so that a browser goes on where it was, at any broker.
+//! Streams records as Server-Sent Events. Event IDs are cursors, so a browser can resume where it left off on
+//! any broker.
 //!
-//! A browser never comes back after another status than 200. So whatever passes is told as an event, also before the first message.
+//! A browser does not reconnect after a status other than 200. Transient errors are therefore sent as events,
+//! even before the first record.
 
 use bytes::Bytes;
 use futures::StreamExt as _;
@@ -17,19 +19,19 @@ use crate::problem::Problem;
 
 pub(super) const EVENTS: &str = "text/event-stream";
 
-/// What there is to say next.
+/// The state of an event stream.
 enum Stage {
-    /// It was tried to begin.
+    /// The result of an attempt to open the read session.
     Tried(Search, Result<Box<Wanted>, Problem>),
-    /// It is tried again; the client was told this of the last time.
+    /// Waiting to retry. Holds the error event that was last sent to the client.
     Waits(Search, String),
     Reads(Box<Wanted>),
 }
 
-/// Messages as they come.
+/// Returns a response that streams records as they arrive.
 ///
 /// # Errors
-/// What does not pass.
+/// Only permanent errors. Transient errors are sent as events.
 pub(super) async fn answer(mut search: Search) -> Result<Answer, Problem> {
     let now_ms = search.now_ms();
     let begun = search.begin().await.map(Box::new);
@@ -39,7 +41,7 @@ pub(super) async fn answer(mut search: Search) -> Result<Answer, Problem> {
         }
         search.begin_at(now_ms);
     }
-    // Browsers come back after this time, and proxies see at once that something comes.
+    // Sets the browser's reconnect delay, and gives proxies some data immediately.
     let opening = futures::stream::once(std::future::ready(Ok(Bytes::from_static(b"retry: 1000\n"))));
     let pieces = futures::stream::unfold(Some(Stage::Tried(search, begun)), |stage| async {
         let (text, next) = match stage? {
@@ -69,12 +71,13 @@ pub(super) async fn answer(mut search: Search) -> Result<Answer, Problem> {
         Some((Ok(Bytes::from(text)), next))
     });
     let mut answer = streamed(StatusCode::OK, EVENTS, opening.chain(pieces).boxed());
-    // nginx would gather events before it passes them on.
+    // Stop nginx from buffering the events.
     answer.headers_mut().insert(HeaderName::from_static("x-accel-buffering"), HeaderValue::from_static("no"));
     Ok(answer)
 }
 
-/// What the client is told of what was read, and whether more may follow; `None` if there is nothing left to say.
+/// Formats a read result as event text and returns whether the stream continues. Returns `None` if there is
+/// nothing left to send.
 fn told(wanted: &mut Wanted, read: Result<Reading, ApiError>) -> Option<(String, bool)> {
     let now = Instant::now();
     let text = match read {
@@ -109,12 +112,13 @@ fn messages(wanted: &mut Wanted, records: &[Record], now: Instant) -> (String, b
             return (text, false);
         }
     }
-    // If no message fits, the client still learns where to go on, and the broker whether the client is there.
+    // If no record matched the filter, still write something: the client gets a cursor, and the broker can
+    // detect a disconnect.
     let text = if text.is_empty() { id_line(wanted.progress.due(now)) + ":\n\n" } else { text };
     (text, true)
 }
 
-/// The line that says where to go on. A browser keeps it, also if no message comes with it.
+/// Formats the `id:` line with the resume cursor. Browsers remember it even if the event has no data.
 fn id_line(id: Option<String>) -> String {
     id.map(|id| format!("id: {id}\n")).unwrap_or_default()
 }

@@ -1,4 +1,5 @@
-//! What is wrong, why, and what to do next; and the last hour, in which it began.
+//! REST operations that diagnose problems (symptom, cause and next step) and return the metrics of the last
+//! hour.
 
 use api::{Answer, Event, HourOf, Kind, LastHour, Series, Subject, Thing};
 use schemars::JsonSchema;
@@ -27,38 +28,39 @@ operations! {
     "GET /api/v1/hour" "Get the metrics and events of the last hour" => new(hour), parameters(HOUR);
 }
 
-/// Things with which something is wrong.
+/// The resources that have problems.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "Things")]
 struct Things {
-    /// When the facts were gathered, ms since 1970.
+    /// When the diagnostic data was collected, as Unix time in milliseconds.
     time_ms: i64,
-    /// Each with its worst cause. What does not stand here is well.
+    /// Each resource with its most severe cause. Resources that are not listed are healthy.
     things: Vec<Thing>,
 }
 
 document! {
-    /// Counts of the last hour.
+    /// Metrics and events of the last hour.
     struct Hour from hour: LastHour {
-        /// Time of one step.
+        /// The interval between data points, in milliseconds.
         step_ms: u64 = hour.step_ms,
-        /// When the newest step ends, ms since 1970.
+        /// The end of the newest interval, as Unix time in milliseconds.
         time_ms: i64 = hour.time_ms,
-        /// Numbers by name, oldest first; null = nobody looked. Of the cluster `records_in`, `bytes_in`, `records_out` and `bytes_out`, of
-        /// a topic the first two, of a group `written`, `committed` and `lag`.
+        /// Time series by name, oldest value first. A null value means that no sample was taken. The cluster
+        /// has `records_in`, `bytes_in`, `records_out` and `bytes_out`; a topic has the first two; a group
+        /// has `written`, `committed` and `lag`.
         series: std::collections::BTreeMap<String, Vec<Option<u64>>>
             = hour.series.into_iter().map(|Series { name, counts, .. }| (name, counts)).collect(),
-        /// What happened, oldest first.
+        /// Events, oldest first.
         events: Vec<Happened> = hour.events.into_iter().map(Happened::from).collect(),
     }
 }
 
 document! {
-    /// Something that happened.
+    /// An event during the last hour.
     struct Happened from event: Event {
-        /// When, ms since 1970.
+        /// When the event occurred, as Unix time in milliseconds.
         time_ms: i64 = event.time_ms,
-        /// What.
+        /// A description of the event.
         text: String = event.text,
     }
 }

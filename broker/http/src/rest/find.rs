@@ -1,4 +1,5 @@
-//! Searching a topic backwards, a piece of it at a time: whoever asks sees how far it is, and ends it when that is enough.
+//! Searches a topic backwards, one page per request. The client sees the progress and can stop when it has
+//! found enough.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -24,12 +25,12 @@ use super::record::{Record, RecordDocument, TopicMark};
 use super::search::{CONTAINS, FILTER, Filter, HEADER, KEY, PARTITION, TEXT, keep_wanted, partitions_of};
 use crate::problem::Problem;
 
-/// About how long a piece takes, and most of the time for it.
+/// Approximate time to spend scanning for one page. `REQUEST_TIMEOUT` is the hard limit.
 const PIECE_WITHIN: Duration = Duration::from_millis(700);
 const ANSWER_WITHIN: Duration = Duration::from_secs(20);
-/// How much more is looked at next, while nothing is found.
+/// Factor by which the scan window grows in each round until the page is full.
 const GROWTH: u64 = 4;
-/// Pause where nothing is to come but what readers do not see.
+/// How long to wait for records when the rest of a range may contain only offsets that readers cannot see.
 const PAUSE: Duration = Duration::from_millis(50);
 
 const PARAMETERS: &[Parameter] = &[
@@ -57,49 +58,52 @@ operations! {
         => new(search), parameters(PARAMETERS);
 }
 
-/// What was found in a piece of a topic.
+/// One page of search results.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "Found")]
 struct Found {
-    /// About the newest first; those of one partition are so exactly.
+    /// The matching records, newest first. The order is exact within a partition and approximate across
+    /// partitions.
     messages: Vec<RecordDocument>,
-    /// How many messages were looked at.
+    /// Number of records scanned.
     searched: u64,
-    /// How many are left.
+    /// Number of records that remain to be scanned.
     left: u64,
-    /// Everything since then was looked at, ms since 1970; null = nothing is left, or nothing was there.
+    /// All records since this time (Unix time in milliseconds) have been scanned. Null if the search is
+    /// complete or scanned no records.
     back_to_ms: Option<i64>,
-    /// `to` of the next piece; null = nothing is left.
+    /// The `to` value for the next page, or null if the search is complete.
     next: Option<String>,
-    /// Partitions that cannot be read now, and were left out.
+    /// Partitions that were skipped because they are currently unavailable.
     unread: Vec<Unread>,
 }
 
-/// A partition that cannot be read now.
+/// A partition that is currently unavailable.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "Unread")]
 struct Unread {
-    /// Its number.
+    /// The partition index.
     partition: u32,
-    /// Why.
+    /// Why the partition is unavailable.
     reason: String,
 }
 
-/// What is left to search.
+/// The offset ranges that remain to be searched.
 struct Left {
     parts: BTreeMap<TopicPartition, Range<u64>>,
-    /// From when the oldest message of each is that was looked at.
+    /// The timestamp of the oldest record scanned in each partition.
     times: BTreeMap<TopicPartition, i64>,
 }
 
-/// The newest messages of a piece that fit, as many as there is room for.
+/// Collects the newest matching records of a scan, up to a limit.
 struct Newest<'a> {
     filter: &'a Filter,
     room: usize,
-    /// The latest time so far in each partition: by it they stay in their order, whatever their times say.
+    /// The highest timestamp seen so far in each partition. Sorting by it preserves offset order even if
+    /// timestamps are out of order.
     latest: BTreeMap<u32, i64>,
     kept: Vec<(i64, Record)>,
-    /// Of each partition, the newest one for which there was no room.
+    /// The offset and timestamp of the newest match in each partition that did not fit.
     dropped: BTreeMap<u32, (u64, i64)>,
 }
 
@@ -110,7 +114,7 @@ async fn search(asked: Asked) -> Result<Answered<Found>, Problem> {
     let (mut left, mut cursor, mark, unread) = what_is_left(&asked, &context).await?;
     let whole = left.size();
     let (mut messages, mut bytes, mut wanted) = (Vec::new(), 0, limit as u64);
-    // However long it took to find out where to look, it looks.
+    // Start the budget only now, so that the scan makes progress however long the setup took.
     let until = Instant::now() + PIECE_WITHIN;
     while left.size() > 0 && messages.len() < limit && bytes < PAGE_BYTES && Instant::now() < until {
         let mut newest = Newest::with_room(limit - messages.len(), &filter);
@@ -129,7 +133,8 @@ async fn search(asked: Asked) -> Result<Answered<Found>, Problem> {
     Ok(Found { messages, searched, left, back_to_ms, next, unread }.into())
 }
 
-/// What the client wants searched that was not yet, where it is so far, and what cannot be read.
+/// Returns the ranges that remain to be searched, the client's cursor, the topic's ID prefix and the
+/// unavailable partitions.
 async fn what_is_left(
     asked: &Asked,
     context: &RequestContext,
@@ -145,7 +150,8 @@ async fn what_is_left(
         None => (Cursor::default(), Place::Latest),
     };
     let from = query.text("from").map_or(Ok(Place::Earliest), lookup::place)?;
-    // Whoever asks for a partition without a leader, or for one whose leader is gone, waits until there is another.
+    // Skip partitions whose leader is missing or fenced. A request for them would block until a new leader is
+    // elected.
     let down: Vec<BrokerId> = api.list_brokers(context).map_or_else(
         |_| Vec::new(),
         |brokers| brokers.iter().filter(|one| one.state == BrokerState::Fenced).map(|one| one.id).collect(),
@@ -182,7 +188,8 @@ impl Left {
         self.parts.values().map(|part| part.end - part.start).sum()
     }
 
-    /// Looks at about so many of the newest, and as many of each partition as there is room for: then the newest of all are among them.
+    /// Scans about `window` of the newest remaining records. It scans at least `newest.capacity` per
+    /// partition, so that the newest records overall are among them.
     async fn look(
         &mut self,
         asked: &Asked,
@@ -195,7 +202,8 @@ impl Left {
         let mut begins = BTreeMap::new();
         for (at, part) in self.parts.iter().filter(|(_, part)| !part.is_empty()) {
             let size = part.end - part.start;
-            // Each gets a share by its size, so that all come to their beginnings together.
+            // Split the window in proportion to the range sizes, so that all partitions are exhausted at the
+            // same time.
             let share = u128::from(wanted) * u128::from(size) / u128::from(all);
             let begin = part.end - u64::try_from(share).unwrap_or(size).max(room).min(size);
             reader.add_part(at.clone(), begin..part.end);
@@ -249,7 +257,7 @@ impl<'a> Newest<'a> {
         self.trim();
     }
 
-    /// Puts them in order, and drops the oldest of those that are too many.
+    /// Sorts the matches newest first and drops the oldest ones beyond the record and byte limits.
     fn trim(&mut self) {
         self.kept
             .sort_by_key(|(time, record)| (Reverse(*time), record.partition, Reverse(record.record.offset)));
@@ -284,7 +292,7 @@ mod tests {
         };
         let filter = Filter::default();
         let mut newest = Newest::with_room(3, &filter);
-        // The second one of partition 0 says an earlier time than the first.
+        // The second record of partition 0 has an earlier timestamp than the first.
         newest.take([record(0, 5, 20), record(0, 6, 10), record(1, 1, 15), record(1, 2, 30)].into());
         newest.take([record(0, 7, 25)].into());
         let kept: Vec<_> = newest.kept.iter().map(|(_, one)| (one.partition, one.record.offset.0)).collect();

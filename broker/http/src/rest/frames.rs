@@ -1,4 +1,4 @@
-//! What goes over a WebSocket, all of it as JSON.
+//! The JSON messages of the WebSocket protocol, and the socket that carries them.
 //!
 //! ```text
 //! broker: {"message": {…}, "ack": "orders/3@4711", "id": "orders~1f0c29d7:3-4712"}   {"caught_up": true, "id": "…"}   {"error": {…}}
@@ -30,60 +30,61 @@ use super::record::RecordDocument;
 use super::writes;
 use crate::problem::{Problem, ProblemDocument};
 
-/// Size of a buffer; each open socket has two.
+/// Size of the read buffer and of the write buffer of each socket.
 const BUFFER: usize = 4 << 10;
-/// Longer texts go in several frames: a socket keeps room for its largest frame until it ends.
+/// Longer messages are split into several frames, because a socket keeps the memory for its largest frame
+/// until it closes.
 const FRAME_BYTES: usize = 32 << 10;
-/// Time for a client to take the farewell.
+/// Time allowed for the close handshake.
 const CLOSED_WITHIN: Duration = Duration::from_secs(1);
 
-/// What the broker sends over a socket.
+/// A WebSocket message that the broker sends to the client.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "FromBroker")]
 #[serde(untagged)]
 pub(super) enum FromBroker {
-    /// A message.
+    /// A delivered record.
     Delivery {
-        /// The message.
+        /// The record.
         message: Box<RecordDocument>,
-        /// What acknowledges it, and all before it in its partition.
+        /// The token that acknowledges this record and all earlier records in its partition.
         ack: String,
-        /// Where to go on behind it. Where many partitions are read, only some messages have one, and in a group, which remembers
-        /// that itself, none.
+        /// The cursor for resuming after this record. When many partitions are read, only some records have
+        /// one. It is absent in a consumer group, which stores its own offsets.
         #[serde(skip_serializing_if = "Option::is_none")]
         id: Option<String>,
     },
-    /// Messages were removed before they were read; the next ones follow.
+    /// Records were deleted before they were read. Delivery continues after them.
     Missed {
-        /// Which.
+        /// The missing offset range.
         missed: Missed,
     },
-    /// All that there was has been sent.
+    /// All existing records have been sent.
     CaughtUp {
-        /// True.
+        /// Always true.
         caught_up: bool,
-        /// Where to go on, also if no message came yet; not in a group.
+        /// The cursor for resuming, even if no record has been sent yet. Absent in a consumer group.
         #[serde(skip_serializing_if = "Option::is_none")]
         id: Option<String>,
     },
-    /// A message of the client was written.
+    /// A record from the client was written.
     Produced {
-        /// Where.
+        /// The position of the written record.
         produced: Written,
-        /// As the client sent it.
+        /// The `id` of the client's request.
         id: Value,
     },
-    /// Something went wrong; the socket stays open if it can.
+    /// An error occurred. The socket stays open if possible.
     Failed {
-        /// What.
+        /// The error.
         error: Box<ProblemDocument>,
-        /// As the client sent it, if this is about what the client said.
+        /// The `id` of the client's request, if the error relates to one.
         #[serde(skip_serializing_if = "Value::is_null")]
         id: Value,
     },
 }
 
-/// What the client sends.
+/// A WebSocket message that the client sends to the broker.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct FromClient {
@@ -93,7 +94,8 @@ pub(super) struct FromClient {
     pub(super) id: Value,
 }
 
-/// The name of what the client sends, also if nothing else of it can be read.
+/// Extracts only the `id` of a client message, so that an error can refer to a message that is otherwise
+/// invalid.
 #[derive(Deserialize)]
 pub(super) struct Named {
     #[serde(default)]
@@ -106,10 +108,10 @@ impl FromBroker {
     }
 }
 
-/// The broker's side of a socket.
+/// The server side of a WebSocket.
 pub(super) struct Socket {
     stream: WebSocketStream<BoxStream>,
-    /// A text has begun and not ended: none may follow it.
+    /// A fragmented message is only partly sent, so no other message may follow.
     is_midway: bool,
 }
 
@@ -124,10 +126,10 @@ impl Socket {
         Self { stream, is_midway: false }
     }
 
-    /// What the client says next; `None` at the end.
+    /// Returns the next message from the client, or `None` once the socket is closed.
     ///
     /// # Cancel safety
-    /// Safe.
+    /// Cancel safe.
     pub(super) async fn next(&mut self) -> Option<Result<Message, SocketError>> {
         self.stream.next().await
     }
@@ -137,10 +139,11 @@ impl Socket {
         self.flush().await
     }
 
-    /// As [`Socket::send`], but it may wait for what comes next, or for [`Socket::flush`].
+    /// Like [`ServerSocket::send`], but the message may stay buffered until the next write or
+    /// [`ServerSocket::flush`].
     ///
     /// # Cancel safety
-    /// If it is dropped in the middle of a long text, nothing more can be sent.
+    /// If the future is dropped in the middle of a fragmented message, nothing more can be sent.
     pub(super) async fn feed(&mut self, what: &FromBroker) -> Result<(), SocketError> {
         if self.is_midway {
             return Err(SocketError::AlreadyClosed);
@@ -160,12 +163,12 @@ impl Socket {
         self.stream.flush().await
     }
 
-    /// Asks the client whether it is there.
+    /// Sends a ping to check that the client is still connected.
     pub(super) async fn ping(&mut self) -> Result<(), SocketError> {
         self.stream.send(Message::Ping(Bytes::new())).await
     }
 
-    /// Tells the client what went wrong, if anything did.
+    /// Sends the error in `outcome` to the client, if there is one.
     pub(super) async fn tell(&mut self, outcome: Result<(), Problem>) -> Result<(), SocketError> {
         match outcome {
             Ok(()) => Ok(()),
@@ -173,7 +176,7 @@ impl Socket {
         }
     }
 
-    /// Says what became of the client's messages.
+    /// Sends the results of the client's produce requests.
     pub(super) async fn answer(&mut self, answers: Vec<writes::Answer>) -> Result<(), SocketError> {
         for (id, written) in answers {
             let answer = match written {
@@ -185,15 +188,17 @@ impl Socket {
         self.flush().await
     }
 
-    /// Ends it, and says why.
+    /// Closes the socket with a close frame that gives the reason.
     pub(super) async fn close(mut self, ended: &Result<(), SocketError>) {
         let closing = async {
-            // The client may be gone. If it said farewell first, this side has its answer ready, and only sends it.
+            // The client may have disconnected. If it sent its close frame first, the reply is already queued
+            // and only needs a flush.
             drop(self.stream.close(farewell(ended)).await);
             drop(self.stream.flush().await);
             let mut stream = self.stream.into_inner();
             drop(stream.shutdown().await);
-            // Unread bytes would reset the connection, and the client would not hear why it ends.
+            // Drain the input. Unread bytes would reset the connection, and the client would not receive the
+            // close reason.
             let mut unread = [0; 1024];
             while stream.read(&mut unread).await.is_ok_and(|read| read > 0) {}
         };
@@ -201,7 +206,8 @@ impl Socket {
     }
 }
 
-/// What ends the socket, by the codes of RFC 6455, section 7.4.1; `None` if the client knows it, or is gone.
+/// Returns the close frame for `outcome` (RFC 6455, section 7.4.1), or `None` if the client closed the socket
+/// or disconnected.
 fn farewell(ended: &Result<(), SocketError>) -> Option<CloseFrame> {
     let (code, reason) = match ended {
         Ok(()) => (CloseCode::Away, "the broker is closing the connection".to_owned()),
@@ -215,7 +221,7 @@ fn farewell(ended: &Result<(), SocketError>) -> Option<CloseFrame> {
     Some(CloseFrame { code, reason: reason.into() })
 }
 
-/// `orders/3@4711`.
+/// Parses an ack token such as `orders/3@4711` into its partition and offset.
 pub(super) fn acknowledged(text: &str) -> Result<(TopicPartition, u64), Problem> {
     let read = || {
         let (partition, offset) = text.rsplit_once('@')?;

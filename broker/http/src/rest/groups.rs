@@ -1,4 +1,4 @@
-//! Consumer groups: who reads, how far they are, and where they go on.
+//! REST operations for consumer groups: members, lag, committed offsets and offset resets.
 
 use api::{
     CommitOffsetsRequest, Committed, DeleteGroupRequest, DescribeGroupsRequest, FetchOffsetsRequest,
@@ -17,7 +17,7 @@ use super::query::{DRY_RUN, Parameter};
 use crate::document::document;
 use crate::problem::{Problem, ProblemDocument};
 
-/// Groups of one page; so many are described at once.
+/// Default page size. All groups on a page are described in one request.
 const PAGE: usize = 1_000;
 
 const LIST: &[Parameter] = &[
@@ -39,46 +39,48 @@ operations! {
     "POST /api/v1/groups/{group}/resume" "Resume consumption by the group's members" => new(|asked| set_paused(asked, false));
 }
 
-/// Consumer groups.
+/// A page of consumer groups.
 #[derive(Serialize, JsonSchema)]
 struct Groups {
-    /// By id.
+    /// The groups, sorted by ID.
     groups: Vec<Summary>,
-    /// Where the next page begins; null = this is the last one.
+    /// The `after` value for the next page, or null on the last page.
     next: Option<String>,
 }
 
 document! {
-    /// A consumer group in short.
+    /// A summary of a consumer group.
     struct Summary from (group, lag): (GroupSummary, Option<Lag>) {
-        /// Its id.
+        /// The group ID.
         group_id: String = group.id.0,
-        /// `empty`, `rebalancing` or `stable`.
+        /// The group's state: `empty`, `rebalancing` or `stable`.
         state: &'static str = group.phase.name(),
-        /// True if its members shall not read.
+        /// True if consumption is paused.
         paused: bool = group.paused,
         /// False while its members use the Kafka classic protocol.
         pausable: bool = group.own_assignor.is_none(),
-        /// How many members it has.
+        /// Number of members.
         member_count: u32 = group.members,
-        /// Partitions of the topics that it reads.
+        /// Number of partitions in the subscribed topics.
         partition_count: u32 = group.partitions,
-        /// These topics.
+        /// The subscribed topics.
         topics: Vec<String> = group.topics,
-        /// How partitions are shared out: `sticky`, `range`, `round_robin`, or what Kafka's clients have agreed on.
+        /// The partition assignor: `sticky`, `range`, `round_robin`, or the one that the Kafka clients
+        /// negotiated.
         assignor: String = assignor,
-        /// Rebalances so far.
+        /// The group generation, which increases with each rebalance.
         generation: u64 = group.generation.0,
-        /// Since when it has neither members nor commits; null = it has.
+        /// Since when the group has had no members and no commits, as Unix time in milliseconds. Null if the
+        /// group is active.
         idle_since_ms: Option<i64> = group.idle_since_ms,
-        /// Records behind; null = a leader did not answer.
+        /// The lag in records, or null if a partition leader did not respond.
         lag_records: Option<u64> = lag.map(|lag| lag.records),
-        /// Age of the oldest record that is not committed.
+        /// Age of the oldest uncommitted record, in milliseconds.
         lag_ms: Option<u64> = lag.map(|lag| lag.ms),
-        /// Records that were removed before they were committed, and would be the next to read.
+        /// Number of records after the committed offsets that were deleted before they were consumed.
         lost_records: Option<u64> = lag.map(|lag| lag.lost),
     } where {
-        // Who has read nothing yet is behind by nobody knows how much.
+        // The lag is unknown for a group that has not consumed any partition yet.
         let lag = lag.filter(|_| group.partitions > 0);
         let assignor = group.assignor_name().to_owned();
     }
@@ -89,13 +91,13 @@ document! {
     struct Group from (group, coordinator): (GroupDescription, Option<BrokerId>) {
         #[serde(flatten)]
         summary: Summary = (group.summary, group.lag).into(),
-        /// The broker that keeps the sessions; null = none is known.
+        /// The broker that coordinates the group, or null if it is unknown.
         coordinator: Option<u32> = coordinator.map(|broker| broker.0),
-        /// The last rebalance.
+        /// The most recent rebalance.
         last_rebalance: Option<LastRebalance> = last_rebalance,
-        /// Its members.
+        /// The members of the group.
         members: Vec<Member> = group.members.into_iter().map(Member::from).collect(),
-        /// Its partitions.
+        /// The group's position in each partition.
         partitions: Vec<Reading> = group.partitions.into_iter().map(Reading::from).collect(),
     } where {
         let last_rebalance = group.last_rebalance.map(|last| LastRebalance {
@@ -106,41 +108,41 @@ document! {
     }
 }
 
-/// The last time that partitions changed hands.
+/// The most recent rebalance of a group.
 #[derive(Serialize, JsonSchema)]
 struct LastRebalance {
-    /// Why.
+    /// The reason for the rebalance.
     reason: String,
-    /// When; null = it is not known.
+    /// When the rebalance happened, as Unix time in milliseconds, or null if unknown.
     time_ms: Option<i64>,
-    /// Partitions that left a member which was there.
+    /// Number of partitions that were moved away from an existing member.
     moved: u32,
 }
 
 document! {
-    /// A member of a group.
+    /// A member of a consumer group.
     struct Member from one: GroupMember {
-        /// Its id.
+        /// The member ID.
         member_id: String = one.id.to_string(),
-        /// `group.instance.id` of a member that keeps its partitions while it restarts.
+        /// The `group.instance.id` of a static member, which keeps its partitions across restarts.
         instance_id: Option<String> = member.instance,
-        /// What it calls itself.
+        /// The member's client ID.
         client_id: String = member.client_id,
-        /// Where it connects from.
+        /// The address that the member connects from.
         host: String = member.host,
-        /// Topics that it reads.
+        /// The topics that the member subscribes to.
         topics: Vec<String> = member.subscription.topics.into_iter().collect(),
-        /// Patterns of topics that it reads.
+        /// The topic patterns that the member subscribes to.
         patterns: Vec<String> = member.subscription.patterns.iter().map(ToString::to_string).collect(),
-        /// The assignor that it would like.
+        /// The member's preferred assignor.
         assignor: Option<&'static str> = member.assignor.map(|assignor| assignor.name()),
-        /// Silence after which it is expelled.
+        /// The member is evicted if it sends no heartbeat for this many milliseconds.
         session_timeout_ms: u32 = member.session_timeout_ms,
-        /// When it joined.
+        /// When the member joined, as Unix time in milliseconds.
         joined_ms: i64 = member.joined_ms,
-        /// It closed and is expected back.
+        /// True if the member has closed and is expected to rejoin.
         away: bool = member.away,
-        /// Partitions that it owns.
+        /// Number of partitions that the member owns.
         partitions: u32 = one.partitions,
     } where {
         let member = one.member;
@@ -148,31 +150,31 @@ document! {
 }
 
 document! {
-    /// Where a group stands in a partition.
+    /// The position of a consumer group in one partition.
     struct Reading from partition: GroupPartition {
-        /// The topic.
+        /// The topic name.
         topic: String = partition.of.topic,
-        /// The partition.
+        /// The partition index.
         partition: u32 = partition.of.partition.0,
-        /// Who reads it.
+        /// The member that owns the partition.
         member_id: Option<String> = id(partition.owner),
-        /// Who gets it once that one has let go.
+        /// The member that receives the partition once the current owner releases it.
         next_member_id: Option<String> = id(partition.next_owner),
-        /// The next record to read; null = nothing was committed.
+        /// The offset of the next record to read, or null if nothing has been committed.
         committed_offset: Option<u64> = committed.map(|committed| committed.offset.0),
-        /// The consumer's own text.
+        /// The metadata string that the consumer committed with the offset.
         metadata: String = committed.map(|committed| committed.metadata.clone()).unwrap_or_default(),
-        /// When it was committed.
+        /// When the offset was committed, as Unix time in milliseconds.
         committed_ms: Option<i64> = committed.map(|committed| committed.time_ms),
-        /// First offset there is; null = the leader did not answer.
+        /// The first available offset, or null if the leader did not respond.
         log_start_offset: Option<u64> = position.map(|position| position.log_start.0),
-        /// One past the last record.
+        /// The offset after the last record.
         high_watermark: Option<u64> = position.map(|position| position.high_watermark.0),
-        /// Records behind.
+        /// The lag in records.
         lag_records: Option<u64> = position.map(|position| position.lag.records),
-        /// Age of the oldest record that is not committed.
+        /// Age of the oldest uncommitted record, in milliseconds.
         lag_ms: Option<u64> = position.map(|position| position.lag.ms),
-        /// Records that were removed before they were committed, and would be the next to read.
+        /// Number of records after the committed offset that were deleted before they were consumed.
         lost_records: Option<u64> = position.map(|position| position.lag.lost),
     } where {
         let id = |member: Option<MemberId>| member.map(|id| id.to_string());
@@ -181,51 +183,51 @@ document! {
     }
 }
 
-/// How far a group is behind.
+/// The lag of a consumer group.
 #[derive(Serialize, JsonSchema)]
 struct GroupLag {
-    /// The group.
+    /// The group ID.
     group_id: String,
-    /// Records behind; null = a leader did not answer.
+    /// The lag in records, or null if a partition leader did not respond.
     lag_records: Option<u64>,
-    /// Age of the oldest record that is not committed.
+    /// Age of the oldest uncommitted record, in milliseconds.
     lag_ms: Option<u64>,
-    /// Records that were removed before they were committed, and would be the next to read.
+    /// Number of records after the committed offsets that were deleted before they were consumed.
     lost_records: Option<u64>,
-    /// The same of each partition.
+    /// The lag of each partition.
     partitions: Vec<Reading>,
 }
 
-/// What a group has committed.
+/// The committed offsets of a group.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "Offsets")]
 struct Offsets {
-    /// One for each partition.
+    /// One entry per partition.
     offsets: Vec<CommittedOffset>,
 }
 
 document! {
-    /// What is committed for a partition.
+    /// The committed offset of a partition.
     struct CommittedOffset from (of, committed): (TopicPartition, Committed) {
-        /// The topic.
+        /// The topic name.
         topic: String = of.topic,
-        /// The partition.
+        /// The partition index.
         partition: u32 = of.partition.0,
-        /// The next record to read.
+        /// The offset of the next record to read.
         offset: u64 = committed.offset.0,
-        /// The consumer's own text.
+        /// The metadata string that the consumer committed with the offset.
         metadata: String = committed.metadata,
-        /// When it was committed.
+        /// When the offset was committed, as Unix time in milliseconds.
         committed_ms: i64 = committed.time_ms,
     }
 }
 
-/// Offsets to commit.
+/// A request to commit offsets.
 #[derive(Deserialize, JsonSchema)]
 #[schemars(rename = "Commit")]
 #[serde(deny_unknown_fields)]
 struct Commit {
-    /// One for each partition.
+    /// One entry per partition.
     offsets: Vec<NewOffset>,
 }
 
@@ -233,89 +235,90 @@ struct Commit {
 #[derive(Clone, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 struct NewOffset {
-    /// The topic.
+    /// The topic name.
     topic: String,
-    /// The partition.
+    /// The partition index.
     partition: u32,
-    /// The next record to read: one more than the last that is done.
+    /// The offset of the next record to read: the last processed offset plus one.
     #[schemars(range(max = 9_223_372_036_854_775_807_i64))]
     offset: u64,
-    /// The consumer's own text.
+    /// An optional metadata string to store with the offset.
     #[serde(default)]
     metadata: String,
 }
 
-/// What became of a commit.
+/// The result of an offset commit.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "CommitAnswer")]
 struct CommitAnswer {
-    /// What was committed.
+    /// The offsets that were committed.
     offsets: Vec<NewOffset>,
-    /// What was not, and why.
+    /// The offsets that were rejected, each with its error.
     refused: Vec<RefusedOffset>,
 }
 
 document! {
     /// An offset that was not committed.
     struct RefusedOffset from refused: RefusedCommit {
-        /// The topic.
+        /// The topic name.
         topic: String = refused.of.topic,
-        /// The partition.
+        /// The partition index.
         partition: u32 = refused.of.partition.0,
-        /// Why.
+        /// Why the offset was rejected.
         error: ProblemDocument = refused.error.into(),
     }
 }
 
-/// Where committed offsets shall go.
+/// A request to reset committed offsets.
 #[derive(Deserialize, JsonSchema)]
 #[schemars(rename = "Reset")]
 #[serde(deny_unknown_fields)]
 struct Reset {
-    /// `earliest`, `latest`, an offset, `-100` for a hundred records before the end, `@2026-11-20T10:00Z` or `@-15m`.
+    /// The new position: `earliest`, `latest`, an offset, `-100` (100 records before the end), or a time such
+    /// as `@2026-11-20T10:00Z` or `@-15m`.
     to: String,
-    /// Only offsets of this topic; else all that the group has.
+    /// Reset only this topic. By default, all of the group's offsets are reset.
     topic: Option<String>,
-    /// Only these partitions of the topic.
+    /// Reset only these partitions of the topic.
     partitions: Option<Vec<u32>>,
-    /// Say where the offsets would go, and change nothing.
+    /// Return the new offsets without changing anything.
     dry_run: Option<bool>,
 }
 
-/// Offsets that were moved.
+/// The result of an offset reset.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "Moved")]
 struct Moved {
-    /// One for each partition.
+    /// One entry per partition.
     offsets: Vec<MovedOffset>,
-    /// True if nothing was changed.
+    /// True if this was a dry run and nothing was changed.
     dry_run: bool,
 }
 
 document! {
-    /// Where the offset of a partition went, or would go.
+    /// The old and new offset of one partition in an offset reset.
     struct MovedOffset from moved: ResetOffset {
-        /// The topic.
+        /// The topic name.
         topic: String = moved.of.topic,
-        /// The partition.
+        /// The partition index.
         partition: u32 = moved.of.partition.0,
-        /// What was committed; null = nothing.
+        /// The previous committed offset, or null if there was none.
         from: Option<u64> = moved.before.map(|offset| offset.0),
-        /// What is committed now.
+        /// The new committed offset.
         to: u64 = moved.after.0,
-        /// First offset there is.
+        /// The first available offset.
         log_start_offset: u64 = moved.log_start.0,
-        /// One past the last record.
+        /// The offset after the last record.
         high_watermark: u64 = moved.high_watermark.0,
     }
 }
 
-/// A group that was deleted.
+/// The result of deleting a group.
 #[derive(Serialize, JsonSchema)]
 struct DeletedGroup {
-    /// Its id.
+    /// The group ID.
     group_id: String,
-    /// False after a dry run.
+    /// False if this was a dry run.
     deleted: bool,
 }
 
@@ -328,20 +331,20 @@ async fn list(asked: Asked) -> Result<Answered<Groups>, Problem> {
     }
     let request = DescribeGroupsRequest { groups: wanted, lag: true };
     let described = asked.api.describe_groups(&asked.context, request).await?;
-    // One may have been deleted since it was listed.
+    // A group may have been deleted since it was listed.
     let found = described.groups.into_iter().filter_map(|named| named.result.ok());
     let groups = found.map(|group| (group.summary, group.lag).into()).collect();
     Ok(Groups { groups, next }.into())
 }
 
-/// The group, also if another broker heard of it a moment ago.
+/// Describes the `{group}` of the path, even if it was just created through another broker.
 async fn found(asked: &Asked, with_lag: bool) -> Result<Group, Problem> {
     let group = asked.parameter("group");
     let first = look(asked, &group, with_lag).await;
     if first.is_ok() {
         return first.map_err(Problem::from);
     }
-    // Asked for what is committed now, the broker catches up with the metadata.
+    // A linearizable offset fetch makes this broker catch up with the metadata.
     let request = FetchOffsetsRequest { group: group.clone(), linearizable: true, ..Default::default() };
     asked.api.fetch_offsets(&asked.context, request).await?;
     look(asked, &group, with_lag).await.map_err(Problem::from)

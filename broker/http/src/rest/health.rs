@@ -1,4 +1,5 @@
-//! How a single broker is, component by component: what `/health` says, asked from any broker.
+//! Returns the per-component health of one broker. This is that broker's `/health` report, available through
+//! any broker.
 
 use std::collections::BTreeMap;
 
@@ -22,39 +23,39 @@ operations! {
 struct BrokerHealth {
     /// The worst status of its components: `healthy`, `degraded` or `unhealthy`.
     status: String,
-    /// When it was examined.
+    /// When the health check ran.
     timestamp: String,
-    /// Time since its start, in words.
+    /// The broker's uptime in human-readable form.
     uptime: String,
-    /// The same in seconds.
+    /// The broker's uptime in seconds.
     uptime_seconds: u64,
-    /// Its `node.id`.
+    /// The broker's `node.id`.
     broker: u32,
-    /// Version of its program.
+    /// The broker's software version.
     version: String,
-    /// Its components by name.
+    /// The health of each component, by name.
     components: BTreeMap<String, Component>,
-    /// How many of them are in which state.
+    /// Number of components in each status.
     summary: BTreeMap<String, u32>,
 }
 
-/// A component of a broker.
+/// The health of one broker component.
 #[derive(Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "Component")]
 struct Component {
-    /// `healthy`, `degraded` or `unhealthy`.
+    /// The component's status: `healthy`, `degraded` or `unhealthy`.
     status: String,
-    /// Why it is not healthy; empty if it is.
+    /// Why the component is not healthy; empty if it is healthy.
     message: String,
-    /// Its numbers.
+    /// Component-specific measurements.
     details: Map<String, Value>,
-    /// What went through it during the last minute.
+    /// The component's activity during the last minute.
     rates: BTreeMap<String, Number>,
-    /// Limits of these numbers, by their names: beyond them the component is not healthy.
+    /// Thresholds for the measurements, by name. The component is not healthy if one is crossed.
     thresholds: BTreeMap<String, Number>,
-    /// When it was examined.
+    /// When the component was last checked.
     last_check: String,
-    /// Its last changes of status, oldest first; the last one is the present status.
+    /// Recent status changes, oldest first. The last entry is the current status.
     history: Vec<Change>,
 }
 
@@ -62,11 +63,11 @@ struct Component {
 #[derive(Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "Change")]
 struct Change {
-    /// When it was seen.
+    /// When the change was observed.
     time: String,
     /// The new status.
     status: String,
-    /// Its reason; empty if the component became healthy.
+    /// The reason for the change; empty if the component became healthy.
     message: String,
 }
 

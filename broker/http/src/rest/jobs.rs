@@ -1,4 +1,4 @@
-//! What the brokers move: by order of an operator, or by themselves.
+//! REST operations for reassignment jobs, whether an operator or the cluster itself started them.
 
 use api::{ForeseenStep, JobDescription, JobOrder, JobState, StartJobRequest, StartedJob};
 use http::StatusCode;
@@ -23,37 +23,37 @@ operations! {
         => new(undrain), parameters(DRY_RUN);
 }
 
-/// What shall come about.
+/// The job to start.
 #[derive(Deserialize, JsonSchema)]
 #[serde(tag = "order", rename_all = "snake_case", deny_unknown_fields)]
 enum NewJob {
-    /// The broker carries nothing any more, until it is taken back.
+    /// Move all replicas off a broker and keep it empty until it is undrained.
     Drain {
-        /// Its `node.id`.
+        /// The broker's `node.id`.
         broker: u32,
     },
-    /// The broker carries nothing any more, and leaves the cluster for good.
+    /// Move all replicas off a broker and remove it from the cluster permanently.
     Remove {
-        /// Its `node.id`.
+        /// The broker's `node.id`.
         broker: u32,
     },
-    /// A partition has its replicas on these brokers.
+    /// Reassign the replicas of a partition to the given brokers.
     Move {
-        /// Its topic.
+        /// The topic name.
         topic: String,
-        /// Its number.
+        /// The partition index.
         partition: u32,
-        /// As many as the topic has replicas; the first one leads.
+        /// One broker per replica, as many as the replication factor. The first becomes the leader.
         brokers: Vec<u32>,
     },
-    /// Each partition of a topic has so many replicas.
+    /// Change the replication factor of a topic.
     Replicas {
-        /// The topic.
+        /// The topic name.
         topic: String,
-        /// How many.
+        /// The new number of replicas per partition.
         replication_factor: u32,
     },
-    /// Replicas and leaderships are spread as evenly as they can be.
+    /// Spread replicas and leaders as evenly as possible.
     Rebalance {},
 }
 
@@ -75,21 +75,21 @@ impl From<NewJob> for JobOrder {
 }
 
 document! {
-    /// What an order does.
+    /// The plan of a job.
     struct Plan from (started, dry_run): (StartedJob, bool) {
-        /// Number of the job; null after a dry run.
+        /// The job number, or null for a dry run.
         job: Option<u64> = started.number,
-        /// True = nothing was changed.
+        /// True if this was a dry run and nothing was changed.
         dry_run: bool = dry_run,
-        /// Replicas that come, go or move, in this order.
+        /// The replicas to add, remove or move, in execution order.
         moves: Vec<Move> = foreseen.steps.into_iter().map(Move::from).collect(),
-        /// Leaderships that move among replicas that are there.
+        /// Number of leadership transfers between existing replicas.
         leaders: u64 = foreseen.leaders,
-        /// Bytes that are copied.
+        /// Number of bytes to copy.
         bytes: u64 = foreseen.bytes,
-        /// About how long it takes.
+        /// The estimated duration, in milliseconds.
         takes_ms: u64 = millis(foreseen.takes),
-        /// What somebody should know before.
+        /// Warnings to review before running the job.
         warnings: Vec<String> = foreseen.warnings,
     } where {
         let foreseen = started.foreseen;
@@ -97,49 +97,50 @@ document! {
 }
 
 document! {
-    /// A replica that comes, goes or moves.
+    /// A replica that is added, removed or moved.
     struct Move from step: ForeseenStep {
-        /// Its partition, as `orders/3`.
+        /// The partition, for example `orders/3`.
         partition: String = step.of.to_string(),
-        /// The broker that loses it; null = one is added.
+        /// The source broker, or null if a replica is added.
         from: Option<u32> = step.from.map(|broker| broker.0),
-        /// The broker that gets it; null = one is taken away.
+        /// The destination broker, or null if a replica is removed.
         to: Option<u32> = step.to.map(|broker| broker.0),
-        /// Bytes that are copied.
+        /// Number of bytes to copy.
         bytes: u64 = step.bytes,
     }
 }
 
-/// Jobs.
+/// The list of jobs.
 #[derive(Serialize, JsonSchema)]
 struct Jobs {
-    /// The newest come first.
+    /// The jobs, newest first.
     jobs: Vec<Job>,
 }
 
 document! {
-    /// A job.
+    /// A reassignment job.
     struct Job from job: JobDescription {
-        /// Its number; null = the cluster does it by itself.
+        /// The job number, or null for work that the cluster started automatically.
         job: Option<u64> = number,
-        /// What was ordered, in words.
+        /// A human-readable description of the job.
         what: String = job.what,
-        /// `running`, `done`, `cancelled` or `failed`.
+        /// The job's state: `running`, `done`, `cancelled` or `failed`.
         state: &'static str = job.state.name(),
-        /// What it waits for, or why it failed.
+        /// What the job is waiting for, or why it failed.
         reason: Option<String> = match job.state {
             JobState::Failed(why) => text(why),
             _ => text(job.waits_for),
         },
-        /// Who ordered it; null = nobody had to log in.
+        /// The user who started the job, or null if there was no authenticated user.
         by: Option<String> = text(job.by),
-        /// When it began, ms since 1970; null = the cluster does it by itself.
+        /// When the job started, as Unix time in milliseconds. Null for work that the cluster started
+        /// automatically.
         since_ms: Option<i64> = number.map(|_| job.since_ms),
-        /// When it ended, ms since 1970.
+        /// When the job ended, as Unix time in milliseconds.
         ended_ms: Option<i64> = job.ended_ms,
-        /// Partitions that are not yet as ordered.
+        /// Number of partitions that remain to be reassigned.
         left: u64 = job.left,
-        /// Their bytes.
+        /// Size of the remaining partitions, in bytes.
         left_bytes: u64 = job.left_bytes,
     } where {
         let text = |text: String| Some(text).filter(|text| !text.is_empty());
@@ -160,19 +161,19 @@ async fn start(asked: Asked, order: NewJob) -> Result<Answered<Plan>, Problem> {
 }
 
 async fn cancel(asked: Asked) -> Result<Answered<Job>, Problem> {
-    // No job has the number 0. Who may ask at all is for the core to say.
+    // An invalid number becomes 0, which no job has. This leaves the authorization check to the `api` layer.
     let number = asked.parameter("job").parse().unwrap_or(0);
     let dry_run = asked.query.flag("dry_run");
     Ok(Job::from(asked.api.cancel_job(&asked.context, number, dry_run).await?).into())
 }
 
-/// A broker that is in service again.
+/// The result of returning a broker to service.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "Undrained")]
 struct Undrained {
-    /// Its `node.id`.
+    /// The broker's `node.id`.
     broker: u32,
-    /// True = nothing was changed.
+    /// True if this was a dry run and nothing was changed.
     dry_run: bool,
 }
 

@@ -1,5 +1,5 @@
-//! Partitions in which a time has to be found before they are read, since no leader could do that when a reader began. Meanwhile it reads
-//! the others.
+//! Resolves start timestamps to offsets for partitions that had no leader when a reader started. Meanwhile
+//! the reader serves its other partitions.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,25 +12,25 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::TopicPartition;
 
-/// Pause between two questions, and the time for an answer.
+/// Backoff before each offset lookup.
 const PAUSE: Duration = Duration::from_secs(1);
 const ANSWER_WITHIN: Duration = Duration::from_secs(10);
 
-/// What leaders said by now.
+/// The outcome of one round of offset lookups.
 #[derive(Default)]
 pub(super) struct Found {
-    /// Partitions, and the offsets from which they are read.
+    /// The resolved partitions and their start offsets.
     pub(super) begun: Vec<(TopicPartition, u64)>,
-    /// Why another one cannot be read.
+    /// The error for a partition that could not be resolved.
     pub(super) error: Option<ApiError>,
 }
 
-/// Partitions that wait for their leaders.
+/// Partitions that are waiting for a leader to resolve their start timestamp.
 #[derive(Default)]
 pub(super) struct Late {
-    /// The time from which each is read, ms since 1970.
+    /// The start timestamp of each partition, as Unix time in milliseconds.
     waiting: BTreeMap<TopicPartition, i64>,
-    /// The error that the client was told last, while it lasts.
+    /// The error last reported to the client, for as long as it persists.
     told: Option<(ErrorCode, String)>,
     asked: Option<BoxFuture<'static, Result<Vec<OffsetItem>, ApiError>>>,
 }
@@ -52,10 +52,10 @@ impl Late {
         self.waiting.iter().map(|(at, from_ms)| (at, *from_ms))
     }
 
-    /// What leaders say next; nothing ever if none is waited for.
+    /// Waits for the next round of lookups. Never completes if no partition is pending.
     ///
     /// # Cancel safety
-    /// Safe: the question goes on with the next call.
+    /// Cancel safe: the next call continues the in-flight request.
     pub(super) async fn next(&mut self, api: &Api, context: &RequestContext) -> Found {
         if self.waiting.is_empty() {
             return std::future::pending().await;
@@ -71,7 +71,7 @@ impl Late {
         found
     }
 
-    /// An error if it is another one than before: the client is told once.
+    /// Returns `error` only if it differs from the previous one, so that the client is notified once.
     pub(super) fn news(&mut self, error: Option<ApiError>) -> Option<ApiError> {
         let now = error.as_ref().map(|error| (error.code, error.message.clone()));
         let is_told = self.told == now;
@@ -82,7 +82,7 @@ impl Late {
     fn take(&mut self, item: OffsetItem, found: &mut Found) {
         let at = TopicPartition { topic: item.topic, partition: item.partition };
         let is_over = item.result.as_ref().map_or_else(|error| !error.retriable(), |_| true);
-        // It may not be wanted any more.
+        // The partition may have been removed in the meantime.
         if !self.waiting.contains_key(&at) {
             return;
         }
@@ -96,7 +96,7 @@ impl Late {
     }
 }
 
-/// Asks for the offsets at these times.
+/// Builds a request for the offsets at the given timestamps.
 pub(super) fn at_times(times: &BTreeMap<TopicPartition, i64>) -> ListOffsetsRequest {
     let query = |(at, from_ms): (&TopicPartition, &i64)| OffsetQuery {
         topic: at.topic.clone(),

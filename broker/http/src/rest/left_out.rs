@@ -1,38 +1,40 @@
-//! What a filter leaves out counts as read: no client of a group can acknowledge it.
+//! Commits the offsets of filtered-out records for a group member, because the client never sees them and
+//! cannot acknowledge them.
 
 use std::collections::BTreeMap;
 
 use wire::ids::TopicPartition;
 
-/// How far the partitions of a member are read that have nothing with the client.
+/// Tracks which partitions have no unacknowledged records at the client and can be committed up to the read
+/// position.
 #[derive(Debug, Default)]
 pub(super) struct LeftOut {
-    /// Behind the last message that was sent and is not acknowledged.
+    /// The offset after the last sent record, for partitions where that record is not yet acknowledged.
     sent: BTreeMap<TopicPartition, u64>,
-    /// What was committed without the client.
+    /// The offsets already submitted for commit on the client's behalf.
     passed: BTreeMap<TopicPartition, u64>,
 }
 
 impl LeftOut {
-    /// Notes a message that the client got.
+    /// Records that a record was sent to the client. `next` is the offset after it.
     pub(super) fn sent(&mut self, of: TopicPartition, next: u64) {
         self.sent.insert(of, next);
     }
 
-    /// Notes what the client acknowledged.
+    /// Records that the client acknowledged all offsets before `next`.
     pub(super) fn acknowledged(&mut self, of: &TopicPartition, next: u64) {
         if self.sent.get(of).is_some_and(|sent| *sent <= next) {
             self.sent.remove(of);
         }
     }
 
-    /// The partition is not read any more.
+    /// Removes the state of a partition that is no longer read.
     pub(super) fn forget(&mut self, of: &TopicPartition) {
         self.sent.remove(of);
         self.passed.remove(of);
     }
 
-    /// Where partitions can be committed that were read up to these offsets, unless that was said before.
+    /// Returns the read positions that can be committed and have not been returned before.
     pub(super) fn due(
         &mut self,
         reached: impl Iterator<Item = (TopicPartition, u64)>,

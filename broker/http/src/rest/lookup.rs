@@ -1,4 +1,5 @@
-//! What more than one resource looks up: topics, places in a log, and names that were misspelt.
+//! Helpers that several resources share: topic lookup, parsing of log positions, and suggestions for
+//! misspelled names.
 
 use std::time::Duration;
 
@@ -10,12 +11,12 @@ use wire::place::{Place, PlaceError};
 
 use crate::problem::Problem;
 
-/// How alike two names must be for one to be taken for the other, misspelt.
+/// Minimum Jaro-Winkler similarity for a name to be suggested.
 const ALIKE: f64 = 0.8;
-/// No misspelt name is longer. Comparing takes as long as the name is, and nothing else is served by this thread meanwhile.
+/// Longer names get no suggestion. The comparison time grows with the length, and it blocks the thread.
 const MISSPELT_BYTES_MAX: usize = 100;
 
-/// The known name that an unknown one is likely to stand for.
+/// Returns the known name that is most similar to `name`, if it is similar enough.
 pub(super) fn nearest<'a>(name: &str, known: &[&'a str]) -> Option<&'a str> {
     if name.len() > MISSPELT_BYTES_MAX {
         return None;
@@ -25,7 +26,7 @@ pub(super) fn nearest<'a>(name: &str, known: &[&'a str]) -> Option<&'a str> {
     (best.0 >= ALIKE).then_some(best.1)
 }
 
-/// A place in a log, as people write it.
+/// Parses a log position such as `earliest`, `-100` or `@-15m`.
 pub(super) fn place(text: &str) -> Result<Place, Problem> {
     text.parse().map_err(|error: PlaceError| {
         let hint = match unmarked_time(text) {
@@ -36,18 +37,18 @@ pub(super) fn place(text: &str) -> Result<Place, Problem> {
     })
 }
 
-/// A time whose `@` was forgotten, with it.
+/// If `text` is a time that lacks its `@` prefix, returns it with the prefix.
 pub(super) fn unmarked_time(text: &str) -> Option<String> {
     let time = format!("@{text}");
     time.parse::<Place>().is_ok().then_some(time)
 }
 
-/// The time that was so many ms ago, by the brokers' clocks.
+/// Returns the cluster time `ms` milliseconds ago.
 pub(super) fn ago(api: &Api, ms: u64) -> i64 {
     api.now_ms().saturating_sub(i64::try_from(ms).unwrap_or(i64::MAX))
 }
 
-/// Where a group shall go on.
+/// Parses the target of an offset reset.
 pub(super) fn target(api: &Api, text: &str) -> Result<ResetTarget, Problem> {
     Ok(match place(text)? {
         Place::Earliest => ResetTarget::Earliest,
@@ -59,7 +60,7 @@ pub(super) fn target(api: &Api, text: &str) -> Result<ResetTarget, Problem> {
     })
 }
 
-/// A time, as it stands in places. Unit: ms since 1970.
+/// Parses a time in the position syntax, and returns it as Unix time in milliseconds.
 pub(super) fn time(api: &Api, text: &str) -> Result<i64, Problem> {
     match place(text)? {
         Place::Time(ms) => Ok(ms),
@@ -68,7 +69,7 @@ pub(super) fn time(api: &Api, text: &str) -> Result<i64, Problem> {
     }
 }
 
-/// A topic by name, also one that another broker created a moment ago.
+/// Describes a topic, even if it was just created through another broker.
 pub(super) async fn topic(
     api: &Api,
     context: &RequestContext,
@@ -80,7 +81,7 @@ pub(super) async fn topic(
     if found.is_ok() {
         return found;
     }
-    // Asked for a partition that it does not know, the broker catches up with the metadata.
+    // Querying an unknown partition makes this broker catch up with the metadata.
     let first = OffsetQuery { topic: name.to_owned(), partition: PartitionIndex(0), at: OffsetSpec::Latest };
     api.list_offsets(context, ListOffsetsRequest { queries: vec![first], linearizable: false }).await?;
     look()
@@ -90,7 +91,7 @@ pub(super) fn millis(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// The broker gave fewer answers than there were questions.
+/// The internal error for a response that has fewer results than the request had items.
 pub(super) fn nothing() -> ApiError {
     ApiError::new(ErrorCode::Internal, "the response is missing a result")
 }

@@ -1,5 +1,5 @@
-//! A socket as a member of a consumer group: it joins, stays in touch, commits what its client acknowledges, and says which
-//! partitions are its.
+//! Consumer group membership for a WebSocket client: joins the group, sends heartbeats, commits the client's
+//! acknowledgements and publishes the partition assignment.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -15,47 +15,46 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::ids::{MemberEpoch, Offset, TopicPartition};
 
-/// Time for one request, in addition to what it waits for.
+/// Timeout for one request, in addition to its long-poll wait.
 const WITHIN: Duration = Duration::from_secs(5);
-/// Pause between two attempts.
 const PAUSE: Duration = Duration::from_millis(200);
-/// Partitions whose acknowledgements may wait: as many as one commit may name.
+/// Maximum number of partitions with pending acknowledgements. Equal to the partition limit of one commit.
 const ACKS_MAX: usize = 10_000;
-/// Errors of commits that wait until the client is told. It does not learn of those behind them.
+/// Maximum number of commit errors queued for the client. Further errors are dropped.
 const REFUSALS_MAX: usize = 64;
 
-/// What a member wants to read.
+/// The group membership and subscription of one WebSocket client.
 #[derive(Clone)]
 pub(super) struct Membership {
     pub(super) api: Api,
     pub(super) context: RequestContext,
     pub(super) group: String,
-    /// Its own id, which it has from the beginning.
+    /// The member ID, which is generated before the first join.
     pub(super) id: String,
     pub(super) wanted: WantedTopics,
     pub(super) acks: Arc<Acks>,
 }
 
-/// What the client has acknowledged and the group has not committed yet.
+/// Offsets that the client has acknowledged but that are not committed yet.
 #[derive(Debug)]
 pub(super) struct Acks {
-    /// The next offset of each partition.
+    /// The offset to commit for each partition.
     next: Mutex<BTreeMap<TopicPartition, u64>>,
     added: Notify,
     refusals: mpsc::Sender<ApiError>,
 }
 
 impl Acks {
-    /// None yet; and what will be refused of them.
+    /// Creates an empty set and the receiver for its commit errors.
     pub(super) fn new() -> (Arc<Self>, mpsc::Receiver<ApiError>) {
         let (refusals, refused) = mpsc::channel(REFUSALS_MAX);
         (Arc::new(Self { next: Mutex::default(), added: Notify::new(), refusals }), refused)
     }
 
-    /// Has the next offset of a partition committed.
+    /// Queues `next` to be committed for a partition.
     ///
     /// # Errors
-    /// `Overloaded` while too many partitions wait.
+    /// `Overloaded` if too many partitions have pending acknowledgements.
     pub(super) fn add(&self, of: TopicPartition, next: u64) -> Result<(), ApiError> {
         let mut waiting = self.waiting();
         if waiting.len() >= ACKS_MAX && !waiting.contains_key(&of) {
@@ -74,12 +73,12 @@ impl Acks {
         self.next.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Forgets what was committed or refused. What was added since stays.
+    /// Removes the offsets that were committed or rejected. Offsets added since then remain.
     fn settle(&self, committed: &BTreeMap<TopicPartition, u64>) {
         self.waiting().retain(|of, next| committed.get(of) != Some(&*next));
     }
 
-    /// Forgets partitions that are assigned anew: their offsets may have been reset.
+    /// Drops the acknowledgements of newly assigned partitions, because their offsets may have been reset.
     fn forget_renewed(&self, before: &[AssignedPartition], now: &[AssignedPartition]) {
         let before: BTreeMap<&TopicPartition, MemberEpoch> =
             before.iter().map(|one| (&one.of, one.since)).collect();
@@ -90,7 +89,7 @@ impl Acks {
     }
 }
 
-/// Who the member is now, and what it reads.
+/// The member's current identity and partition assignment.
 #[derive(Debug, Clone)]
 pub(super) struct Place {
     pub(super) me: MemberIdentity,
@@ -102,10 +101,11 @@ impl Membership {
         self.context.until(Instant::now() + time)
     }
 
-    /// Is a member until it is dropped, and tells `place` of each change; `None` = it owns nothing at the moment. What it is told
-    /// to let go of it releases once what was acknowledged is committed: whoever gets a partition begins behind that.
+    /// Stays in the group until the future is dropped, and publishes each change to `state` (`None` means
+    /// that the member owns nothing). Revoked partitions are released only after their acknowledgements are
+    /// committed, so the next owner starts after them.
     ///
-    /// Returns only what trying again would not change.
+    /// Returns only on a non-retriable error.
     pub(super) async fn keep(&self, place: &watch::Sender<Option<Place>>) -> ApiError {
         loop {
             let request = JoinGroupRequest {
@@ -120,7 +120,8 @@ impl Membership {
                     let wait = Duration::from_millis(u64::from(joined.heartbeat_interval_ms));
                     place.send_replace(Some(Place { me, assignment: joined.assignment }));
                     let error = self.stay(place, wait).await;
-                    // It owns nothing any more, and what it gets again may begin elsewhere.
+                    // The member has lost its partitions. If it gets them back, they may start at different
+                    // offsets.
                     self.acks.waiting().clear();
                     error
                 }
@@ -134,7 +135,8 @@ impl Membership {
         }
     }
 
-    /// Sends heartbeats until the membership ends, and commits meanwhile; returns why it ended.
+    /// Sends heartbeats and commits acknowledgements until the membership ends. Returns the error that ended
+    /// it.
     async fn stay(&self, place: &watch::Sender<Option<Place>>, wait: Duration) -> ApiError {
         loop {
             let Some(Place { me, assignment }) = place.borrow().clone() else { return expelled() };
@@ -160,29 +162,30 @@ impl Membership {
                     place.send_if_modified(|place| {
                         let Some(place) = place else { return false };
                         place.me.epoch = reply.epoch;
-                        // What was to be released is.
+                        // This heartbeat released the revoked partitions.
                         place.assignment.revoked.clear();
                         reply.assignment.into_iter().for_each(|assignment| place.assignment = assignment);
                         has_news
                     });
                     if self.api.is_stopping() {
-                        // From now on it answers at once. What ends the socket ends this, too.
+                        // A stopping broker responds to heartbeats immediately, so only commit from here on.
+                        // Closing the socket ends this loop.
                         loop {
                             self.commit_next(&me).await;
                         }
                     }
                 }
-                // Another broker may have the answer by the next time.
+                // Another broker may be able to respond on the next attempt.
                 Err(error) if error.retriable() => tokio::time::sleep(PAUSE).await,
                 Err(error) => return error,
             }
         }
     }
 
-    /// Waits for acknowledgements, and commits them.
+    /// Waits for acknowledgements and commits them.
     ///
     /// # Cancel safety
-    /// Safe: what may not be committed yet is committed the next time.
+    /// Cancel safe: offsets that may not have been committed are committed by the next call.
     async fn commit_next(&self, me: &MemberIdentity) {
         while self.acks.waiting().is_empty() {
             self.acks.added.notified().await;
@@ -192,7 +195,7 @@ impl Membership {
         }
     }
 
-    /// Commits what the client has acknowledged; false = it is to be tried again.
+    /// Commits the pending acknowledgements. Returns false if the commit should be retried.
     pub(super) async fn commit(&self, me: &MemberIdentity) -> bool {
         let next = self.acks.waiting().clone();
         if next.is_empty() {
@@ -218,11 +221,12 @@ impl Membership {
         true
     }
 
-    /// Lets the others have its partitions at once. It may be in without having heard so.
+    /// Leaves the group so that its partitions are reassigned immediately. A join may have succeeded even if
+    /// no response arrived.
     pub(super) async fn leave(&self) {
         let (group, member) = (self.group.clone(), self.id.clone());
         let request = LeaveGroupRequest { group, member, keep_place: false };
-        // Else its session ends by itself.
+        // If this fails, the session eventually expires.
         drop(self.api.leave_group(&self.within(WITHIN), request).await);
     }
 }

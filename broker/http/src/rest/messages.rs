@@ -1,4 +1,4 @@
-//! Writing messages: one, many, or a body as it is.
+//! REST operations that produce records: a single JSON record, a batch, or a raw request body.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -26,17 +26,18 @@ use super::times::{Moment, Span};
 use super::{body, lookup};
 use crate::problem::{Place, Problem, ProblemDocument};
 
-/// Messages of one request: each takes some hundred bytes of memory, however short it is.
+/// Maximum number of records in one request. Each record uses a few hundred bytes of memory, however short it
+/// is.
 const MESSAGES_MAX: usize = 20_000;
-/// Headers of one message.
+/// Maximum number of headers in one record.
 const HEADERS_MAX: usize = 1_000;
-/// Bytes of records that are written together, with room for what stands around them in a batch of the usual largest size.
+/// Maximum record bytes per batch. Leaves space for overhead within the default batch size limit.
 const BATCH_BYTES: usize = BATCH_BYTES_DEFAULT - (128 << 10);
-/// About what a record takes beside its key, value and headers, and each header beside its name and value. JSON has more for them: what
-/// the client of a socket sent for a batch is one.
+/// Estimated encoding overhead of a record, and of each header. The JSON form has more overhead, so WebSocket
+/// messages that fit in one batch as JSON are never split.
 const AROUND: usize = 32;
 const AROUND_HEADER: usize = 6;
-/// Upper bounds for the header of a batch, and for the headers that the broker adds to a record for its trace and its time to live.
+/// Upper bounds for the batch header, and for the trace and TTL headers that the broker adds to a record.
 const BATCH_HEADER_BYTES: usize = 128;
 const TRACEPARENT_BYTES: usize = 72;
 const TRACESTATE_NAME_BYTES: usize = 16;
@@ -67,7 +68,7 @@ const OF_RAW: &[Parameter] = &[
         "Time to live: queues and webhook subscriptions dead-letter the record once it is older than this",
     ),
 ];
-/// What follows this in a header's name is the name of a header of the message.
+/// An HTTP header with this prefix becomes a record header, named by the rest of the HTTP header name.
 const OWN_HEADER: &str = "altair-header-";
 
 operations! {
@@ -81,20 +82,21 @@ operations! {
         => new(post_raw), headers(OF_RAW), takes(Content::of::<String>("*/*"));
 }
 
-/// When a write is answered.
+/// When the broker acknowledges a write.
 #[derive(Clone, Copy, Default, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 enum WriteAcks {
-    /// Once it is on disk on a majority of the replicas.
+    /// After a majority of the replicas have the record on disk.
     #[default]
     All,
-    /// Once it is on the leader's disk: it is lost if the leader dies at once.
+    /// After the leader has the record on disk. The record is lost if the leader fails before replicating it.
     Leader,
-    /// At once: nothing is promised.
+    /// Immediately, with no durability guarantee.
     None,
 }
 
-/// A message with fields of its own, and those that all have. Flattened, their errors would not say where they are.
+/// Declares a request struct with its own fields plus the common record fields. `#[serde(flatten)]` is not
+/// used because it loses error locations.
 macro_rules! message {
     ($(#[$about:meta])* $visible:vis struct $name:ident { $($(#[$meta:meta])* $field:ident: $kind:ty,)* }) => {
         $(#[$about])*
@@ -102,32 +104,35 @@ macro_rules! message {
         #[serde(deny_unknown_fields)]
         $visible struct $name {
             $($(#[$meta])* $field: $kind,)*
-            /// A text is written as its text, anything else as JSON; null is a null value.
+            /// The record value. A string is written as its text, null as a null value, and anything else as
+            /// JSON.
             #[serde(default, deserialize_with = "nullable_json")]
             #[schemars(with = "Option<serde_json::Value>")]
             value: Option<Box<RawValue>>,
-            /// The value's bytes in base64, in the place of `value`.
+            /// The value as base64, instead of `value`.
             value_base64: Option<String>,
-            /// Messages with the same key go to the same partition, in order.
+            /// The record key. Records with the same key go to the same partition, in order.
             key: Option<String>,
-            /// The key's bytes in base64, in the place of `key`.
+            /// The key as base64, instead of `key`.
             key_base64: Option<String>,
-            /// Headers of the message.
+            /// The record headers.
             headers: Option<Headers>,
-            /// The partition; else the key decides.
+            /// The target partition. By default it is chosen by the key.
             partition: Option<u32>,
-            /// The message's time; missing or 0 = now.
+            /// The record timestamp, as Unix time in milliseconds. If omitted or 0, the current time is used.
             timestamp_ms: Option<i64>,
-            /// The message appears in its topic this much later, for example after `10m`.
+            /// Delay before the record appears in its topic, for example `10m`.
             delay: Option<HumanDuration>,
-            /// The message appears in its topic then: `2026-12-24T18:00Z`.
+            /// Time at which the record appears in its topic, for example `2026-12-24T18:00Z`.
             deliver_at: Option<UtcTimestamp>,
-            /// Queues and endpoints give the message up once it is older than this.
+            /// Time to live: queues and webhook subscriptions dead-letter the record once it is older than
+            /// this.
             ttl: Option<HumanDuration>,
         }
 
         impl $name {
-            /// The record; `at` is the pointer to the message in the body.
+            /// Converts the request to a record. `at` is the JSON pointer to it in the request body, for
+            /// errors.
             fn into_record(self, at: &str) -> Result<PlainRecord, Problem> {
                 Ok(PlainRecord {
                     value: value(at, self.value, self.value_base64)?,
@@ -144,57 +149,57 @@ macro_rules! message {
 }
 
 message! {
-    /// A message to write.
+    /// A record to produce.
     pub(super) struct NewMessage {
-        /// The topic.
+        /// The topic name.
         topic: String,
-        /// When to answer; `all` unless told.
+        /// When the write is acknowledged (default: `all`).
         #[serde(default)]
         acks: WriteAcks,
     }
 }
 
 message! {
-    /// A message among others of a topic.
+    /// One record of a batch.
     struct BatchMessage {}
 }
 
-/// Messages to write to a topic.
+/// A batch of records to produce to one topic.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 struct NewMessages {
-    /// The topic.
+    /// The topic name.
     topic: String,
-    /// When to answer; `all` unless told.
+    /// When the write is acknowledged (default: `all`).
     #[serde(default)]
     acks: WriteAcks,
-    /// Write all of them or none, and show them to readers at once.
+    /// Write either all records or none, and make them visible to consumers at the same time.
     #[serde(default)]
     atomic: bool,
-    /// The messages, 1 to 20,000.
+    /// The records (1 to 20,000).
     #[serde(deserialize_with = "bounded_messages")]
     #[schemars(length(min = 1, max = 20_000), extend("examples" = [[{ "value": "a" }, { "value": "b" }]]))]
     messages: Vec<BatchMessage>,
 }
 
-/// Names and values, in the order given.
+/// Record headers as name-value pairs, in request order.
 struct Headers(Vec<(String, Bytes)>);
 
-/// A header that may hold any bytes, or none.
+/// A record header whose value can be text, binary or null.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 struct Header {
-    /// Its name.
+    /// The header name.
     key: String,
-    /// Its value; null is a null value.
+    /// The header value as text, or null for a null value.
     #[serde(default, deserialize_with = "nullable_string")]
     #[schemars(with = "Option<String>")]
     value: Option<Option<String>>,
-    /// The value's bytes in base64, in the place of `value`.
+    /// The value as base64, instead of `value`.
     value_base64: Option<String>,
 }
 
-/// Headers as an object of texts, or as a list.
+/// Record headers, either as an object of strings or as a list.
 #[derive(JsonSchema)]
 #[schemars(untagged, rename = "Headers")]
 #[expect(dead_code, reason = "only used to generate the schema")]
@@ -203,56 +208,56 @@ enum HeadersDocument {
     List(Vec<Header>),
 }
 
-/// A message that was written.
+/// The result of producing a record.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "Written")]
 pub(super) struct Written {
-    /// The topic.
+    /// The topic name.
     topic: String,
-    /// The partition; null while the message waits for its time.
+    /// The partition index, or null for a delayed record.
     partition: Option<u32>,
-    /// Its offset; null unless `acks` is `all`.
+    /// The record's offset. Null unless `acks` is `all`.
     offset: Option<u64>,
-    /// Its time.
+    /// The record timestamp, as Unix time in milliseconds.
     timestamp_ms: i64,
-    /// True if it was written before, under the same idempotency key.
+    /// True if the record had already been written with the same idempotency key.
     duplicate: bool,
-    /// The message waits for its time under this id, with which it can be cancelled.
+    /// The ID of a delayed record, which can be used to cancel it.
     #[serde(skip_serializing_if = "Option::is_none")]
     schedule_id: Option<String>,
 }
 
-/// Messages that were written.
+/// The result of producing a batch.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "BatchWritten")]
 struct BatchWritten {
-    /// The topic.
+    /// The topic name.
     topic: String,
-    /// How many were written.
+    /// Number of records written.
     written: usize,
-    /// What became of each, in their order.
+    /// The result for each record, in request order.
     results: Vec<BatchResult>,
 }
 
-/// What became of one of many messages.
+/// The result for one record of a batch.
 #[derive(Serialize, JsonSchema)]
 #[serde(untagged)]
 enum BatchResult {
-    /// It was written.
+    /// The record was written.
     Written {
-        /// The partition; null while the message waits for its time.
+        /// The partition index, or null for a delayed record.
         partition: Option<u32>,
-        /// Its offset; null unless `acks` is `all`.
+        /// The record's offset. Null unless `acks` is `all`.
         offset: Option<u64>,
-        /// True if it was written before, under the same idempotency key.
+        /// True if the record had already been written with the same idempotency key.
         duplicate: bool,
-        /// The message waits for its time under this id, with which it can be cancelled.
+        /// The ID of a delayed record, which can be used to cancel it.
         #[serde(skip_serializing_if = "Option::is_none")]
         schedule_id: Option<String>,
     },
-    /// It was not.
+    /// The record was not written.
     Failed {
-        /// Why.
+        /// Why the write failed.
         error: Box<ProblemDocument>,
     },
 }
@@ -319,12 +324,12 @@ impl<'de> Deserialize<'de> for Headers {
     }
 }
 
-/// Tells a value of null from one that is missing.
+/// Deserializes a raw JSON value so that an explicit null can be distinguished from a missing field.
 fn as_sent<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Box<RawValue>>, D::Error> {
     Box::<RawValue>::deserialize(deserializer).map(Some)
 }
 
-/// The same for a text.
+/// Deserializes a string so that an explicit null can be distinguished from a missing field.
 fn as_given<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Option<String>>, D::Error> {
     Option::deserialize(deserializer).map(Some)
 }
@@ -337,7 +342,7 @@ fn from_base64(text: &str) -> Result<Bytes, String> {
     BASE64_STANDARD.decode(text).map(Bytes::from).map_err(|error| format!("invalid base64: {error}"))
 }
 
-/// Something is wrong with this field of the message that `at` points to.
+/// Builds the error for an invalid `field` of the record at the JSON pointer `pointer`.
 fn wrong(at: &str, field: &str, message: &str, hint: &str) -> Problem {
     let place = Place { pointer: Some(format!("{at}/{field}")), position: None };
     Problem::invalid(message, hint).at(place)
@@ -380,20 +385,20 @@ fn key(at: &str, key: Option<String>, base64: Option<String>) -> Result<Option<B
     }
 }
 
-/// A message on its way to its topic.
+/// A validated record with its destination.
 pub(super) struct Outgoing {
     pub(super) topic: String,
-    /// `None` = the key decides.
+    /// `None` selects the partition by key.
     pub(super) partition: Option<PartitionIndex>,
     pub(super) acks: Acks,
     pub(super) record: PlainRecord,
 }
 
 impl NewMessage {
-    /// The message as it is written.
+    /// Validates the request and converts it to a record with its destination.
     ///
     /// # Errors
-    /// What is wrong with it.
+    /// `InvalidRequest` if the key or value is invalid.
     pub(super) fn into_outgoing(self) -> Result<Outgoing, Problem> {
         let (topic, acks) = (self.topic.clone(), self.acks.into());
         let partition = self.partition.map(PartitionIndex);
@@ -402,10 +407,11 @@ impl NewMessage {
 }
 
 impl Written {
-    /// What became of a message: the `number`th of those that were written together, with the time that its writer gave it.
+    /// Builds the result for the record at position `number` among those written together. `sent_ms` is the
+    /// timestamp that the client supplied, or 0.
     ///
     /// # Errors
-    /// Why it was not written.
+    /// The error that prevented the write.
     fn of(outcome: &ProduceOutcome, number: u64, sent_ms: i64) -> Result<Self, ApiError> {
         let receipt = outcome.result.as_ref().map_err(ApiError::clone)?;
         let place = usize::try_from(number).unwrap_or(usize::MAX);
@@ -442,7 +448,7 @@ impl From<WriteAcks> for Acks {
     }
 }
 
-/// The request's idempotency key.
+/// Returns the request's `Idempotency-Key` header, if any.
 fn idempotency_key(asked: &Asked) -> Result<Option<String>, Problem> {
     let mut keys = asked.call.head.headers.get_all(IDEMPOTENCY_KEY.name).iter();
     let Some(key) = keys.next() else { return Ok(None) };
@@ -452,7 +458,7 @@ fn idempotency_key(asked: &Asked) -> Result<Option<String>, Problem> {
             "send only one Idempotency-Key header",
         ));
     }
-    // The broker says what a key may be; here it must be text at all.
+    // The `api` layer validates the key. Here it only needs to become a string.
     Ok(Some(String::from_utf8_lossy(key.as_bytes()).into_owned()))
 }
 
@@ -473,7 +479,7 @@ async fn write_one(asked: &Asked, key: Option<String>, message: Outgoing) -> Res
     Ok(written)
 }
 
-/// Writes messages to a topic with one request. Returns what became of each, in their order.
+/// Writes records to one topic in a single produce request. Returns the result for each record, in order.
 pub(super) async fn write(
     api: &Api,
     context: &RequestContext,
@@ -485,7 +491,8 @@ pub(super) async fn write(
     for (at, (partition, record)) in messages.into_iter().enumerate() {
         rows.entry(partition).or_default().push((at, record));
     }
-    // What comes again under a key has to be cut at the same places, whichever version answers.
+    // A retry with the same idempotency key must be split at the same records, whichever broker version
+    // handles it.
     let around_header = if idempotency_key.is_some() { AROUND } else { AROUND_HEADER };
     let (items, mut places) = split_rows(topic, rows, around_header, None);
     let mut request = ProduceRequest { acks, items, idempotency_key };
@@ -513,7 +520,7 @@ pub(super) async fn write(
     Ok(results)
 }
 
-/// The time of a message that stands alone in its batch; `None` if it is not there any more.
+/// Returns the timestamp of a record that is alone in its batch, or `None` if the record no longer exists.
 async fn time_of(
     api: &Api,
     context: &RequestContext,
@@ -531,7 +538,7 @@ async fn time_of(
     Some(if header.has_append_time() { header.max_timestamp } else { header.base_timestamp })
 }
 
-/// A duration or a time in a header.
+/// Parses a duration or a time from a request header.
 fn time<T: FromStr<Err = String>>(asked: &Asked, name: &str) -> Result<Option<T>, Problem> {
     let Some(value) = asked.call.head.headers.get(name) else { return Ok(None) };
     let read = String::from_utf8_lossy(value.as_bytes()).parse().map(Some);
@@ -637,7 +644,7 @@ fn split_rows(
     (items, places)
 }
 
-/// Cuts records into rows that fit into one batch each, wherever they go.
+/// Splits records into chunks that each fit in one batch, whichever partitions they are routed to.
 fn chunks(
     records: Vec<(usize, PlainRecord)>,
     around_header: usize,

@@ -1,7 +1,8 @@
-//! REST below `/api/v1`: a file for each resource, with its operations, what they take and what they answer.
+//! The REST API under `/api/v1`. Each resource has one file with its operations and their request and
+//! response types.
 //!
-//! From the same table come the routes and their description, `/api/openapi.json`. Names of fields are those of
-//! `altair-cli … -o json`.
+//! The same operation table produces both the routes and the OpenAPI document, `/api/openapi.json`. Field
+//! names match the JSON output of the CLI.
 
 mod body;
 mod cluster;
@@ -50,7 +51,7 @@ use api::Api;
 use crate::router::Route;
 use operation::Operation;
 
-/// All operations.
+/// Returns all REST operations with their OpenAPI tags.
 fn operations() -> Vec<Operation> {
     [
         ("Topics", topics::operations()),
@@ -81,7 +82,7 @@ fn operations() -> Vec<Operation> {
     .collect()
 }
 
-/// The routes of all operations, whose bodies may have so many bytes.
+/// Returns the routes of all operations. Request bodies are limited to `max_body_bytes`.
 pub(super) fn routes(api: &Api, body_max: u64) -> Vec<Route> {
     let operations = operations();
     let described = operations.iter().map(|operation| operation.about().clone()).collect();

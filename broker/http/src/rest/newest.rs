@@ -1,4 +1,4 @@
-//! Finds where the newest messages of some partitions begin.
+//! Finds the offsets at which the newest N records of a set of partitions start.
 //!
 //! Offsets do not count messages: transaction markers, aborted batches and compacted records leave gaps. So each partition is read
 //! backwards, in windows of doubling size, until enough messages are found.
@@ -15,22 +15,23 @@ use wire::ids::TopicPartition;
 
 use super::record::Record;
 
-/// To find the newest messages of several partitions together, as many of each partition are read. This bounds the work, and the
-/// memory for it.
+/// Upper bound on N. Finding the newest N records across partitions reads up to N from each, so this limits
+/// both work and memory.
 const NEWEST_MAX: usize = 10_000;
 
 /// The records of some offset ranges, in chunks.
 pub(super) type RecordStream = BoxStream<'static, Result<Vec<Record>, ApiError>>;
 
-/// The search in one partition.
+/// The search state of one partition.
 struct PartitionSearch {
     /// Offsets that have not been read yet.
     unread: Range<u64>,
-    /// Messages found so far.
+    /// Number of records found so far.
     found: usize,
 }
 
-/// Where the newest `count` messages of the partitions together begin in each of them. `logs` has the offsets of each partition.
+/// Returns the start offset in each partition such that together they cover the newest `count` records.
+/// `logs` holds the offset range of each partition.
 pub(super) async fn find_newest(
     read: impl Fn(Vec<(TopicPartition, Range<u64>)>) -> RecordStream,
     of: &[TopicPartition],
@@ -42,7 +43,7 @@ pub(super) async fn find_newest(
     if count == 0 || lengths().sum::<u64>() <= count {
         return Ok(by_offsets());
     }
-    // The order of one partition is that of its offsets, whatever the timestamps say.
+    // Within a single partition, order by offset and ignore the timestamps.
     let is_single = lengths().filter(|length| *length > 0).count() == 1;
     let wanted = usize::try_from(count).unwrap_or(usize::MAX);
     if wanted > NEWEST_MAX {

@@ -1,4 +1,4 @@
-//! The description of the API, made from the table that serves it.
+//! Generates the OpenAPI document from the same operation table that defines the routes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use crate::problem::{PROBLEM, ProblemDocument};
 use crate::request::SESSION;
 use crate::router::Route;
 
-/// Serves the description of these operations.
+/// Returns the route that serves the OpenAPI document for `operations`.
 pub(super) fn route(operations: Vec<About>) -> Route {
     let operations: Arc<[About]> = operations.into();
     Route::new(Method::GET, "/api/openapi.json", WITHIN, move |_| {
@@ -25,7 +25,7 @@ pub(super) fn route(operations: Vec<About>) -> Route {
     })
 }
 
-/// Schemas of what clients send, and of what they get.
+/// Separate schema generators for request and response bodies.
 struct Schemas {
     sent: SchemaGenerator,
     answered: SchemaGenerator,
@@ -67,7 +67,7 @@ fn document(operations: &[About]) -> Value {
             "description": "Manage the topics, records, consumer groups and queues of an Altair cluster. Any broker \
                  can serve any request.",
         },
-        // A cluster that is open asks for nothing.
+        // The empty entry covers clusters that do not require authentication.
         "security": [{ "token": [] }, { "password": [] }, { "session": [] }, {}],
         "tags": tags,
         "paths": paths,
@@ -134,7 +134,7 @@ fn content(contents: &[Content], generator: &mut SchemaGenerator) -> Value {
 fn described(parameter: &Parameter, place: &str) -> Value {
     let one = match parameter.kind {
         Kind::Text => json!({ "type": "string" }),
-        // Larger numbers are none to many readers.
+        // Omit the maximum, because many JSON parsers cannot represent such a large number.
         Kind::Number { least, most: u64::MAX } => json!({ "type": "integer", "minimum": least }),
         Kind::Number { least, most } => json!({ "type": "integer", "minimum": least, "maximum": most }),
         Kind::Flag => json!({ "type": "boolean" }),
@@ -143,7 +143,7 @@ fn described(parameter: &Parameter, place: &str) -> Value {
     json!({ "name": parameter.name, "in": place, "description": parameter.about, "schema": schema })
 }
 
-/// For example `get_topics_topic_messages`.
+/// Returns the `operationId`, for example `get_topics_topic_messages`.
 fn id(about: &About) -> String {
     let parts = about.path.trim_start_matches("/api/v1/").split('/');
     let names = parts.map(|part| part.trim_matches(['{', '}']));
@@ -155,7 +155,7 @@ fn id(about: &About) -> String {
 mod tests {
     use super::*;
 
-    /// Goal: whatever the description refers to is in it, and each operation has a name of its own.
+    /// Every `$ref` in the document resolves, and every operation has a unique ID.
     #[test]
     fn the_description_is_whole() {
         let operations = crate::rest::operations();

@@ -1,4 +1,4 @@
-//! One row of the table: what is asked for and answered, from which both the route and its description are made.
+//! The definition of a REST operation, from which both its route and its OpenAPI description are generated.
 
 use std::future::Future;
 use std::sync::{Arc, LazyLock};
@@ -24,22 +24,23 @@ use crate::problem::{Problem, problem};
 use crate::request::Call;
 use crate::router::Route;
 
-/// How long the broker may work on a request.
+/// Maximum time that the broker spends on a request.
 pub(super) const WITHIN: Duration = Duration::from_secs(30);
-/// A body must have come by then: the rest of the time is for what it asks for.
+/// Time allowed for receiving the body. The rest of `REQUEST_TIMEOUT` is left for processing.
 const BODY_WITHIN: Duration = Duration::from_secs(25);
-/// The answer to a request that took all of its time must still leave.
+/// Longer than `REQUEST_TIMEOUT`, so that a request that used all of its time can still send its response.
 const ANSWERED_WITHIN: Duration = Duration::from_secs(35);
 
-/// The tag of operations that read and write messages.
+/// The OpenAPI tag of the operations that produce and consume records.
 pub(super) const MESSAGES: &str = "Messages";
 pub(super) const JSON: &str = "application/json";
 
-/// Name of this door's listener.
+/// The name of this frontend's listener.
 static LISTENER: LazyLock<Arc<str>> = LazyLock::new(|| "http".into());
 
-/// The operations of a resource, a row for each: method and path, what it does, how its request is taken and who answers it
-/// ([`Operation::new`], [`Operation::taking`] or [`Operation::free`]), and what else there is to say.
+/// Declares the operations of a resource, one per row: the method and path, the summary, the constructor with
+/// its handler ([`Operation::new`], [`Operation::with_json_body`] or [`Operation::raw`]), and optional
+/// builder calls.
 macro_rules! operations {
     ($(
         $place:literal $summary:literal => $kind:ident($serve:expr) $(, $more:ident($($argument:expr),*))*;
@@ -55,29 +56,29 @@ pub(super) use operations;
 
 type Handler = Arc<dyn Fn(Asked) -> BoxFuture<'static, Result<Answer, Problem>> + Send + Sync>;
 
-/// An operation of the table.
+/// A REST operation: its specification and its handler.
 pub(super) struct Operation {
     about: About,
     handler: Handler,
 }
 
-/// What the description says of an operation.
+/// The specification of an operation, as published in the OpenAPI document.
 #[derive(Clone)]
 pub(super) struct About {
     pub(super) method: Method,
     pub(super) path: &'static str,
-    /// What it is about, for people who look for an operation.
+    /// The OpenAPI tag, which groups related operations.
     pub(super) tag: &'static str,
     pub(super) summary: &'static str,
     pub(super) parameters: &'static [Parameter],
     pub(super) headers: &'static [Parameter],
     pub(super) body: Vec<Content>,
     pub(super) answers: Vec<(StatusCode, Vec<Content>)>,
-    /// It waits for more than a change of the metadata.
+    /// Whether the operation gets the full request timeout instead of the shorter metadata timeout.
     is_patient: bool,
 }
 
-/// What a body holds.
+/// The media type and schema of a request or response body.
 #[derive(Clone, Copy)]
 pub(super) struct Content {
     pub(super) media_type: &'static str,
@@ -94,30 +95,30 @@ impl Content {
     }
 }
 
-/// A request as an operation gets it.
+/// A request as passed to an operation's handler.
 pub(super) struct Asked {
     pub(super) api: Api,
     pub(super) context: RequestContext,
     pub(super) query: Query,
-    /// Its body was taken off.
+    /// The underlying request. Its body has already been read into `body`.
     pub(super) call: Call,
     pub(super) body: Bytes,
     _held: RequestGuard,
 }
 
 impl Asked {
-    /// What stands in the path where the operation has `{name}`.
+    /// Returns the value of the path parameter `{name}`.
     pub(super) fn parameter(&self, name: &str) -> String {
         self.call.parameter(name).to_owned()
     }
 
-    /// A header as text; `None` if it is missing, or is none.
+    /// Returns a header value, or `None` if it is missing or is not visible ASCII.
     pub(super) fn header(&self, name: &str) -> Option<&str> {
         text(&self.call.head.headers, name)
     }
 }
 
-/// What an operation answers.
+/// A response with a JSON body and an optional extra header.
 pub(super) struct Answered<T> {
     pub(super) status: StatusCode,
     pub(super) header: Option<(HeaderName, String)>,
@@ -125,7 +126,7 @@ pub(super) struct Answered<T> {
 }
 
 impl<T> Answered<T> {
-    /// Something was created, and is at this address now.
+    /// Builds a `201 Created` response with a `Location` header.
     pub(super) fn created(address: String, body: T) -> Self {
         Self { status: StatusCode::CREATED, header: Some((header::LOCATION, address)), body }
     }
@@ -143,7 +144,7 @@ impl<T: Serialize> Answered<T> {
             ApiError::new(ErrorCode::Internal, "failed to serialize the response as JSON")
                 .reason(error.to_string())
         })?;
-        // On a terminal the next prompt begins a line of its own.
+        // End with a newline so that a shell prompt starts on its own line.
         text.push(b'\n');
         let mut answer = whole(self.status, JSON, text);
         if let Some((name, value)) = &self.header
@@ -156,7 +157,7 @@ impl<T: Serialize> Answered<T> {
 }
 
 impl Operation {
-    /// An operation that takes no body and answers with a document.
+    /// Creates an operation that has no request body and returns JSON.
     pub(super) fn new<T, F>(
         place: &'static str,
         summary: &'static str,
@@ -170,7 +171,7 @@ impl Operation {
         Self::plain(place, summary, Arc::new(handler)).answers(StatusCode::OK, Content::json::<T>())
     }
 
-    /// An operation that takes a document, and answers with one.
+    /// Creates an operation that takes a JSON body and returns JSON.
     pub(super) fn taking<B, T, F>(
         place: &'static str,
         summary: &'static str,
@@ -193,7 +194,8 @@ impl Operation {
             .answers(StatusCode::OK, Content::json::<T>())
     }
 
-    /// An operation that makes its answer itself; what it takes and answers is to be said.
+    /// Creates an operation whose handler builds its own response. Declare its bodies with `accepts` and
+    /// `responds_with`.
     pub(super) fn free<F>(
         place: &'static str,
         summary: &'static str,
@@ -205,7 +207,7 @@ impl Operation {
         Self::plain(place, summary, Arc::new(move |asked| serve(asked).boxed()))
     }
 
-    /// `place` is a method and a path: `GET /api/v1/topics`.
+    /// Creates an operation without body schemas. `method_and_path` has the form `GET /api/v1/topics`.
     fn plain(place: &'static str, summary: &'static str, handler: Handler) -> Self {
         let (method, path) = place.split_once(' ').unwrap_or_default();
         let method = Method::from_bytes(method.as_bytes()).unwrap_or_default();
@@ -215,31 +217,31 @@ impl Operation {
         Self { about, handler }
     }
 
-    /// Says what it is about.
+    /// Sets the OpenAPI tag.
     pub(super) fn tagged(mut self, tag: &'static str) -> Self {
         self.about.tag = tag;
         self
     }
 
-    /// Names the parameters behind the `?`.
+    /// Declares the query parameters.
     pub(super) fn parameters(mut self, parameters: &'static [Parameter]) -> Self {
         self.about.parameters = parameters;
         self
     }
 
-    /// Names headers that mean something here.
+    /// Declares the request headers that the operation uses.
     pub(super) fn headers(mut self, headers: &'static [Parameter]) -> Self {
         self.about.headers = headers;
         self
     }
 
-    /// Says what a body may hold.
+    /// Declares an accepted request body.
     pub(super) fn takes(mut self, content: Content) -> Self {
         self.about.body.push(content);
         self
     }
 
-    /// Says what an answer with this status holds.
+    /// Declares a response body for `status`.
     pub(super) fn answers(mut self, status: StatusCode, content: Content) -> Self {
         match self.about.answers.iter_mut().find(|(known, _)| *known == status) {
             Some((_, contents)) => contents.push(content),
@@ -248,13 +250,13 @@ impl Operation {
         self
     }
 
-    /// Says that it is another status than 200 that means success.
+    /// Sets the success status, replacing 200.
     pub(super) fn succeeds_with(mut self, status: StatusCode) -> Self {
         self.about.answers.iter_mut().for_each(|(known, _)| *known = status);
         self
     }
 
-    /// Lets it take as long as reading and writing messages may.
+    /// Gives the operation the same timeout as producing and consuming records.
     pub(super) fn patient(mut self) -> Self {
         self.about.is_patient = true;
         self
@@ -264,11 +266,12 @@ impl Operation {
         &self.about
     }
 
-    /// The route; bodies may have so many bytes.
+    /// Converts the operation to a route that accepts bodies of up to `max_body_bytes`.
     pub(super) fn route(self, api: &Api, body_max: u64) -> Route {
         let (api, Self { about, handler }) = (api.clone(), self);
         let (takes, takes_body) = (about.parameters, !about.body.is_empty());
-        // Without a majority for metadata nobody should wait longer to hear of it.
+        // Other operations use the shorter metadata timeout, so that they fail quickly when there is no
+        // metadata quorum.
         let is_patient = about.is_patient || about.tag == MESSAGES;
         let patience = if is_patient { WITHIN } else { METADATA_DEADLINE };
         let route = Route::new(about.method, about.path, ANSWERED_WITHIN, move |call| {
@@ -284,7 +287,7 @@ async fn serve(
     handler: Handler,
     mut call: Call,
 ) -> Answer {
-    // The time that the body takes counts, too: nothing is begun that could outlast the answer.
+    // Start the deadline before reading the body, so that no work can outlast the response.
     let deadline = Instant::now() + WITHIN;
     let held = match call.in_flight().begin() {
         Ok(held) => held,
@@ -295,7 +298,7 @@ async fn serve(
         .and_then(|()| Query::parse(call.head.uri.query(), takes));
     let query = match checked {
         Ok(query) => query,
-        // The rest of its body is not read.
+        // Close the connection, because the body has not been read.
         Err(problem) => return close(problem.answer()),
     };
     let mut body = BytesMut::new();
@@ -321,7 +324,8 @@ async fn serve(
     handler(asked).await.unwrap_or_else(|problem| problem.answer())
 }
 
-/// Refuses a body that is compressed: it would be taken for what it stands for (RFC 9110, section 8.4).
+/// Rejects a compressed body, which would otherwise be mistaken for its decoded content (RFC 9110, section
+/// 8.4).
 fn check_encoding(headers: &HeaderMap) -> Result<(), Problem> {
     let plain = |value: &HeaderValue| value.is_empty() || value.as_bytes().eq_ignore_ascii_case(b"identity");
     if headers.get_all(header::CONTENT_ENCODING).iter().all(plain) {

@@ -1,18 +1,19 @@
-//! Pages of other sites must not write through the browser of somebody who can reach the broker.
+//! Cross-site request forgery (CSRF) protection: pages of other sites must not write through the browser of a
+//! user who can reach the broker.
 
 use http::request::Parts;
 use http::{HeaderMap, Method, StatusCode, header};
 
 use crate::problem::Problem;
 
-/// What a plain form can send, to any address and without being asked for permission.
+/// The content types that an HTML form can send to any site without a CORS preflight.
 const OF_FORMS: [&str; 3] = ["application/x-www-form-urlencoded", "multipart/form-data", "text/plain"];
 
-/// Headers that begin like this cannot come from a form.
+/// An HTML form cannot send headers with this prefix.
 const OWN_HEADERS: &str = "altair-";
 
-/// Refuses what a page of another site may have sent. Browsers name the page's site in every request that writes or opens a
-/// socket; other clients name none.
+/// Rejects a write or upgrade that may come from a page of another site. Browsers send `Origin` with every
+/// such request; other clients do not send it.
 pub(super) fn check(head: &Parts) -> Result<(), Problem> {
     let headers = &head.headers;
     let is_reading =
@@ -33,7 +34,8 @@ pub(super) fn check(head: &Parts) -> Result<(), Problem> {
     Ok(())
 }
 
-/// True if a page of this origin is one of the host's. Proxies pass the host on as they got it, with the port in any case, or without.
+/// Returns true if `origin` refers to `host`. A proxy may forward the host unchanged, always add the port, or
+/// remove it.
 fn is_own(origin: &str, host: &str) -> bool {
     let Some((scheme, site)) = origin.split_once("://") else { return false };
     let usual = if scheme.eq_ignore_ascii_case("https") { "443" } else { "80" };
@@ -43,7 +45,7 @@ fn is_own(origin: &str, host: &str) -> bool {
         && own_port.is_none_or(|own_port| own_port == port.unwrap_or(usual))
 }
 
-/// Name and port; addresses of IPv6 stand in brackets.
+/// Splits an authority into host and port. IPv6 addresses are in brackets.
 fn parts(site: &str) -> (&str, Option<&str>) {
     match site.rsplit_once(':') {
         Some((name, port)) if !port.ends_with(']') => (name, Some(port)),

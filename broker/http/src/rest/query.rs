@@ -1,27 +1,28 @@
-//! Parameters behind the `?` of an address: each operation says which it takes, and everything else is refused.
+//! Parses query parameters. Each operation declares the parameters that it accepts, and all others are
+//! rejected.
 
 use super::lookup::nearest;
 use crate::problem::Problem;
 use crate::router::decoded;
 
-/// Characters of a refused text that an error repeats.
+/// Maximum number of characters of invalid input that an error message echoes.
 const SHOWN: usize = 60;
 
-/// For operations that can also only look what they would do.
+/// The parameter list of operations that support a dry run.
 pub(super) const DRY_RUN: &[Parameter] =
     &[Parameter::flag("dry_run", "Validate the request without changing anything")];
 
-/// A parameter that an operation takes.
+/// The declaration of a query parameter or request header.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Parameter {
     pub(super) name: &'static str,
     pub(super) about: &'static str,
     pub(super) kind: Kind,
-    /// It may be given more than once.
+    /// Whether the parameter can be given more than once.
     pub(super) repeats: bool,
 }
 
-/// What a parameter's value may be.
+/// The type of a parameter's value.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Kind {
     Text,
@@ -70,7 +71,7 @@ impl Parameter {
     }
 }
 
-/// What stood behind the `?`, checked.
+/// The validated query parameters of a request.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Query(Vec<(&'static str, String)>);
 
@@ -98,17 +99,17 @@ impl Query {
         Ok(Self(found))
     }
 
-    /// The value of a parameter; an empty one is none.
+    /// Returns the value of a parameter. An empty value counts as absent.
     pub(super) fn text(&self, name: &'static str) -> Option<&str> {
         self.all(name).next()
     }
 
-    /// The value of a parameter for which an empty one is one, too.
+    /// Returns the value of a parameter, even if it is empty.
     pub(super) fn given(&self, name: &str) -> Option<&str> {
         self.0.iter().find(|(known, _)| *known == name).map(|(_, value)| value.as_str())
     }
 
-    /// All values of a parameter that may be repeated.
+    /// Returns all non-empty values of a repeatable parameter.
     pub(super) fn all(&self, name: &'static str) -> impl Iterator<Item = &str> {
         let found = self.0.iter().filter(move |(known, value)| *known == name && !value.is_empty());
         found.map(|(_, value)| value.as_str())
@@ -118,12 +119,13 @@ impl Query {
         self.text(name)?.parse().ok()
     }
 
-    /// A bound on how much is answered.
+    /// Returns a numeric parameter as a `usize`, for use as a limit.
     pub(super) fn count(&self, name: &'static str) -> Option<usize> {
         self.number(name).map(|number| usize::try_from(number).unwrap_or(usize::MAX))
     }
 
-    /// The part of all things that `limit` and `after` ask for, by name, and where the next page begins.
+    /// Sorts `items` by name and applies the `limit` and `after` parameters. Also returns the `after` value
+    /// for the next page.
     pub(super) fn page<T>(
         &self,
         usual: usize,
@@ -149,7 +151,7 @@ fn plain(text: &str) -> Option<String> {
     decoded(&text.replace('+', " "))
 }
 
-/// A text from outside as an error repeats it.
+/// Truncates and quotes client input for use in an error message.
 pub(super) fn shown(text: &str) -> String {
     format!("{:?}", text.chars().take(SHOWN).collect::<String>())
 }

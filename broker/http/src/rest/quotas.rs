@@ -1,4 +1,4 @@
-//! How much users, clients and topics may use.
+//! REST operations for the quotas of users, clients and topics.
 
 use api::{Quota, QuotaKind};
 use schemars::JsonSchema;
@@ -16,30 +16,30 @@ operations! {
     "DELETE /api/v1/quotas/{kind}/{name}" "Remove a quota" => new(delete);
 }
 
-/// All quotas.
+/// The list of quotas.
 #[derive(Serialize, JsonSchema)]
 struct Quotas {
-    /// By whom they hold.
+    /// All quotas, sorted by the entity that they apply to.
     quotas: Vec<QuotaDocument>,
 }
 
 document! {
-    /// What one may use at each broker; null = without a limit.
+    /// The limits that apply to one user, client or topic on each broker. Null means unlimited.
     #[derive(Deserialize)]
     #[serde(deny_unknown_fields)]
     #[schemars(rename = "Quota")]
     struct QuotaDocument from quota: Quota {
-        /// `user`, `client` or `topic`.
+        /// The entity type: `user`, `client` or `topic`.
         kind: String = quota.kind.name().to_owned(),
-        /// The name, or `*` for each that has no quota of its own.
+        /// The entity name, or `*` for the default that applies to each entity without its own quota.
         name: String = quota.name,
-        /// Bytes written a second.
+        /// Maximum bytes produced per second.
         produce_bytes: Option<u64> = quota.produced,
-        /// Bytes read a second.
+        /// Maximum bytes fetched per second.
         fetch_bytes: Option<u64> = quota.fetched,
-        /// Requests a second.
+        /// Maximum requests per second.
         requests: Option<u64> = quota.requests,
-        /// Open connections.
+        /// Maximum number of open connections.
         connections: Option<u32> = quota.connections,
     }
 }

@@ -1,4 +1,4 @@
-//! Reading messages: a page, all of them line by line, or live events.
+//! The REST operation that reads records as a JSON page, as an NDJSON stream or as Server-Sent Events.
 
 use std::time::Duration;
 
@@ -18,11 +18,11 @@ use super::search::{CONTAINS, FILTER, HEADER, KEY, PARTITION, SIGN_OF_LIFE, Sear
 use crate::answer::{Answer, Interrupted, streamed, whole};
 use crate::problem::Problem;
 
-/// Messages of a page, unless the client says how many.
+/// Default number of records per page.
 pub(super) const PAGE: usize = 100;
-/// A page ends after this many bytes of messages.
+/// A page ends once its records reach this many bytes.
 pub(super) const PAGE_BYTES: usize = 8 << 20;
-/// A page that finds few messages ends after this time; the next one goes on.
+/// A page with few matches ends after this time, and the next page continues the scan.
 const PAGE_WITHIN: Duration = Duration::from_secs(10);
 const NDJSON: &str = "application/x-ndjson";
 
@@ -57,17 +57,17 @@ operations! {
         answers(StatusCode::OK, Content::of::<String>(EVENTS));
 }
 
-/// Some messages of a topic.
+/// A page of records from a topic.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "Page")]
 struct Page {
-    /// About in the order of their times; those of one partition in the order of their offsets.
+    /// The records, in offset order within a partition and in approximate timestamp order across partitions.
     messages: Vec<RecordDocument>,
-    /// `from` of the next page; null = this one reaches the end.
+    /// The `from` value for the next page, or null if this page reaches the end.
     next: Option<String>,
-    /// `from` of whoever comes back later for what is new.
+    /// The `from` value to use later to read records that arrive after this page.
     cursor: String,
-    /// What was removed since somebody left off where this page begins.
+    /// Offset ranges that were deleted between the requested position and this page.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     missed: Vec<Missed>,
 }
@@ -130,7 +130,7 @@ async fn page(mut wanted: Wanted) -> Result<Page, Problem> {
     Ok(Page { messages, next, cursor: cursor.to_string(), missed })
 }
 
-/// One message a line, up to the end.
+/// Streams the records as NDJSON, one per line, up to the end position.
 fn lines(wanted: Wanted) -> Answer {
     let pieces = futures::stream::unfold(Some((wanted, None)), |left| async {
         let (mut wanted, until): (Wanted, Option<Instant>) = left?;
@@ -142,7 +142,8 @@ fn lines(wanted: Wanted) -> Answer {
                 Ok(Reading::Missed(_)) => continue,
                 Ok(Reading::CaughtUp) if !wanted.wait.is_zero() => continue,
                 Ok(Reading::CaughtUp | Reading::Idle | Reading::Done) => return None,
-                // The connection is cut, so that nobody takes a part for the whole.
+                // Abort the connection so that the client cannot mistake a partial response for a complete
+                // one.
                 Err(error) => return Some((Err(Interrupted::from(error)), None)),
             };
             let mut text = String::new();

@@ -1,8 +1,9 @@
-//! Reads partitions continuously, whichever brokers lead them: pages, streams and sockets get their messages from here.
+//! Reads partitions continuously from whichever brokers lead them. Pages, streams and WebSockets all get
+//! their records from this reader.
 //!
-//! At first all partitions are read together, so that messages come about in the order of their times. Once it has caught up, each
-//! leader is asked for its partitions and waits until there is something: one request in progress for each leader. That a topic is
-//! gone shows in the metadata first.
+//! While catching up, the reader fetches all partitions together, so that records arrive in approximate
+//! timestamp order. After that, it keeps one long-poll fetch in flight per leader. A deleted topic is first
+//! detected through the metadata.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -32,90 +33,92 @@ use super::newest::{RecordStream, find_newest};
 use super::record::{Record, TopicMark};
 use super::span::{Span, Trouble};
 
-/// Bytes of batches that are read at once: of all partitions, and at most of one. The first batch comes whatever its size.
+/// Byte limit of one fetch across all partitions; `MAX_PARTITION_FETCH_BYTES` is the limit per partition. The
+/// first batch is returned whatever its size.
 const ROUND_BYTES: usize = 2 << 20;
 const PARTITION_BYTES: usize = 128 << 10;
-/// Bytes of messages that are taken out of one answer: its batches may inflate to many times their size. The rest is read again.
+/// Maximum record bytes decoded from one fetch response, whose batches may decompress to many times their
+/// size. The rest is fetched again.
 const TAKEN_BYTES: usize = 32 << 20;
-/// How long a leader is asked to wait for news.
+/// How long a leader waits for new records in a long-poll fetch.
 const NEWS_WITHIN: Duration = Duration::from_secs(20);
-/// Time for one answer in addition to that.
+/// Timeout for one request, in addition to its long-poll wait.
 const ANSWER_WITHIN: Duration = Duration::from_secs(10);
-/// Pause between two attempts.
 const PAUSE: Duration = Duration::from_millis(100);
-/// How soon after a look at the metadata the next change is looked at: some clusters change all the time.
+/// Minimum time between metadata refreshes, because the metadata of some clusters changes constantly.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-/// Messages of a partition that were removed before they were read.
+/// A range of records that were deleted before they were read.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
 #[schemars(rename = "Missed")]
 pub(super) struct Missed {
-    /// The topic.
+    /// The topic name.
     topic: String,
-    /// The partition.
+    /// The partition index.
     partition: u32,
-    /// The first offset that is missing.
+    /// The first missing offset.
     from: u64,
-    /// The next one that is there.
+    /// The next available offset.
     to: u64,
 }
 
-/// What a reader came to.
+/// The result of one call to [`Reader::next`].
 #[derive(Debug)]
 pub(super) enum Reading {
-    /// Messages, those of a partition in their order.
+    /// Records, in offset order within each partition.
     Records(Vec<Record>),
-    /// Messages that were to come next are gone; it goes on behind them.
+    /// The next records were deleted. Reading continues after them.
     Missed(Missed),
-    /// All that there was has been read. Said once.
+    /// All existing records have been read. Returned only once.
     CaughtUp,
-    /// Nothing came in time.
+    /// No records arrived before the deadline.
     Idle,
     /// There is nothing more to read, or the broker is stopping.
     Done,
 }
 
-/// Reads partitions.
+/// Reads records from a set of partitions.
 pub(super) struct Reader {
     api: Api,
     context: RequestContext,
     spans: BTreeMap<TopicPartition, Span>,
-    /// Which topics the offsets belong to.
+    /// The ID prefix of each topic, which identifies the topic that the offsets belong to.
     marks: BTreeMap<String, TopicMark>,
     asked: FuturesUnordered<BoxFuture<'static, Answer>>,
-    /// The read of all partitions in progress, until it has caught up.
+    /// The in-flight fetch of all partitions. Used until the reader has caught up.
     round: Option<BoxFuture<'static, Answer>>,
-    /// Partitions that are not read yet.
+    /// Partitions whose start offset has not been resolved yet.
     late: Late,
-    /// Partitions whose next message is no longer in the log.
+    /// Partitions whose next offset is no longer in the log.
     lost: Vec<TopicPartition>,
-    /// What is gone, and what could not be read; neither was told yet.
+    /// Missed ranges and errors that have not been returned to the caller yet.
     missed: Vec<Missed>,
     errors: Vec<ApiError>,
     has_caught_up: bool,
-    /// It reads all partitions of its topics, also new ones.
+    /// Whether partitions that are added to the topics later are read too.
     reads_new: bool,
-    /// Topics, partitions or leaders may have changed since they were looked at.
+    /// Whether topics, partitions or leaders may have changed since the last metadata refresh.
     is_outdated: bool,
     looked_at: Instant,
     changes: TopicChanges,
-    /// Leaders send only records that pass.
+    /// A filter that the leaders apply, so that they send only matching records.
     pub(super) filter: Option<Arc<Filter>>,
 }
 
-/// Partitions with the offsets from which they were asked for, and what came.
+/// The requested partitions with their fetch offsets, and the response.
 type Answer = (Vec<(TopicPartition, u64)>, Result<Vec<FetchedItem>, ApiError>);
 
-/// Where a reader begins.
+/// The position at which a reader starts.
 #[derive(Debug, Clone)]
 pub(super) enum Start {
-    /// At the same place of each partition.
+    /// The same position in every partition.
     At(Place),
-    /// Where it left off. What it did not know begins at its first record, and so does a topic that was made anew since.
+    /// Resume from a cursor. A partition that is not in the cursor, or whose topic has been recreated since,
+    /// starts at its first record.
     After(Cursor),
 }
 
-/// Where a partition begins and ends now, and which offsets have the times asked for.
+/// The current start and end offsets of a partition, and the offsets for the requested timestamps.
 struct Bounds {
     first: u64,
     end: u64,
@@ -123,7 +126,7 @@ struct Bounds {
 }
 
 impl Reader {
-    /// Reads nothing until it is told what.
+    /// Creates a reader with no partitions.
     pub(super) fn new(api: Api, context: RequestContext) -> Self {
         let (spans, asked, lost) = (BTreeMap::new(), FuturesUnordered::new(), Vec::new());
         let (has_caught_up, reads_new, is_outdated) = (false, false, false);
@@ -147,14 +150,15 @@ impl Reader {
         }
     }
 
-    /// Reads partitions that its topics get from now on, too.
+    /// Also reads partitions that are added to the reader's topics later.
     pub(super) fn read_new(&mut self) {
         self.reads_new = true;
-        // There may be some since its topics were looked up.
+        // Partitions may have been added since the topics were described.
         self.is_outdated = true;
     }
 
-    /// Reads these partitions, too, up to `to` or for ever. `Place::Before(n)` is where the newest `n` of all of them begin.
+    /// Adds partitions to read, up to `to` or indefinitely. `Place::Before(n)` refers to the newest `n`
+    /// records across all of them.
     pub(super) async fn add(
         &mut self,
         of: &[TopicPartition],
@@ -173,7 +177,7 @@ impl Reader {
         self.place((of, &bounds), start, to, &places).await
     }
 
-    /// Reads a part of a partition, too: up to an offset, which is not included.
+    /// Adds an offset range of a partition to read. The end is exclusive.
     pub(super) fn add_part(&mut self, at: TopicPartition, offsets: Range<u64>) {
         self.spans.insert(at, Span::new(offsets.start, Some(offsets.end)));
     }
@@ -192,13 +196,14 @@ impl Reader {
         }))
     }
 
-    /// What is left of the partitions that are read up to an end.
+    /// Returns the unread offset range of each partition that has an end offset.
     pub(super) fn parts(&self) -> BTreeMap<TopicPartition, Range<u64>> {
         let part = |(at, span): (&TopicPartition, &Span)| Some((at.clone(), span.next..span.end?));
         self.spans.iter().filter_map(part).collect()
     }
 
-    /// The same with offsets where a cursor has times, since no leader had said yet where those are.
+    /// Returns `start` with the timestamps in its cursor resolved to offsets. A cursor has timestamps for
+    /// partitions that had no leader when it was issued.
     async fn with_offsets(&mut self, of: &[TopicPartition], start: &Start) -> Result<Start, ApiError> {
         let Start::After(cursor) = start else { return Ok(start.clone()) };
         let mark = |at: &TopicPartition| self.marks.get(&at.topic).copied();
@@ -215,7 +220,8 @@ impl Reader {
         Ok(Start::After(cursor))
     }
 
-    /// As [`Reader::add`], for ever. A partition without a leader holds up nobody: it follows once it has one.
+    /// Like [`Reader::add`], but with no end. A partition without a leader does not block the others; it is
+    /// read once it has a leader.
     pub(super) async fn follow(&mut self, of: &[TopicPartition], start: &Start) -> Result<(), ApiError> {
         self.recognise_all(of);
         let now_ms = self.api.now_ms();
@@ -240,13 +246,13 @@ impl Reader {
         }
         if failed.is_some() {
             self.errors.extend(failed.clone());
-            // It is said here.
+            // The error is already queued above, so record it as reported.
             _ = self.late.news(failed);
         }
         self.place((&with_leader, &known), start, None, &places).await
     }
 
-    /// Reads a partition that has no leader now, and began to be wanted at this time.
+    /// Adds a partition that currently has no leader. `now_ms` is when the client requested it.
     fn follow_later(&mut self, at: &TopicPartition, start: &Start, now_ms: i64) {
         let from_ms = match start {
             Start::After(cursor) => {
@@ -265,7 +271,7 @@ impl Reader {
         self.late.insert(at.clone(), from_ms);
     }
 
-    /// Reads partitions whose bounds are known.
+    /// Adds partitions whose bounds are known.
     async fn place(
         &mut self,
         (of, bounds): (&[TopicPartition], &[Bounds]),
@@ -306,21 +312,22 @@ impl Reader {
                 }
             };
             let end = match to {
-                // A new leader learns its end late, and a topic that was made again is shorter. Reading one message more has the
-                // leader prove which it is.
+                // The cursor is past the end: either a new leader does not know its high watermark yet, or
+                // the topic was recreated and is shorter. Reading one more record makes the leader resolve
+                // which it is.
                 Some(Place::Latest) if next > bounds.end => Some(next.saturating_add(1)),
                 to => to.map(&mut offset),
             };
             let span = Span::new(next, end);
             self.spans.insert(at.clone(), span);
         }
-        // It does not read these.
+        // The in-flight catch-up fetch does not include the new partitions.
         self.round = None;
         self.find_leaders();
         Ok(())
     }
 
-    /// Reads a partition for ever: from where somebody left off, or else from its first message on.
+    /// Adds a partition to read indefinitely, from `next` or else from its first record.
     pub(super) fn add_at(&mut self, at: TopicPartition, next: Option<u64>) {
         let span = Span { is_continued: next.is_some(), ..Span::new(next.unwrap_or(0), None) };
         self.spans.insert(at, span);
@@ -328,28 +335,28 @@ impl Reader {
         self.find_leaders();
     }
 
-    /// True if a partition that is read has no message with this offset yet.
+    /// Returns true if the partition is being read and is known not to have reached `offset` yet.
     pub(super) fn is_beyond_end(&self, at: &TopicPartition, offset: u64) -> bool {
         self.spans.get(at).and_then(|span| span.known_end).is_some_and(|end| offset >= end)
     }
 
-    /// Reads a partition no more.
+    /// Stops reading a partition.
     pub(super) fn remove(&mut self, at: &TopicPartition) {
         self.spans.remove(at);
         self.late.remove(at);
         let first = TopicPartition { topic: at.topic.clone(), partition: PartitionIndex(0) };
         if self.spans.range(first..).next().is_none_or(|(other, _)| other.topic != at.topic) {
-            // No offset belongs to it any more.
+            // That was the topic's last partition, so its ID is no longer needed.
             self.marks.remove(&at.topic);
         }
     }
 
-    /// True if it reads this partition.
+    /// Returns true if the partition is being read.
     pub(super) fn reads(&self, at: &TopicPartition) -> bool {
         self.spans.contains_key(at) || self.late.contains(at)
     }
 
-    /// Where it stands.
+    /// Returns the current read position as a cursor.
     pub(super) fn cursor(&self) -> Cursor {
         let mut cursor = Cursor::default();
         for (at, span) in &self.spans {
@@ -361,12 +368,12 @@ impl Reader {
         cursor
     }
 
-    /// The next offset of each partition.
+    /// Returns the next offset of each partition.
     pub(super) fn positions(&self) -> impl Iterator<Item = (TopicPartition, u64)> {
         self.spans.iter().map(|(at, span)| (at.clone(), span.next))
     }
 
-    /// True if somebody who has read up to `cursor` may not have read everything before the ends.
+    /// Returns true if records may remain between `cursor` and the end offsets.
     pub(super) fn has_more(&self, cursor: &Cursor) -> bool {
         let is_behind = |(at, span): (&TopicPartition, &Span)| {
             let next = cursor.next_of(at, self.marks.get(&at.topic).copied());
@@ -375,13 +382,13 @@ impl Reader {
         self.spans.iter().any(is_behind)
     }
 
-    /// The next messages, or what there is to say instead by `until`.
+    /// Returns the next records or another event. Waits for new records until `deadline`.
     ///
     /// # Errors
-    /// What cannot be read; it may be called again, and goes on with what can be.
+    /// A partition or topic cannot be read. The next call continues with the others.
     ///
     /// # Cancel safety
-    /// Safe: what it did not return comes with the next call.
+    /// Cancel safe: anything not returned is returned by the next call.
     pub(super) async fn next(&mut self, until: Instant) -> Result<Reading, ApiError> {
         self.is_outdated |= self.changes.next().now_or_never().is_some();
         if self.is_outdated && self.looked_at.elapsed() >= LOOK_EVERY {
@@ -394,7 +401,7 @@ impl Reader {
             return Ok(Reading::Missed(missed));
         }
         if self.spans.is_empty() {
-            // Nobody has said yet what to read: nothing can have been caught up with.
+            // No partition has been added yet, so do not report `CaughtUp`.
             return tokio::select! {
                 found = self.late.next(&self.api, &self.context) => self.begin(found).map(|()| Reading::Idle),
                 () = tokio::time::sleep_until(until) => Ok(Reading::Idle),
@@ -451,7 +458,8 @@ impl Reader {
         }
     }
 
-    /// As [`Reader::read_all`]; `None` if it came no further. It may have where no record passes.
+    /// Like [`Reader::fetch_all`], but returns `None` if no offset advanced. Offsets can advance without any
+    /// records if the filter rejects them all.
     async fn read_on(&mut self) -> Result<Option<Vec<Record>>, ApiError> {
         let reached = |reader: &Self| reader.spans.values().map(|span| span.next).sum::<u64>();
         let before = reached(self);
@@ -459,7 +467,7 @@ impl Reader {
         Ok(Some(records).filter(|records| !records.is_empty() || reached(self) != before))
     }
 
-    /// Reads partitions whose leaders have said where; fails with what another one said.
+    /// Starts reading the partitions whose offsets were resolved, and returns the lookup error of any other.
     fn begin(&mut self, found: Found) -> Result<(), ApiError> {
         if !found.begun.is_empty() {
             self.spans.extend(found.begun.into_iter().map(|(at, next)| (at, Span::new(next, None))));
@@ -468,7 +476,8 @@ impl Reader {
         found.error.map_or(Ok(()), Err)
     }
 
-    /// What all partitions have now, as far as it fits; nothing if something is missing, which is told first.
+    /// Fetches the available records of all partitions, up to the byte limit. Returns no records if a missed
+    /// range must be reported first.
     async fn read_all(&mut self) -> Result<Vec<Record>, ApiError> {
         loop {
             self.return_to_log().await?;
@@ -492,8 +501,9 @@ impl Reader {
         }
     }
 
-    /// The read of all partitions in progress; begins one if necessary. It stays when [`Reader::next`] is cancelled: a client that
-    /// says something after each message would otherwise have the leaders read everything again each time.
+    /// Returns the in-flight fetch of all partitions, and starts one if necessary. The fetch survives
+    /// cancellation of [`Reader::next`]. Otherwise a client that sends something after every record would
+    /// make the leaders read everything again each time.
     fn round(&mut self) -> Option<&mut BoxFuture<'static, Answer>> {
         if self.round.is_none() {
             let open = self.spans.iter().filter(|(_, span)| !span.is_done());
@@ -503,7 +513,7 @@ impl Reader {
         self.round.as_mut()
     }
 
-    /// Asks each leader for its partitions, except those that a request in progress asks for.
+    /// Sends a long-poll fetch to each leader for its partitions that have no fetch in flight.
     fn ask(&mut self) {
         let mut by_leader: BTreeMap<Option<BrokerId>, Vec<(TopicPartition, u64)>> = BTreeMap::new();
         for (at, span) in self.spans.iter_mut().filter(|(_, span)| !span.is_asked && !span.is_done()) {
@@ -515,7 +525,7 @@ impl Reader {
         }
     }
 
-    /// Reads partitions from these offsets on.
+    /// Fetches the partitions from the given offsets.
     fn fetch(&self, of: Vec<(TopicPartition, u64)>, wait: Duration) -> BoxFuture<'static, Answer> {
         let context = self.context.until(Instant::now() + wait + ANSWER_WITHIN);
         let (api, request) = (self.api.clone(), request(&of, wait, self.filter.clone()));
@@ -526,7 +536,7 @@ impl Reader {
         asked.boxed()
     }
 
-    /// Takes over what came, and says what did not.
+    /// Decodes a fetch response and advances the partitions. Returns the records and any failure.
     fn absorb(
         &mut self,
         of: Vec<(TopicPartition, u64)>,
@@ -546,7 +556,8 @@ impl Reader {
             span.is_asked = false;
             let known = self.marks.get(&at.topic).copied();
             if TopicMark::differ(known, mark) {
-                // The topic was deleted, and another one has its name: what came is asked for once more, from its beginning.
+                // The topic was deleted and recreated. Discard the response and fetch again from the start of
+                // the new topic.
                 trouble = trouble.or(Some(Trouble::Passing));
                 continue;
             }
@@ -574,16 +585,17 @@ impl Reader {
         (in_order(rows), trouble)
     }
 
-    /// Goes on at the first message that is left where a partition has removed the next one.
+    /// Moves each partition whose offset is out of range to its log start offset.
     async fn return_to_log(&mut self) -> Result<(), ApiError> {
         if self.lost.is_empty() {
             return Ok(());
         }
-        // If this fails, they are read again, and lost again unless they are gone.
+        // If this fails, the partitions are fetched again and, unless they were deleted, are reported as out
+        // of range again.
         let lost = std::mem::take(&mut self.lost);
         let bounds = bounds(&self.api, &self.context, &lost, &[]).await?;
         for (at, bounds) in lost.into_iter().zip(bounds) {
-            // One that does not answer is asked again, and is lost again.
+            // A partition whose leader did not respond is fetched again and reported as out of range again.
             if let (Some(span), Ok(bounds)) = (self.spans.get_mut(&at), bounds) {
                 self.missed.extend(missed(&at, span.next, bounds.first).filter(|_| span.is_continued));
                 span.next = bounds.first;
@@ -592,21 +604,22 @@ impl Reader {
         Ok(())
     }
 
-    /// Reads a topic no more, of which there is nothing left.
+    /// Stops reading a deleted topic.
     fn forget(&mut self, topic: &str) {
         self.spans.retain(|at, _| at.topic != topic);
         self.marks.remove(topic);
     }
 
-    /// Finds out who leads its partitions, which ones are new, and which topics are gone.
+    /// Refreshes the partition leaders, and detects new partitions and deleted topics.
     fn find_leaders(&mut self) {
         (self.looked_at, self.is_outdated) = (Instant::now(), false);
-        // Without an answer a single request asks for all of them.
+        // If the leaders are unknown, a single fetch covers all partitions.
         for NamedTopic { name, result } in self.describe(self.spans.keys()) {
             let topic = match result {
                 Ok(topic) => topic,
                 Err(error) => {
-                    // A broker that is cut off from the others does not know.
+                    // Ignore other errors: a broker that is isolated from the cluster cannot know whether the
+                    // topic exists.
                     if error.code == ErrorCode::UnknownTopic {
                         self.forget(&name);
                         self.errors.push(error);
@@ -628,12 +641,12 @@ impl Reader {
         }
     }
 
-    /// The topics of these partitions; none if this broker cannot say.
+    /// Describes the topics of the given partitions. Returns an empty list on failure.
     fn describe<'a>(&self, of: impl Iterator<Item = &'a TopicPartition>) -> Vec<NamedTopic> {
         let names: BTreeSet<&String> = of.map(|at| &at.topic).collect();
         let names: Vec<String> = names.into_iter().cloned().collect();
         if names.is_empty() {
-            // It would mean all of them.
+            // An empty list would describe all topics.
             return Vec::new();
         }
         let context = self.context.until(Instant::now() + ANSWER_WITHIN);
@@ -646,7 +659,8 @@ impl Reader {
         }
     }
 
-    /// Begins anew if another topic has the name by now: the offsets belong to the one before.
+    /// Records the topic's ID. If the topic was recreated, restarts it at offset 0, because the offsets
+    /// belong to the old topic.
     fn recognise(&mut self, topic: &TopicDescription) {
         let Some(mark) = topic.id.map(TopicMark::from) else { return };
         let known = self.marks.insert(topic.name.clone(), mark);
@@ -658,7 +672,7 @@ impl Reader {
         }
     }
 
-    /// The times among places, in their order.
+    /// Returns the timestamps of the time-based positions, in order.
     fn times(&self, places: &[Place]) -> Vec<i64> {
         let time = |place: &Place| match place {
             Place::Time(ms) => Some(*ms),
@@ -669,13 +683,13 @@ impl Reader {
     }
 }
 
-/// What a reader misses that comes to `next` of a partition whose first message is a later one.
+/// Returns the missed range if the `next` offset is before the partition's `first` available offset.
 fn missed(at: &TopicPartition, next: u64, first: u64) -> Option<Missed> {
     let missed = || Missed { topic: at.topic.clone(), partition: at.partition.0, from: next, to: first };
     (next < first).then(missed)
 }
 
-/// Those of the partitions whose leaders do not answer, with what is wrong.
+/// Returns the partitions whose leaders do not respond, each with its error.
 pub(super) async fn silent(
     api: &Api,
     context: &RequestContext,
@@ -685,7 +699,7 @@ pub(super) async fn silent(
     Ok(of.iter().zip(found).filter_map(|(at, found)| Some((at.clone(), found.err()?))).collect())
 }
 
-/// Where partitions begin and end, by the word of their leaders; an error for each that has none.
+/// Queries the leaders for the bounds of each partition. A partition without a leader gets an error.
 async fn bounds(
     api: &Api,
     context: &RequestContext,
@@ -716,7 +730,8 @@ async fn bounds(
 }
 
 fn request(of: &[(TopicPartition, u64)], wait: Duration, filter: Option<Arc<Filter>>) -> FetchRequest {
-    // Each gets its share: messages of a partition that had none would come long after others of their time.
+    // Give every partition an equal share. Otherwise the records of a starved partition would arrive long
+    // after others with the same timestamp.
     let max_bytes = PARTITION_BYTES.min(ROUND_BYTES / of.len().max(1));
     let items = of.iter().map(|(at, next)| FetchItem {
         topic: at.topic.clone(),
@@ -735,7 +750,8 @@ fn request(of: &[(TopicPartition, u64)], wait: Duration, filter: Option<Arc<Filt
     }
 }
 
-/// Messages of several partitions by their times; those of one stay in their order, whatever their times say.
+/// Merges the records of several partitions by timestamp. Each partition stays in offset order even if its
+/// timestamps are out of order.
 fn in_order(rows: Vec<Vec<Record>>) -> Vec<Record> {
     let mut records: Vec<(i64, Record)> = Vec::with_capacity(rows.iter().map(Vec::len).sum());
     for row in rows {

@@ -1,4 +1,4 @@
-//! Messages as they are read, and as JSON shows them.
+//! Consumed records and their JSON representation.
 
 use std::fmt::Write as _;
 use std::sync::Arc;
@@ -13,17 +13,17 @@ use wire::record::{OwnedRecord, is_null};
 
 use crate::document::document;
 
-/// A message and where it stands.
+/// A record with its topic and partition.
 #[derive(Debug, Clone)]
 pub(super) struct Record {
     pub(super) topic: Arc<str>,
-    /// Which topic of this name it is, if that is known.
+    /// Identifies the topic among others that had the same name, if known.
     pub(super) mark: Option<TopicMark>,
     pub(super) partition: u32,
     pub(super) record: OwnedRecord,
 }
 
-/// The beginning of a topic's id: it tells a topic from a later one of the same name.
+/// The first four bytes of a topic ID, which distinguish a topic from a later one with the same name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct TopicMark(pub(super) u32);
 
@@ -35,14 +35,14 @@ impl From<TopicId> for TopicMark {
 }
 
 impl TopicMark {
-    /// True if both are known, and belong to two topics.
+    /// Returns true if both prefixes are known and belong to different topics.
     pub(super) fn differ(one: Option<Self>, other: Option<Self>) -> bool {
         one.zip(other).is_some_and(|(one, other)| one != other)
     }
 }
 
 impl Record {
-    /// About what it takes in an answer.
+    /// Returns the approximate size of the record in a response, in bytes.
     pub(super) fn bytes(&self) -> usize {
         const AROUND: usize = 200;
         let headers: usize = self.record.headers.iter().map(|(name, value)| name.len() + value.len()).sum();
@@ -52,60 +52,61 @@ impl Record {
 }
 
 document! {
-    /// A message. Bytes that are no text stand in base64 under a name of their own, so that nobody takes one for the other.
+    /// A record. Data that is not valid UTF-8 is returned as base64 in a separate field, so that it cannot be
+    /// mistaken for text.
     #[derive(Debug)]
     #[schemars(rename = "Message")]
     pub(super) struct RecordDocument from (topic, partition, record): (&str, u32, &OwnedRecord) {
-        /// The topic.
+        /// The topic name.
         topic: String = topic.to_owned(),
-        /// The partition.
+        /// The partition index.
         partition: u32 = partition,
-        /// Its place in the partition.
+        /// The record's offset in the partition.
         offset: u64 = record.offset.0,
-        /// Its time.
+        /// The record timestamp, in RFC 3339 format.
         timestamp: String = time_text(record.timestamp_ms),
-        /// Its time, ms since 1970.
+        /// The record timestamp, as Unix time in milliseconds.
         timestamp_ms: i64 = record.timestamp_ms,
         #[serde(flatten)]
         content: ContentDocument = ContentDocument::of(record.key.as_ref(), record.value.as_ref(), &record.headers),
     }
 }
 
-/// What a message holds.
+/// The key, value and headers of a record.
 #[derive(Debug, Serialize, JsonSchema)]
 #[schemars(rename = "MessageContent")]
 pub(super) struct ContentDocument {
-    /// Its key as text; null = it has none.
+    /// The key as text, or null if the record has no key.
     #[serde(skip_serializing_if = "Option::is_none")]
     key: Option<Option<String>>,
-    /// Its key in base64, if it is no text.
+    /// The key as base64, if it is not valid UTF-8.
     #[serde(skip_serializing_if = "Option::is_none")]
     key_base64: Option<String>,
-    /// Its value as text; null = it has none.
+    /// The value as text, or null if the record has no value.
     #[serde(skip_serializing_if = "Option::is_none")]
     value: Option<Option<String>>,
-    /// Its value in base64, if it is no text.
+    /// The value as base64, if it is not valid UTF-8.
     #[serde(skip_serializing_if = "Option::is_none")]
     value_base64: Option<String>,
-    /// Its headers, in the order written.
+    /// The headers, in the order in which they were written.
     headers: Vec<HeaderDocument>,
 }
 
-/// A header of a message.
+/// A record header.
 #[derive(Debug, Serialize, JsonSchema)]
 #[schemars(rename = "MessageHeader")]
 struct HeaderDocument {
-    /// Its name.
+    /// The header name.
     key: String,
-    /// Its value as text; null = it has none.
+    /// The header value as text, or null if it has none.
     #[serde(skip_serializing_if = "Option::is_none")]
     value: Option<Option<String>>,
-    /// Its value in base64, if it is no text.
+    /// The header value as base64, if it is not valid UTF-8.
     #[serde(skip_serializing_if = "Option::is_none")]
     value_base64: Option<String>,
 }
 
-/// Text, or else base64; null where there is nothing.
+/// Returns the text field and the base64 field for `bytes`. Missing data becomes a null text field.
 fn shown(bytes: Option<&Bytes>) -> (Option<Option<String>>, Option<String>) {
     match bytes.map(|bytes| std::str::from_utf8(bytes).map_err(|_| BASE64_STANDARD.encode(bytes))) {
         None => (Some(None), None),
@@ -131,9 +132,9 @@ impl From<&Record> for RecordDocument {
     }
 }
 
-/// A document on one line, behind what is written already.
+/// Appends `document` to `out` as one line of JSON.
 pub(super) fn put_line(out: &mut String, document: &impl Serialize) {
-    // Neither text nor maps with text as keys can fail.
+    // Serialization cannot fail, because all map keys are strings.
     let _ = write!(out, "{}", serde_json::to_string(document).unwrap_or_default());
     out.push('\n');
 }

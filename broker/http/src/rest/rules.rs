@@ -1,4 +1,4 @@
-//! Who may do what, and whether somebody may do something.
+//! REST operations that manage ACLs and check a user's permissions.
 
 use api::{CheckRightRequest, ResourceKind, Right, Rule};
 use schemars::JsonSchema;
@@ -11,7 +11,7 @@ use super::query::{Parameter, shown};
 use crate::document::document;
 use crate::problem::Problem;
 
-/// Stands for everybody, everything and every place.
+/// The wildcard that matches any principal, resource name or host.
 const ANY: &str = "*";
 
 operations! {
@@ -32,56 +32,57 @@ const QUESTION: &[Parameter] = &[
     Parameter::text("name", "The resource name"),
 ];
 
-/// Rules in the order in which they are listed everywhere.
+/// A list of ACL rules, in the same order as in the other APIs.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "Rules")]
 struct Rules {
-    /// The rules; after a change, those that changed something.
+    /// The rules. In the response to a change, only the rules that were actually added or removed.
     rules: Vec<RuleDocument>,
 }
 
 document! {
-    /// A rule.
+    /// An ACL rule.
     #[schemars(rename = "Rule")]
     struct RuleDocument from (id, rule): (String, Rule) {
-        /// What it is removed by.
+        /// The rule ID, which is used to remove the rule.
         id: String = id,
-        /// A user, `role:NAME`, or `*` for everybody.
+        /// A user name, `role:NAME`, or `*` for all users.
         principal: String = rule.who,
-        /// False if it denies, which wins over all that allow.
+        /// True for an allow rule, false for a deny rule. A deny rule overrides all allow rules.
         allow: bool = rule.allow,
-        /// `all`, `read`, `write`, `create`, `delete`, `alter` or `describe`, or what Kafka's tools call it.
+        /// The permission: `all`, `read`, `write`, `create`, `delete`, `alter`, `describe`, or the name of a
+        /// Kafka ACL operation.
         right: &'static str = rule.right.name(),
-        /// `cluster`, `topic`, `group`, `subscription` or `transactional-id`.
+        /// The resource type: `cluster`, `topic`, `group`, `subscription` or `transactional-id`.
         resource: &'static str = rule.kind.name(),
-        /// The thing's name, or `*` for all.
+        /// The resource name, or `*` for all resources of the type.
         name: String = rule.name,
-        /// True if all names are meant that begin so.
+        /// True if `name` is matched as a prefix.
         prefix: bool = rule.prefix,
-        /// The address or network that it holds for; null = any.
+        /// The client address or network that the rule applies to, or null for any.
         host: Option<String> = Some(rule.host).filter(|host| host != ANY),
     }
 }
 
-/// A rule to add.
+/// An ACL rule to add.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 struct NewRule {
-    /// A user, `role:NAME`, or `*` for everybody.
+    /// A user name, `role:NAME`, or `*` for all users.
     principal: String,
-    /// False denies.
+    /// True (the default) for an allow rule, false for a deny rule.
     #[serde(default = "default_true")]
     allow: bool,
-    /// `all`, `read`, `write`, `create`, `delete`, `alter` or `describe`.
+    /// The permission: `all`, `read`, `write`, `create`, `delete`, `alter` or `describe`.
     right: String,
-    /// `cluster`, `topic`, `group`, `subscription` or `transactional-id`.
+    /// The resource type: `cluster`, `topic`, `group`, `subscription` or `transactional-id`.
     resource: String,
-    /// The thing's name, or `*` for all; of the cluster there is only one.
+    /// The resource name, or `*` for all resources of the type. Not needed for `cluster`.
     name: Option<String>,
-    /// All names are meant that begin so.
+    /// Match `name` as a prefix.
     #[serde(default)]
     prefix: bool,
-    /// It holds for this address or network only.
+    /// Apply the rule only to this client address or network.
     host: Option<String>,
 }
 
@@ -89,19 +90,20 @@ const fn yes() -> bool {
     true
 }
 
-/// What follows from the rules.
+/// The result of an authorization check.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "Decision")]
 struct Decision {
-    /// True if the user may do it.
+    /// True if the user has the permission.
     allowed: bool,
-    /// The rule that decides; null = none speaks of it, and so it is denied.
+    /// The deciding rule. Null if no rule matches, in which case access is denied.
     rule: Option<RuleDocument>,
-    /// True if the cluster has no such user: certificates and tokens bring others.
+    /// True if the cluster has no such user. Users can also come from certificates and tokens.
     unknown_user: bool,
 }
 
-/// The one of all these that has this name; `what` they are stands in the error.
+/// Finds the variant in `variants` whose name is `text`. `expected` describes a valid value in the error
+/// message.
 pub(super) fn named<T: Copy>(
     what: &str,
     all: &[T],
@@ -115,7 +117,7 @@ pub(super) fn named<T: Copy>(
     })
 }
 
-/// A thing that rules speak of, by the word for its kind.
+/// Parses an ACL resource type.
 pub(super) fn kind(text: &str) -> Result<ResourceKind, ApiError> {
     named("a valid resource type", &ResourceKind::EVERY, ResourceKind::name, text)
 }
@@ -146,7 +148,7 @@ async fn remove(asked: Asked) -> Result<Answered<Rules>, Problem> {
     let meant = asked.api.list_rules(&asked.context)?.into_iter().filter(|(known, _)| *known == id);
     let meant: Vec<Rule> = meant.map(|(_, rule)| rule).collect();
     if meant.is_empty() {
-        // It is gone, as was wanted.
+        // The rule is already gone, so the removal succeeds.
         return Ok(Rules { rules: Vec::new() }.into());
     }
     let changed = asked.api.change_rules(&asked.context, meant, false).await?;

@@ -1,4 +1,4 @@
-//! Messages that wait until it is time to appear in their topics.
+//! REST operations that list and cancel delayed records, which are waiting for their delivery time.
 
 use api::{ScheduledQuery, ScheduledRecord};
 use schemars::JsonSchema;
@@ -24,30 +24,30 @@ operations! {
         => new(cancel), patient();
 }
 
-/// Messages that wait for their time.
+/// A page of delayed records.
 #[derive(Serialize, JsonSchema)]
 struct Schedules {
-    /// Those that come first stand first.
+    /// The records, earliest delivery time first.
     messages: Vec<Scheduled>,
-    /// `after` of the next page; null = this is the last one.
+    /// The `after` value for the next page, or null on the last page.
     next: Option<String>,
-    /// How many wait in all.
+    /// Total number of delayed records.
     waiting: u64,
 }
 
 document! {
-    /// A message that waits for its time.
+    /// A delayed record that is waiting for its delivery time.
     #[schemars(rename = "ScheduledMessage")]
     struct Scheduled from scheduled: ScheduledRecord {
-        /// What it is cancelled by.
+        /// The schedule ID, which is used to cancel the record.
         id: String = scheduled.id,
-        /// The topic that it is for.
+        /// The destination topic.
         topic: String = scheduled.topic,
-        /// When it appears there.
+        /// When the record appears in the topic.
         deliver_at: String = time_text(scheduled.deliver_at_ms),
-        /// When it appears there, ms since 1970.
+        /// When the record appears in the topic, as Unix time in milliseconds.
         deliver_at_ms: i64 = scheduled.deliver_at_ms,
-        /// Why the topic, with its current settings, rejects the message; null if it does not.
+        /// Why the topic would reject the record with its current settings, or null if it would accept it.
         error: Option<String> = scheduled.error.map(|error| error.message),
         #[serde(flatten)]
         content: ContentDocument = ContentDocument::of(record.key.as_ref(), record.value.as_ref(), &record.headers),
@@ -56,10 +56,10 @@ document! {
     }
 }
 
-/// A message that will not appear.
+/// The result of cancelling a delayed record.
 #[derive(Serialize, JsonSchema)]
 struct CancelledMessage {
-    /// What it was cancelled by.
+    /// The schedule ID.
     id: String,
     /// Always true.
     cancelled: bool,

@@ -1,4 +1,4 @@
-//! What a client wants to read: from where on, which messages, and how many.
+//! The options of a read request (start position, filters and limit), and the read session that applies them.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -22,16 +22,17 @@ use super::reader::{Reader, Reading, Start};
 use super::record::Record;
 use crate::problem::Problem;
 
-/// About so many bytes of messages become text at a time. For a client that takes nothing the rest stays as it came, which is less.
+/// Approximate number of record bytes serialized at a time. If the client stops reading, the rest stays in
+/// binary form, which is smaller.
 const PIECE_BYTES: usize = 256 << 10;
-/// The longest wait for a message.
+/// Upper bound on the `wait` parameter.
 pub(super) const WAIT_MAX: Duration = Duration::from_secs(20);
-/// Partitions of one reader: a cursor names all of them.
+/// Maximum number of partitions per reader. Limited because a cursor lists all of them.
 const PARTITIONS_MAX: usize = 1_000;
-/// Time without messages after which a stream shows that it still works. Only by writing does the broker find out that its client
-/// has left.
+/// A stream sends a keep-alive after this long without records. The broker detects a disconnected client only
+/// by writing to it.
 pub(super) const SIGN_OF_LIFE: Duration = Duration::from_secs(15);
-/// Pause before what could not be begun is tried again.
+/// Backoff before another attempt to open a read session.
 const PAUSE: Duration = Duration::from_secs(1);
 
 pub(super) const PARTITION: Parameter =
@@ -55,7 +56,7 @@ pub(super) const FILTER: Parameter = Parameter::text(
          refer to JSON fields: `value.order = 4711 and key ~ \"shop-*\"`",
 );
 
-/// Which messages somebody wants to see.
+/// The record filters of a read request.
 #[derive(Debug, Default)]
 pub(super) struct Filter {
     key: Option<String>,
@@ -66,7 +67,7 @@ pub(super) struct Filter {
 }
 
 impl Filter {
-    /// Reads what the client says.
+    /// Parses the filter parameters.
     pub(super) fn of(query: &Query) -> Result<Self, Problem> {
         let header = |text: &str| match text.split_once(':') {
             Some((name, value)) => (name.to_owned(), Some(value.to_owned())),
@@ -106,7 +107,8 @@ impl Filter {
     }
 }
 
-/// True if a text stands in another one. A number is not found inside of a longer one.
+/// Returns true if `text` contains `needle`, ignoring ASCII case. A number does not match inside a longer
+/// number.
 fn has(text: &[u8], wanted: &[u8]) -> bool {
     let is_digit = |byte: Option<&u8>| byte.is_some_and(u8::is_ascii_digit);
     let splits_number = |at: usize, other: Option<&u8>| is_digit(wanted.get(at)) && is_digit(other);
@@ -117,7 +119,7 @@ fn has(text: &[u8], wanted: &[u8]) -> bool {
     })
 }
 
-/// What a client asks for: enough to try again what could not be begun.
+/// The parsed options of a read request. They are kept so that opening the session can be retried.
 pub(super) struct Search {
     api: Api,
     context: RequestContext,
@@ -130,12 +132,12 @@ pub(super) struct Search {
     filter: Option<Arc<queue::Filter>>,
 }
 
-/// A reader with what its client said.
+/// A reader together with the client's filter, limit and cursor.
 pub(super) struct Wanted {
     pub(super) reader: Reader,
-    /// What was read and not handed out yet.
+    /// Records that were fetched but not returned yet.
     records: VecDeque<Record>,
-    /// Behind what was handed out, or left out, last.
+    /// The position after the last record that was returned or filtered out.
     pub(super) progress: Progress,
     pub(super) filter: Filter,
     pub(super) limit: Option<usize>,
@@ -143,14 +145,15 @@ pub(super) struct Wanted {
 }
 
 impl Wanted {
-    /// Notes how far the brokers' filter has looked. Everything that was read was handed out.
+    /// Advances the cursor past the records that the leaders filtered out. Call it only when all fetched
+    /// records have been returned.
     pub(super) fn pass_over(&mut self) {
         if self.reader.filter.is_some() {
             self.progress.reach(self.reader.cursor());
         }
     }
 
-    /// As [`Reader::next`], with a piece of the messages at a time.
+    /// Like [`Reader::next`], but returns the records in chunks of about `CHUNK_BYTES`.
     pub(super) async fn next(&mut self, until: Instant) -> Result<Reading, ApiError> {
         if self.records.is_empty() {
             self.pass_over();
@@ -170,7 +173,7 @@ impl Wanted {
     }
 }
 
-/// Where to begin: where somebody left off, else where the address says, else at `usual`.
+/// Determines the start position: `last_event_id` if given, otherwise `from`, otherwise `default_position`.
 pub(super) fn start(last_event_id: Option<&str>, from: Option<&str>, usual: Place) -> Result<Start, Problem> {
     match last_event_id.or(from) {
         None => Ok(Start::At(usual)),
@@ -179,7 +182,7 @@ pub(super) fn start(last_event_id: Option<&str>, from: Option<&str>, usual: Plac
     }
 }
 
-/// Leaves those partitions of a topic that the client wants.
+/// Removes the partitions of `topic` that the `partition` parameters do not select.
 pub(super) fn keep_wanted(topic: &mut TopicDescription, query: &Query) -> Result<(), Problem> {
     let wanted: Vec<u32> = query.all("partition").filter_map(|text| text.parse().ok()).collect();
     if let Some(missing) =
@@ -192,7 +195,7 @@ pub(super) fn keep_wanted(topic: &mut TopicDescription, query: &Query) -> Result
     Ok(())
 }
 
-/// The partitions of a topic that a reader may have.
+/// Returns the partitions of `topic`, or an error if there are too many for one reader.
 pub(super) fn partitions_of(topic: &TopicDescription) -> Result<Vec<TopicPartition>, Problem> {
     if topic.partitions.len() > PARTITIONS_MAX {
         let message = format!(
@@ -207,7 +210,7 @@ pub(super) fn partitions_of(topic: &TopicDescription) -> Result<Vec<TopicPartiti
 }
 
 impl Search {
-    /// Reads what the client says.
+    /// Parses the options from the request.
     pub(super) fn of(asked: &Asked, is_live: bool) -> Result<Self, Problem> {
         let query = &asked.query;
         let last_event_id = asked.header("last-event-id").or(query.text("last_event_id"));
@@ -224,7 +227,7 @@ impl Search {
         };
         let to = match query.text("to") {
             Some(text) => Some(lookup::place(text)?),
-            // Whoever does not wait reads what there is now.
+            // Without `wait`, read only up to the current end of the log.
             None if !is_live && wait.is_zero() => Some(Place::Latest),
             None => None,
         };
@@ -234,13 +237,13 @@ impl Search {
             return Err(Problem::invalid("invalid range: to is before from", "swap from and to"));
         }
         Filter::of(query)?;
-        // Leaders leave out what they can; what speaks of values is looked at here.
+        // The leaders apply the filter if they can. An expression that refers to values is evaluated here.
         let filter = filter_of(query.text("filter").unwrap_or_default()).ok().flatten();
         let (api, context, query) = (asked.api.clone(), asked.context.clone(), query.clone());
         Ok(Self { api, context, topic: asked.parameter("topic"), query, start, to, wait, is_live, filter })
     }
 
-    /// Finds out where to begin; may be called again if it fails.
+    /// Resolves the start offsets and opens a read session. Can be retried after a failure.
     pub(super) async fn begin(&self) -> Result<Wanted, Problem> {
         let Self { api, query, .. } = self;
         let context = self.context.until(Instant::now() + WITHIN);
@@ -263,12 +266,12 @@ impl Search {
         Ok(Wanted { reader, records, progress, filter, limit, wait: self.wait.min(WAIT_MAX) })
     }
 
-    /// The time, ms since 1970.
+    /// Returns the cluster time, as Unix time in milliseconds.
     pub(super) fn now_ms(&self) -> i64 {
         self.api.now_ms()
     }
 
-    /// Waits before another attempt; false if the broker is stopping.
+    /// Waits before a retry. Returns false if the broker is stopping.
     pub(super) async fn pause(&self) -> bool {
         tokio::select! {
             () = tokio::time::sleep(PAUSE) => true,
@@ -276,7 +279,8 @@ impl Search {
         }
     }
 
-    /// Lets what is new begin at this time: whoever tries again would miss what came since the first time.
+    /// Replaces a `latest` start position with the timestamp `ms`, so that a retry does not miss the records
+    /// written since the first attempt.
     pub(super) fn begin_at(&mut self, ms: i64) {
         if let Start::At(Place::Latest) = self.start {
             self.start = Start::At(Place::Time(ms));
@@ -284,7 +288,7 @@ impl Search {
     }
 }
 
-/// Counts a message; true if it was the last one that is wanted.
+/// Counts one record against the limit. Returns true if the limit has been reached.
 pub(super) fn is_last(left: &mut Option<usize>) -> bool {
     if let Some(left) = left {
         *left = left.saturating_sub(1);

@@ -1,4 +1,4 @@
-//! Who a page is: a login in a cookie that no script can read, and what its user may do.
+//! Browser sessions: login and logout with an `HttpOnly` cookie, and the current user's permissions.
 
 use api::{ADMIN, Api, LoginByPassword, RequestContext, ResourceKind, Right};
 use http::{StatusCode, header};
@@ -30,11 +30,11 @@ const ABOUT: &[Parameter] = &[
     ),
 ];
 
-/// What somebody may do.
+/// The current user's permissions on a resource.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "Rights")]
 struct Rights {
-    /// Some of read, write, create, delete, alter and describe.
+    /// A subset of read, write, create, delete, alter and describe.
     rights: Vec<&'static str>,
 }
 
@@ -45,36 +45,36 @@ async fn rights(asked: Asked) -> Result<Answered<Rights>, Problem> {
     Ok(Rights { rights: found.into_iter().map(Right::name).collect() }.into())
 }
 
-/// A name and its password.
+/// Login credentials.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 struct Login {
-    /// The user.
+    /// The user name.
     user: String,
     /// The password.
     password: String,
 }
 
-/// Who asks.
+/// The identity of the caller.
 #[derive(Serialize, JsonSchema)]
 struct Session {
-    /// False if everybody who reaches the broker may do everything.
+    /// False if authentication is disabled, in which case every client has full access.
     secured: bool,
-    /// The user; null = nobody has logged in.
+    /// The user name, or null if the caller is not logged in.
     user: Option<String>,
     /// The user's roles.
     roles: Vec<String>,
-    /// True if the user may do everything.
+    /// True if the user has all permissions.
     admin: bool,
 }
 
-/// True if the page came by https, be it that a proxy in front of the broker speaks it.
+/// Returns true if the browser uses HTTPS, either directly or through a proxy that terminates TLS.
 fn is_safe(call: &Call) -> bool {
     let origin = call.head.headers.get(header::ORIGIN);
     call.is_private() || origin.is_some_and(|origin| origin.as_bytes().starts_with(b"https://"))
 }
 
-/// An answer that lets the browser keep a cookie for the broker's own pages, or forget it.
+/// Builds a response that sets the session cookie, or clears it if `value` is empty.
 fn with_cookie(session: Session, value: &str, is_safe: bool) -> Answered<Session> {
     let lasts = if value.is_empty() { 0 } else { 12 * 3_600 };
     let secure = if is_safe { "; Secure" } else { "" };

@@ -1,6 +1,7 @@
-//! WebSocket: messages come, acknowledgements and new messages go. [`frames`](super::frames) has what is said.
+//! The WebSocket endpoint: delivers records to the client and accepts its acknowledgements and produced
+//! records. [`frames`](super::frames) defines the messages.
 //!
-//! A client that takes nothing slows itself only: nothing more is read for it meanwhile.
+//! A client that stops reading slows down only itself: nothing more is fetched for it until it resumes.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -35,15 +36,16 @@ use crate::answer::Answer;
 use crate::problem::Problem;
 
 const PROTOCOL: &str = "altair.v1";
-/// How often new topics and partitions are looked for.
+/// How often to check for new topics and partitions.
 const LOOK_EVERY: Duration = Duration::from_secs(5);
-/// How often a client is asked whether it is there, and the silence after which it is not. One that works on what it has does not
-/// read the question until then.
+/// How often the client is pinged. It is disconnected after `CLIENT_IDLE_TIMEOUT` of silence, which is long
+/// because a client that is processing records does not read pings.
 const PING_EVERY: Duration = Duration::from_secs(10);
 const SILENT_FOR: Duration = Duration::from_secs(5 * 60);
-/// Whoever comes back without a group names every partition in the address, and a request's head has 64 KiB.
+/// Limit on the cursor size. A client without a group resumes by passing a cursor with every partition in the
+/// URL, and a request head is limited to 64 KiB.
 const ID_BYTES_MAX: usize = 40 << 10;
-/// Time to write what the client sent before the socket ended.
+/// Time allowed for finishing the client's pending writes when the socket closes.
 const WRITTEN_WITHIN: Duration = Duration::from_secs(5);
 
 const PARAMETERS: &[Parameter] = &[
@@ -77,7 +79,7 @@ operations! {
         answers(StatusCode::SWITCHING_PROTOCOLS, Content::json::<FromBroker>());
 }
 
-/// What a socket is for.
+/// The subscription and state of one WebSocket connection.
 struct Session {
     api: Api,
     context: RequestContext,
@@ -87,19 +89,19 @@ struct Session {
     membership: Option<Membership>,
     reader: Reader,
     changes: TopicChanges,
-    /// New partitions were looked for and could not be read.
+    /// Set while a scan for new partitions is due or must be retried.
     is_behind: bool,
-    /// Behind what was sent last; for clients without a group.
+    /// The position after the last record sent. Used only for clients without a group.
     progress: Progress,
-    /// Partitions of the member, since when it has them.
+    /// The partitions that the member owns, each with the epoch in which it was assigned.
     owned: BTreeMap<TopicPartition, MemberEpoch>,
     left_out: LeftOut,
-    /// Acknowledgements that the group refused.
+    /// Errors from committing the client's acknowledgements.
     refused: mpsc::Receiver<ApiError>,
     writes: Writes,
 }
 
-/// The version of WebSocket that is spoken (RFC 6455).
+/// The supported WebSocket protocol version (RFC 6455).
 const VERSION: &str = "13";
 
 async fn consume(asked: Asked) -> Result<Answer, Problem> {
@@ -130,12 +132,12 @@ async fn consume(asked: Asked) -> Result<Answer, Problem> {
     Ok(answer)
 }
 
-/// Serves a socket until one of both sides ends it.
+/// Serves a WebSocket until either side closes it.
 async fn talk(mut session: Session, stream: BoxStream, stop: CancellationToken) {
     let mut socket = Socket::new(stream).await;
     let (place, mut places) = watch::channel(None);
     let membership = session.membership.clone();
-    // Heartbeats go on while the client is slow to take its messages.
+    // Heartbeats continue while the client is slow to read its records.
     let keeping = async {
         match &membership {
             Some(membership) => membership.keep(&place).await,
@@ -147,10 +149,10 @@ async fn talk(mut session: Session, stream: BoxStream, stop: CancellationToken) 
         error = keeping => socket.tell(Err(error.into())).await,
         () = stop.cancelled() => Ok(()),
     };
-    // Nobody can be told any more what is wrong with it.
+    // Ignore the error, because it can no longer be reported to the client.
     drop(session.pass_over());
     let me = places.borrow().as_ref().map(|place: &member::Place| place.me.clone());
-    // What the client said before the end counts.
+    // Finish the writes and commits that the client sent before the socket closed.
     let writing = async {
         while let Some(answers) = session.writes.next().await {
             drop(socket.answer(answers).await);
@@ -223,7 +225,7 @@ impl Session {
         Ok(session)
     }
 
-    /// Reads partitions that are not read yet.
+    /// Starts reading the subscribed partitions that are not being read yet.
     async fn look_for_partitions(&mut self, start: &Start) -> Result<(), Problem> {
         let context = self.context.until(Instant::now() + WITHIN);
         let all = match &self.pattern {
@@ -254,7 +256,8 @@ impl Session {
         Ok(())
     }
 
-    /// Reads partitions that are new, and those of a member whose beginning could not be found before.
+    /// Starts reading new partitions, and retries a member's partitions whose start offset could not be
+    /// resolved before.
     async fn look_again(&mut self, place: Option<member::Place>) -> Result<(), Problem> {
         self.pass_over()?;
         if self.membership.is_some() {
@@ -262,7 +265,7 @@ impl Session {
         }
         self.is_behind |= self.changes.next().now_or_never().is_some();
         if self.is_behind {
-            // What is new since the start is read from its first message.
+            // Partitions created after the socket opened are read from their first record.
             self.look_for_partitions(&Start::At(Place::Earliest)).await?;
             self.is_behind = false;
         }
@@ -308,17 +311,18 @@ impl Session {
                 }
                 reading = self.reader.next(Instant::now() + LOOK_EVERY), if !is_over => {
                     let begun = Instant::now();
-                    // The broker is stopping. What ends the socket says so, and until then the client is heard.
+                    // The broker is stopping. Keep handling client messages until the socket is closed, which
+                    // notifies the client.
                     is_over = matches!(reading, Ok(Reading::Done));
                     self.deliver(socket, reading).await?;
-                    // Until the client had taken this, nobody listened to it.
+                    // The socket was not read during delivery, so that time does not count as client silence.
                     heard += begun.elapsed();
                 }
             }
         }
     }
 
-    /// Acknowledges what the filter left out, in place of the client.
+    /// Acknowledges filtered-out records on the client's behalf.
     fn pass_over(&mut self) -> Result<(), Problem> {
         if self.reader.filter.is_none() {
             return Ok(());
@@ -339,7 +343,8 @@ impl Session {
         reading: Result<Reading, ApiError>,
     ) -> Result<(), SocketError> {
         if let Ok(Reading::Records(records)) = &reading {
-            // Before the first is sent: whatever ends the socket meanwhile, none of them counts as left out.
+            // Mark all records as sent before sending the first, so that none counts as filtered out if the
+            // socket closes in between.
             for record in records.iter().filter(|_| self.reader.filter.is_some()) {
                 let (topic, partition) = (record.topic.to_string(), record.partition.into());
                 self.left_out.sent(TopicPartition { topic, partition }, record.record.offset.0 + 1);
@@ -369,14 +374,14 @@ impl Session {
             Ok(Reading::Idle | Reading::Done) => Ok(()),
             Err(error) => {
                 let is_gone = error.code == ErrorCode::UnknownTopic && self.pattern.is_some();
-                // A topic that only the pattern found may go.
+                // Deleting a topic that was matched only by the pattern is not an error.
                 let is_fine = is_gone && self.missing_topic().is_none();
                 socket.tell(if is_fine { Ok(()) } else { Err(error.into()) }).await
             }
         }
     }
 
-    /// Says that a topic which the client named is gone, if one is.
+    /// Returns an `UnknownTopic` error if a topic that the client subscribed to by name no longer exists.
     fn missing_topic(&self) -> Option<ApiError> {
         if self.topics.is_empty() {
             return None;
@@ -398,7 +403,7 @@ impl Session {
         FromBroker::Delivery { message: Box::new(record.into()), ack, id }
     }
 
-    /// Takes what the client says; returns what is wrong with it.
+    /// Handles a WebSocket message from the client. Returns the error message to send back, if any.
     fn hear(&mut self, message: &Message) -> Option<FromBroker> {
         let text: &[u8] = match message {
             Message::Text(text) => text.as_bytes(),
@@ -410,7 +415,7 @@ impl Session {
         Some(FromBroker::failed(&problem, id))
     }
 
-    /// Does what the client says.
+    /// Parses and executes an `ack` or `produce` request.
     fn take(&mut self, text: &[u8]) -> Result<(), Problem> {
         let said: FromClient = body::read(text)?;
         if said.ack.is_none() && said.produce.is_none() {
@@ -443,7 +448,7 @@ impl Session {
         Ok(())
     }
 
-    /// Reads what the group says, and nothing else.
+    /// Updates the reader so that it reads exactly the partitions that the group assigned.
     async fn take_place(&mut self, place: Option<member::Place>) -> Result<(), Problem> {
         let assignment = place.map(|place| place.assignment).unwrap_or_default();
         let wanted = if assignment.paused { Vec::new() } else { assignment.partitions };
@@ -458,7 +463,7 @@ impl Session {
         let mut is_news = false;
         for at in gone {
             self.owned.remove(&at);
-            // A topic that is gone and is not read any more was told of already.
+            // If the reader has already dropped the partition, it has also reported the deleted topic.
             is_news |= self.reader.reads(&at);
             self.reader.remove(&at);
             self.left_out.forget(&at);
@@ -473,7 +478,8 @@ impl Session {
                 fresh.push(one);
                 continue;
             }
-            // If its first message is a later one, the reader finds it. No leader has to answer before the others are read.
+            // If the log starts at a later offset, the reader finds it. This way no leader has to respond
+            // before the other partitions are read.
             self.reader.add_at(one.of.clone(), one.committed.map(|next| next.0));
             self.owned.insert(one.of, one.since);
         }
@@ -487,7 +493,7 @@ impl Session {
     }
 }
 
-/// About how long the `id` of a message becomes when all of these are read.
+/// Estimates the length of the cursor (a record's `id`) when all of `topics` are read.
 fn id_bytes(topics: &[TopicDescription]) -> usize {
     const OF_TOPIC: usize = 20;
     const OF_PARTITION: usize = 17;
@@ -514,7 +520,7 @@ mod tests {
             topics.push(TopicDescription { name, partitions, ..Default::default() });
         }
         assert!(topics.len() > 100, "{}", topics.len());
-        // As browsers write them into an address.
+        // Percent-encode the cursor as a browser would.
         let id = cursor.to_string().replace(':', "%3A").replace(',', "%2C").replace('~', "%7E");
         assert!(id.len() < 44 << 10, "{}", id.len());
     }

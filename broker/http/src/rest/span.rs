@@ -1,4 +1,4 @@
-//! What a reader knows of one partition: what is left of it, and why nothing comes.
+//! A reader's state for one partition: the remaining offset range and any fetch failure.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,22 +12,23 @@ use wire::record::{BatchHeader, decode_records};
 
 use super::record::{Record, TopicMark};
 
-/// The client is told of a partition that cannot be read for this long, and again each time that it has passed.
+/// The client is notified once a partition has been failing for this long, and again at this interval.
 const TROUBLE_AFTER: Duration = Duration::from_secs(5);
 
-/// What is left to read of a partition.
+/// The remaining offset range of one partition, and its fetch state.
 #[derive(Debug, Clone)]
 pub(super) struct Span {
     pub(super) next: u64,
-    /// Where it ends; `None` = it goes on for ever.
+    /// The exclusive end offset; `None` reads indefinitely.
     pub(super) end: Option<u64>,
     pub(super) leader: Option<BrokerId>,
     pub(super) is_asked: bool,
-    /// Since when it cannot be read, or when that was told last.
+    /// When fetches started to fail, or when the failure was last reported.
     pub(super) trouble: Option<Instant>,
-    /// The furthest end of the partition that a leader told.
+    /// The highest high watermark that a leader has reported.
     pub(super) known_end: Option<u64>,
-    /// Everything before `next` was read, here or earlier: what is gone behind it is missed.
+    /// Whether everything before `next` was read, in this session or an earlier one. If so, records deleted
+    /// from `next` onward are reported as missed.
     pub(super) is_continued: bool,
 }
 
@@ -40,7 +41,7 @@ impl Span {
         self.end.is_some_and(|end| self.next >= end)
     }
 
-    /// Notes an error; true if the client is to be told of it now.
+    /// Records a fetch error. Returns true if it should be reported to the client now.
     pub(super) fn note(&mut self, error: &ApiError) -> bool {
         let is_told = match self.trouble {
             Some(since) => since.elapsed() >= TROUBLE_AFTER,
@@ -52,7 +53,8 @@ impl Span {
         is_told
     }
 
-    /// Decodes what was read, and goes on behind it. `left` is how many bytes of messages may still be taken.
+    /// Decodes the fetched batches and advances past them. `budget` is the number of record bytes that may
+    /// still be decoded.
     pub(super) fn take(
         &mut self,
         at: &TopicPartition,
@@ -71,7 +73,7 @@ impl Span {
             let decoded = match decode_records(batch, INFLATED_BYTES_MAX) {
                 Ok(decoded) => decoded,
                 Err(error) if records.is_empty() => return Err(error.into()),
-                // The messages before it are handed out first.
+                // Return the records before the invalid batch first.
                 Err(_) => break,
             };
             for record in decoded {
@@ -79,7 +81,8 @@ impl Span {
                     continue;
                 }
                 if let Some(end) = self.end.filter(|end| record.offset.0 >= *end) {
-                    // The span ends in a gap: its last offsets are markers, aborted or compacted.
+                    // The range ends in a gap: its last offsets are transaction markers, aborted records or
+                    // compacted records.
                     self.next = end;
                     continue;
                 }
@@ -91,7 +94,8 @@ impl Span {
             if let Ok(header) = BatchHeader::parse(batch)
                 && !self.is_done()
             {
-                // Its last records may be gone, and one that stands for aborted ones has none.
+                // Advance to the end of the batch. Its last records may have been compacted away, and a
+                // placeholder for aborted records is empty.
                 self.next = self.next.max(header.next_offset().0);
             }
         }
@@ -99,9 +103,9 @@ impl Span {
     }
 }
 
-/// Why some partitions gave nothing.
+/// Why a fetch failed for some partitions.
 pub(super) enum Trouble {
-    /// Their leaderships move: it is likely to be over soon.
+    /// Likely to resolve soon, for example during a leader change.
     Passing,
     Lasting(ApiError),
 }
@@ -123,12 +127,12 @@ mod tests {
 
     use super::*;
 
-    /// A batch with a single message.
+    /// Builds a batch with a single record.
     fn batch(offset: u64) -> Bytes {
         let mut builder = RecordBatchBuilder::new(Compression::None);
         builder.push(1, None, Some("a cake".as_bytes()), &[]);
         let mut batch = BytesMut::from(&builder.build().unwrap()[..]);
-        // Leaders write the offset there; the checksum does not cover it.
+        // Set the base offset as a leader would. The checksum does not cover it.
         batch[..8].copy_from_slice(&offset.to_be_bytes());
         batch.freeze()
     }

@@ -1,4 +1,4 @@
-//! Subscriptions: queues whose worker is an HTTP endpoint, which the broker sends messages to.
+//! REST operations for webhook subscriptions: queues whose records the broker pushes to an HTTP endpoint.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use super::queues::{
 use super::times::Span;
 use crate::problem::Problem;
 
-/// Zero would leave it to the broker how long the secret before stays valid.
+/// The overlap to use when the old secret should expire immediately. Zero would select the broker's default.
 const AT_ONCE: Duration = Duration::from_millis(1);
 
 const ROTATION: &[Parameter] =
@@ -48,25 +48,26 @@ operations! {
         => new(rotate_secret), parameters(ROTATION);
 }
 
-/// Subscriptions.
+/// A page of webhook subscriptions.
 #[derive(Serialize, JsonSchema)]
 struct Subscriptions {
-    /// By name.
+    /// The subscriptions, sorted by name.
     subscriptions: Vec<QueueDocument>,
-    /// Where the next page begins; null = this is the last one.
+    /// The `after` value for the next page, or null on the last page.
     next: Option<String>,
 }
 
-/// From where on messages are sent again.
+/// A request to replay records from a position.
 #[derive(Deserialize, JsonSchema)]
 #[schemars(rename = "Replay")]
 #[serde(deny_unknown_fields)]
 struct Replay {
-    /// `earliest`, `latest`, an offset, `-100` for a hundred messages before the end, `@2026-11-20T10:00Z` or `@-15m`.
+    /// The start position: `earliest`, `latest`, an offset, `-100` (100 records before the end), or a time
+    /// such as `@2026-11-20T10:00Z` or `@-15m`.
     from: String,
-    /// Only those of this topic.
+    /// Replay only this topic.
     topic: Option<String>,
-    /// Say what would happen, and change nothing.
+    /// Return the result without changing anything.
     dry_run: Option<bool>,
 }
 

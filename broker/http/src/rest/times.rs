@@ -1,4 +1,4 @@
-//! Durations and times in bodies and headers, as people write them.
+//! Human-readable durations and timestamps in request bodies and headers.
 
 use std::str::FromStr;
 use std::time::Duration;
@@ -9,16 +9,17 @@ use wire::place::Place;
 
 use super::query::shown;
 
-/// A century. Longer ones are mistakes, and sums of them would not fit into what counts time.
+/// 100 years. A longer duration is a mistake, and sums of such durations could overflow.
 const SPAN_MAX: Duration = Duration::from_secs(100 * 365 * 24 * 60 * 60);
 
-/// A duration: `30s`, `1h30m`.
+/// A duration, such as `30s` or `1h30m`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(try_from = "String")]
 #[schemars(inline)]
 pub(super) struct Span(pub(super) Duration);
 
-/// Pauses that double from the first to the longest: `1s..10m`. `5s` is both, and of `5s..` the longest is not said.
+/// An exponential backoff range, such as `1s..10m`: the delay doubles from the initial value to the maximum.
+/// `5s` sets both, and `5s..` leaves the maximum unspecified.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(try_from = "String")]
 #[schemars(inline)]
@@ -27,13 +28,13 @@ pub(super) struct Pauses {
     pub(super) most: Option<Duration>,
 }
 
-/// A pause between things that come again and again, or `none` if they never do.
+/// The interval of a periodic action, or `none` to disable it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(try_from = "String")]
 #[schemars(inline)]
 pub(super) struct Every(pub(super) Duration);
 
-/// A time in UTC: `2026-12-24T18:00Z`. Unit: ms since 1970.
+/// A UTC time, such as `2026-12-24T18:00Z`. Stored as Unix time in milliseconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(try_from = "String")]
 #[schemars(inline)]
@@ -88,7 +89,7 @@ impl FromStr for Moment {
     }
 }
 
-/// serde reads such texts by these.
+/// Implements `TryFrom<String>` through `FromStr`, which serde uses to deserialize these types.
 macro_rules! read_from_text {
     ($($kind:ty),*) => {$(
         impl TryFrom<String> for $kind {

@@ -1,4 +1,4 @@
-//! Topics: their settings, their partitions, and where those are.
+//! REST operations for topics: their settings, partitions and replica placement.
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU32;
@@ -21,9 +21,9 @@ use super::query::{DRY_RUN, Parameter, shown};
 use crate::document::document;
 use crate::problem::Problem;
 
-/// How long a creation waits until its partitions can be written.
+/// How long topic creation waits for the partitions to become writable.
 const READY_WITHIN: Duration = Duration::from_secs(10);
-/// Topics of one page.
+/// Default number of topics per page.
 const PAGE: usize = 1_000;
 
 const LIST: &[Parameter] = &[
@@ -62,45 +62,46 @@ operations! {
         => new(undelete), parameters(UNDELETE);
 }
 
-/// Topics, by name.
+/// A page of topics, sorted by name.
 #[derive(Serialize, JsonSchema)]
 struct Topics {
-    /// The topics; what only their leaders know is null here.
+    /// The topics. Fields that only the partition leaders know are null in this list.
     topics: Vec<Topic>,
-    /// Where the next page begins; null = this is the last one.
+    /// The `after` value for the next page, or null on the last page.
     next: Option<String>,
 }
 
 document! {
     /// A topic.
     struct Topic from topic: TopicDescription {
-        /// Its name.
+        /// The topic name.
         name: String = topic.name,
-        /// Its identity: a later topic of the same name has another one. Null = it is only planned.
+        /// The unique topic ID. A later topic with the same name gets a different ID. Null if the topic has
+        /// not been created (dry run).
         topic_id: Option<String> = topic.id.map(|id| id.to_string()),
-        /// How many partitions it has.
+        /// Number of partitions.
         partition_count: usize = topic.partitions.len(),
-        /// Replicas of each partition.
+        /// Number of replicas per partition.
         replication_factor: u32 = topic.replication_factor,
-        /// `ready`, or what is missing.
+        /// `ready`, or the number of partitions that have no leader or are under-replicated.
         status: String = status,
-        /// The value in force of every setting, as text.
+        /// The effective value of every setting, as a string.
         config: BTreeMap<String, String> = topic.config,
-        /// Settings that were set for this topic; the others are defaults.
+        /// The settings that were set explicitly for this topic. The others have their default values.
         overridden: Vec<String> = topic.overridden,
-        /// What people say of it, such as `team`: `shop`.
+        /// User-defined labels, such as `team`: `shop`.
         labels: BTreeMap<String, String> = topic.labels,
-        /// True = it can neither be deleted nor told to keep less, until this is lifted.
+        /// True if the topic is protected: it cannot be deleted, and its retention cannot be reduced.
         protected: bool = topic.protected,
-        /// Its partitions, by number.
+        /// The partitions, sorted by index.
         partitions: Vec<Partition> = topic.partitions.into_iter().map(Partition::from).collect(),
-        /// What the broker wants to be known.
+        /// Warnings from the broker.
         #[serde(skip_serializing_if = "Vec::is_empty")]
         warnings: Vec<String> = Vec::new(),
-        /// After a creation: how long until every partition could be written.
+        /// After creation, the time in milliseconds until all partitions were writable.
         #[serde(skip_serializing_if = "Option::is_none")]
         ready_ms: Option<u64> = None,
-        /// True if nothing was changed.
+        /// True if this was a dry run and nothing was changed.
         #[serde(skip_serializing_if = "std::ops::Not::not")]
         dry_run: bool = false,
     } where {
@@ -119,23 +120,23 @@ document! {
 document! {
     /// A partition of a topic.
     struct Partition from partition: PartitionDescription {
-        /// Its number, from 0.
+        /// The partition index, starting at 0.
         partition: u32 = partition.index.0,
-        /// The broker that leads it; null = there is none now.
+        /// The current leader, or null if there is none.
         leader: Option<u32> = partition.leader.map(|broker| broker.0),
-        /// Grows with each new leader.
+        /// Increases with each leader change.
         leader_epoch: u32 = partition.leader_epoch.0,
-        /// The broker that leads when all is well.
+        /// The broker that leads the partition in normal operation.
         preferred_leader: Option<u32> = partition.preferred_leader.map(|broker| broker.0),
-        /// Brokers that have a replica.
+        /// The brokers that host a replica.
         replicas: Vec<u32> = ids(&partition.replicas),
-        /// Those of them that are in sync.
+        /// The in-sync replicas (ISR).
         isr: Vec<u32> = ids(&partition.isr),
-        /// First offset there is; null = nobody asked, or the leader did not answer.
+        /// The first available offset. Null if the leader was not queried or did not respond.
         log_start_offset: Option<u64> = None,
-        /// One past the last record.
+        /// The offset after the last record.
         high_watermark: Option<u64> = None,
-        /// Bytes on the leader's disk.
+        /// Size on the leader's disk, in bytes.
         size_bytes: Option<u64> = None,
     } where {
         let ids = |brokers: &[wire::ids::BrokerId]| brokers.iter().map(|broker| broker.0).collect();
@@ -146,11 +147,11 @@ impl Topic {
     fn changed(changed: CreatedTopic, dry_run: bool) -> Self {
         let ready_ms = changed.ready.map(millis);
         let topic = Self { warnings: changed.warnings, ready_ms, dry_run, ..Self::from(changed.topic) };
-        // A plan has no leaders yet, which is no fault of it.
+        // A dry run has no leaders yet, so do not report them as missing.
         if dry_run { Self { status: "not changed".to_owned(), ..topic } } else { topic }
     }
 
-    /// Takes over what the leaders say.
+    /// Fills in the offsets and sizes that the partition leaders report.
     fn fill(&mut self, replicas: &[ReplicaDescription]) {
         for partition in &mut self.partitions {
             let leads = |replica: &&ReplicaDescription| {
@@ -167,15 +168,15 @@ impl Topic {
     }
 }
 
-/// Value of a setting.
+/// The value of a topic setting.
 #[derive(Deserialize, JsonSchema)]
 #[serde(untagged, expecting = "a setting must be a string or a number")]
 enum Setting {
-    /// As text: `7d`, `64MiB`, `none`.
+    /// A string, such as `7d`, `64MiB` or `none`.
     Text(String),
-    /// As a number of its unit.
+    /// An integer in the setting's unit.
     Number(u64),
-    /// As a share, such as 0.5.
+    /// A ratio, such as 0.5.
     Share(f64),
 }
 
@@ -193,54 +194,54 @@ impl Setting {
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 struct NewTopic {
-    /// 1 to 249 characters of a–z, A–Z, 0–9, `.`, `_` and `-`.
+    /// The topic name: 1 to 249 characters from a–z, A–Z, 0–9, `.`, `_` and `-`.
     #[schemars(regex(pattern = r"^[A-Za-z0-9-][A-Za-z0-9._-]{0,248}$"))]
     name: String,
-    /// How many partitions it has; the broker's default unless told.
+    /// Number of partitions. Defaults to the broker's setting.
     #[schemars(range(max = 10_000))]
     partitions: Option<NonZeroU32>,
-    /// Replicas of each partition; the broker's default unless told.
+    /// Number of replicas per partition. Defaults to the broker's setting.
     #[schemars(range(max = 7))]
     replication_factor: Option<NonZeroU32>,
     /// Settings that differ from the defaults.
     #[schemars(extend("examples" = [{ "retention": "7d" }]))]
     config: Option<BTreeMap<String, Setting>>,
-    /// Up to 32 short texts by which people find it.
+    /// Up to 32 labels for finding the topic.
     #[schemars(extend("examples" = [{ "team": "shop" }]))]
     labels: Option<BTreeMap<String, String>>,
-    /// True = it can neither be deleted nor told to keep less, until that is lifted.
+    /// Protect the topic, so that it cannot be deleted and its retention cannot be reduced.
     protected: Option<bool>,
-    /// Check everything, change nothing.
+    /// Validate the request without changing anything.
     dry_run: Option<bool>,
 }
 
-/// What to change of a topic.
+/// Changes to a topic.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 struct TopicChange {
-    /// New number of partitions, not below the present one.
+    /// The new number of partitions. It cannot be lower than the current number.
     #[schemars(range(max = 10_000))]
     partitions: Option<NonZeroU32>,
-    /// Settings to change; null = back to the default.
+    /// Settings to change. A null value restores the default.
     #[schemars(extend("examples" = [{ "retention": "7d" }]))]
     config: Option<BTreeMap<String, Option<Setting>>>,
-    /// Labels to put in place; null = remove it. The others stay.
+    /// Labels to set. A null value removes the label. Other labels are unchanged.
     #[schemars(extend("examples" = [{ "team": "billing", "old": null }]))]
     labels: Option<BTreeMap<String, Option<String>>>,
-    /// True = it can neither be deleted nor told to keep less; false lifts that.
+    /// True protects the topic from deletion and from reduced retention; false removes the protection.
     protected: Option<bool>,
-    /// Check everything, change nothing.
+    /// Validate the request without changing anything.
     dry_run: Option<bool>,
 }
 
-/// A topic that was deleted.
+/// The result of deleting a topic.
 #[derive(Serialize, JsonSchema)]
 struct DeletedTopic {
-    /// Its name.
+    /// The topic name.
     name: String,
-    /// False after a dry run.
+    /// False if this was a dry run.
     deleted: bool,
-    /// When the disks have its room back, at the latest.
+    /// Maximum time until the disk space is reclaimed, in milliseconds.
     removed_after_ms: u64,
 }
 
@@ -312,28 +313,29 @@ async fn update(asked: Asked, change: TopicChange) -> Result<Answered<Topic>, Pr
     Ok(Topic::changed(changed, dry_run).into())
 }
 
-/// Deleted topics that can come back.
+/// The deleted topics that can be restored.
 #[derive(Serialize, JsonSchema)]
 struct DeletedTopics {
-    /// The one that was deleted last comes first.
+    /// The topics, most recently deleted first.
     topics: Vec<Restorable>,
 }
 
 document! {
-    /// A deleted topic whose data is still there.
+    /// A deleted topic whose data still exists.
     #[schemars(rename = "RestorableTopic")]
     struct Restorable from deleted: DeletedTopicDescription {
-        /// Its name.
+        /// The topic name.
         name: String = deleted.topic.name,
-        /// Its identity.
+        /// The unique topic ID.
         topic_id: Option<String> = deleted.topic.id.map(|id| id.to_string()),
-        /// When it was deleted, ms since 1970.
+        /// When the topic was deleted, as Unix time in milliseconds.
         deleted_ms: i64 = deleted.deleted_ms,
-        /// When its data goes, ms since 1970; sooner if a disk runs short.
+        /// When the data will be removed, as Unix time in milliseconds. It is removed earlier if a disk runs
+        /// low on space.
         removed_ms: i64 = deleted.removed_ms,
-        /// How long that is from now.
+        /// Time remaining until the data is removed, in milliseconds.
         left_ms: u64 = deleted.left_ms,
-        /// What people say of it.
+        /// User-defined labels.
         labels: BTreeMap<String, String> = deleted.topic.labels,
     }
 }

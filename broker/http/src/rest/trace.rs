@@ -1,4 +1,4 @@
-//! The life of one message.
+//! The REST operation that traces the lifecycle of one record.
 
 use api::TraceStep;
 use schemars::JsonSchema;
@@ -17,27 +17,27 @@ operations! {
         => new(trace);
 }
 
-/// A message, and what became of it.
+/// A record and its history.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "TracedMessage")]
 struct Traced {
-    /// The message.
+    /// The record.
     message: RecordDocument,
-    /// What happened to it, in the order of time as far as it is known.
+    /// The events in the record's history, in chronological order where known.
     steps: Vec<Step>,
 }
 
 document! {
-    /// Something that happened to a message.
+    /// An event in the history of a record.
     #[schemars(rename = "TraceStep")]
     struct Step from step: TraceStep {
-        /// When; null = it is not known.
+        /// When the event occurred, or null if unknown.
         time: Option<String> = time_ms.map(time_text),
-        /// When, ms since 1970.
+        /// When the event occurred, as Unix time in milliseconds.
         time_ms: Option<i64> = time_ms,
-        /// The group that did it; null = the topic itself.
+        /// The group involved, or null for an event of the topic itself.
         group: Option<String> = Some(step.group).filter(|group| !group.is_empty()),
-        /// What happened, in one sentence.
+        /// A one-sentence description of the event.
         what: String = step.what,
     } where {
         let time_ms = (step.time_ms != 0).then_some(step.time_ms);
@@ -52,7 +52,7 @@ async fn trace(asked: Asked) -> Result<Answered<Traced>, Problem> {
     Ok(Traced { message, steps: traced.steps.into_iter().map(Step::from).collect() }.into())
 }
 
-/// A number in the path.
+/// Parses a numeric path parameter.
 fn number<T: std::str::FromStr>(asked: &Asked, name: &str) -> Result<T, Problem> {
     let wrong = |_| {
         Problem::invalid(

@@ -1,4 +1,4 @@
-//! A rolling upgrade: how far it is, and its end.
+//! REST operations that report the status of a rolling upgrade and finalize it.
 
 use api::UpgradeStatus;
 use schemars::JsonSchema;
@@ -18,54 +18,55 @@ operations! {
 }
 
 document! {
-    /// How far an upgrade is.
+    /// The status of a rolling upgrade.
     struct Upgrade from status: UpgradeStatus {
-        /// `none`, `rolling` (some brokers run an older version, or are away) or `ready` (it can be finalized).
+        /// The upgrade phase: `none`, `rolling` (some brokers run an older version or are down) or `ready`
+        /// (it can be finalized).
         phase: &'static str = status.phase.name(),
-        /// What the brokers may use among themselves.
+        /// The active feature level, which determines the features that brokers may use with each other.
         feature_level: u32 = status.feature_level,
-        /// What finalizing raises it to, once that is possible.
+        /// The feature level that finalizing will activate.
         feature_level_next: u32 = status.feature_level_next,
         /// All brokers.
         brokers: Vec<BrokerVersion> = status.brokers.into_iter().map(BrokerVersion::from).collect(),
-        /// What finalizing brings.
+        /// The features that finalizing enables.
         gains: Vec<Gain> = status.gains.into_iter().map(Gain::from).collect(),
-        /// The oldest released version to which brokers can go back; null = to none.
+        /// The oldest release that brokers can be rolled back to, or null if rollback is not possible.
         back_to: Option<&'static str> = status.back_to,
-        /// How old all of this is, where no majority of the brokers that decide confirms it; else null.
+        /// The age of this information in milliseconds if no metadata quorum confirms it; otherwise null.
         stale_ms: Option<u64> = status.stale.map(millis),
     }
 }
 
 document! {
-    /// The program of a broker.
+    /// The software version of a broker.
     struct BrokerVersion from broker: api::BrokerVersion {
-        /// Its `node.id`.
+        /// The broker's `node.id`.
         id: u32 = broker.id.0,
-        /// The version that it registered last.
+        /// The version that the broker last registered with.
         version: String = broker.version,
-        /// The highest feature level that it knows; null while it is away.
+        /// The highest feature level that the broker supports, or null while it is down.
         feature_level: Option<u32> = broker.feature_level,
     }
 }
 
 document! {
-    /// What a feature level brings.
+    /// The features that a feature level enables.
     struct Gain from (feature_level, description): (u32, &'static str) {
-        /// The level.
+        /// The feature level.
         feature_level: u32 = feature_level,
-        /// What one can do from then on.
+        /// A description of the features.
         description: &'static str = description,
     }
 }
 
-/// What an upgrade came to.
+/// The result of finalizing an upgrade.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "Finalized")]
 struct Finalized {
-    /// Feature level before.
+    /// The previous feature level.
     before: u32,
-    /// Feature level after; with `dry_run` what it would be.
+    /// The new feature level. With `dry_run`, the level that would be activated.
     after: u32,
 }
 

@@ -1,4 +1,4 @@
-//! Who may log in.
+//! REST operations that manage users.
 
 use api::{PutUserRequest, SecretText, UserDescription};
 use http::StatusCode;
@@ -18,55 +18,55 @@ operations! {
         => new(delete);
 }
 
-/// All users.
+/// The list of users.
 #[derive(Serialize, JsonSchema)]
 struct Users {
-    /// By their names.
+    /// All users, sorted by name.
     users: Vec<User>,
 }
 
 document! {
     /// A user.
     struct User from user: UserDescription {
-        /// What one logs in with.
+        /// The user name.
         name: String = user.name,
-        /// Rules for `role:NAME` hold for the user as well.
+        /// The user's roles. ACL rules for `role:NAME` also apply to the user.
         roles: Vec<String> = user.roles,
-        /// False if it logs in by other means only.
+        /// False if the user can authenticate only by other methods.
         has_password: bool = user.has_password,
-        /// When it was created, ms since 1970.
+        /// When the user was created, as Unix time in milliseconds.
         created_ms: i64 = user.created_ms,
     }
 }
 
-/// A user to make.
+/// A user to create.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 struct NewUser {
-    /// What one logs in with.
+    /// The user name.
     name: String,
-    /// Without one the user logs in by other means.
+    /// The password. Without one, the user must authenticate by another method.
     password: Option<String>,
-    /// Its roles.
+    /// The user's roles.
     #[serde(default)]
     roles: Vec<String>,
 }
 
-/// What changes of a user; the rest stays.
+/// Changes to a user. Omitted fields are unchanged.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 struct UserChange {
-    /// Another password. Everybody may give themselves one.
+    /// The new password. Users can always change their own password.
     password: Option<String>,
-    /// All roles that it has from now on.
+    /// The new roles, which replace the current ones.
     roles: Option<Vec<String>>,
 }
 
-/// A user is gone.
+/// The result of deleting a user.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "Deleted")]
 struct Deleted {
-    /// Its name.
+    /// The name of the deleted user.
     deleted: String,
 }
 
@@ -97,11 +97,11 @@ async fn update(asked: Asked, change: UserChange) -> Result<Answered<Changed>, P
     Ok(Changed { changed: name }.into())
 }
 
-/// A user is not as it was.
+/// The result of updating a user.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "Changed")]
 struct Changed {
-    /// Its name.
+    /// The name of the updated user.
     changed: String,
 }
 

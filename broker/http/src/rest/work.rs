@@ -1,4 +1,4 @@
-//! Work on a queue: a worker takes messages, each with a lease, and says what became of them.
+//! REST operations for queue workers: receive leased records, and settle them.
 
 use std::num::NonZeroU32;
 use std::time::Duration;
@@ -18,9 +18,9 @@ use super::{body, lookup};
 use crate::document::document;
 use crate::problem::{Place, Problem, ProblemDocument};
 
-/// Leases of one kind in a request.
+/// Maximum number of leases per outcome in one request.
 const LEASES_MAX: usize = 10_000;
-/// Characters of a reason that are kept: each message that failed gets a copy.
+/// A failure reason is truncated to this many characters, because it is copied for each failed record.
 const REASON_MAX: usize = 1_000;
 
 operations! {
@@ -30,100 +30,102 @@ operations! {
         => taking(settle), answers(StatusCode::MULTI_STATUS, Content::json::<Settled>()), patient();
 }
 
-/// What a worker wants.
+/// A request to receive records.
 #[derive(Deserialize, JsonSchema)]
 #[schemars(rename = "Receive")]
 #[serde(deny_unknown_fields)]
 struct Receive {
-    /// At most so many messages; 1 unless told.
+    /// Maximum number of records (default: 1).
     #[schemars(range(max = 10_000))]
     max: Option<NonZeroU32>,
-    /// Wait at most this long for a message, for example `5s`; 20 seconds at most.
+    /// How long to wait for a record, for example `5s` (at most 20 seconds).
     wait: Option<Span>,
-    /// How long the worker may take, for example `1m`; as the queue says unless told.
+    /// The lease duration (visibility timeout), for example `1m`. Defaults to the queue's setting.
     lease: Option<Span>,
-    /// `true`: the worker begins no message before those with the same key are done that stand before it in the answer. Then it gets
-    /// several of a key at once from a `keyed-queue`; otherwise one of each.
+    /// Set to `true` if the worker processes records with the same key one at a time, in response order. A
+    /// `keyed-queue` then returns several records per key instead of one.
     #[serde(default)]
     in_order: bool,
 }
 
-/// Messages for a worker.
+/// The records received from a queue.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "Received")]
 struct Received {
-    /// The messages; none if there were none in time.
+    /// The records. Empty if none became available in time.
     messages: Vec<Leased>,
 }
 
 document! {
-    /// A message that a worker has for a limited time.
+    /// A record that is leased to a worker.
     #[schemars(rename = "LeasedMessage")]
     struct Leased from leased: LeasedRecord {
         #[serde(flatten)]
         message: RecordDocument = (leased.topic.as_str(), leased.partition.0, &*leased.record).into(),
-        /// To be sent back with what became of the message. Those of one answer and partition that end alike can be told as a range:
+        /// The lease, which the worker sends back to settle the record. Records from the same response and
+        /// partition that have the same outcome can be settled as a range:
         /// `orders/3@4711-4790:1f000000025e6c1a2b`.
         lease: String = leased.lease,
-        /// Which attempt this is, from 1.
+        /// The delivery attempt, starting at 1.
         attempt: u32 = leased.attempt,
-        /// When the lease ends: then another worker gets the message.
+        /// When the lease expires and the record is redelivered to another worker.
         lease_until: String = time_text(leased.lease_until_ms),
-        /// When the lease ends, ms since 1970.
+        /// When the lease expires, as Unix time in milliseconds.
         lease_until_ms: i64 = leased.lease_until_ms,
     }
 }
 
-/// What became of messages, by their leases.
+/// The leases to settle, grouped by outcome.
 #[derive(Default, Deserialize, JsonSchema)]
 #[schemars(rename = "Settle")]
 #[serde(deny_unknown_fields, default)]
 struct Settle {
-    /// These are done, for good.
+    /// Leases to acknowledge. These records are not delivered again.
     #[serde(deserialize_with = "leases", skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Vec<String>")]
     done: Option<Vec<String>>,
-    /// Another worker shall have these.
+    /// Leases to release, so that another worker can receive the records.
     #[serde(deserialize_with = "leases", skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Vec<String>")]
     release: Option<Vec<String>>,
-    /// When it gets those of `release`; at once unless told.
+    /// Delay before the records in `release` are redelivered (default: none).
     after: Option<Span>,
-    /// These failed. They come again after the queue's pause, unless they failed too often.
+    /// Leases whose processing failed (nack). The records are redelivered after the queue's retry backoff,
+    /// unless they have reached the maximum number of attempts.
     #[serde(deserialize_with = "leases", skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Vec<String>")]
     failed: Option<Vec<String>>,
-    /// These will never succeed, and become dead letters at once.
+    /// Leases whose records can never be processed. They are dead-lettered immediately.
     #[serde(deserialize_with = "leases", skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Vec<String>")]
     rejected: Option<Vec<String>>,
-    /// What was wrong with those of `failed` and `rejected`.
+    /// The error description for the records in `failed` and `rejected`.
     reason: Option<String>,
-    /// The worker keeps these for longer.
+    /// Leases to extend.
     #[serde(deserialize_with = "leases", skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Vec<String>")]
     extend: Option<Vec<String>>,
-    /// How long it keeps those of `extend`, from now.
+    /// The new lease duration for the records in `extend`, measured from now.
     by: Option<Span>,
 }
 
-/// What was noted of what a worker said.
+/// The result of a settle request.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "Settled")]
 struct Settled {
-    /// Leases that were settled as told.
+    /// Number of leases that were settled.
     settled: usize,
-    /// Those that were not, and why.
+    /// The leases that could not be settled, each with its error.
     refused: Vec<Refused>,
 }
 
-/// A lease that was not settled.
+/// A lease that could not be settled.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "RefusedLease")]
 struct Refused {
-    /// As it was sent.
+    /// The lease, as sent by the client.
     lease: String,
-    /// Why.
+    /// Why the lease could not be settled.
     error: ProblemDocument,
 }
 
@@ -173,7 +175,8 @@ impl Settle {
     }
 }
 
-/// A worker that hangs up while it waits gets nothing. One that ended its side before gets what is there: it may still listen.
+/// Receives records. A worker that disconnects while it waits gets none. A worker that had already closed its
+/// write side may still be reading, so it gets the available records without waiting.
 async fn receive(asked: Asked, wanted: Receive) -> Result<Answered<Received>, Problem> {
     let line = &asked.call.connection.line;
     let only_listens = line.end().now_or_never().is_some();

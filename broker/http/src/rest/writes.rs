@@ -1,7 +1,8 @@
-//! Messages that the client of a socket writes, in its order.
+//! Produces the records of a WebSocket client in the order in which it sent them.
 //!
-//! Each topic has one request in progress: on their way to another broker, later messages could overtake. What comes meanwhile goes
-//! together with the next request.
+//! Each topic has at most one request in flight, because later records could overtake earlier ones when
+//! requests are forwarded to another broker. Records that arrive in the meantime are batched into the next
+//! request.
 
 use std::collections::BTreeMap;
 
@@ -18,24 +19,25 @@ use super::messages::{self, NewMessage, Outgoing, Written};
 use super::operation::WITHIN;
 use crate::problem::Problem;
 
-/// Messages of one client that are not answered yet, and about how many bytes of them; the next ones wait.
+/// Limits on the number and approximate size of a client's unacknowledged records. At either limit, no more
+/// are read from the socket.
 const WRITES_MAX: usize = 1_000;
 const WRITES_BYTES: usize = 16 << 20;
-/// Bytes that the client sent for the messages of one request: what is written of them is less, and fits into a batch of the usual
-/// largest size.
+/// Maximum size of the client messages in one produce request. The encoded records are smaller, so they fit
+/// within the default batch size limit.
 const REQUEST_BYTES: usize = BATCH_BYTES_DEFAULT - (128 << 10);
 
-/// What became of a message, with the id that the client gave it.
+/// The client's ID for a record, and the result of writing it.
 pub(super) type Answer = (Value, Result<Written, Problem>);
 
-/// Messages of one client on their way to their topics.
+/// The queued and in-flight writes of one WebSocket client.
 pub(super) struct Writes {
     api: Api,
     context: RequestContext,
-    /// Topics with a request in progress, and what waits for its end.
+    /// The topics that have a request in flight, each with the records queued behind it.
     topics: BTreeMap<String, Vec<Waiting>>,
     requests: FuturesUnordered<BoxFuture<'static, Finished>>,
-    /// Messages without an answer, and the bytes that the client sent for them.
+    /// Number of records without a result yet. `bytes` is the size of their client messages.
     count: usize,
     bytes: usize,
 }
@@ -46,7 +48,7 @@ struct Waiting {
     bytes: usize,
 }
 
-/// A request that has ended.
+/// A completed produce request.
 struct Finished {
     topic: String,
     bytes: usize,
@@ -59,15 +61,15 @@ impl Writes {
         Self { api, context, topics, requests, count: 0, bytes: 0 }
     }
 
-    /// False while nothing more is taken from the client.
+    /// Returns false while no more records should be read from the client.
     pub(super) fn has_room(&self) -> bool {
         self.count < WRITES_MAX && self.bytes < WRITES_BYTES
     }
 
-    /// Writes a message, for which the client sent so many bytes.
+    /// Queues a record for writing. `bytes` is the size of the client's message.
     ///
     /// # Errors
-    /// What is wrong with it.
+    /// The record is invalid.
     pub(super) fn push(&mut self, new: NewMessage, id: Value, bytes: usize) -> Result<(), Problem> {
         let waiting = Waiting { message: new.into_outgoing()?, id, bytes };
         self.count += 1;
@@ -79,10 +81,10 @@ impl Writes {
         Ok(())
     }
 
-    /// What became of some messages; `None` if there are none on their way.
+    /// Waits for the next completed request and returns its results, or `None` if no request is in flight.
     ///
     /// # Cancel safety
-    /// Safe: what it did not return comes with the next call.
+    /// Cancel safe: results that were not returned are returned by the next call.
     pub(super) async fn next(&mut self) -> Option<Vec<Answer>> {
         let Finished { topic, bytes, answers } = self.requests.next().await?;
         self.count -= answers.len();
@@ -94,7 +96,7 @@ impl Writes {
         Some(answers)
     }
 
-    /// Begins a request with the first of these messages; the others wait.
+    /// Starts a request with as many of the first `messages` as possible, and queues the rest.
     fn begin(&mut self, topic: String, mut messages: Vec<Waiting>) {
         let others = messages.split_off(together(&messages));
         self.topics.insert(topic.clone(), others);
@@ -108,8 +110,8 @@ impl Writes {
     }
 }
 
-/// How many of the first messages go into one request. It has one kind of `acks`, and where some name the partition and others leave
-/// it to the key, they could change places.
+/// Returns how many of the first records can share one request. They must have the same `acks`, and either
+/// all or none must specify a partition; otherwise they could be reordered.
 fn together(messages: &[Waiting]) -> usize {
     let Some(Waiting { message: first, .. }) = messages.first() else { return 0 };
     let mut sum = 0;
@@ -121,8 +123,8 @@ fn together(messages: &[Waiting]) -> usize {
     messages.iter().take_while(fits).count().max(1)
 }
 
-/// Writes messages of one topic. What is refused together goes in two halves, one after the other: the topic may take smaller batches only, or
-/// not one of the messages.
+/// Writes records to one topic. Records that are rejected together are split in half and retried in order,
+/// because the topic may only accept smaller batches or may reject just one of them.
 async fn write(api: &Api, context: &RequestContext, messages: Vec<Waiting>) -> Vec<Answer> {
     let (mut answers, mut rows) = (Vec::with_capacity(messages.len()), vec![messages]);
     while let Some(row) = rows.pop() {
@@ -144,7 +146,7 @@ async fn write(api: &Api, context: &RequestContext, messages: Vec<Waiting>) -> V
     answers
 }
 
-/// True if other records may have been taken.
+/// Returns true if the error depends on the records, so that a subset of them might be accepted.
 fn is_of_records(code: ErrorCode) -> bool {
     matches!(code, ErrorCode::RecordTooLarge | ErrorCode::InvalidRecord)
 }

@@ -1,4 +1,4 @@
-//! A consumer group whose offsets belong to a producer's transaction.
+//! `AddOffsetsToTxn`: adds a consumer group's offsets to a producer's transaction.
 
 use crate::call::Call;
 use crate::error::NONE;
@@ -18,12 +18,12 @@ messages! {
     }
 }
 
-/// From this version on clients know what it is to be fenced.
+/// First version that supports the `PRODUCER_FENCED` error code.
 const KNOWS_FENCED: i16 = 2;
 
 pub(super) async fn handle(call: Call, request: Request) -> Response {
     let by = (request.transactional_id, identity(request.producer_id, request.producer_epoch));
-    // The group is named again with its offsets: here the transaction only begins.
+    // `TxnOffsetCommit` names the group again, so this request only needs to start the transaction.
     let error_code = match call.api.join_transaction(&call.context, by, Vec::new()).await {
         Ok(_) => NONE,
         Err(error) => number(&error, call.version >= KNOWS_FENCED),

@@ -1,4 +1,4 @@
-//! Partitions that belong to a producer's transaction.
+//! `AddPartitionsToTxn`: adds partitions to a producer's transaction.
 
 use std::collections::BTreeMap;
 
@@ -26,7 +26,7 @@ messages! {
     }
 }
 
-/// From this version on clients know what it is to be fenced.
+/// First version that supports the `PRODUCER_FENCED` error code.
 const KNOWS_FENCED: i16 = 2;
 
 pub(super) async fn handle(call: Call, request: Request) -> Response {

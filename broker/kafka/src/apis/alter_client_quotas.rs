@@ -1,4 +1,5 @@
-//! Users and clients get other quotas. Limits that Kafka does not know stay as they are.
+//! `AlterClientQuotas`: changes the quotas of users and clients. Limits that have no Kafka equivalent are
+//! left unchanged.
 
 use std::collections::BTreeMap;
 
@@ -58,7 +59,7 @@ fn rates(ops: Vec<Op>) -> Result<BTreeMap<Meter, Option<u64>>, ApiError> {
     let mut rates = BTreeMap::new();
     for Op { key, value, remove } in ops {
         let Some((_, meter)) = RATES.iter().find(|(known, _)| *known == key) else {
-            // Tools take back all limits that there could be.
+            // Admin tools remove every possible quota key, including unsupported ones.
             if remove {
                 continue;
             }
@@ -67,7 +68,7 @@ fn rates(ops: Vec<Op>) -> Result<BTreeMap<Meter, Option<u64>>, ApiError> {
                 "use producer_byte_rate or consumer_byte_rate",
             ));
         };
-        // Only a whole number is written without a point.
+        // An `f64` is formatted without a decimal point only if it is an integer, so fractions fail to parse.
         let rate = if remove { None } else { Some(value.to_string().parse().ok()) };
         let rate = rate.map(|rate: Option<u64>| {
             rate.ok_or_else(|| {

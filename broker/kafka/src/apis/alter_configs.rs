@@ -1,4 +1,5 @@
-//! Settings of topics change: with AlterConfigs all at once, with IncrementalAlterConfigs each for itself.
+//! `AlterConfigs`, which replaces all configs of a topic, and `IncrementalAlterConfigs`, which changes
+//! individual configs.
 
 use std::collections::BTreeMap;
 
@@ -48,7 +49,7 @@ messages! {
     }
 }
 
-/// What is done with a value.
+/// The `config_operation` codes of `IncrementalAlterConfigs`.
 const SET: i8 = 0;
 const DELETE: i8 = 1;
 const APPEND: i8 = 2;
@@ -61,7 +62,8 @@ const THROTTLE_RATES: [&str; 3] = [
     "replica.alter.log.dirs.io.max.bytes.per.second",
 ];
 
-/// What is not named goes back to its default, as far as Kafka has a name for it.
+/// Handles `AlterConfigs`. Every setting that has a Kafka equivalent and is not in the request is reset to
+/// its default.
 pub(super) async fn replace(call: Call, request: Request<Setting>) -> Response {
     alter(call, request, replacement).await
 }
@@ -70,7 +72,8 @@ pub(super) async fn change(call: Call, request: Request<Change>) -> Response {
     alter(call, request, changes).await
 }
 
-/// `changes` says what is to change, and `None` if that is nothing.
+/// Applies the changes that `compute_changes` returns for each resource. `None` means that there is nothing
+/// to change.
 async fn alter<C>(
     call: Call,
     request: Request<C>,
@@ -91,7 +94,7 @@ async fn alter<C>(
     Response { responses, ..Default::default() }
 }
 
-/// Fails for whatever is no topic.
+/// Rejects every resource type other than a topic.
 fn check_kind(kind: i8) -> Result<(), ApiError> {
     match kind {
         TOPIC => Ok(()),
@@ -150,7 +153,8 @@ fn changes(call: &Call, resource: &Resource<Change>) -> Result<Option<Changes>, 
     Ok(Some(changes))
 }
 
-/// Accepts the changes of a broker that need no action: a throttle rate, and any deletion, since tools also delete what they never set.
+/// Accepts the broker config changes that need no action: setting a throttle rate, and any deletion, because
+/// tools also delete configs that they never set.
 fn check_broker_change(change: &Change) -> Result<(), ApiError> {
     let Change { name, config_operation, value } = change;
     match *config_operation {
@@ -168,7 +172,7 @@ fn check_broker_change(change: &Change) -> Result<(), ApiError> {
     }
 }
 
-/// What a setting of a topic lists now.
+/// Returns the current value of a topic's list config.
 fn listed(call: &Call, resource: &Resource<Change>, name: &str) -> Result<String, ApiError> {
     let named = call.api.describe_topics(&call.context, std::slice::from_ref(&resource.resource_name))?.pop();
     let topic = named.map(|named| named.result).transpose()?.unwrap_or_default();
@@ -176,7 +180,7 @@ fn listed(call: &Call, resource: &Resource<Change>, name: &str) -> Result<String
     Ok(now.and_then(|config| config.value).unwrap_or_default())
 }
 
-/// A list with other elements in it, or without them.
+/// Appends `elements` to a comma-separated list if `add` is true, and removes them otherwise.
 fn edited(list: &str, elements: &str, add: bool) -> String {
     let split = |text: &str| text.split(',').map(|one| one.trim().to_owned()).collect::<Vec<_>>();
     let (mut list, elements) = (split(list), split(elements));
@@ -187,12 +191,12 @@ fn edited(list: &str, elements: &str, add: bool) -> String {
     list.join(",")
 }
 
-/// Changes a topic.
+/// Applies config changes to a topic.
 async fn update(call: &Call, (name, changes): (String, Changes), dry_run: bool) -> Result<(), ApiError> {
     let Changes { set, reset, labels } = changes;
     let update = UpdateTopicRequest { name, set, reset, labels, dry_run, ..Default::default() };
     let updated = match call.api.update_topic(&call.context, update.clone()).await {
-        // Before the end of an upgrade topics may have no labels.
+        // Topic labels may be unsupported until a rolling upgrade is finalized, so retry without them.
         Err(error) if error.code == ErrorCode::NotSupported && !update.labels.is_empty() => {
             let update = UpdateTopicRequest { labels: BTreeMap::new(), ..update };
             call.api.update_topic(&call.context, update).await

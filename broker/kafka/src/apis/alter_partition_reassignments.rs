@@ -1,4 +1,4 @@
-//! Partitions move to other brokers, or stay after all.
+//! `AlterPartitionReassignments`: starts or cancels partition reassignments.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -65,7 +65,8 @@ pub(super) async fn handle(mut call: Call, request: Request) -> Response {
     }
 }
 
-/// The number of replicas that the partitions of a topic shall have, if it is another one than now: only a topic as a whole has one.
+/// Returns the new replication factor if the request assigns all partitions of the topic the same, different
+/// number of valid replicas. The replication factor can only change for a whole topic.
 fn new_factor(call: &Call, topic: &Topic<Partition>) -> Option<u32> {
     let map = call.api.metadata(&call.context, std::slice::from_ref(&topic.name)).ok()?;
     let now = map.topics.iter().find_map(|described| described.result.as_ref().ok())?;
@@ -104,7 +105,7 @@ fn answer(partition_index: i32, altered: &Result<(), ApiError>) -> PartitionResu
     PartitionResult { partition_index, error_code, error_message }
 }
 
-/// Takes back the order to move a partition.
+/// Cancels the running reassignment of a partition.
 async fn stay(call: &Call, of: &TopicPartition) -> Result<(), ApiError> {
     let jobs = call.api.list_jobs(&call.context).await?;
     let moves = |job: &&JobDescription| {

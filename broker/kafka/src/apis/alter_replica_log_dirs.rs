@@ -1,4 +1,5 @@
-//! AlterReplicaLogDirs. A broker has one log directory, so a move to that directory is a no-op. Reassignment plans name it.
+//! `AlterReplicaLogDirs`. A broker has one log directory, so a move to that directory is a no-op. The API is
+//! supported because reassignment plans name the directory.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,5 @@
-//! Users get passwords and lose them. They come salted, so nobody learns them here.
+//! `AlterUserScramCredentials`: sets and deletes SCRAM credentials. Clients send salted passwords, so the
+//! broker never sees the plaintext.
 
 use std::collections::BTreeMap;
 
@@ -44,14 +45,14 @@ messages! {
 const DUPLICATE_RESOURCE: i16 = 92;
 const UNACCEPTABLE_CREDENTIAL: i16 = 93;
 
-/// What becomes of a user's passwords: others, or none.
+/// The changes to one user's credentials, by hash function. `None` deletes the credential.
 type Changes = BTreeMap<Hash, Option<Verifier>>;
 
 pub(super) async fn handle(call: Call, request: Request) -> Response {
     let gone =
         request.deletions.into_iter().map(|one| (one.name, hash(one.mechanism).map(|hash| (hash, None))));
     let given = request.upsertions.into_iter().map(|one| (one.name.clone(), password(&one)));
-    // All that is said of a user happens, or nothing.
+    // All changes for one user are applied atomically.
     let mut users: BTreeMap<String, Result<Changes, Told>> = BTreeMap::new();
     for (name, change) in gone.chain(given) {
         let changes = users.entry(name).or_insert_with(|| Ok(BTreeMap::new()));

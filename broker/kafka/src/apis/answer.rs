@@ -1,24 +1,27 @@
-//! From what a handler says to bytes.
+//! Encodes the return value of a handler as a response.
 
 use bytes::Bytes;
 
 use crate::codec::{Field, Version, Writer};
 use crate::header::{API_VERSIONS, Header};
 
-/// What the client gets: a message, and in the end its bytes.
+/// The action to take on the connection after a request. `T` is the response message or, once encoded, its
+/// bytes.
 #[derive(Debug)]
 pub(crate) enum Answer<T = Vec<Bytes>> {
-    /// This.
+    /// Send the response.
     Reply(T),
-    /// This, and the connection is closed.
+    /// Send the response and then close the connection.
     Last(T),
-    /// Nothing: it did not want to know.
+    /// Send nothing, because the client does not expect a response (`acks=0`).
     Silence,
-    /// Nothing, and the connection is closed: it cannot be told why.
+    /// Close the connection without a response, because the protocol cannot report the error. The reason is
+    /// only logged.
     Close(String),
 }
 
-/// What a handler may return: a message, one that came early because of an error, or an [`Answer`].
+/// A valid handler return type: a message, a `Result` whose `Err` is an early error response, or a
+/// [`ResponseAction`].
 pub(crate) trait Answering {
     fn answer(self, header: &Header, version: Version) -> Answer;
 }
@@ -28,7 +31,8 @@ impl<T: Field> Answering for Answer<T> {
         let bytes = |message: T| {
             let mut writer = Writer::new(version);
             header.correlation.write(&mut writer);
-            // Whoever asks for the versions cannot know yet which header the answer has, so it is always the oldest.
+            // `ApiVersions` always uses response header v0, because the client does not know yet which
+            // versions the broker supports.
             if header.key != API_VERSIONS {
                 writer.tags(Vec::new());
             }

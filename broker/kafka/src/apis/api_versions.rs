@@ -1,4 +1,4 @@
-//! What this door can do.
+//! `ApiVersions`: reports the supported APIs, versions and features.
 
 use std::ops::RangeFrom;
 
@@ -42,12 +42,13 @@ messages! {
     }
 }
 
-/// Produce. Clients of librdkafka before 2.6 send batches uncompressed to a broker that does not name version 0 of it, which none of them
-/// uses.
+/// API key of `Produce`, which is advertised from version 0. librdkafka before 2.6 disables compression
+/// unless the broker advertises that version, although it never uses it.
 const NAMED_FROM_0: i16 = 0;
-/// Clients of Java before 3.9 fail at a feature whose lowest version is 0, and ask in an older version than this.
+/// The versions whose responses include the supported features. Java clients before 3.9 use older versions,
+/// and fail on a feature whose minimum version is 0.
 const KNOWS_VERSION_0: RangeFrom<i16> = 4..;
-/// What Kafka calls the protocol in which each transaction has an epoch of its own.
+/// The `transaction.version` in which every transaction has its own producer epoch (KIP-890).
 const EPOCH_FOR_EACH: i16 = 2;
 
 pub(super) async fn handle(call: Call, _: Request) -> Response {
@@ -63,7 +64,8 @@ pub(super) async fn handle(call: Call, _: Request) -> Response {
     }
 }
 
-/// The answer to a version of this very request that is not known, in the oldest form: the client asks again.
+/// Builds the response to an unsupported version of `ApiVersions`. It is encoded as version 0, and the client
+/// retries with a supported version.
 pub(super) fn unsupported(own: &Known) -> Response {
     Response { error_code: UNSUPPORTED_VERSION, api_keys: vec![row(own)], ..Default::default() }
 }

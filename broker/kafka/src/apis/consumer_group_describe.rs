@@ -1,4 +1,4 @@
-//! Groups whose partitions the broker assigns.
+//! `ConsumerGroupDescribe`: describes groups that use broker-side assignment (KIP-848).
 
 use std::collections::BTreeMap;
 
@@ -61,7 +61,7 @@ messages! {
     }
 }
 
-/// A member of the protocol that this request is about.
+/// The `member_type` of a member that uses the consumer group protocol.
 const CONSUMER: i8 = 1;
 
 pub(super) async fn handle(call: Call, request: Request) -> Response {
@@ -69,7 +69,7 @@ pub(super) async fn handle(call: Call, request: Request) -> Response {
         let described = describe(&call, &group_id).await;
         let refused = |error: ApiError| DescribedGroup {
             error_code: match error.code {
-                // The client then asks for a group of the classic protocol.
+                // The client then falls back to `DescribeGroups` for the classic protocol.
                 ErrorCode::UnknownGroup | ErrorCode::OtherGroupProtocol => GROUP_ID_NOT_FOUND,
                 _ => error::of_groups(&error),
             },

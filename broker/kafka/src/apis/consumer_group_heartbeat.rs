@@ -1,4 +1,5 @@
-//! A member to which the broker assigns joins, stays or leaves.
+//! `ConsumerGroupHeartbeat`: joins, heartbeats in or leaves a group that uses broker-side assignment
+//! (KIP-848).
 
 use api::{AssignedMemberRequest, TopicPartitions as Partitions};
 use uuid::Uuid;

@@ -1,4 +1,4 @@
-//! ACLs come: each is a rule.
+//! `CreateAcls`: converts each Kafka ACL to an Altair ACL and stores it.
 
 use crate::acls::{Acl, disabled};
 use crate::call::{Call, in_turn};

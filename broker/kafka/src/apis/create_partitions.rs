@@ -1,4 +1,4 @@
-//! Topics grow.
+//! `CreatePartitions`: increases the partition count of topics.
 
 use api::UpdateTopicRequest;
 use wire::api_error::ApiError;

@@ -1,4 +1,4 @@
-//! Topics are made.
+//! `CreateTopics`: creates topics.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -59,14 +59,15 @@ messages! {
     }
 }
 
-/// What stands for the broker's own number.
+/// The partition count or replication factor that selects the broker's default.
 const DEFAULT: i32 = -1;
 
 pub(super) async fn handle(call: Call, request: Request) -> Response {
     let within = millis(request.timeout_ms);
     let call = Call { context: call.within(within), ..call };
     let mut topics = Vec::with_capacity(request.topics.len());
-    // One after the other: each is a change of the same metadata, and a later one of the same name has to find the first.
+    // Create the topics sequentially: each one changes the same metadata, and a duplicate name must see the
+    // topic created earlier.
     for topic in request.topics {
         let name = topic.name.clone();
         topics.push(match create(&call, topic, (within, request.validate_only)).await {
@@ -120,7 +121,7 @@ async fn create(
         ..Default::default()
     };
     let created = match call.api.create_topic(&call.context, args.clone()).await {
-        // Before the end of an upgrade topics may have no labels, and this one does without.
+        // Topic labels may be unsupported until a rolling upgrade is finalized, so retry without them.
         Err(error) if error.code == ErrorCode::NotSupported && !args.labels.is_empty() => {
             let args = CreateTopicRequest { labels: BTreeMap::new(), ..args };
             call.api.create_topic(&call.context, args).await

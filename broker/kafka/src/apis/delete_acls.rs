@@ -1,4 +1,4 @@
-//! ACLs go: the rules that filters find.
+//! `DeleteAcls`: deletes the ACLs that match the filters.
 
 use api::Rule;
 use wire::api_error::ApiError;
@@ -36,7 +36,7 @@ messages! {
     }
 }
 
-/// Rules that are removed at once.
+/// Maximum number of ACLs deleted in one metadata change.
 const AT_ONCE: usize = 1_000;
 
 pub(super) async fn handle(call: Call, request: Request) -> Response {
@@ -56,7 +56,7 @@ pub(super) async fn handle(call: Call, request: Request) -> Response {
         known.filter_map(|(_, rule)| Acl::of(&rule).map(|acl| (acl, rule))).collect();
     let mut filter_results = Vec::with_capacity(request.filters.len());
     for filter in request.filters {
-        // There may be very many filters.
+        // Yield, because a request can contain a very large number of filters.
         tokio::task::yield_now().await;
         let gone = delete(&call, &filter, &mut known).await;
         let (code, gone) = (of_administration(&gone), gone.unwrap_or_default());
@@ -65,7 +65,8 @@ pub(super) async fn handle(call: Call, request: Request) -> Response {
     Response { filter_results, ..Default::default() }
 }
 
-/// Removes what a filter finds. A rule is gone after the first that does.
+/// Deletes the ACLs that match `filter` and removes them from `existing`, so that each ACL is reported only
+/// for the first filter that matches it.
 async fn delete(call: &Call, filter: &Filter, known: &mut Vec<(Acl, Rule)>) -> Result<Vec<Gone>, ApiError> {
     filter.check()?;
     let found: Vec<(Acl, Rule)> = known.extract_if(.., |(acl, _)| filter.finds(acl)).collect();

@@ -1,4 +1,4 @@
-//! Groups without members go, with their offsets.
+//! `DeleteGroups`: deletes empty groups and their committed offsets.
 
 use api::DeleteGroupRequest;
 

@@ -1,4 +1,4 @@
-//! The oldest records of partitions go.
+//! `DeleteRecords`: deletes the records before a given offset.
 
 use wire::ids::Offset;
 
@@ -29,7 +29,7 @@ messages! {
     }
 }
 
-/// What stands for the end of the partition.
+/// Sentinel offset that deletes all records up to the high watermark.
 const ALL: i64 = -1;
 const OFFSET_OUT_OF_RANGE: i16 = 1;
 

@@ -1,4 +1,4 @@
-//! Topics go.
+//! `DeleteTopics`: deletes topics by name or by id.
 
 use api::DeleteTopicRequest;
 use uuid::Uuid;

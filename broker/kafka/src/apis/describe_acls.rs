@@ -1,4 +1,4 @@
-//! The rules that Kafka's tools have words for, by what they are about.
+//! `DescribeAcls`: lists the ACLs that have a Kafka equivalent, grouped by resource.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! The quotas of users and clients, as far as Kafka's tools know their limits.
+//! `DescribeClientQuotas`: lists the user and client quotas that have a Kafka equivalent.
 
 use crate::call::Call;
 use crate::entities::{Entity, RATES};
@@ -34,7 +34,7 @@ messages! {
     }
 }
 
-/// How a component names whom it wants: by name, those without a quota of their own, or all.
+/// The `match_type` codes: match an exact name, the default entity, or any entity of the type.
 const EXACT: i8 = 0;
 const DEFAULT: i8 = 1;
 const EVERY: i8 = 2;
@@ -61,7 +61,8 @@ pub(super) async fn handle(call: Call, request: Request) -> Response {
     let entries = quotas.ok().map(|quotas| {
         let entries = quotas.iter().filter_map(|quota| {
             let entity = Entity::of(quota)?;
-            // Each quota is for one thing, so whoever wants exactly two or none finds nothing.
+            // Each quota has exactly one entity component, so a strict filter with zero or several components
+            // matches nothing.
             let is_found = components.iter().all(|component| component.finds(&entity))
                 && (!strict || components.len() == 1);
             let value = |(key, meter): &(&str, _)| {

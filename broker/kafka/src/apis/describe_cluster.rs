@@ -1,4 +1,4 @@
-//! The brokers, for tools.
+//! `DescribeCluster`: returns the cluster id, the controller and the brokers.
 
 use api::BrokerState;
 
@@ -33,7 +33,7 @@ messages! {
     }
 }
 
-/// Where clients reach brokers. The other type are Kafka's controllers, and there are none.
+/// The endpoint type for brokers. The other type is for KRaft controllers, which Altair does not have.
 const BROKERS: i8 = 1;
 const MISMATCHED_ENDPOINT_TYPE: i16 = 114;
 

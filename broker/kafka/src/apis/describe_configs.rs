@@ -1,4 +1,4 @@
-//! Settings of topics and brokers, with where each comes from.
+//! `DescribeConfigs`: returns topic and broker configs with the source of each value.
 
 use std::collections::BTreeSet;
 
@@ -73,7 +73,7 @@ pub(super) async fn handle(call: Call, request: Request) -> Response {
     Response { results, ..Default::default() }
 }
 
-/// The error for whatever has no settings.
+/// Returns the error for a resource type that has no configs.
 pub(super) fn no_settings(kind: i8) -> ApiError {
     let message = format!("configs are not supported for resource type {kind}");
     ApiError::new(ErrorCode::InvalidRequest, message).hint("use TOPIC (2) or BROKER (4)")
@@ -85,11 +85,12 @@ fn of_topic(call: &Call, name: &str) -> Result<Vec<Config>, ApiError> {
     Ok(shown(&topic))
 }
 
-/// Settings of a broker stand in its own configuration, so they go by their own names; those that tools look for by Kafka's as well.
+/// Returns a broker's settings under their native names. The settings that Kafka tools expect are also listed
+/// under their Kafka names.
 async fn of_broker(call: &Call, name: &str) -> Result<Vec<Config>, ApiError> {
     let unknown = || ApiError::new(ErrorCode::UnknownBroker, format!("broker {name:?} does not exist"));
     if name.is_empty() {
-        // Settings that hold for all brokers: there are none.
+        // An empty name requests the cluster-wide dynamic defaults, and there are none.
         return Ok(Vec::new());
     }
     let broker = BrokerId(name.parse().map_err(|_| unknown())?);

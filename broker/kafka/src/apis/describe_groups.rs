@@ -1,4 +1,4 @@
-//! Groups of the classic protocol with their members.
+//! `DescribeGroups`: describes classic protocol groups and their members.
 
 use api::{ClassicGroup, ClassicMember, ClassicPhase, KafkaGroupDescription};
 use bytes::Bytes;
@@ -40,7 +40,8 @@ messages! {
     }
 }
 
-/// From this version on a group that is not there is an error; before it is one whose state is `Dead`.
+/// First version that reports an unknown group as `GROUP_ID_NOT_FOUND`. Earlier versions report it with the
+/// state `Dead`.
 const MAY_MISS: i16 = 6;
 
 pub(super) async fn handle(call: Call, request: Request) -> Response {
@@ -64,7 +65,8 @@ async fn describe(call: &Call, group_id: String) -> DescribedGroup {
             return DescribedGroup { error_code, error_message, group_id, group_state, ..Default::default() };
         }
     };
-    // What was chosen, and what was said under its name, holds only once everybody has met.
+    // The selected protocol and the members' metadata and assignments are valid only when the group is
+    // stable.
     let has_met = phase == ClassicPhase::Stable;
     let members = group.members.iter().map(|(id, one)| member(*id, one, has_met.then_some(&group)));
     DescribedGroup {

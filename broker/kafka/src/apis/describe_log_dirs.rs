@@ -1,4 +1,4 @@
-//! What this broker stores, and how much of it.
+//! `DescribeLogDirs`: returns the replicas on this broker and their sizes.
 
 use std::collections::BTreeMap;
 
@@ -35,7 +35,7 @@ messages! {
     }
 }
 
-/// A broker has one directory. Where that is, is nobody's business who comes by the network.
+/// The name reported for the broker's only log directory. The real path is not disclosed to clients.
 pub(super) const DIRECTORY: &str = "data";
 
 pub(super) async fn handle(call: Call, request: Request) -> Result<Response, Response> {

@@ -1,4 +1,4 @@
-//! Who writes to partitions.
+//! `DescribeProducers`: lists the active producers of partitions.
 
 use api::ProducerDescription;
 
@@ -34,7 +34,7 @@ messages! {
 }
 
 pub(super) async fn handle(call: Call, request: Request) -> Response {
-    // Each once: the answer about one partition may be long.
+    // Deduplicate the partitions, because the result for one partition can be large.
     let topics = each_once(request.topics).into_iter().map(|(name, partitions)| Topic {
         partitions: partitions.iter().map(|index| of_partition(&call, &name, *index)).collect(),
         name,

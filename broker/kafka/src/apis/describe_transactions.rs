@@ -1,4 +1,5 @@
-//! What is known under transactional ids, for people who look for one that is stuck.
+//! `DescribeTransactions`: returns the state of transactional ids, which helps operators find hanging
+//! transactions.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Who has a password, and for which mechanisms.
+//! `DescribeUserScramCredentials`: lists the users that have SCRAM credentials, and their mechanisms.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Leaderships go back to the brokers that should have them.
+//! `ElectLeaders`: transfers partition leadership back to the preferred leaders.
 
 use std::collections::BTreeMap;
 
@@ -50,7 +50,7 @@ pub(super) async fn handle(mut call: Call, request: Request) -> Result<Response,
                      record can become leader";
                 (INVALID_REQUEST, Some(why.to_owned()))
             };
-            // Of all partitions only those are told of that something happened to.
+            // When the request covers all topics, omit the partitions that needed no election.
             if !is_all || error_code != ELECTION_NOT_NEEDED {
                 partitions.push(PartitionResult { partition_index, error_code, error_message });
             }
@@ -66,7 +66,7 @@ fn all_of(topic: &NamedTopic) -> Topic<i32> {
     Topic { name: topic.name.clone(), partitions }
 }
 
-/// The number of what came of it, and its text.
+/// Transfers one partition's leadership to its preferred leader. Returns the error code and message.
 async fn elect(
     call: &Call,
     (topic, known): (&str, Option<&NamedTopic>),

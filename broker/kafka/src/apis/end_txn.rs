@@ -1,4 +1,4 @@
-//! The end of a producer's transaction.
+//! `EndTxn`: commits or aborts a producer's transaction.
 
 use api::TransactionOutcome;
 
@@ -21,9 +21,9 @@ messages! {
     }
 }
 
-/// From this version on clients know what it is to be fenced.
+/// First version that supports the `PRODUCER_FENCED` error code.
 const KNOWS_FENCED: i16 = 2;
-/// From this version on each transaction has an epoch of its own.
+/// First version that bumps the producer epoch after every transaction (KIP-890).
 const RENEWS: i16 = 5;
 
 pub(super) async fn handle(call: Call, request: Request) -> Response {

@@ -1,4 +1,4 @@
-//! Records go out, as they rest.
+//! `Fetch`: returns record batches in their stored format.
 
 use std::time::Duration;
 
@@ -77,14 +77,15 @@ const OFFSET_OUT_OF_RANGE: i16 = 1;
 const FETCH_SESSION_ID_NOT_FOUND: i16 = 70;
 /// Session epochs of a request that lists all its partitions, so that its session id does not matter (KIP-227).
 const FULL_FETCH_EPOCHS: [i32; 2] = [-1, 0];
-/// First version whose clients know that a replica may not have caught up yet.
+/// First version whose clients receive `OFFSET_NOT_AVAILABLE` from a replica that has not caught up. Older
+/// clients get `LEADER_NOT_AVAILABLE`.
 const KNOWS_LAGGING: i16 = 10;
-/// First version that names topics by their ids.
+/// First version that identifies topics by id.
 const BY_ID: i16 = 13;
 
 pub(super) async fn handle(call: Call, request: Request) -> Result<Response, Response> {
     if request.session_id != 0 && !FULL_FETCH_EPOCHS.contains(&request.session_epoch) {
-        // Every answer says that there are no sessions, so this one is of another broker.
+        // This broker never creates fetch sessions, so the session id must come from another broker.
         return Err(Response { error_code: FETCH_SESSION_ID_NOT_FOUND, ..Default::default() });
     }
     let refused = |error| Response { error_code: error::number(&error), ..Default::default() };
@@ -105,7 +106,7 @@ pub(super) async fn handle(call: Call, request: Request) -> Result<Response, Res
         }
         responses.push(Topic { topic: topic.topic, topic_id: topic.topic_id, partitions });
     }
-    // An error is an answer that nobody should wait for.
+    // If any partition has already failed, respond without waiting for `min_bytes`.
     let is_refused =
         responses.iter().flat_map(|topic| &topic.partitions).any(|partition| partition.error_code != NONE);
     let wait =
@@ -138,7 +139,7 @@ pub(super) async fn handle(call: Call, request: Request) -> Result<Response, Res
     Ok(Response { responses, node_endpoints: leaders.nodes(&call), ..Default::default() })
 }
 
-/// The name of each topic of a request; `None` where its id belongs to none.
+/// Resolves the name of each requested topic. An unknown topic id yields `None`.
 fn names(call: &Call, request: &Request) -> Result<Vec<Option<String>>, ApiError> {
     if call.version < BY_ID {
         return Ok(request.topics.iter().map(|topic| Some(topic.topic.clone())).collect());
@@ -147,7 +148,7 @@ fn names(call: &Call, request: &Request) -> Result<Vec<Option<String>>, ApiError
     call.api.name_topics(&call.context, &ids)
 }
 
-/// What is to be read of a partition, or why there can be nothing.
+/// Builds the fetch item for a partition, or returns an error code if its index or offset is negative.
 fn wanted(call: &Call, topic: &str, partition: &Partition) -> (i16, Option<FetchItem>) {
     let Ok(index) = u32::try_from(partition.partition) else { return (UNKNOWN_TOPIC_OR_PARTITION, None) };
     let Ok(offset) = u64::try_from(partition.fetch_offset) else { return (OFFSET_OUT_OF_RANGE, None) };

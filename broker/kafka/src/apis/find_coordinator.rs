@@ -1,4 +1,4 @@
-//! Which broker coordinates a group or a transaction: the same one for all.
+//! `FindCoordinator`: returns the coordinator of a group or transaction. One broker coordinates all of them.
 
 use wire::error_code::ErrorCode;
 
@@ -34,7 +34,7 @@ messages! {
     }
 }
 
-/// The key is a group's id.
+/// The key is a group id.
 const GROUP: i8 = 0;
 /// The key is a transactional id.
 const TRANSACTION: i8 = 1;

@@ -1,4 +1,4 @@
-//! A member says that it is there.
+//! `Heartbeat`: keeps a classic group member's session alive.
 
 use api::ClassicMemberIdentity;
 

@@ -1,4 +1,4 @@
-//! Ids for producers that number their batches.
+//! `InitProducerId`: allocates a producer id and epoch for an idempotent or transactional producer.
 
 use api::{BeginProducerRequest, TIMEOUT_MAX_MS};
 
@@ -24,7 +24,7 @@ messages! {
 
 const COORDINATOR_LOAD_IN_PROGRESS: i16 = 14;
 const INVALID_TRANSACTION_TIMEOUT: i16 = 50;
-/// From this version on clients know what it is to be fenced.
+/// First version that supports the `PRODUCER_FENCED` error code.
 const KNOWS_FENCED: i16 = 4;
 
 pub(super) async fn handle(call: Call, request: Request) -> Response {
@@ -47,10 +47,11 @@ pub(super) async fn handle(call: Call, request: Request) -> Response {
             Err(error) => refused(number(&error, call.version >= KNOWS_FENCED)),
         };
     }
-    // Whoever had an id and wants a higher epoch gets an id of its own: that fences its earlier batches as well.
+    // An idempotent producer that requests an epoch bump gets a new id instead, which also separates it from
+    // its earlier batches.
     match call.api.init_producer(&call.context).await {
         Ok(id) => Response { producer_id: i64::try_from(id.0).unwrap_or(i64::MAX), ..Default::default() },
-        // After this number all clients ask again; most others end a producer for good.
+        // Every client retries after this code. Most other codes are fatal for the producer.
         Err(error) if error.retriable() => refused(COORDINATOR_LOAD_IN_PROGRESS),
         Err(error) => refused(error::number(&error)),
     }

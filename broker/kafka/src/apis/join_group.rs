@@ -1,4 +1,4 @@
-//! A member joins, and hears who the others are.
+//! `JoinGroup`: joins a classic group. The group leader also receives the member list.
 
 use api::{ClassicProtocol, JoinClassicReply, JoinClassicRequest, JoinedMember};
 use bytes::Bytes;
@@ -42,9 +42,10 @@ messages! {
     }
 }
 
-/// From this version on clients can be given an id before they join (KIP-394).
+/// First version that supports `MEMBER_ID_REQUIRED`, which assigns a member id before the client joins
+/// (KIP-394).
 const ID_FIRST: i16 = 4;
-/// From this version on a leader understands that it has nothing to share out (KIP-814).
+/// First version in which the group leader can be instructed to skip the assignment (KIP-814).
 const SKIP: i16 = 9;
 
 pub(super) async fn handle(call: Call, request: Request) -> Response {

@@ -1,4 +1,4 @@
-//! Members leave, or are taken out.
+//! `LeaveGroup`: removes members from a classic group, at their own request or an administrator's.
 
 use api::{LeaveClassicRequest, LeavingMember};
 
@@ -31,7 +31,7 @@ messages! {
     }
 }
 
-/// From this version on several members leave at once.
+/// First version in which one request can remove several members.
 const SEVERAL: i16 = 3;
 
 pub(super) async fn handle(call: Call, request: Request) -> Result<Response, Response> {

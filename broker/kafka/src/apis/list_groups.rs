@@ -1,4 +1,4 @@
-//! All groups, told by the broker that coordinates them.
+//! `ListGroups`: lists all groups. Only the coordinator returns a non-empty list.
 
 use api::KafkaGroup;
 use wire::error_code::ErrorCode;
@@ -29,7 +29,7 @@ messages! {
 pub(super) async fn handle(call: Call, request: Request) -> Response {
     let groups = match call.api.list_kafka_groups(&call.context) {
         Ok(groups) => groups,
-        // Clients ask every broker and put together what they hear.
+        // Clients query every broker and merge the responses.
         Err(error) if error.code == ErrorCode::NotCoordinator => Vec::new(),
         Err(error) => {
             return Response { error_code: error::of_coordinators(&error), ..Default::default() };

@@ -1,4 +1,4 @@
-//! First, last and by time: which offset is where.
+//! `ListOffsets`: looks up the earliest offset, the latest offset, or the offset for a timestamp.
 
 use api::{Isolation, ListOffsetsRequest, OffsetQuery, OffsetSpec};
 use wire::api_error::ApiError;
@@ -36,13 +36,13 @@ messages! {
     }
 }
 
-/// What stands in place of a time.
+/// Sentinel values of the `timestamp` field.
 const LATEST: i64 = -1;
 const EARLIEST: i64 = -2;
 const MAX_TIMESTAMP: i64 = -3;
-/// The first record that is not in tiered storage: all are on the brokers' own disks.
+/// The first offset on local disk. There is no tiered storage, so this equals `EARLIEST`.
 const EARLIEST_LOCAL: i64 = -4;
-/// The last record in tiered storage: there is none.
+/// The last offset in tiered storage, which never exists.
 const LATEST_TIERED: i64 = -5;
 
 pub(super) async fn handle(mut call: Call, request: Request) -> Response {
@@ -92,7 +92,8 @@ async fn find(call: &Call, of: TopicPartition, at: OffsetSpec) -> Result<Option<
     let request = ListOffsetsRequest { queries: vec![query], linearizable: true };
     let Some(item) = call.api.list_offsets(&call.context, request).await?.pop() else { return Ok(None) };
     let found = item.result?;
-    // No record is as new as that: there is an offset all the same, and no time.
+    // If no record is at or after the timestamp, the result has an offset but no timestamp. Kafka reports
+    // that as not found.
     let is_none = matches!(at, OffsetSpec::Timestamp(_) | OffsetSpec::UncommittedTimestamp(_))
         && found.timestamp_ms.is_none();
     Ok((!is_none).then_some(Found {

@@ -1,4 +1,4 @@
-//! Partitions that are on their way to other brokers.
+//! `ListPartitionReassignments`: lists the partition reassignments in progress.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! The transactional ids that were used lately.
+//! `ListTransactions`: lists the recently used transactional ids.
 
 use api::{TransactionDescription, TransactionState};
 

@@ -1,4 +1,4 @@
-//! Brokers, topics, partitions and their leaders.
+//! `Metadata`: returns brokers, topics, partitions and leaders, and auto-creates topics.
 
 use std::time::Duration;
 
@@ -56,12 +56,13 @@ messages! {
     }
 }
 
-/// How long a new topic may take to get its leaders: the client would ask again anyway.
+/// How long to wait for an auto-created topic to elect leaders. It is short because the client retries
+/// anyway.
 const CREATED_WITHIN: Duration = Duration::from_secs(5);
 
 pub(super) async fn handle(call: Call, request: Request) -> Result<Response, Response> {
     let wanted = match request.topics {
-        // In the first version an empty list stood for all.
+        // In version 0, an empty list means all topics.
         Some(topics) if topics.is_empty() && call.version == 0 => None,
         wanted => wanted,
     };
@@ -103,7 +104,7 @@ pub(super) async fn handle(call: Call, request: Request) -> Result<Response, Res
     })
 }
 
-/// Creates the topics that were asked for and are not there; true if there are any.
+/// Creates the requested topics that do not exist. Returns true if at least one of them exists afterwards.
 async fn create_missing(call: &Call, map: &ClusterMap) -> bool {
     let is_missing = |topic: &&NamedTopic| {
         let is_unknown = matches!(&topic.result, Err(error) if error.code == ErrorCode::UnknownTopic);
@@ -117,7 +118,7 @@ async fn create_missing(call: &Call, map: &ClusterMap) -> bool {
         async move {
             match created.await {
                 Ok(_) => true,
-                // Another client was faster.
+                // Another client created the topic first.
                 Err(error) if error.code == ErrorCode::TopicExists => true,
                 Err(error) => {
                     tracing::info!(topic = name, %error, "failed to auto-create topic");
@@ -148,7 +149,8 @@ fn described(call: &Call, named: &NamedTopic, nodes: &[Node], may_create: bool) 
             ..Default::default()
         },
         Err(error) => {
-            // Whoever waits for a topic that nobody can make hears that it is the name.
+            // If the topic cannot be auto-created because its name is invalid, report that, so that the
+            // client stops waiting for it.
             let wrong = topic_name::validate(&named.name).err();
             let wrong = wrong.filter(|_| error.code == ErrorCode::UnknownTopic && may_create);
             let error_code = error::number(wrong.as_ref().unwrap_or(error));
@@ -157,7 +159,7 @@ fn described(call: &Call, named: &NamedTopic, nodes: &[Node], may_create: bool) 
     }
 }
 
-/// The id that a topic keeps until it is deleted.
+/// Returns the topic's id, which is stable until the topic is deleted, or the nil UUID if it has none.
 pub(super) fn id_of(topic: &TopicDescription) -> Uuid {
     topic.id.map_or(Uuid::nil(), |id| id.0)
 }
@@ -167,7 +169,7 @@ fn of_partition(partition: &PartitionDescription, nodes: &[Node]) -> Partition {
     let ids = |brokers: &[BrokerId]| brokers.iter().copied().map(node_id).collect::<Vec<i32>>();
     let leader = partition.leader.map(node_id).filter(is_there);
     let mut replicas = ids(&partition.replicas);
-    // Kafka's tools take the first one for the broker that should lead.
+    // Kafka tools treat the first replica as the preferred leader.
     replicas.sort_by_key(|id| Some(*id) != partition.preferred_leader.map(node_id));
     Partition {
         error_code: if leader.is_some() { NONE } else { LEADER_NOT_AVAILABLE },

@@ -1,4 +1,5 @@
-//! What Kafka's clients can ask of this broker. [`TABLE`] is the contract: clients are told exactly what stands there.
+//! The supported Kafka APIs and request dispatch. The broker advertises exactly the APIs and versions in
+//! [`TABLE`].
 
 mod add_offsets_to_txn;
 mod add_partitions_to_txn;
@@ -60,30 +61,30 @@ use crate::header::{API_VERSIONS, Header, Known, Refused, SASL_AUTHENTICATE};
 pub(crate) use answer::Answer;
 use answer::Answering;
 
-/// Its requests overlap on a connection.
+/// API key of `Produce`, the only API whose requests are pipelined on a connection.
 pub(crate) const PRODUCE: i16 = 0;
 const SASL_HANDSHAKE: i16 = 17;
 const ALTER_USER_SCRAM_CREDENTIALS: i16 = 51;
-/// No version of such an API has varints.
+/// The first flexible version of an API that has no flexible versions.
 const NEVER: i16 = i16::MAX;
 
-/// One API and the versions of it that work here.
+/// A supported API, its version range and its handler.
 #[derive(Debug)]
 pub(crate) struct Api {
     known: Known,
-    /// First version whose lengths are varints.
+    /// First flexible version, which uses varint lengths and tagged fields.
     flexible: i16,
     begin: fn(Call, Header, Reader) -> Result<Work, Malformed>,
     #[cfg(any(test, feature = "fuzzing"))]
     again: fn(Reader) -> Result<(), Malformed>,
 }
 
-/// An answer that is being worked on.
+/// A future that handles a request and resolves to its encoded response.
 pub(crate) type Work = BoxFuture<'static, Answer>;
 
 macro_rules! table {
     ($($name:literal $key:literal, $oldest:literal..=$newest:literal, flexible $flexible:expr => $handler:path;)+) => {
-        /// Everything that this door handles, by key.
+        /// All supported APIs, ordered by API key.
         pub(crate) static TABLE: &[Api] = &[$(Api {
             known: Known { name: $name, key: $key, oldest: $oldest, newest: $newest },
             flexible: $flexible,
@@ -147,10 +148,10 @@ table! {
 }
 
 impl Header {
-    /// Reads the header of a request.
+    /// Parses a request header.
     ///
     /// # Errors
-    /// [`Refused`] if this door does not know the request.
+    /// [`RequestError`] if the header is malformed, or the API or its version is not supported.
     pub(crate) fn read(bytes: &Bytes) -> Result<Self, Refused> {
         Self::read_of(bytes, |key| find(key).map(|api| (api.known, api.flexible)))
     }
@@ -160,26 +161,26 @@ fn find(key: i16) -> Option<&'static Api> {
     TABLE.iter().find(|api| api.known.key == key)
 }
 
-/// What clients are told that this broker can do.
+/// Returns the APIs and versions advertised to clients.
 pub(crate) fn known() -> impl Iterator<Item = &'static Known> {
     TABLE.iter().map(|api| &api.known)
 }
 
-/// True if whoever has not logged in yet may ask it.
+/// Returns true if the API is allowed before the client has authenticated.
 pub(crate) fn is_before_login(key: i16) -> bool {
     matches!(key, SASL_HANDSHAKE | API_VERSIONS | SASL_AUTHENTICATE)
 }
 
-/// True if the response is sent even if the login ended while the request was in flight: a producer must get its acknowledgement, and
-/// a user who changes their own password must get the result.
+/// Returns true if the response is sent even if the session ended while the request was in flight: a producer
+/// must get its acknowledgement, and a user who changes their own password must get the result.
 pub(crate) fn is_answered_after_login_ends(key: i16) -> bool {
     is_before_login(key) || matches!(key, PRODUCE | ALTER_USER_SCRAM_CREDENTIALS)
 }
 
-/// Reads a request and makes its answer, which does nothing until it is polled.
+/// Decodes a request and returns the future that handles it. The future does nothing until it is polled.
 ///
 /// # Errors
-/// [`Refused`], and nothing was done.
+/// [`RequestError`] if the request cannot be decoded. Nothing has been executed in that case.
 pub(crate) fn begin(call: Call, header: Header, bytes: &Bytes) -> Result<Work, Refused> {
     if header.is_token() {
         return Ok(sasl_authenticate::without_header(call, bytes.clone()).boxed());
@@ -211,7 +212,7 @@ where
     Ok(async move { handler(call, request).await.answer(&header, version) }.boxed())
 }
 
-/// Reads a request, writes it and reads that: both are the same.
+/// Decodes a request, re-encodes it, and asserts that decoding the result yields the same request.
 #[cfg(any(test, feature = "fuzzing"))]
 fn again<Q: Field + PartialEq + std::fmt::Debug, F>(
     mut reader: Reader,
@@ -222,7 +223,7 @@ fn again<Q: Field + PartialEq + std::fmt::Debug, F>(
     request.write(&mut writer);
     let written = Bytes::from(writer.done().concat());
     let found = Q::read(&mut Reader::new(written, version));
-    // A number that is none differs from itself.
+    // NaN is not equal to itself.
     assert!(
         found.as_ref() == Ok(&request) || format!("{request:?}").contains("NaN"),
         "{request:?} round-tripped to {found:?}"
@@ -230,7 +231,7 @@ fn again<Q: Field + PartialEq + std::fmt::Debug, F>(
     Ok(())
 }
 
-/// Takes bytes as a client's request, without doing what it asks for.
+/// Decodes `frame` as a request and checks that it round-trips, without executing it.
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) fn replay(frame: &Bytes) {
     let Ok(header) = Header::read(frame) else { return };
@@ -238,7 +239,7 @@ pub(crate) fn replay(frame: &Bytes) {
         return;
     };
     let version = Version { number: header.version, is_flexible: header.version >= api.flexible };
-    // What cannot be read is refused.
+    // A decode error is a valid outcome for arbitrary input.
     let _ = (api.again)(Reader::new(frame.slice(header.length..), version));
 }
 

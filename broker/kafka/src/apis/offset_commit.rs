@@ -1,4 +1,4 @@
-//! How far a group has read.
+//! `OffsetCommit`: commits the offsets of a consumer group.
 
 use std::collections::BTreeMap;
 
@@ -55,7 +55,7 @@ pub(super) async fn handle(call: Call, request: Request) -> Response {
     let mut refused = BTreeMap::new();
     let all = committed.as_ref().err().map(error::of_commits);
     for one in committed.unwrap_or_default() {
-        // It is the topic that is not allowed then, not the group.
+        // A partition-level denial concerns the topic, not the group.
         let is_denied = one.error.code == ErrorCode::Denied;
         let number = if is_denied { error::number(&one.error) } else { error::of_commits(&one.error) };
         refused.insert((one.of.topic, one.of.partition.0), number);
@@ -75,12 +75,12 @@ pub(super) async fn handle(call: Call, request: Request) -> Response {
     Response { topics: topics.collect(), ..Default::default() }
 }
 
-/// `None` for a partition that cannot be.
+/// Converts one partition's commit. Returns `None` if the partition index is negative.
 pub(super) fn commit(topic: &str, partition: &Partition) -> Option<PartitionCommit> {
     let index = PartitionIndex(u32::try_from(partition.partition_index).ok()?);
     Some(PartitionCommit {
         of: TopicPartition { topic: topic.to_owned(), partition: index },
-        // Nothing lies before the first record.
+        // Clamp a negative offset to 0.
         offset: Offset(u64::try_from(partition.committed_offset).unwrap_or(0)),
         leader_epoch: u32::try_from(partition.committed_leader_epoch).ok().map(LeaderEpoch),
         metadata: partition.committed_metadata.clone().unwrap_or_default(),

@@ -1,4 +1,4 @@
-//! Committed offsets go of partitions that nobody reads.
+//! `OffsetDelete`: deletes a group's committed offsets for partitions that it is not consuming.
 
 use api::DeleteOffsetsRequest;
 use wire::error_code::ErrorCode;
@@ -33,7 +33,7 @@ pub(super) async fn handle(call: Call, request: Request) -> Result<Response, Res
                 Err(error) => match error.code {
                     ErrorCode::GroupNotEmpty => GROUP_SUBSCRIBED_TO_TOPIC,
                     ErrorCode::UnknownTopic | ErrorCode::UnknownPartition => UNKNOWN_TOPIC_OR_PARTITION,
-                    // It is the group that cannot be changed.
+                    // Any other error applies to the whole group.
                     _ => return Err(Response { error_code: error::of_groups(&error), ..Default::default() }),
                 },
             };

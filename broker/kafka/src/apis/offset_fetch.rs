@@ -1,4 +1,4 @@
-//! Where groups go on.
+//! `OffsetFetch`: returns the committed offsets of consumer groups.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -48,11 +48,11 @@ messages! {
     }
 }
 
-/// From this version on several groups are asked for at once.
+/// First version in which one request can query several groups.
 const SEVERAL: i16 = 8;
-/// Partitions that the broker is asked for at once.
+/// Maximum number of partitions per internal offset query.
 const AT_ONCE: usize = 10_000;
-/// From this version on an error of the whole group has a place of its own.
+/// First version with a group-level error code. Earlier versions repeat the error for each partition.
 const GROUP_ERROR: i16 = 2;
 
 pub(super) async fn handle(call: Call, request: Request) -> Response {
@@ -105,7 +105,7 @@ async fn fetch(call: &Call, group: Group, stable: bool) -> GroupResponse {
     answer
 }
 
-/// Offsets of these topics, of all if none is named.
+/// Fetches the group's committed offsets for `topics`, or for all topics if `topics` is empty.
 async fn ask(
     call: &Call,
     group: &str,
@@ -132,7 +132,8 @@ async fn ask(
     if !is_denied {
         return Ok(found);
     }
-    // Whoever may not know of the group learns that here; else it is some of the topics.
+    // If the group itself is denied, this query fails. Otherwise only some topics are denied, so query each
+    // topic separately.
     ask(Vec::new()).await?;
     found.clear();
     for topic in topics {
@@ -152,7 +153,8 @@ fn partitions(topic: &Topic<i32>) -> impl Iterator<Item = TopicPartition> + '_ {
     known.map(|index| TopicPartition { topic: topic.name.clone(), partition: PartitionIndex(index) })
 }
 
-/// Without an offset the client begins where its settings say. That holds for a partition that is not there, too.
+/// Builds the result for one partition. If there is no committed offset or the partition does not exist, the
+/// offset is -1 and the client applies `auto.offset.reset`.
 fn partition(partition_index: i32, found: Option<CommittedOffset>) -> Partition {
     let none = Partition {
         partition_index,

@@ -1,4 +1,5 @@
-//! Where the records of a leader's epoch end: a consumer finds out by it whether it read what is no longer there.
+//! `OffsetForLeaderEpoch`: returns the end offset of a leader epoch. Consumers use it to detect log
+//! truncation.
 
 use api::EpochQuery;
 

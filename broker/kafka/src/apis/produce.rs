@@ -1,4 +1,4 @@
-//! Records come in. Their batches pass through as they are.
+//! `Produce`: appends record batches without re-encoding them.
 
 use api::{Acks, ProduceItem, ProduceOutcome, ProducePayload, ProduceRequest};
 use bytes::Bytes;
@@ -58,14 +58,14 @@ messages! {
 }
 
 const CORRUPT_MESSAGE: i16 = 2;
-/// From this version on a transaction begins with its first records.
+/// First version in which a produce request adds its partitions to the transaction implicitly (KIP-890).
 const BEGINS: i16 = 12;
 
 pub(super) async fn handle(call: Call, request: Request) -> Answer<Response> {
     let (wants_answer, within) = (request.acks != 0, millis(request.timeout_ms));
     let transaction = request.transactional_id.clone().map(|id| (id, call.version >= BEGINS));
     let (mut parts, produce) = Parts::of(request);
-    // How long a client waits counts only for a majority's answer; others say 0.
+    // The client's timeout matters only when it waits for a quorum. Other clients may send 0.
     let context = call.within(within);
     let outcomes = if produce.items.is_empty() {
         Ok(Vec::new())
@@ -93,26 +93,27 @@ pub(super) async fn handle(call: Call, request: Request) -> Answer<Response> {
     let partitions = responses.iter().flat_map(|topic| &topic.partitions);
     match partitions.filter(|partition| partition.error_code != NONE).count() {
         0 => Answer::Silence,
-        // The only way to say that something was lost.
+        // With `acks=0`, closing the connection is the only way to signal that records were lost.
         failed => Answer::Close(format!("produce request with acks=0 failed for {failed} partitions")),
     }
 }
 
-/// The answer as it fills, and what it is about.
+/// Builds the produce response from the outcomes of the submitted items.
 #[derive(Debug, Default)]
 struct Parts {
     responses: Vec<Topic<PartitionResponse>>,
-    /// For each item that was handed on: its topic and partition in the answer, and its records.
+    /// For each submitted item: the positions of its topic and partition in `responses`, and its records.
     sent: Vec<(usize, usize, Bytes)>,
 }
 
 impl Parts {
-    /// Takes a request apart into what is to be written, and the answer to what cannot be.
+    /// Splits a Kafka request into the items to write and a response builder. The builder already holds the
+    /// errors for invalid partitions.
     fn of(request: Request) -> (Self, ProduceRequest) {
         let acks = match request.acks {
             0 => Ok(Acks::None),
-            // Whoever wants to hear of the leader only would not learn the offset from it, which is there once a majority has the
-            // records.
+            // `acks=1` is treated as `acks=all`, because the response needs the offset, which is known only
+            // once a quorum has the records.
             1 | -1 => Ok(Acks::All),
             _ => Err(INVALID_REQUIRED_ACKS),
         };
@@ -180,7 +181,8 @@ fn refuse(
     partition.current_leader = Leader::named_by(error, call, topic);
 }
 
-/// True if the batches are not what their sender made: it may send them again, as clients do for that error alone.
+/// Returns true if a batch fails its CRC check, which means that it was corrupted in transit. Only this kind
+/// of invalid batch is worth retrying, so only it is reported as `CORRUPT_MESSAGE`.
 fn is_damaged(records: &Bytes) -> bool {
     split_batches(records.clone())
         .map_while(Result::ok)

@@ -1,4 +1,4 @@
-//! The login itself.
+//! `SaslAuthenticate`: the SASL exchange for PLAIN, SCRAM and OAUTHBEARER.
 
 use api::{LoginRequest, Principal};
 use base64::Engine as _;
@@ -25,7 +25,7 @@ messages! {
     }
 }
 
-/// What stands between the parts of a message by OAUTHBEARER.
+/// Separator between the key-value pairs of an OAUTHBEARER message.
 const PART_ENDS: char = '\u{1}';
 
 pub(super) async fn handle(call: Call, request: Request) -> Answer<Response> {
@@ -55,8 +55,8 @@ pub(super) async fn handle(call: Call, request: Request) -> Answer<Response> {
     }
 }
 
-/// A message of a login as clients send it after the first version of SaslHandshake. Its answer is as bare as itself, and cannot say why a
-/// login failed.
+/// Handles a raw SASL token, which clients send after `SaslHandshake` version 0. The response is also a raw
+/// token, so it cannot report why authentication failed.
 pub(super) async fn without_header(call: Call, auth_bytes: Bytes) -> Answer {
     match handle(call, Request { auth_bytes }).await {
         Answer::Reply(answer) => Answer::Reply(vec![answer.auth_bytes]),
@@ -64,19 +64,21 @@ pub(super) async fn without_header(call: Call, auth_bytes: Bytes) -> Answer {
     }
 }
 
-/// Answers, and closes the connection, as Kafka's brokers do.
+/// Sends an error response and closes the connection, as Kafka does.
 fn refuse(error_code: i16, error_message: Option<String>) -> Answer<Response> {
     Answer::Last(Response { error_code, error_message, ..Default::default() })
 }
 
-/// What the client is told next, and when its login ends, if it is complete and does end.
+/// The result of one SASL step: the next server message and, if authentication is complete and the session
+/// expires, the expiry as Unix time in milliseconds.
 type Progress = Result<(String, Option<i64>), ApiError>;
 
 fn failed(message: &str) -> ApiError {
     ApiError::new(ErrorCode::LoginFailed, message)
 }
 
-/// Logs in by what HTTP would have in `authorization`.
+/// Authenticates with credentials in the format of an HTTP `Authorization` header and ends the SASL exchange.
+/// Returns the session's expiry time, if any.
 async fn identify(call: &Call, authorization: &str) -> Result<Option<i64>, ApiError> {
     let principal = call.session.identify(&call.api, Some(authorization), &call.context.client_id).await?;
     call.session.go_on(None);
@@ -86,7 +88,7 @@ async fn identify(call: &Call, authorization: &str) -> Result<Option<i64>, ApiEr
     }
 }
 
-/// `[authorization identity] NUL name NUL password`, RFC 4616.
+/// Handles a PLAIN message (RFC 4616): `[authorization identity] NUL name NUL password`.
 async fn plain(call: &Call, said: &str) -> Progress {
     let parts: Vec<&str> = said.split('\0').collect();
     let [on_behalf_of, name, password] = parts[..] else {
@@ -99,7 +101,7 @@ async fn plain(call: &Call, said: &str) -> Progress {
     Ok((String::new(), identify(call, &format!("Basic {both}")).await?))
 }
 
-/// `n,, SOH auth=Bearer token SOH SOH`, RFC 7628.
+/// Handles an OAUTHBEARER message (RFC 7628): `n,, SOH auth=Bearer token SOH SOH`.
 async fn bearer(call: &Call, said: &str) -> Progress {
     let token = said.split(PART_ENDS).find_map(|part| part.strip_prefix("auth=")).unwrap_or_default();
     if !token.to_ascii_lowercase().starts_with("bearer ") {
@@ -108,7 +110,7 @@ async fn bearer(call: &Call, said: &str) -> Progress {
     Ok((String::new(), identify(call, token).await?))
 }
 
-/// Two messages each way, RFC 5802.
+/// Handles one of the two round trips of a SCRAM exchange (RFC 5802).
 async fn challenge(
     call: &Call,
     (mechanism, begun): (&str, Option<(String, String)>),

@@ -1,4 +1,4 @@
-//! How the client is going to log in.
+//! `SaslHandshake`: selects the SASL mechanism.
 
 use crate::call::Call;
 use crate::error::{ILLEGAL_SASL_STATE, NONE, UNSUPPORTED_SASL_MECHANISM};
@@ -16,18 +16,19 @@ messages! {
 
 pub(super) const PLAIN: &str = "PLAIN";
 pub(super) const OAUTHBEARER: &str = "OAUTHBEARER";
-/// All that can be used, as clients name them.
+/// The names of all supported SASL mechanisms.
 pub(super) const MECHANISMS: [&str; 4] = [PLAIN, "SCRAM-SHA-256", "SCRAM-SHA-512", OAUTHBEARER];
 
 pub(super) async fn handle(call: Call, request: Request) -> Response {
     if !call.api.is_secured() {
-        // As Kafka's brokers answer at a port without logins.
+        // Kafka returns the same error on a listener without SASL.
         return Response { error_code: ILLEGAL_SASL_STATE, mechanisms: Vec::new() };
     }
     let mechanisms = MECHANISMS.map(str::to_owned).to_vec();
     match MECHANISMS.into_iter().find(|known| *known == request.mechanism) {
         Some(known) => {
-            // Clients from before version 1 know no request for the login itself.
+            // After a version 0 handshake, the client sends raw SASL tokens instead of `SaslAuthenticate`
+            // requests.
             call.session.begin(known, call.version == 0);
             Response { error_code: NONE, mechanisms }
         }

@@ -1,4 +1,4 @@
-//! A member learns what to do; the leader says it.
+//! `SyncGroup`: the group leader submits the assignments, and each member receives its own.
 
 use api::{ClassicMemberIdentity, SyncClassicRequest};
 use bytes::Bytes;

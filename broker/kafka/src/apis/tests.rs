@@ -1,4 +1,4 @@
-//! Goal: what the table says holds, and no bytes whatever hurt the process.
+//! Tests that the API table is consistent and enforced, and that arbitrary input cannot crash the broker.
 
 use bytes::{BufMut as _, Bytes, BytesMut};
 use proptest::prelude::*;
@@ -7,7 +7,7 @@ use proptest::sample::select;
 use super::{Api, TABLE, replay};
 use crate::header::{Header, Refused};
 
-/// A request of this API with these bytes behind its header.
+/// Builds a request frame for `api` with a valid header and the given body.
 fn frame(api: &Api, version: i16, body: &[u8]) -> Bytes {
     let mut frame = BytesMut::new();
     frame.put_i16(api.known.key);
@@ -38,7 +38,7 @@ fn what_is_not_in_the_table_is_refused() {
     assert!(matches!(Header::read(&Bytes::from_static(&[0, 0, 0])), Err(Refused::Malformed(_))));
 }
 
-/// The page of the manual, which has the same table for people.
+/// The manual page that documents the supported APIs.
 const PAGE: &str = include_str!("../../../../docs/kafka.md");
 
 #[test]
@@ -58,12 +58,12 @@ fn the_manual_names_what_the_table_has() {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(2_000))]
 
-    /// Whatever can be read can be written and read again; all else is refused.
+    /// Any request that decodes must round-trip. All other input must be rejected without a panic.
     #[test]
     fn any_bytes_are_a_request_or_refused(
         api in select(TABLE.iter().collect::<Vec<_>>()),
         newer in 0_i16..20,
-        // Small numbers are lengths that fit, so that reading gets far.
+        // Favor small bytes, which are plausible lengths, so that decoding gets deep into the message.
         body in proptest::collection::vec(prop_oneof![0_u8..4, any::<u8>()], 0..200),
     ) {
         let version = api.known.oldest + newer % (api.known.newest - api.known.oldest + 1);

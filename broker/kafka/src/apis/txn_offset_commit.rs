@@ -1,4 +1,4 @@
-//! How far a group has read, committed together with what its member wrote.
+//! `TxnOffsetCommit`: commits a group's offsets as part of a producer's transaction.
 
 use std::collections::BTreeMap;
 
@@ -43,7 +43,7 @@ messages! {
 }
 
 const TOPIC_AUTHORIZATION_FAILED: i16 = 29;
-/// From this version on a transaction may begin with it.
+/// First version in which this request can start a transaction implicitly (KIP-890).
 const BEGINS: i16 = 5;
 
 pub(super) async fn handle(call: Call, request: Request) -> Response {
@@ -58,7 +58,7 @@ pub(super) async fn handle(call: Call, request: Request) -> Response {
         .iter()
         .flat_map(|topic| topic.partitions.iter().filter_map(|one| commit(&topic.name, &offset(one))));
     let (generation, id) = (request.generation_id, request.member_id);
-    // Older versions do not say which member it is: whoever writes under the transactional id is believed.
+    // Older versions do not identify the member, so the owner of the transactional id is trusted.
     let is_member = generation >= 0 || !id.is_empty() || request.group_instance_id.is_some();
     let by = ClassicMemberIdentity { id, instance: request.group_instance_id, generation };
     let commit = KafkaCommitRequest {

@@ -1,20 +1,20 @@
-//! How each kind of field stands in a message.
+//! The wire encoding of each field type.
 
 use bytes::Bytes;
 use uuid::Uuid;
 
 use super::{Malformed, Reader, Writer};
 
-/// Memory that a list gets before its elements are there.
+/// Maximum number of array elements to preallocate before they are decoded.
 const AT_ONCE: usize = 1_000;
 
-/// A field, or a structure of fields.
+/// A primitive value or structure that has a Kafka wire encoding.
 pub(crate) trait Field: Sized {
     fn read(reader: &mut Reader) -> Result<Self, Malformed>;
     fn write(&self, writer: &mut Writer);
 }
 
-/// A field that may be null.
+/// A field type that has an encoding for null.
 pub(crate) trait Nullable: Sized {
     fn read_or_null(reader: &mut Reader) -> Result<Option<Self>, Malformed>;
     fn write_or_null(field: Option<&Self>, writer: &mut Writer);
@@ -69,7 +69,7 @@ impl Nullable for String {
             && !writer.is_flexible()
             && long.len() > i16::MAX.unsigned_abs().into()
         {
-            // Nothing but the text of an error can be that long.
+            // Only an error message can exceed the `i16` length limit, so truncation is safe.
             text = Some(&long[..long.floor_char_boundary(i16::MAX.unsigned_abs().into())]);
         }
         writer.length(text.map(str::len), 2);
@@ -136,7 +136,7 @@ impl<T: Nullable> Field for Option<T> {
     }
 }
 
-/// Stored batches on their way to a consumer.
+/// Stored record batches in a fetch response.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Records(pub(crate) Vec<Bytes>);
 
@@ -146,7 +146,7 @@ impl Field for Records {
     }
 
     fn write(&self, writer: &mut Writer) {
-        // None are no bytes, and not null: some clients know no null here.
+        // Encode no batches as empty bytes rather than null, because some clients do not accept null here.
         writer.length(Some(super::writer::length_of(&self.0)), 4);
         self.0.iter().for_each(|batch| writer.share(batch));
     }

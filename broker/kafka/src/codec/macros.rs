@@ -1,9 +1,10 @@
-//! The language in which Kafka's messages are declared, field by field, as <https://kafka.apache.org/protocol> has them.
+//! The macro that declares Kafka messages field by field, following <https://kafka.apache.org/protocol>.
 
-/// Structures whose fields stand one behind the other.
+/// Declares structures whose fields are encoded in declaration order.
 ///
-/// The range behind a field's type says which versions have it, and the value behind `=>` is its default. Fields in `tags` belong to the
-/// structure before them, and are left out of a message where they have their default. Those that this broker never fills are not declared.
+/// The range after a field's type lists the versions that include the field, and the value after `=>` is its
+/// default. A `tags` block declares the tagged fields of the preceding structure, which are omitted from a
+/// message when they have their default value. Tagged fields that this broker never sets are not declared.
 macro_rules! messages {
     ($(struct $name:ident $(<$of:ident>)? {
         $($field:ident: $kind:ty = $versions:expr $(=> $default:expr)?;)*

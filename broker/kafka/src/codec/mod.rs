@@ -1,7 +1,9 @@
-//! Bytes to messages and back. What a message is made of stands with its handler in [`crate::apis`].
+//! Encoding and decoding of the Kafka wire format. Each message is declared next to its handler in
+//! [`crate::apis`].
 //!
-//! **Invariant** (I14): a count or length from outside is compared with the bytes that are there before anything is allocated for it, and
-//! all lists of a request together have at most [`reader::ELEMENTS_MAX`] elements.
+//! **Invariant** (I14): a count or length from a client is checked against the remaining bytes before any
+//! memory is allocated for it, and all arrays in a request together have at most [`reader::ELEMENTS_MAX`]
+//! elements.
 
 #[macro_use]
 mod macros;
@@ -16,11 +18,11 @@ pub(crate) use pieces::Pieces;
 pub(crate) use reader::{Malformed, Reader};
 pub(crate) use writer::{Writer, length_of};
 
-/// Which version of a message is read or written.
+/// The version of the message being decoded or encoded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Version {
     pub(crate) number: i16,
-    /// Lengths are varints, and structures end with tagged fields.
+    /// True if lengths are varints and structures end with tagged fields (KIP-482).
     pub(crate) is_flexible: bool,
 }
 

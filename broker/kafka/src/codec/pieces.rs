@@ -1,11 +1,11 @@
-//! An answer on its way into the socket, in as few writes as the system allows and without a copy.
+//! A multi-chunk buffer for writing a response with vectored I/O, without copying.
 
 use std::collections::VecDeque;
 use std::io::IoSlice;
 
 use bytes::{Buf, Bytes};
 
-/// Bytes in pieces.
+/// A `Buf` over a sequence of `Bytes` chunks.
 #[derive(Debug)]
 pub(crate) struct Pieces {
     pieces: VecDeque<Bytes>,

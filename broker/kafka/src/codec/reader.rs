@@ -1,25 +1,26 @@
-//! Takes a request apart.
+//! Decoder for the primitive types of the Kafka wire format.
 
 use bytes::{Buf as _, Bytes};
 
 use super::Version;
 
-/// Elements of all lists of one request. An element takes a few times more memory than its bytes.
+/// Maximum total number of array elements in one request. A decoded element takes several times more memory
+/// than its encoding.
 pub(crate) const ELEMENTS_MAX: usize = 100_000;
 
-/// Why bytes are no message.
+/// The reason a message cannot be decoded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Malformed {
-    /// A field goes on behind the last byte.
+    /// A field extends past the end of the input.
     #[error("the request ends in the middle of a field")]
     Short,
-    /// A length that no field can have.
+    /// A length is negative or a varint is out of range.
     #[error("the request contains an invalid length or varint")]
     Number,
-    /// Null where there has to be something.
+    /// A non-nullable field is null.
     #[error("a non-nullable field is null")]
     Null,
-    /// Text that is none.
+    /// A string is not valid UTF-8.
     #[error("a string in the request is not valid UTF-8")]
     Text,
     /// See [`ELEMENTS_MAX`].
@@ -27,12 +28,12 @@ pub(crate) enum Malformed {
     Elements,
 }
 
-/// The bytes of a request that are not read yet.
+/// A cursor over the unread bytes of a request.
 #[derive(Debug)]
 pub(crate) struct Reader {
     bytes: Bytes,
     version: Version,
-    /// Elements that may still come.
+    /// Number of array elements that the request may still contain.
     elements: usize,
 }
 
@@ -49,17 +50,17 @@ impl Reader {
         self.version
     }
 
-    /// Bytes that are not read yet.
+    /// Returns the number of unread bytes.
     pub(crate) fn left(&self) -> usize {
         self.bytes.len()
     }
 
-    /// What is left, to be read as another version.
+    /// Continues reading the remaining bytes as a different version.
     pub(crate) fn read_on_as(self, version: Version) -> Self {
         Self { version, ..self }
     }
 
-    /// The next bytes, without a copy.
+    /// Consumes the next `count` bytes without copying them.
     pub(crate) fn take(&mut self, count: usize) -> Result<Bytes, Malformed> {
         if count > self.bytes.len() {
             return Err(Malformed::Short);
@@ -74,7 +75,7 @@ impl Reader {
         Ok(array)
     }
 
-    /// An unsigned varint, as lengths in flexible versions are.
+    /// Reads an unsigned varint, which flexible versions use for lengths.
     pub(crate) fn varint(&mut self) -> Result<u32, Malformed> {
         let mut value = 0;
         for shift in (0..35).step_by(7) {
@@ -87,7 +88,8 @@ impl Reader {
         Err(Malformed::Number)
     }
 
-    /// The length of what comes next; `None` if it is null. It has `width` bytes in versions that are not flexible: 2 or 4.
+    /// Reads the length of the next field, or `None` if the field is null. In non-flexible versions, the
+    /// length takes `width` bytes (2 or 4).
     pub(crate) fn length(&mut self, width: usize) -> Result<Option<usize>, Malformed> {
         let length = match width {
             _ if self.version.is_flexible => i64::from(self.varint()?) - 1,
@@ -100,7 +102,8 @@ impl Reader {
         }
     }
 
-    /// Counts the elements of a list that is about to be read. Each has at least one byte.
+    /// Checks an array's element count against the remaining bytes (each element takes at least one byte) and
+    /// charges it to the element budget.
     pub(crate) fn expect_elements(&mut self, count: usize) -> Result<(), Malformed> {
         if count > self.bytes.len() {
             return Err(Malformed::Short);
@@ -109,12 +112,12 @@ impl Reader {
         Ok(())
     }
 
-    /// How many tagged fields follow.
+    /// Reads the number of tagged fields that follow. Returns 0 in non-flexible versions.
     pub(crate) fn tags(&mut self) -> Result<u32, Malformed> {
         if self.version.is_flexible { self.varint() } else { Ok(0) }
     }
 
-    /// The next tagged field: its tag, and a reader of nothing else.
+    /// Reads the next tagged field. Returns its tag and a reader limited to its value.
     pub(crate) fn tagged(&mut self) -> Result<(u32, Self), Malformed> {
         let tag = self.varint()?;
         let length = usize::try_from(self.varint()?).map_err(|_| Malformed::Number)?;

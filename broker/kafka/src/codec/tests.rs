@@ -1,4 +1,5 @@
-//! Goal: a message survives, and nothing from outside costs more than its bytes.
+//! Tests that messages round-trip and that untrusted input cannot cause allocations out of proportion to its
+//! size.
 
 use bytes::Bytes;
 use proptest::prelude::*;
@@ -69,7 +70,7 @@ fn a_count_without_elements_is_refused_before_any_room_is_made() {
     assert_eq!(refused(1_000_000_000), Err(Malformed::Short));
     assert_eq!(refused(-2), Err(Malformed::Number));
     assert_eq!(refused(-1).map(|answer| answer.topics), Ok(None));
-    // Varints that say more than there is, or more than a number holds.
+    // A varint length that exceeds the input, and a varint that overflows.
     assert_eq!(read::<String>(&[0xff, 0xff, 0xff, 0xff, 0x0f], version(9, 9)), Err(Malformed::Short));
     assert_eq!(read::<String>(&[0xff; 9], version(9, 9)), Err(Malformed::Number));
 }

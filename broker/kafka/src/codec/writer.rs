@@ -1,13 +1,14 @@
-//! Puts an answer together.
+//! Encoder for the primitive types of the Kafka wire format.
 
 use bytes::{BufMut as _, Bytes, BytesMut};
 
 use super::Version;
 
-/// Shorter pieces are copied: they cost less than a place of their own in the write.
+/// Buffers smaller than this are copied, which is cheaper than a separate entry in a vectored write.
 const SHARED_FROM: usize = 4 << 10;
 
-/// An answer as far as it is written: pieces, some of which are stored batches that nobody copied.
+/// Builds a response as a list of chunks. Large buffers, such as stored record batches, are referenced
+/// instead of copied.
 #[derive(Debug)]
 pub(crate) struct Writer {
     pieces: Vec<Bytes>,
@@ -32,7 +33,7 @@ impl Writer {
         self.open.put_slice(bytes);
     }
 
-    /// Appends bytes, without a copy if there are many.
+    /// Appends bytes, without copying them if there are at least [`MIN_ZERO_COPY_BYTES`].
     pub(crate) fn share(&mut self, bytes: &Bytes) {
         if bytes.len() < SHARED_FROM {
             return self.put(bytes);
@@ -53,9 +54,10 @@ impl Writer {
         self.open.put_u8(last);
     }
 
-    /// The length of what comes next; `None` says that it is null. It has `width` bytes in versions that are not flexible: 2 or 4.
+    /// Writes the length prefix of the next field. `None` encodes null. In non-flexible versions, the prefix
+    /// takes `width` bytes (2 or 4).
     pub(crate) fn length(&mut self, length: Option<usize>, width: usize) {
-        // Whatever is longer does not fit into an answer.
+        // Saturating is safe: a longer field could not fit in a response anyway.
         let length = length.map(|length| i32::try_from(length).unwrap_or(i32::MAX - 1));
         match width {
             _ if self.version.is_flexible => {
@@ -66,7 +68,7 @@ impl Writer {
         }
     }
 
-    /// Ends a structure with its tagged fields, which come by their tags.
+    /// Ends a structure by writing its tagged fields, which must be sorted by tag.
     pub(crate) fn tags(&mut self, tagged: Vec<(u32, Self)>) {
         if !self.version.is_flexible {
             return;
@@ -80,12 +82,12 @@ impl Writer {
         }
     }
 
-    /// Room for a tagged field of this structure.
+    /// Creates a writer for the value of one tagged field.
     pub(crate) fn field(&self) -> Self {
         Self { pieces: Vec::new(), open: BytesMut::new(), version: self.version }
     }
 
-    /// All pieces.
+    /// Finishes encoding and returns the chunks.
     pub(crate) fn done(mut self) -> Vec<Bytes> {
         if !self.open.is_empty() {
             self.pieces.push(self.open.freeze());
@@ -94,7 +96,7 @@ impl Writer {
     }
 }
 
-/// Bytes of all pieces.
+/// Returns the total size of the chunks in bytes.
 pub(crate) fn length_of(pieces: &[Bytes]) -> usize {
     pieces.iter().map(Bytes::len).sum()
 }

@@ -1,4 +1,5 @@
-//! What the writers saw: receipts with their times.
+//! Acknowledgements collected by the demo's writers, and the latency and availability statistics derived from
+//! them.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -7,7 +8,7 @@ use tokio::time::Instant;
 
 use super::verify::{Place, RecordName};
 
-/// One receipt.
+/// An acknowledged record, with the times at which it was sent and acknowledged.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Ack {
     pub(super) name: RecordName,
@@ -16,8 +17,8 @@ pub(super) struct Ack {
     pub(super) acked: Instant,
 }
 
-/// Longest time without an ack on any one partition, counted from `from` on. Partitions that never acked are left out:
-/// there is nothing that they could have stopped doing.
+/// Returns the longest interval between two consecutive acks on one partition that ends after `from`.
+/// Partitions without any ack are ignored, because they have no interval to measure.
 pub(super) fn longest_gap(acks: &[Ack], from: Instant) -> Duration {
     let mut times: BTreeMap<u32, Vec<Instant>> = BTreeMap::new();
     for ack in acks {
@@ -37,7 +38,8 @@ pub(super) fn longest_gap(acks: &[Ack], from: Instant) -> Duration {
     longest
 }
 
-/// Median and 99th percentile of the latency of records sent in `[from, until)`, in ms.
+/// Returns the median and 99th percentile ack latency, in milliseconds, of the records sent in
+/// `[from, until)`.
 pub(super) fn percentiles(acks: &[Ack], from: Instant, until: Instant) -> (f64, f64) {
     let sent = acks.iter().filter(|ack| ack.sent >= from && ack.sent < until);
     let mut latencies: Vec<Duration> =
@@ -48,7 +50,7 @@ pub(super) fn percentiles(acks: &[Ack], from: Instant, until: Instant) -> (f64, 
     (ms(50), ms(99))
 }
 
-/// Two decimals: more would be noise.
+/// Rounds to two decimal places. More precision would only be noise.
 pub(super) fn round(value: f64) -> f64 {
     (value * 100.0).round() / 100.0
 }

@@ -1,4 +1,4 @@
-//! Writers and one reader, and what they saw.
+//! The demo's workload: concurrent writers, and a consumer that reads everything back.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
@@ -13,23 +13,23 @@ use tokio::time::Instant;
 use super::acks::Ack;
 use super::verify::{Place, RecordName};
 
-/// The topic, and how many write to it.
+/// The topic that the demo writes to.
 pub(super) const TOPIC: &str = "demo";
 const WRITERS: u32 = 4;
 
-/// Shared knobs and counters of the load.
+/// Controls and counters shared between the demo and its writers.
 #[derive(Debug, Default)]
 pub(super) struct Pace {
-    /// Records a second of all writers together; 0 = as fast as it goes.
+    /// Target rate of all writers combined, in records per second. 0 means unthrottled.
     pub(super) rate: AtomicU32,
-    /// Lets the writers end.
+    /// Set to make the writers stop.
     pub(super) stop: AtomicBool,
     pub(super) sent: AtomicU64,
     pub(super) acked: AtomicU64,
 }
 
-/// Starts the writers, each of which returns its receipts once it is told to stop and has every outcome. It fails if the producer
-/// refuses a record, which a healthy run never sees.
+/// Spawns the writers. After `stop` is set, each writer waits for its in-flight records and returns its acks.
+/// A writer fails if the producer rejects a record, which does not happen in a healthy run.
 pub(super) fn write(
     producer: &Producer,
     (partitions, record_bytes): (u32, usize),
@@ -47,7 +47,8 @@ async fn write_as(
     pace: Arc<Pace>,
 ) -> Result<Vec<Ack>> {
     let mut next = Instant::now();
-    // In the order in which they come, so that a partition that stands still hides no other. The producer bounds how many are open.
+    // Acks are collected in completion order, so that a stalled partition does not delay the measurements of
+    // the others. The producer limits the number of records in flight.
     let (mut open, mut acks) = (JoinSet::new(), Vec::new());
     for number in 0_u64.. {
         if pace.stop.load(Ordering::Relaxed) {
@@ -71,7 +72,8 @@ async fn write_as(
         open.spawn(async move {
             let receipt = delivery
                 .await
-                // Not acked, so nothing was promised; whether it was written is for the final read to see.
+                // The record was not acknowledged, so no guarantee applies. The final read shows whether it
+                // was written.
                 .inspect_err(|error| tracing::warn!(%error, "record was not acknowledged"));
             let place = Place { partition, offset: receipt.ok()?.offset? };
             pace.acked.fetch_add(1, Ordering::Relaxed);
@@ -85,10 +87,12 @@ async fn write_as(
     Ok(acks)
 }
 
-/// Reads every partition from its start until `ends`, in order, with the names of its records.
+/// Reads every partition in order, from the beginning to its end offset, and returns the ID and position of
+/// each record.
 ///
 /// # Errors
-/// If a broker refuses, a record has no name, or nothing comes any more before the end.
+/// Fails if a broker returns an error, a record has no valid ID, or no record arrives for `idle_timeout`
+/// before the end is reached.
 pub(super) async fn read_all(
     client: &Client,
     partitions: u32,

@@ -1,5 +1,6 @@
-//! `altair demo`: the main job in one command. Three brokers, a replicated topic, writers and a reader, the leader killed
-//! with SIGKILL in the middle, and a report that counts every record.
+//! `altair demo`: demonstrates failover in one command. It starts three brokers, produces to a replicated
+//! topic, kills a leader with SIGKILL under load, reads everything back, and prints a report that accounts
+//! for every record.
 
 mod acks;
 mod load;
@@ -23,35 +24,36 @@ use crate::print::{note, say};
 use load::{Pace, TOPIC};
 use report::Report;
 
-/// How long the brokers may take to get ready, and the topic its leaders.
+/// Timeout for the brokers to become ready and for the topic's leaders to be elected.
 const START_DEADLINE: Duration = Duration::from_secs(30);
-/// How long reading back may stand still before it counts as lost.
+/// The final read fails if it receives no records for this long.
 const READ_PATIENCE: Duration = Duration::from_secs(15);
-/// How long a broker may take to stop at the end.
+/// Time that each broker gets to shut down gracefully at the end of the demo.
 const STOP_GRACE: Duration = Duration::from_secs(5);
-/// Longest time that a record may take, the failover included.
+/// The producer's delivery timeout, which must cover the failover.
 const DELIVERY_TIMEOUT_MS: u32 = 20_000;
 
-/// How the report is printed.
+/// Output format of the report.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Output {
-    /// Text for people.
+    /// Human-readable text.
     Text,
     /// One line of JSON at the end; progress goes to standard error.
     Json,
 }
 
-/// Three brokers, a topic, a killed leader, and a verdict.
+/// Run a failover demo: start three brokers, kill a leader under load, and verify that no record is lost.
 ///
-/// Starts real broker processes on free loopback ports, writes with idempotent producers and acks=all, kills the broker
-/// that leads most partitions with SIGKILL, starts it again, reads everything back and compares it with the receipts.
-/// Exit code 1 if anything was lost, duplicated or reordered.
+/// Starts real broker processes on free loopback ports and writes with idempotent producers and acks=all. It
+/// then kills the broker that leads the most partitions with SIGKILL, restarts it, reads everything back and
+/// compares the result with the acknowledged records. Exits with code 1 if any record was lost, duplicated or
+/// reordered.
 #[derive(Debug, Clone, Args)]
 pub struct DemoArgs {
     /// Number of brokers.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=9))]
     brokers: u32,
-    /// Replicas of each partition; with fewer than 3, partitions cannot be used while their leader is down.
+    /// Replication factor. With fewer than 3 replicas, a partition is unavailable while its leader is down.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=7))]
     rf: u32,
     /// Number of partitions of the topic.
@@ -63,16 +65,17 @@ pub struct DemoArgs {
     /// Records per second in the main phase, in which the leader is killed.
     #[arg(long, default_value_t = 2000, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     rate: u32,
-    /// Length of the main phase in seconds; for a quarter of this time, records are written as fast as possible first.
+    /// Duration of the main phase in seconds. It is preceded by a maximum-throughput phase that lasts a
+    /// quarter as long.
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(4..=3600))]
     seconds: u32,
-    /// Directory for the data of the brokers [default: a new one that is deleted at the end].
+    /// Data directory for the brokers [default: a temporary directory that is deleted at the end].
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
     /// Do not delete the data and logs.
     #[arg(long)]
     keep: bool,
-    /// Format of the report.
+    /// Output format of the report.
     #[arg(short, long, value_enum, default_value_t = Output::Text)]
     output: Output,
 }
@@ -80,7 +83,8 @@ pub struct DemoArgs {
 /// Runs the demo.
 ///
 /// # Errors
-/// If the brokers do not start or the run cannot be finished; a broken promise is an exit code, not an error.
+/// Fails if the brokers do not start or the run cannot complete. A violated guarantee is reported through the
+/// exit code, not as an error.
 pub fn run(args: DemoArgs) -> Result<ExitCode> {
     crate::in_runtime(show(args))
 }
@@ -135,7 +139,8 @@ async fn play(args: &DemoArgs, dir: &std::path::Path) -> Result<Report> {
     Ok(report)
 }
 
-/// The two phases of load, the kill in the second, and the comparison.
+/// Runs the unthrottled and the rate-limited load phase, kills a leader during the second, and verifies the
+/// records.
 async fn under_load(args: &DemoArgs, cluster: &mut LocalCluster, client: &Client) -> Result<Report> {
     let config = ProducerConfig { delivery_timeout_ms: DELIVERY_TIMEOUT_MS, ..ProducerConfig::default() };
     let producer = client.producer(config)?;
@@ -155,7 +160,7 @@ async fn under_load(args: &DemoArgs, cluster: &mut LocalCluster, client: &Client
         args.rate
     ));
 
-    // The burst's backlog must not count into the latency at the paced rate.
+    // Let the burst's backlog drain so that it does not inflate the latency of the rate-limited phase.
     let settle = Instant::now() + START_DEADLINE;
     while count(&pace.acked) + u64::from(args.rate) / 10 < count(&pace.sent) && Instant::now() < settle {
         tokio::time::sleep(Duration::from_millis(20)).await;

@@ -1,42 +1,42 @@
-//! What the demo says at its end.
+//! The report that `altair demo` prints at the end.
 
 use serde::Serialize;
 
 use super::verify::Verdict;
 
-/// The report; its JSON form is one line, and its keys are a promise.
+/// The result of a demo run. Its JSON form is a single line, and its keys are a stable interface.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub(super) struct Report {
-    /// Brokers started.
+    /// Number of brokers started.
     pub(super) brokers: u32,
-    /// Records handed to the producer.
+    /// Number of records submitted to the producer.
     pub(super) records: u64,
-    /// Records whose receipt came.
+    /// Number of records that were acknowledged.
     pub(super) acked: u64,
-    /// Records read back.
+    /// Number of records read back.
     pub(super) read: u64,
-    /// What became of them.
+    /// Counts of lost, duplicated and reordered records.
     #[serde(flatten)]
     pub(super) verdict: Violations,
-    /// Longest time without an ack on any partition around the kill, ms.
+    /// Longest time without an ack on any partition around the kill, in milliseconds.
     pub(super) unavailable_ms: u64,
-    /// Throughput of the first phase, as fast as it goes, MiB/s.
+    /// Throughput of the first, unthrottled phase, in MiB/s.
     pub(super) produce_mib_s: f64,
-    /// Ack latency at the paced rate before the kill, ms.
+    /// Median ack latency in the rate-limited phase before the kill, in milliseconds.
     pub(super) ack_p50_ms: f64,
-    /// Ack latency at the paced rate before the kill, ms.
+    /// 99th percentile ack latency in the rate-limited phase before the kill, in milliseconds.
     pub(super) ack_p99_ms: f64,
     /// The broker that was killed.
     pub(super) killed_broker: u32,
 }
 
 impl Report {
-    /// True if no promise was broken.
+    /// Returns true if at least one record was acknowledged and none was lost, duplicated or reordered.
     pub(super) fn clean(&self) -> bool {
         self.verdict == Verdict::default() && self.acked > 0
     }
 
-    /// For a person.
+    /// Formats the report as human-readable text.
     pub(super) fn text(&self) -> String {
         let verdict = if self.clean() {
             "nothing lost, nothing duplicated, nothing reordered"

@@ -1,11 +1,11 @@
-//! What the demo promises, checked record by record: every acked record is there, at the offset of its receipt, once, and
-//! the records of one writer stand in the order it sent them.
+//! Verifies the demo's guarantees record by record: every acknowledged record is stored exactly once, at the
+//! offset in its receipt, and each writer's records appear in the order in which they were sent.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 
-/// Identity of a record: who wrote it, and the how-manieth of that writer it is.
+/// Identifies a record by its writer and that writer's sequence number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct RecordName {
     pub(super) writer: u32,
@@ -13,15 +13,15 @@ pub(super) struct RecordName {
 }
 
 impl RecordName {
-    /// Length of the name at the head of a record's value.
+    /// Length of the encoded ID at the start of a record's value.
     pub(super) const LEN: usize = 8 + 1 + 16;
 
-    /// The head of the record's value: fixed width, readable.
+    /// Encodes the ID as the fixed-width, human-readable prefix of the record's value.
     pub(super) fn encode(self) -> String {
         format!("{:08x}-{:016x}", self.writer, self.number)
     }
 
-    /// Reads the head of a value.
+    /// Parses the ID from the start of a record's value.
     pub(super) fn decode(value: &[u8]) -> Option<Self> {
         let text = std::str::from_utf8(value.get(..Self::LEN)?).ok()?;
         let (writer, number) = text.split_once('-')?;
@@ -32,25 +32,26 @@ impl RecordName {
     }
 }
 
-/// Where a record stands.
+/// The partition and offset of a record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Place {
     pub(super) partition: u32,
     pub(super) offset: u64,
 }
 
-/// What the comparison found.
+/// Counts of the guarantee violations found by [`verify`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize)]
 pub(super) struct Verdict {
-    /// Acked, but not at the offset of the receipt.
+    /// Records that were acknowledged but not found at the offset in their receipt.
     pub(super) lost: u64,
-    /// Read more than once.
+    /// Records that were read more than once.
     pub(super) duplicated: u64,
-    /// Read behind a later record of the same writer in the same partition.
+    /// Records that were read after a later record of the same writer in the same partition.
     pub(super) reordered: u64,
 }
 
-/// Compares the receipts with what was read, in reading order within each partition.
+/// Compares the acknowledged records with those read back. `read` must be in offset order within each
+/// partition.
 pub(super) fn verify(acked: &[(RecordName, Place)], read: &[(RecordName, Place)]) -> Verdict {
     let mut verdict = Verdict::default();
     let at: BTreeMap<Place, RecordName> = read.iter().map(|(name, place)| (*place, *name)).collect();

@@ -1,5 +1,6 @@
-//! `altair dev`: brokers on this machine without Docker, and a console to them. The same words work at its prompt and as
-//! one-shot commands from another terminal, which reach it through a Unix socket in its directory.
+//! `altair dev`: runs a local cluster without Docker and provides a prompt to control it. The same commands
+//! work at the prompt and as one-shot commands from another terminal, which connect through a Unix socket in
+//! the cluster's directory.
 
 mod noted;
 mod secured;
@@ -30,43 +31,45 @@ pub use secured::{MakeCertificates, write_secret};
 use session::{Next, Session};
 use socket::Request;
 
-/// Commands that may wait while one is carried out; a person types one at a time.
+/// Maximum number of commands that can wait while another one runs. A user normally types one at a time.
 const QUEUE: usize = 16;
-/// How often the console looks whether a broker ended by itself.
+/// Interval between checks for brokers that exited unexpectedly.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 
-/// Brokers on this machine, and a console to them.
+/// Run a local development cluster with an interactive prompt.
 ///
-/// Without COMMAND it starts the brokers and reads commands. With COMMAND it sends that one to the console that runs in the same
-/// directory: `altair dev broker kill 2`.
+/// Without COMMAND, starts the brokers and reads commands from standard input. With COMMAND, sends that
+/// command to the cluster that is already running in the same directory, for example
+/// `altair dev broker kill 2`.
 #[derive(Debug, Clone, Args)]
 #[command(after_help = format!("Commands (at the prompt, or as COMMAND):\n{}", words::HELP))]
 pub struct DevArgs {
     /// Number of brokers.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=9))]
     brokers: u32,
-    /// Directory for the configuration, log and data of each broker; it is kept for the next start.
+    /// Directory for each broker's configuration, log and data. It is kept between runs.
     #[arg(long, value_name = "DIR", default_value = ".altair-dev", env = "ALTAIR_DEV_DIR")]
     dir: PathBuf,
-    /// Set a key of the configuration of all brokers; can be repeated.
+    /// Set a configuration key on all brokers; can be repeated.
     #[arg(long = "set", value_name = "SECTION.KEY=VALUE")]
     settings: Vec<String>,
-    /// Use any free ports, instead of those from 7400, 7500, 8080 and 9092 on.
+    /// Use arbitrary free ports instead of the ranges that start at 7400, 7500, 8080 and 9092.
     #[arg(long)]
     free_ports: bool,
-    /// Encrypt connections and ask for logins. The first user is the one of ALTAIR_SECURITY__ADMIN__NAME, or admin, with the
-    /// password of ALTAIR_SECURITY__ADMIN__PASSWORD, or one that is made up.
+    /// Enable TLS and authentication. The initial admin user is ALTAIR_SECURITY__ADMIN__NAME (default:
+    /// admin), and the password is ALTAIR_SECURITY__ADMIN__PASSWORD (default: randomly generated).
     #[arg(long)]
     tls: bool,
-    /// Send this command to the console that is already running in DIR, for example: broker kill 2.
+    /// Send this command to the cluster that is already running in DIR, for example: broker kill 2.
     #[arg(value_name = "COMMAND")]
     words: Vec<String>,
 }
 
-/// Runs the console, or one command of it. In `file` the console notes where it and its brokers are.
+/// Runs the development cluster, or sends it a one-shot command. The cluster records its socket path and
+/// broker addresses in `discovery_path`.
 ///
 /// # Errors
-/// If brokers do not start, or no console runs for a one-shot command.
+/// Fails if the brokers do not start, or if no cluster is running for a one-shot command.
 pub fn run(args: DevArgs, file: Option<PathBuf>, certify: MakeCertificates) -> Result<ExitCode> {
     crate::in_runtime(play(args, file, certify))
 }
@@ -153,10 +156,10 @@ fn greeting(
     started: Instant,
 ) -> String {
     let bootstrap = session.bootstrap();
-    // These are the brokers that altair-cli finds by itself.
+    // `altair-cli` connects to this address by default, so it needs no `--addr`.
     let is_standard = bootstrap.starts_with("127.0.0.1:7400");
     let addr = if is_standard { String::new() } else { format!("--addr {bootstrap} ") };
-    // Where a login is needed, the line with it comes below.
+    // With TLS, an example command that includes credentials is printed after the banner.
     let next = if args.tls {
         String::new()
     } else {
@@ -171,18 +174,18 @@ fn greeting(
     )
 }
 
-/// Longest command.
+/// Maximum length of a command line.
 const LINE_BYTES_MAX: usize = 64 << 10;
 
-/// Reads commands from standard input on a thread of its own; its end is not the console's, so that a script may start
-/// `altair dev` in the background.
+/// Reads commands from standard input on a dedicated thread. End of input does not stop the cluster, so a
+/// script can run `altair dev` in the background.
 fn read_stdin(requests: mpsc::Sender<Request>) -> Result<()> {
     let interactive = std::io::stdin().is_terminal();
     std::thread::Builder::new().name("console".to_owned()).spawn(move || {
         let mut input = std::io::stdin().lock();
         loop {
             let mut line = String::new();
-            // What never ends a line is no console.
+            // Stop reading at end of input, or at an overlong line, which cannot be a command.
             match (&mut input).take(LINE_BYTES_MAX as u64).read_line(&mut line) {
                 Ok(1..) if line.len() < LINE_BYTES_MAX => {}
                 _ => return,
@@ -207,7 +210,7 @@ fn read_stdin(requests: mpsc::Sender<Request>) -> Result<()> {
     Ok(())
 }
 
-/// Carries out commands until one says quit, or a signal comes.
+/// Executes commands until `quit` is received or SIGINT or SIGTERM arrives.
 async fn converse(mut session: Session, mut requests: mpsc::Receiver<Request>, mut terminate: Signal) {
     let mut ended = BTreeSet::new();
     loop {

@@ -1,18 +1,19 @@
-//! A file that tells this user's other programs in which directory the console runs, and the addresses of its brokers.
-//! `altair-cli` without an address asks all of them, and a one-shot command in another folder can name the right directory.
+//! The discovery file, which tells the user's other processes where `altair dev` is running and the addresses
+//! of its brokers. `altair-cli` uses those addresses when none is given, and a one-shot command run in
+//! another directory can suggest the right one.
 
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 
 use super::socket;
 
-/// The note of one console; removed when it ends.
+/// Owns the discovery file of a running `altair dev` and removes it on drop.
 #[derive(Debug)]
 pub(super) struct Note(Option<PathBuf>);
 
 impl Note {
-    /// Writes the note to `file`, unless that has one of another console that still runs. Commands work without it, so errors are
-    /// ignored.
+    /// Writes the discovery file to `file`, unless it belongs to another `altair dev` that is still running.
+    /// Errors are ignored because the file is optional.
     pub(super) fn leave(file: Option<&Path>, dir: &Path, brokers: &str) -> Self {
         let Some(file) = file.filter(|file| console(file).is_none()) else { return Self(None) };
         let text = format!("{}\n{brokers}\n", socket::path(dir).display());
@@ -30,7 +31,7 @@ impl Drop for Note {
     }
 }
 
-/// Directory of the console that a note names, if it still runs.
+/// Returns the directory of the `altair dev` named in the discovery file, if that process is still running.
 pub(super) fn console(file: &Path) -> Option<PathBuf> {
     let text = std::fs::read_to_string(file).ok()?;
     let socket = Path::new(text.lines().next()?);

@@ -1,4 +1,5 @@
-//! What `altair dev --tls` adds: certificates, and a first user whom the console itself logs in as.
+//! Setup for `altair dev --tls`: certificates, and the initial admin user that `altair dev` itself
+//! authenticates as.
 
 use std::collections::BTreeMap;
 use std::io::Read as _;
@@ -12,26 +13,28 @@ use crate::supervise::BrokerSpec;
 
 const NAME: &str = "ALTAIR_SECURITY__ADMIN__NAME";
 const PASSWORD: &str = "ALTAIR_SECURITY__ADMIN__PASSWORD";
-/// Random bytes of a password that is made up.
+/// Number of random bytes in a generated password.
 const PASSWORD_BYTES: usize = 12;
 
-/// Makes certificates for these hosts in a folder.
+/// A function that creates certificates for the given hosts in a directory.
 pub type MakeCertificates = fn(&Path, &[String]) -> Result<String>;
 
-/// The first user, and where its certificates are.
+/// The admin credentials and certificate directory of a development cluster that uses TLS.
 pub(super) struct Secured {
     certificates: PathBuf,
     user: String,
     password: String,
-    /// Where a made-up password is kept for the next start.
+    /// The file that stores the password for the next start. `None` if the password comes from the
+    /// environment.
     kept: Option<PathBuf>,
 }
 
 impl Secured {
-    /// Makes what is not there yet. The first user comes out of `settings`, which are given all that the brokers need for logins.
+    /// Creates the certificates and password if they are missing. Removes the admin credentials from
+    /// `settings`, and adds the settings that enable TLS and authentication.
     ///
     /// # Errors
-    /// If something cannot be made, or `settings` want something else.
+    /// Fails if a file cannot be created, or if `settings` conflicts with `--tls`.
     pub(super) fn prepare(
         dir: &Path,
         settings: &mut BTreeMap<String, String>,
@@ -53,7 +56,8 @@ impl Secured {
         if !certificates.join("broker.crt").exists() {
             certify(&certificates, &["localhost", "127.0.0.1", "::1"].map(str::to_owned))?;
         }
-        // Each broker has them in its environment, which goes over its file.
+        // The credentials are passed to each broker through its environment, which overrides its
+        // configuration file.
         let variable = |name| std::env::var(name).ok().filter(|text: &String| !text.is_empty());
         let user = settings.remove("security.admin.name").or_else(|| variable(NAME));
         let user = user.filter(|name| !name.is_empty()).unwrap_or_else(|| "admin".to_owned());
@@ -77,7 +81,8 @@ impl Secured {
         Ok(Self { certificates, user, password, kept: Some(file) })
     }
 
-    /// Settings of all brokers. The supervisor itself asks without TLS whether they are ready.
+    /// Returns the settings for all brokers. `tls.mode` is `both` because the supervisor's readiness probes
+    /// use plaintext.
     fn settings(&self) -> BTreeMap<String, String> {
         let file = |name: &str| self.certificates.join(name).display().to_string();
         [
@@ -91,19 +96,20 @@ impl Secured {
         .into()
     }
 
-    /// What stands in the environment of each broker, where other users of this machine do not see it.
+    /// Returns a broker spec that passes the admin credentials in environment variables, which other users of
+    /// this machine cannot read.
     pub(super) fn broker(&self) -> BrokerSpec {
         let environment = [(NAME, &self.user), (PASSWORD, &self.password)];
         let environment = environment.map(|(name, value)| (name.to_owned(), value.clone())).into();
         BrokerSpec { environment, ..BrokerSpec::default() }
     }
 
-    /// A client that may do everything.
+    /// Adds the admin credentials to a client configuration.
     pub(super) fn client(&self, config: ClientConfig) -> ClientConfig {
         config.login(Login::password(&self.user, &self.password))
     }
 
-    /// The command line that reaches the brokers.
+    /// Returns an example `altair-cli` command that connects to the brokers.
     pub(super) fn greeting(&self, bootstrap: &str) -> String {
         let password = match &self.kept {
             Some(file) => format!("$(cat {})", file.display()),
@@ -126,16 +132,16 @@ fn made_up() -> Result<String> {
     Ok(bytes.iter().map(|byte| format!("{byte:02x}")).collect())
 }
 
-/// Writes a file that nobody else may read, from the first byte on.
+/// Writes a file that only its owner can read. The permissions are set before any data is written.
 ///
 /// # Errors
-/// The operating system's.
+/// Returns the I/O error if the file cannot be written.
 #[expect(clippy::disallowed_types, reason = "this is an operator's file, not broker data")]
 pub fn write_secret(path: &Path, text: &str) -> std::io::Result<()> {
     use std::io::Write as _;
     let mut options = std::fs::OpenOptions::new();
     let mut file = options.write(true).create(true).truncate(true).mode(0o600).open(path)?;
-    // One that was there may be open to others.
+    // `mode` applies only to new files, and an existing file may be readable by others.
     file.set_permissions(std::fs::Permissions::from_mode(0o600))?;
     file.write_all(text.as_bytes())
 }

@@ -1,4 +1,4 @@
-//! The running cluster of `altair dev`: carries out words, one after the other.
+//! The running cluster of `altair dev`, which executes commands one at a time.
 
 use std::fmt::Write as _;
 use std::sync::Arc;
@@ -14,21 +14,21 @@ use super::secured::Secured;
 use super::traffic::{Counters, Worker};
 use super::words::{Action, HELP, Word};
 
-/// How long a broker may take to get ready.
+/// Timeout for a broker to become ready.
 const READY_DEADLINE: Duration = Duration::from_secs(30);
-/// How long a broker may take to hand over its leaderships and stop.
+/// Time that a broker gets to transfer its leaderships and shut down before it is killed.
 const STOP_GRACE: Duration = Duration::from_secs(20);
-/// How long `status` waits for a broker's answer.
+/// Timeout for the cluster status request of the `status` command.
 const STATUS_DEADLINE: Duration = Duration::from_secs(3);
 
-/// What the main loop does after a word.
+/// Whether the command loop continues after a command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Next {
     GoOn,
     Stop,
 }
 
-/// The cluster, a client, and the traffic.
+/// A running development cluster, with its client and its sample producer and consumer.
 pub(super) struct Session {
     cluster: LocalCluster,
     client: Client,
@@ -42,7 +42,7 @@ impl Session {
     /// Starts the brokers and waits until they are ready.
     ///
     /// # Errors
-    /// If a broker does not get ready.
+    /// Fails if a broker does not become ready.
     pub(super) async fn start(mut cluster: LocalCluster, secured: Option<&Secured>) -> Result<Self> {
         cluster.start_all(READY_DEADLINE).await?;
         let config = ClientConfig::new(cluster.bootstrap());
@@ -62,15 +62,15 @@ impl Session {
         })
     }
 
-    /// Addresses, for the greeting.
+    /// Returns the brokers' gRPC addresses as a comma-separated list.
     pub(super) fn bootstrap(&self) -> String {
         self.cluster.bootstrap().join(",")
     }
 
-    /// Carries out one word; the text is for whoever said it.
+    /// Executes one command and returns the output to show to the user.
     ///
     /// # Errors
-    /// What went wrong, for whoever said it; the session goes on.
+    /// Returns an error to show to the user. The session remains usable.
     pub(super) async fn obey(&mut self, word: Word) -> Result<(String, Next)> {
         let text = match word {
             Word::Help => HELP.to_owned(),
@@ -94,7 +94,7 @@ impl Session {
         Ok((text, Next::GoOn))
     }
 
-    /// Stops traffic, then brokers.
+    /// Stops the sample producer and consumer, then the brokers.
     pub(super) async fn stop(mut self) {
         self.producer.stop().await;
         self.consumer.stop().await;
@@ -106,7 +106,8 @@ impl Session {
         self.cluster.start(id)?;
         let is_down = |id: &u32| !matches!(self.cluster.state(*id), Ok(ProcessState::Running { .. }));
         let down: Vec<u32> = self.cluster.ids().filter(is_down).collect();
-        // To wait would keep the console from starting the others.
+        // The broker cannot become ready without a majority, and waiting would block the commands that start
+        // the other brokers.
         if let Some(next) = down.first().filter(|_| 2 * down.len() >= self.cluster.ids().count()) {
             return Ok(format!(
                 "broker {id} started and is waiting for a majority\nnext: broker start {next}"
@@ -201,7 +202,8 @@ impl Session {
         text
     }
 
-    /// Brokers that ended without being asked since the last call named them.
+    /// Returns a message for each broker that has exited since the last call. `reported` tracks the exits
+    /// that were already returned.
     pub(super) fn surprises(&self, known: &mut std::collections::BTreeSet<u32>) -> Vec<String> {
         let mut news = Vec::new();
         for id in self.cluster.ids() {

@@ -1,5 +1,6 @@
-//! The console's other door: a Unix socket in the cluster's directory, through which one-shot commands reach the
-//! process that supervises the brokers. One line in, a line "ok" or "error", then text until the end.
+//! The control socket of `altair dev`: a Unix socket in the cluster's directory, through which one-shot
+//! commands reach the supervisor. A request is one line. The response is a line with "ok" or "error",
+//! followed by text until end of stream.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -10,22 +11,22 @@ use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
-/// Longest command line; words of the console are far shorter.
+/// Maximum length of a command line. Valid commands are much shorter.
 const LINE_BYTES_MAX: u64 = 4096;
-/// Longest answer.
+/// Maximum size of a response.
 const ANSWER_BYTES_MAX: u64 = 1024 * 1024;
-/// How long a peer may take to say its line.
+/// Timeout for a client to send its command line.
 const LINE_DEADLINE: Duration = Duration::from_secs(5);
-/// How long a command may take: a restart of all brokers with their graceful stops.
+/// Timeout for a command to complete. It must cover a graceful restart of all brokers.
 const ANSWER_DEADLINE: Duration = Duration::from_secs(180);
 
-/// A command on its way to the session, and where its answer goes.
+/// A command line for the session to execute, and the channel for its response.
 pub(super) struct Request {
     pub(super) line: String,
     pub(super) answer: oneshot::Sender<Result<String, String>>,
 }
 
-/// Path of the socket in a cluster's directory.
+/// Returns the path of the control socket in a cluster's directory.
 pub(super) fn path(dir: &Path) -> PathBuf {
     dir.join("console.sock")
 }
@@ -33,7 +34,7 @@ pub(super) fn path(dir: &Path) -> PathBuf {
 /// Binds the socket.
 ///
 /// # Errors
-/// If another `altair dev` answers on it, or the path does not fit into a socket address.
+/// Fails if another `altair dev` is listening on the socket, or if the path is too long for a socket address.
 pub(super) async fn bind(dir: &Path) -> Result<UnixListener> {
     let path = path(dir);
     if UnixStream::connect(&path).await.is_ok() {
@@ -43,17 +44,18 @@ pub(super) async fn bind(dir: &Path) -> Result<UnixListener> {
             dir.display()
         );
     }
-    // What is left of an earlier run that was killed.
+    // Remove the stale socket left by an earlier run that was killed.
     let _ = std::fs::remove_file(&path);
     UnixListener::bind(&path).with_context(|| {
         format!("binding the control socket {} (the path must not exceed 107 bytes)", path.display())
     })
 }
 
-/// Serves one-shot commands until the listener fails or the session has gone.
+/// Serves one-shot commands until the listener fails or the session ends.
 pub(super) async fn serve(listener: UnixListener, requests: mpsc::Sender<Request>) {
     while let Ok((stream, _)) = listener.accept().await {
-        // One after the other: commands change the cluster, and a person at the console expects an order.
+        // Connections are served one at a time, because commands change the cluster and users expect them to
+        // run in order.
         if let Err(error) = answer_one(stream, &requests).await {
             tracing::debug!(%error, "failed to serve one-shot command");
         }
@@ -82,16 +84,18 @@ async fn answer_one(stream: UnixStream, requests: &mpsc::Sender<Request>) -> Res
     Ok(())
 }
 
-/// Sends one command to the `altair dev` that runs in `dir`. `elsewhere` is the directory of one that runs, if it is known.
+/// Sends one command to the `altair dev` that is running in `dir`. `running_dir` is the directory of a
+/// running cluster, if one is known, and is suggested in the error message.
 ///
 /// # Errors
-/// If none runs there, or it does not answer. The command's own failure is the inner error.
+/// The outer error means that no cluster is running in `dir` or that it did not respond. The inner error is
+/// the command's own failure.
 pub(super) async fn ask(dir: &Path, line: &str, elsewhere: Option<&Path>) -> Result<Result<String, String>> {
     let path = path(dir);
     let stream = UnixStream::connect(&path).await.map_err(|error| {
         let right = match elsewhere {
             Some(other) => format!("altair dev --dir {} ", other.display()) + line,
-            // No other console runs that the command could be meant for.
+            // No other cluster is known to be running, so suggest starting one.
             None => format!("altair dev --dir {}", dir.display()),
         };
         anyhow::anyhow!("no cluster is running in {} ({error})\n  try: {right}", dir.display())

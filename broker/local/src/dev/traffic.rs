@@ -1,5 +1,5 @@
-//! The console's own producer and consumer: a little steady traffic on topic `dev`, so that a person sees a cluster work
-//! while brokers come and go.
+//! The sample producer and consumer of `altair dev`. They generate light, steady traffic on the topic `dev`,
+//! so that the user can watch the cluster work while brokers stop and start.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -11,39 +11,39 @@ use client::{Client, ConsumerConfig, ProducerConfig, ProducerRecord};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-/// Topic of the traffic.
+/// The topic used for the sample traffic.
 pub(super) const TOPIC: &str = "dev";
-/// Partitions of the topic.
+/// Number of partitions of the sample topic.
 const PARTITIONS: u32 = 3;
-/// Time between two records: ten a second.
+/// Interval between records (10 records per second).
 const EVERY: Duration = Duration::from_millis(100);
-/// How long the topic may take to get its leaders.
+/// Timeout for the topic's leaders to be elected.
 const TOPIC_DEADLINE: Duration = Duration::from_secs(15);
 
-/// What the traffic has seen since the session began.
+/// Producer and consumer totals since the session started.
 #[derive(Debug, Default)]
 pub(super) struct Counters {
     pub(super) acked: AtomicU64,
     pub(super) failed: AtomicU64,
     pub(super) unknown: AtomicU64,
     pub(super) read: AtomicU64,
-    /// Records that stood where an earlier or a later one should have.
+    /// Number of records whose offset did not directly follow that of the previous record in their partition.
     pub(super) out_of_order: AtomicU64,
 }
 
-/// One of the two workers.
+/// Handle to the background task of the sample producer or consumer.
 #[derive(Debug, Default)]
 pub(super) struct Worker {
     running: Option<(CancellationToken, JoinSet<()>)>,
 }
 
 impl Worker {
-    /// True while it works.
+    /// Returns true if the task has been started and not stopped.
     pub(super) fn is_running(&self) -> bool {
         self.running.as_ref().is_some_and(|(_, tasks)| !tasks.is_empty())
     }
 
-    /// Ends it and waits until it has.
+    /// Cancels the task and waits for it to finish.
     pub(super) async fn stop(&mut self) {
         if let Some((token, mut tasks)) = self.running.take() {
             token.cancel();
@@ -51,7 +51,7 @@ impl Worker {
         }
     }
 
-    /// Lets it do this until the token is cancelled.
+    /// Spawns `work`, which must run until its token is cancelled.
     fn start<F: Future<Output = ()> + Send + 'static>(&mut self, work: impl FnOnce(CancellationToken) -> F) {
         let (token, mut tasks) = (CancellationToken::new(), JoinSet::new());
         tasks.spawn(work(token.clone()));
@@ -61,7 +61,7 @@ impl Worker {
     /// Starts the producer.
     ///
     /// # Errors
-    /// If the cluster does not answer.
+    /// Fails if the cluster does not respond.
     pub(super) async fn produce(&mut self, client: &Client, rf: u32, counters: &Arc<Counters>) -> Result<()> {
         crate::topics::create(client, TOPIC, PARTITIONS, rf, TOPIC_DEADLINE).await?;
         let (producer, counters) = (client.producer(ProducerConfig::default())?, counters.clone());
@@ -94,17 +94,17 @@ impl Worker {
                 }
                 while outcomes.try_join_next().is_some() {}
             }
-            // What is on its way still gets its outcome.
+            // Wait for the outcome of the records that are still in flight.
             let _ = producer.close().await;
             while outcomes.join_next().await.is_some() {}
         });
         Ok(())
     }
 
-    /// Starts the consumer at the start of the topic.
+    /// Starts the consumer at the beginning of the topic.
     ///
     /// # Errors
-    /// If the cluster does not answer.
+    /// Fails if the cluster does not respond.
     pub(super) async fn consume(&mut self, client: &Client, rf: u32, counters: &Arc<Counters>) -> Result<()> {
         crate::topics::create(client, TOPIC, PARTITIONS, rf, TOPIC_DEADLINE).await?;
         let (mut consumer, counters) = (client.consumer(ConsumerConfig::default())?, counters.clone());

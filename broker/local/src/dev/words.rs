@@ -1,6 +1,7 @@
-//! The words of the console, typed at its prompt or given as a one-shot command.
+//! Parses the commands of `altair dev`, which are typed at its prompt or given as one-shot commands.
 
-/// What is done with a broker, or with the producer or the consumer, which nobody kills.
+/// A lifecycle action on a broker, the sample producer or the sample consumer. `Kill` applies only to
+/// brokers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Action {
     Start,
@@ -9,7 +10,7 @@ pub(super) enum Action {
     Restart,
 }
 
-/// One command.
+/// A parsed `altair dev` command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Word {
     Help,
@@ -22,7 +23,7 @@ pub(super) enum Word {
     Quit,
 }
 
-/// What the console says to `help`.
+/// The output of the `help` command.
 pub(super) const HELP: &str = "\
 status                        show brokers, leaders and traffic, and whether the cluster is healthy
 broker list                   show processes and addresses
@@ -39,10 +40,10 @@ const TOP: &[&str] = &["help", "status", "broker", "restart", "producer", "consu
 const BROKER: &[&str] = &["list", "start", "stop", "kill", "restart"];
 const ACTION: &[&str] = &["start", "stop", "restart"];
 
-/// Reads one command.
+/// Parses one command line.
 ///
 /// # Errors
-/// A sentence for the person who typed it, with the nearest right word.
+/// Returns a message for the user, which suggests the closest valid command if there is one.
 pub(super) fn parse(line: &str) -> Result<Word, String> {
     let words: Vec<&str> = line.split_whitespace().collect();
     match words.as_slice() {

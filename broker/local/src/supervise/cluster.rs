@@ -1,4 +1,5 @@
-//! N brokers on loopback, each with its own directory, config file and log.
+//! A cluster of broker processes on the loopback interface, each with its own directory, configuration file
+//! and log.
 
 use std::collections::BTreeMap;
 use std::num::NonZero;
@@ -13,46 +14,48 @@ use super::ports::{self, BrokerAddresses, PortChoice};
 use super::probe::http_get;
 use super::process::{BrokerProcess, ProcessState};
 
-/// Pause between two readiness probes.
+/// Interval between readiness probes.
 const PROBE_EVERY: Duration = Duration::from_millis(15);
-/// How long one readiness probe may take.
+/// Timeout of one readiness probe.
 const PROBE_DEADLINE: Duration = Duration::from_secs(1);
-/// Lines of a broker's log that an error shows.
+/// Number of lines from the end of a broker's log to include in an error.
 const LOG_LINES_SHOWN: usize = 12;
 
-/// What to start.
+/// Describes the local cluster to start.
 #[derive(Debug, Clone)]
 pub struct ClusterSpec {
-    /// Number of brokers; ids are 1 to this. At least 1.
+    /// Number of brokers, at least 1. Broker IDs range from 1 to this number.
     pub brokers: u32,
     /// Directory that holds one directory per broker.
     pub dir: PathBuf,
     /// The `altair` binary.
     pub binary: PathBuf,
-    /// How ports are picked.
+    /// How the brokers' ports are allocated.
     pub ports: PortChoice,
-    /// Tells the brokers where to listen for Kafka's clients. Programs of the first release do not know that setting.
+    /// Whether to set `kafka.addr` in each broker's configuration. Binaries of the first release do not
+    /// support that setting.
     pub kafka: bool,
-    /// Config keys over the defaults, for example `("storage.segment_bytes", "1MiB")`.
+    /// Settings that override the defaults on all brokers, for example `("storage.segment_bytes", "1MiB")`.
     pub settings: BTreeMap<String, String>,
-    /// What single brokers have of their own, by id. Empty: nothing.
+    /// Per-broker overrides, keyed by broker ID. May be empty.
     pub own: BTreeMap<u32, BrokerSpec>,
 }
 
-/// What one broker has of its own.
+/// Overrides for a single broker of a local cluster.
 #[derive(Debug, Clone, Default)]
 pub struct BrokerSpec {
-    /// Where it listens, instead of the address that was picked for it.
+    /// Listen addresses to use instead of the allocated ones.
     pub addresses: Option<BrokerAddresses>,
-    /// Config keys over those of the cluster.
+    /// Settings that override the cluster-wide settings.
     pub settings: BTreeMap<String, String>,
-    /// Environment variables of its process.
+    /// Environment variables for the broker process.
     pub environment: BTreeMap<String, String>,
-    /// A command that becomes the broker, for example `nsenter --net=PATH`: it must end in an exec of its arguments.
+    /// A command to run the broker under, for example `nsenter --net=PATH`. It must `exec` its arguments, so
+    /// that the broker keeps the same process ID.
     pub wrapper: Vec<String>,
 }
 
-/// Why a cluster on this machine does not run, for people.
+/// An error from setting up or controlling a local cluster, with a human-readable message.
 #[derive(Debug, thiserror::Error)]
 #[error("{what}")]
 pub struct SuperviseError {
@@ -66,7 +69,7 @@ impl SuperviseError {
     }
 }
 
-/// One broker of the cluster.
+/// The directory, addresses and process of one broker in the cluster.
 #[derive(Debug)]
 struct Member {
     dir: PathBuf,
@@ -74,20 +77,20 @@ struct Member {
     process: Option<BrokerProcess>,
 }
 
-/// Brokers on this machine. Dropping it kills them all.
+/// A cluster of broker processes on this machine. Dropping it kills all brokers.
 #[derive(Debug)]
 pub struct LocalCluster {
     spec: ClusterSpec,
-    /// By their ids, from 1 on.
+    /// The brokers, keyed by ID. IDs start at 1.
     members: BTreeMap<u32, Member>,
     moved: bool,
 }
 
 impl LocalCluster {
-    /// Makes the directories and config files; starts nothing.
+    /// Creates the brokers' directories and configuration files without starting any process.
     ///
     /// # Errors
-    /// If there are no free ports, or something cannot be written.
+    /// Fails if there are not enough free ports or a file cannot be written.
     pub fn prepare(spec: ClusterSpec) -> Result<Self, SuperviseError> {
         let (mut addresses, moved) = ports::choose(spec.brokers, spec.ports)
             .map_err(|source| SuperviseError::new("finding free ports".to_owned(), Some(source)))?;
@@ -106,21 +109,21 @@ impl LocalCluster {
         Ok(Self { spec, members, moved })
     }
 
-    /// Ids of all brokers, running or not.
+    /// Returns the IDs of all brokers, whether or not they are running.
     pub fn ids(&self) -> impl Iterator<Item = u32> + use<> {
         1..=self.spec.brokers
     }
 
-    /// True if the standard ports were taken and others are used.
+    /// Returns true if the standard ports were in use and free ports were allocated instead.
     #[must_use]
     pub fn ports_moved(&self) -> bool {
         self.moved
     }
 
-    /// Starts a broker that does not run.
+    /// Starts a broker. Does nothing if it is already running.
     ///
     /// # Errors
-    /// If there is no such broker, or its program does not start.
+    /// Fails if the broker does not exist or its process cannot be spawned.
     pub fn start(&mut self, id: u32) -> Result<(), SuperviseError> {
         let binary = self.spec.binary.clone();
         let own = self.spec.own.get(&id).cloned().unwrap_or_default();
@@ -134,7 +137,7 @@ impl LocalCluster {
             .arg("serve")
             .arg("--config")
             .arg(member.dir.join("altair.yaml"))
-            // A supervisor that is killed must not leave brokers behind.
+            // Brokers must not outlive a supervisor that is killed.
             .env("ALTAIR_DIE_WITH_PARENT", "1");
         let process =
             BrokerProcess::spawn(&mut command, &member.dir.join("broker.log")).map_err(|source| {
@@ -147,7 +150,7 @@ impl LocalCluster {
     /// Starts all brokers and waits until each is ready.
     ///
     /// # Errors
-    /// Those of [`LocalCluster::start`] and [`LocalCluster::wait_ready`].
+    /// See [`LocalCluster::start`] and [`LocalCluster::wait_ready`].
     pub async fn start_all(&mut self, deadline: Duration) -> Result<(), SuperviseError> {
         for id in self.ids() {
             self.start(id)?;
@@ -158,7 +161,7 @@ impl LocalCluster {
     /// Waits until every broker that was started is ready.
     ///
     /// # Errors
-    /// Those of [`LocalCluster::wait_ready`].
+    /// See [`LocalCluster::wait_ready`].
     pub async fn wait_all_ready(&self, deadline: Duration) -> Result<(), SuperviseError> {
         let until = Instant::now() + deadline;
         for id in self.ids() {
@@ -169,10 +172,10 @@ impl LocalCluster {
         Ok(())
     }
 
-    /// Waits until a broker's `/health/ready` says yes.
+    /// Waits until a broker's `/health/ready` endpoint returns 200.
     ///
     /// # Errors
-    /// If it ends instead, is not ready in time, or there is no such broker.
+    /// Fails if the broker exits, does not become ready in time, or does not exist.
     pub async fn wait_ready(&self, id: u32, deadline: Duration) -> Result<(), SuperviseError> {
         let until = Instant::now() + deadline;
         loop {
@@ -201,10 +204,10 @@ impl LocalCluster {
         }
     }
 
-    /// Ends a broker with SIGKILL and waits until it is gone.
+    /// Kills a broker with SIGKILL and waits for it to exit.
     ///
     /// # Errors
-    /// If there is no such broker.
+    /// Fails if the broker does not exist.
     pub async fn kill(&mut self, id: u32) -> Result<(), SuperviseError> {
         if let Some(process) = &self.member(id)?.process {
             process.signal(Signal::KILL);
@@ -213,10 +216,11 @@ impl LocalCluster {
         Ok(())
     }
 
-    /// Asks a broker to stop; kills it when it has not within `grace`. True if it stopped by itself.
+    /// Sends SIGTERM to a broker, and kills it if it has not exited within `grace`. Returns true if it
+    /// stopped gracefully.
     ///
     /// # Errors
-    /// If there is no such broker.
+    /// Fails if the broker does not exist.
     pub async fn stop(&mut self, id: u32, grace: Duration) -> Result<bool, SuperviseError> {
         let member = self.member_mut(id)?;
         let Some(process) = member.process.take() else { return Ok(true) };
@@ -229,7 +233,7 @@ impl LocalCluster {
         Ok(graceful)
     }
 
-    /// Stops all brokers at once.
+    /// Stops all brokers concurrently.
     pub async fn stop_all(&mut self, grace: Duration) {
         for member in self.members.values() {
             if let Some(process) = &member.process {
@@ -237,7 +241,7 @@ impl LocalCluster {
             }
         }
         for id in self.ids() {
-            // The id comes from the cluster itself.
+            // This cannot fail, because the ID comes from `self.ids()`.
             let _ = self.stop(id, grace).await;
         }
     }
@@ -245,15 +249,15 @@ impl LocalCluster {
     /// Freezes a broker (SIGSTOP).
     ///
     /// # Errors
-    /// If there is no such broker.
+    /// Fails if the broker does not exist.
     pub fn pause(&self, id: u32) -> Result<(), SuperviseError> {
         self.signal(id, Signal::STOP)
     }
 
-    /// Lets a frozen broker go on (SIGCONT).
+    /// Resumes a paused broker (SIGCONT).
     ///
     /// # Errors
-    /// If there is no such broker.
+    /// Fails if the broker does not exist.
     pub fn resume(&self, id: u32) -> Result<(), SuperviseError> {
         self.signal(id, Signal::CONT)
     }
@@ -265,37 +269,37 @@ impl LocalCluster {
         Ok(())
     }
 
-    /// What a broker's process is doing.
+    /// Returns the state of a broker's process.
     ///
     /// # Errors
-    /// If there is no such broker.
+    /// Fails if the broker does not exist.
     pub fn state(&self, id: u32) -> Result<ProcessState, SuperviseError> {
         Ok(self.member(id)?.state())
     }
 
-    /// Where a broker listens.
+    /// Returns a broker's listen addresses.
     ///
     /// # Errors
-    /// If there is no such broker.
+    /// Fails if the broker does not exist.
     pub fn addresses(&self, id: u32) -> Result<BrokerAddresses, SuperviseError> {
         Ok(self.member(id)?.addresses)
     }
 
-    /// A broker's directory: config, log and data.
+    /// Returns the directory that holds a broker's configuration, log and data.
     ///
     /// # Errors
-    /// If there is no such broker.
+    /// Fails if the broker does not exist.
     pub fn dir(&self, id: u32) -> Result<&Path, SuperviseError> {
         Ok(&self.member(id)?.dir)
     }
 
-    /// gRPC addresses of all brokers, for a client.
+    /// Returns the gRPC addresses of all brokers, for use as a client's bootstrap list.
     #[must_use]
     pub fn bootstrap(&self) -> Vec<String> {
         self.members.values().map(|member| member.addresses.grpc.to_string()).collect()
     }
 
-    /// Last lines of a broker's log; empty if there is none.
+    /// Returns the last lines of a broker's log, or an empty string if it has no log.
     #[must_use]
     pub fn log_tail(&self, id: u32) -> String {
         let Ok(member) = self.member(id) else { return String::new() };
@@ -324,13 +328,13 @@ impl Member {
     }
 }
 
-/// The setting with which brokers send to HTTP endpoints on this machine, for people who try things out.
+/// Returns the `push.allow` setting that permits webhook endpoints on this machine, for local experiments.
 #[must_use]
 pub fn own_machine() -> (String, String) {
     ("push.allow".to_owned(), r#"["127.0.0.1/32", "::1/128", "localhost"]"#.to_owned())
 }
 
-/// The command that starts `binary`, inside its wrapper if it has one.
+/// Builds the command that runs `binary`, under `wrapper` if that is not empty.
 fn wrapped(binary: &Path, wrapper: &[String]) -> Command {
     let Some((outer, args)) = wrapper.split_first() else { return Command::new(binary) };
     let mut command = Command::new(outer);
@@ -338,7 +342,7 @@ fn wrapped(binary: &Path, wrapper: &[String]) -> Command {
     command
 }
 
-/// The config file of one broker, as a person would write it.
+/// Renders the YAML configuration file of one broker.
 fn config_text(spec: &ClusterSpec, id: u32, own: &BrokerAddresses, all: &[BrokerAddresses]) -> String {
     let mut sections: BTreeMap<String, BTreeMap<String, String>> = BTreeMap::new();
     let mut set = |key: &str, value: String| {
@@ -347,7 +351,7 @@ fn config_text(spec: &ClusterSpec, id: u32, own: &BrokerAddresses, all: &[Broker
         }
     };
     set("node.id", id.to_string());
-    // Brokers that share a machine share its cores too.
+    // Divide the machine's cores among the brokers.
     let cores = std::thread::available_parallelism().map_or(1, NonZero::get);
     let brokers = usize::try_from(spec.brokers).unwrap_or(usize::MAX).max(1);
     set("node.worker_threads", (cores / brokers).max(1).to_string());
@@ -427,7 +431,7 @@ mod tests {
     async fn a_wrapper_becomes_the_broker() {
         let dir = tempfile::tempdir().unwrap();
         let mut spec = spec(dir.path(), "false");
-        // `env false serve …`: the binary comes behind its wrapper.
+        // Runs `env false serve …`: the binary is passed as an argument to the wrapper.
         let own = BrokerSpec { wrapper: vec!["env".to_owned()], ..BrokerSpec::default() };
         spec.own.insert(1, own);
         spec.brokers = 1;

@@ -1,6 +1,6 @@
-//! Brokers as child processes on this machine: what `altair dev`, `altair demo` and the cluster tests start, kill and
-//! restart. It is not part of a broker: it runs beside them, with real processes, real ports and real files, and never
-//! inside a simulation.
+//! Supervises brokers as child processes on the local machine. `altair dev`, `altair demo` and the cluster
+//! tests use it to start, kill and restart brokers. It is not part of the broker: it works with real
+//! processes, ports and files, and never runs inside a simulation.
 
 mod cluster;
 mod ports;

@@ -1,48 +1,50 @@
-//! Which ports the brokers of one machine listen on.
+//! Port allocation for brokers that share a machine.
 
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 
-/// First gRPC port of the standard layout; broker i of N takes the i-th number from here.
+/// First gRPC port of the standard layout. The brokers use consecutive ports starting here.
 const GRPC_BASE: u16 = 7400;
 /// First HTTP port of the standard layout.
 const HTTP_BASE: u16 = 8080;
-/// First port for Kafka's clients.
+/// First Kafka port of the standard layout.
 const KAFKA_BASE: u16 = 9092;
 /// First broker-to-broker port of the standard layout.
 const PEER_BASE: u16 = 7500;
 
-/// How ports are picked.
+/// How ports are allocated to the brokers of a local cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PortChoice {
-    /// 7400, 8080, 7500, 9092 and the numbers after them; free ports instead where one of them is taken.
+    /// Use consecutive ports starting at 7400, 8080, 7500 and 9092. Fall back to free ports if one of them is
+    /// in use.
     Standard,
-    /// Free ports from the start, so that several clusters fit on one machine.
+    /// Always use free ports, so that several clusters can run on one machine.
     Free,
 }
 
-/// Where one broker listens.
+/// The listen addresses of one broker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct BrokerAddresses {
-    /// Clients.
+    /// The gRPC listener for clients.
     pub grpc: SocketAddr,
-    /// Health and metrics.
+    /// The HTTP listener for health checks and metrics.
     pub http: SocketAddr,
-    /// Kafka's clients.
+    /// The listener for Kafka clients.
     pub kafka: SocketAddr,
-    /// Other brokers.
+    /// The listener for other brokers.
     pub peer: SocketAddr,
 }
 
-/// Addresses for `brokers` brokers on loopback, and whether the standard ports of ours had to be left. Another program may have those for
-/// Kafka's clients, often a Kafka: then only these are others.
+/// Allocates loopback addresses for `brokers` brokers. The returned flag is true if the standard gRPC, HTTP
+/// or peer ports were in use. Kafka ports fall back independently, because another process (often Kafka
+/// itself) may hold them.
 ///
-/// The ports are free at the time of the call; another process may still take one before the broker binds it, which the
-/// broker then reports.
+/// The ports are free at the time of the call. Another process may still take one before the broker binds it,
+/// in which case the broker reports the error.
 ///
 /// # Errors
-/// The operating system's, if not enough ports are free.
+/// Returns the I/O error if there are not enough free ports.
 pub(super) fn choose(brokers: u32, choice: PortChoice) -> std::io::Result<(Vec<BrokerAddresses>, bool)> {
-    // All are held until the last one is found, so that none comes twice.
+    // All ports stay bound until the last one is allocated, so that no port is returned twice.
     let take = |bases: &[u16]| match (choice == PortChoice::Standard)
         .then(|| standard(bases, brokers))
         .flatten()
@@ -59,10 +61,11 @@ pub(super) fn choose(brokers: u32, choice: PortChoice) -> std::io::Result<(Vec<B
     Ok((all.collect(), moved))
 }
 
-/// So many different addresses on loopback whose ports nobody has. Another process may take one before it is used.
+/// Returns `count` distinct loopback addresses with free ports. Another process may take a port before it is
+/// used.
 ///
 /// # Errors
-/// The operating system's, if there are not enough.
+/// Returns the I/O error if there are not enough free ports.
 pub fn free_addresses(count: usize) -> std::io::Result<Vec<SocketAddr>> {
     addresses(&hold_free(count)?)
 }
@@ -75,7 +78,8 @@ fn addresses(held: &[TcpListener]) -> std::io::Result<Vec<SocketAddr>> {
     held.iter().map(TcpListener::local_addr).collect()
 }
 
-/// For each broker the ports that follow from `bases`, if all of them are free.
+/// Binds one port per broker and base, counting up from each of `bases`. Returns `None` if any of them is in
+/// use.
 fn standard(bases: &[u16], brokers: u32) -> Option<Vec<TcpListener>> {
     let numbers = 0..u16::try_from(brokers).ok()?;
     let ports = numbers.flat_map(|number| bases.iter().map(move |base| base.saturating_add(number)));

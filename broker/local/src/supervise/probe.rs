@@ -1,4 +1,4 @@
-//! A plain HTTP GET to a broker's own health port.
+//! A minimal HTTP GET client for a broker's health and metrics endpoints.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -6,10 +6,11 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-/// Largest answer that is read: a health document is a few KiB, a metrics page some hundred.
+/// Maximum number of response bytes to read. A health response is a few KiB, and a metrics page a few hundred
+/// KiB.
 const ANSWER_BYTES_MAX: u64 = 16 * 1024 * 1024;
 
-/// What came back.
+/// The status and body of an HTTP response.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HttpAnswer {
     /// Status code, for example 200.
@@ -18,25 +19,25 @@ pub struct HttpAnswer {
     pub body: String,
 }
 
-/// Asks `path` of a broker; the whole exchange takes at most `deadline`.
+/// Sends a GET request for `path` to a broker. `timeout` covers the whole exchange, including the connect.
 ///
 /// # Errors
-/// The operating system's, `TimedOut`, or `InvalidData` where the answer is not HTTP.
+/// Returns the I/O error, `TimedOut`, or `InvalidData` if the response is not valid HTTP.
 pub async fn http_get(address: SocketAddr, path: &str, deadline: Duration) -> std::io::Result<HttpAnswer> {
     let asking = async { http_get_over(TcpStream::connect(address).await?, address, path).await };
     tokio::time::timeout(deadline, asking).await.unwrap_or_else(|_| Err(std::io::ErrorKind::TimedOut.into()))
 }
 
-/// The same over a connection that is open.
+/// Like [`http_get`], but uses an existing connection and has no timeout.
 ///
 /// # Errors
-/// As the connection has them, or if the answer is not HTTP.
+/// Fails on an I/O error, or if the response is not valid HTTP.
 pub async fn http_get_over(
     mut stream: impl AsyncRead + AsyncWrite + Unpin,
     address: SocketAddr,
     path: &str,
 ) -> std::io::Result<HttpAnswer> {
-    // A server answers this version in one piece, however long the answer is, and then closes the connection.
+    // With HTTP/1.0, the server never uses chunked encoding and closes the connection after the response.
     let request = format!("GET {path} HTTP/1.0\r\nHost: {address}\r\n\r\n");
     stream.write_all(request.as_bytes()).await?;
     let mut bytes = Vec::new();

@@ -1,5 +1,5 @@
-//! One broker process: started, signalled and reaped through a pid file descriptor, so that a signal can never hit
-//! another process that got the same number.
+//! Spawns, signals and reaps one broker process. Signals are sent through a pidfd, so they can never reach
+//! another process that has reused the PID.
 
 use std::fmt;
 use std::os::fd::OwnedFd;
@@ -11,21 +11,21 @@ use std::time::Duration;
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 use tokio::sync::watch;
 
-/// What a broker process is doing.
+/// The state of a broker process.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ProcessState {
     /// Not started, or stopped on purpose.
     Stopped,
-    /// Alive.
+    /// The process is running.
     Running {
-        /// Process number.
+        /// The process ID.
         pid: u32,
     },
-    /// Ended by itself or by a signal.
+    /// The process exited or was terminated by a signal.
     Exited {
-        /// In words, for example "signal: 9 (SIGKILL)".
+        /// Human-readable exit status, for example "signal: 9 (SIGKILL)".
         how: String,
-        /// Exit code, where it ended by itself.
+        /// The exit code, or `None` if a signal terminated the process.
         code: Option<i32>,
     },
 }
@@ -40,7 +40,7 @@ impl fmt::Display for ProcessState {
     }
 }
 
-/// A started process. Dropping it kills it.
+/// A spawned broker process. Dropping it kills the process.
 #[derive(Debug)]
 pub(super) struct BrokerProcess {
     pid: u32,
@@ -49,10 +49,10 @@ pub(super) struct BrokerProcess {
 }
 
 impl BrokerProcess {
-    /// Starts `command` with both outputs appended to the file at `log`.
+    /// Spawns `command` with its standard output and standard error appended to the file at `log`.
     ///
     /// # Errors
-    /// The operating system's.
+    /// Returns the I/O error if the log cannot be opened or the process cannot be spawned.
     #[expect(
         clippy::disallowed_types,
         reason = "redirecting a child's output requires an OS file descriptor"
@@ -66,7 +66,8 @@ impl BrokerProcess {
         let number = number.ok_or_else(|| std::io::Error::other("child process has an invalid PID"))?;
         let handle = Arc::new(pidfd_open(number, PidfdFlags::empty())?);
         let (sender, ended) = watch::channel(None);
-        // Reaping blocks for the life of the child; a thread of its own keeps the runtime's pool free.
+        // `wait` blocks for the lifetime of the child, so it runs on a dedicated thread instead of the
+        // runtime's blocking pool.
         std::thread::Builder::new().name(format!("reap-{pid}")).spawn(move || {
             let status = child.wait();
             if let Ok(status) = status {
@@ -76,22 +77,22 @@ impl BrokerProcess {
         Ok(Self { pid, handle, ended })
     }
 
-    /// Sends a signal; one to a process that has ended is no error.
+    /// Sends a signal. Does nothing if the process has already exited.
     pub(super) fn signal(&self, signal: Signal) {
         if self.ended.borrow().is_none() {
-            // The only failure left is that the process has just ended, which is what the caller would see anyway.
+            // This can only fail if the process has just exited, which the caller will observe anyway.
             let _ = pidfd_send_signal(&self.handle, signal);
         }
     }
 
-    /// Waits until the process has ended; false if it did not within `deadline`.
+    /// Waits for the process to exit. Returns false if it is still running after `timeout`.
     pub(super) async fn wait_end(&self, deadline: Duration) -> bool {
         let mut ended = self.ended.clone();
         let wait = ended.wait_for(Option::is_some);
         matches!(tokio::time::timeout(deadline, wait).await, Ok(Ok(_)))
     }
 
-    /// What the process is doing now.
+    /// Returns the current state of the process.
     pub(super) fn state(&self) -> ProcessState {
         match *self.ended.borrow() {
             None => ProcessState::Running { pid: self.pid },

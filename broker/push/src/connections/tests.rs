@@ -1,4 +1,5 @@
-//! Endpoints here are sockets of the test on loopback. Names are those that [`Names`] gives, and it connects to nothing else.
+//! Tests of the connection pool. Endpoints are loopback sockets opened by the tests, and host names are
+//! resolved by [`FakeDns`], which only connects to loopback addresses.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -21,11 +22,12 @@ use super::super::proxy::Proxy;
 use super::super::tls::Tls;
 use super::*;
 
-/// Time for what should take none.
+/// A generous timeout for operations that should complete immediately.
 const PATIENCE: Duration = Duration::from_secs(20);
 const FINE: &str = "HTTP/1.1 204 No Content\r\n\r\n";
 
-/// A network in which each lookup of a name gives its next addresses, and the last ones for ever.
+/// A network with scripted DNS: each lookup of a name returns its next set of addresses, and the last set
+/// repeats forever.
 #[derive(Default)]
 struct Names(Mutex<BTreeMap<&'static str, VecDeque<&'static str>>>);
 
@@ -62,7 +64,7 @@ impl Net for Names {
     }
 }
 
-/// Connections to a URL from which `127.0.0.1` may be reached.
+/// Creates a pool for `url` with `127.0.0.1` on the allow list.
 fn connections(url: &str, net: Arc<Names>, tls: Tls) -> Connections {
     let gate = Gate::new(AllowList::new(&["127.0.0.1".to_owned()]), net, tls);
     Connections::new(Arc::new(gate), url.parse().unwrap(), Tasks::root(Fatal::new()), PATIENCE)
@@ -82,7 +84,7 @@ async fn listen() -> (TcpListener, String) {
     (listener, url)
 }
 
-/// Reads a request of these tests to its end; false if there is none.
+/// Reads one test request to its end. Returns `false` if the connection closes first.
 async fn heard(stream: &mut (impl AsyncRead + Unpin)) -> bool {
     let mut text = Vec::new();
     while !text.ends_with(b"hello") {
@@ -95,7 +97,8 @@ async fn heard(stream: &mut (impl AsyncRead + Unpin)) -> bool {
     true
 }
 
-/// Answers so many requests on each connection, and tells the number of the connection for each.
+/// Serves `requests_per_connection` requests on each connection, and reports the connection's index for each
+/// request.
 fn serve(listener: TcpListener, answer: &'static str, on_each: usize) -> mpsc::Receiver<usize> {
     let (tell, told) = mpsc::channel(100);
     Tasks::root(Fatal::new()).spawn("endpoint", 0, async move {
@@ -113,7 +116,7 @@ fn serve(listener: TcpListener, answer: &'static str, on_each: usize) -> mpsc::R
     told
 }
 
-/// What an endpoint that does this once makes of a request within a time.
+/// Sends one request to an endpoint that reads it and then runs `endpoint`. Returns the result.
 async fn answered<F: Future<Output = ()> + Send + 'static>(
     within: Duration,
     endpoint: impl FnOnce(TcpStream) -> F + Send + 'static,
@@ -167,7 +170,7 @@ async fn an_answer_without_end_is_read_to_a_bound() {
     assert_eq!(answer.text.len(), ANSWER_BYTES_KEPT);
 }
 
-/// Goal: who has said a status has answered, whatever becomes of the rest.
+/// A response counts once its status has arrived, regardless of what happens to the body.
 #[tokio::test]
 async fn a_status_counts_without_an_end_of_the_answer() {
     let short = Duration::from_secs(1);
@@ -195,7 +198,8 @@ async fn a_status_counts_without_an_end_of_the_answer() {
     }
 }
 
-/// Goal: an answer counts that comes before the request was read, whether the endpoint closes then or keeps the connection.
+/// A response that arrives before the request was fully read counts, whether the endpoint then closes the
+/// connection or keeps it open.
 #[tokio::test]
 async fn an_answer_is_heard_before_the_request_was_read() {
     let large = || Request::post("/in").body(Full::from(vec![b'x'; 8 << 20])).unwrap();
@@ -256,7 +260,8 @@ async fn a_name_is_checked_at_each_lookup() {
     }
 }
 
-/// Goal: a forbidden address gets not even a connection. Method: a listener that would see one.
+/// The broker must not even connect to a forbidden address. A listener at that address would see the
+/// connection.
 #[tokio::test]
 async fn nothing_is_sent_to_an_address_that_nobody_named() {
     let (listener, url) = listen().await;
@@ -272,7 +277,8 @@ async fn nothing_is_sent_to_an_address_that_nobody_named() {
     assert!(listener.accept().now_or_never().is_none());
 }
 
-/// Serves one request over TLS with a certificate for `hooks.example`; returns the port and the certificate.
+/// Serves one request over TLS with a certificate for `hooks.example`. Returns the port and a TLS client that
+/// trusts the certificate.
 async fn serve_tls() -> (u16, Tls) {
     let CertifiedKey { cert, signing_key } =
         generate_simple_self_signed(["hooks.example".to_owned()]).unwrap();
@@ -287,7 +293,7 @@ async fn serve_tls() -> (u16, Tls) {
     let port = listener.local_addr().unwrap().port();
     Tasks::root(Fatal::new()).spawn("endpoint", 0, async move {
         let (stream, _) = listener.accept().await.unwrap();
-        // The other side may not like the certificate.
+        // The client may reject the certificate.
         if let Ok(mut stream) = TlsAcceptor::from(Arc::new(config)).accept(stream).await {
             answer(&mut stream).await;
         }
@@ -296,7 +302,7 @@ async fn serve_tls() -> (u16, Tls) {
     (port, Tls::new(move || ready(vec![root.clone()]).boxed()))
 }
 
-/// Goal: an endpoint that only the proxy knows is reached through it, with TLS to the endpoint itself.
+/// An endpoint that only the proxy can resolve is reached through the proxy, with end-to-end TLS.
 #[tokio::test]
 async fn the_public_internet_is_reached_through_the_proxy() {
     let (port, trusting) = serve_tls().await;
@@ -386,7 +392,8 @@ async fn over_https_an_endpoint_has_to_prove_its_name() {
     }
 }
 
-/// Goal: a probe finds out whether the endpoint is there, says nothing to it, and goes nowhere that a request would not.
+/// A probe checks that the endpoint is reachable, sends no data, and is subject to the same allow list as a
+/// request.
 #[tokio::test]
 async fn a_probe_is_a_connection_without_a_request() {
     let (listener, url) = listen().await;
@@ -404,7 +411,8 @@ async fn a_probe_is_a_connection_without_a_request() {
     assert_eq!(probed.probe().await.unwrap_err().code(), "refused");
 }
 
-/// Goal: an endpoint that accepts and never makes the connection safe costs the time for a connection, not the time for an answer.
+/// An endpoint that accepts the connection but never completes the TLS handshake fails after the connect
+/// timeout, not the request timeout.
 #[tokio::test]
 async fn a_connection_has_its_own_time() {
     let (listener, _) = listen().await;

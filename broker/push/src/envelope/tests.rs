@@ -127,8 +127,8 @@ fn what_is_too_large_for_a_header_is_left_out_and_named() {
     assert_eq!(text(&request, "altair-no-value"), "true");
 }
 
-/// Goal: servers that take 8 KiB for the whole head get every record. Method: a key and headers of up to 4 KiB each, and an owner who
-/// adds much of his own.
+/// Servers with an 8 KiB header limit must be able to receive every record. Uses keys and record headers of
+/// up to 4 KiB each, and large custom headers.
 #[test]
 fn a_head_has_room_at_servers_that_take_8_kib() {
     let head = |key: usize, headers: usize, own: usize| {
@@ -217,7 +217,7 @@ fn an_owner_sets_headers_but_not_those_of_the_broker() {
 }
 
 proptest! {
-    /// Whatever a record holds, it is one request with the headers of the table and nothing else.
+    /// Arbitrary record contents produce a single well-formed request and cannot inject headers.
     #[test]
     fn no_record_breaks_its_request(key: Vec<u8>, name: String, value: Vec<u8>) {
         let leased = with(record(1, Some(&value)), |record| {

@@ -1,4 +1,5 @@
-//! The certificates that `tls` names: whether they fit together, and how long they are good.
+//! Checks the configured TLS certificates: whether they match their keys, when they expire, and whether the
+//! keys are private.
 
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
@@ -11,7 +12,7 @@ use x509_parser::pem::Pem;
 
 use super::finding::{Finding, ok, problem, warning};
 
-/// Time to get new ones.
+/// Warn when a certificate expires within this period, which leaves time to renew it.
 const SOON: Duration = Duration::from_secs(30 * DAY);
 const DAY: u64 = 86_400;
 const RENEW: &str = "create new certificates (altair certs create) and replace the files; the broker reloads them \
@@ -32,7 +33,8 @@ pub(super) fn look(config: &TlsConfig) -> Vec<Finding> {
     spans.chain(open).collect()
 }
 
-/// When the certificate of a file ends; of several the one that ends first counts.
+/// Checks the validity period of the certificate in a file. If there are several, the one that expires first
+/// is checked.
 fn span((key, file): (&str, &str), now: i64) -> Option<Finding> {
     let text = std::fs::read(file).ok()?;
     let spans = Pem::iter_from_buffer(&text).flatten().filter_map(|pem| {

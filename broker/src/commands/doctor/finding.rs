@@ -1,12 +1,12 @@
-//! One line of the doctor's report.
+//! The result of one `altair doctor` check, which becomes one line of the report.
 
-/// How bad it is, the worst last.
+/// Severity of a finding, ordered from least to most severe.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum State {
     Ok,
-    /// It works, but not as well or as safely as it could, or it may stop working.
+    /// The broker works, but is slower or less safe than it could be, or may stop working.
     Warning,
-    /// A broker does not start here, or does not do its work.
+    /// The broker cannot start or cannot work correctly on this machine.
     Problem,
 }
 
@@ -20,16 +20,16 @@ impl State {
     }
 }
 
-/// What was seen, and what to do.
+/// What a check observed, and how to fix it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Finding {
     pub(super) state: State,
     pub(super) seen: String,
-    /// Empty if nothing is to be done.
+    /// The suggested fix. Empty if there is none.
     pub(super) advice: String,
 }
 
-/// What was looked at, and what was found.
+/// The name of a check and its finding.
 pub(super) type Checked = (&'static str, Finding);
 
 pub(super) fn ok(seen: impl Into<String>) -> Finding {
@@ -44,7 +44,7 @@ pub(super) fn problem(seen: impl Into<String>, advice: impl Into<String>) -> Fin
     Finding { state: State::Problem, seen: seen.into(), advice: advice.into() }
 }
 
-/// Bytes for people, such as `7.5 GiB`.
+/// Formats a size in binary units, such as `7.5 GiB`.
 pub(super) fn bytes(count: u64) -> String {
     let units = ["KiB", "MiB", "GiB", "TiB"];
     let (mut tenths, mut unit) = (u128::from(count) * 10, "bytes");

@@ -1,4 +1,4 @@
-//! Kernel, memory, open files and clock.
+//! Checks the kernel version, memory limit, open file limit and clock synchronization.
 
 use std::time::Duration;
 
@@ -11,13 +11,16 @@ use rustix::process::{Resource, getrlimit};
 use super::finding::{Checked, Finding, bytes, ok, problem, warning};
 use super::running::Running;
 
-/// Since then reads can ask whether a record is in the page cache. Before, each takes a thread.
+/// The first kernel version in which a read can test whether its data is in the page cache. On older kernels,
+/// every read needs a blocking thread.
 const KERNEL: (u32, u32) = (4, 14);
-/// A broker without clients needs a tenth of it; one with a thousand busy partitions all.
+/// Recommended minimum memory. An idle broker needs a tenth of this, and one with a thousand busy partitions
+/// needs all of it.
 const MEMORY_MIN: u64 = 512 << 20;
-/// Files for some thousand partitions and connections.
+/// Recommended open file limit, which is enough for a few thousand partitions and connections.
 const FILES: u64 = 65_536;
-/// Brokers that are a minute apart remove nothing by age; a clock should stay far away from that.
+/// Largest clock error that passes without a warning. It is far below one minute, the skew between brokers at
+/// which time-based retention stops.
 const OFF_MAX: Duration = Duration::from_secs(1);
 
 pub(super) fn look(config: &BrokerConfig, running: Option<&Running>) -> Vec<Checked> {
@@ -65,7 +68,7 @@ fn memory() -> Finding {
 
 fn files(config: &BrokerConfig, running: Option<&Running>) -> Finding {
     let replicas = replicas(config);
-    // A broker raises its soft limit to the hard one.
+    // A broker raises its soft limit to the hard limit at startup.
     let (limit, whose) = match running.and_then(|running| running.open_files_max()) {
         Some(limit) => (limit, "the running broker"),
         None => {
@@ -86,7 +89,7 @@ fn files(config: &BrokerConfig, running: Option<&Running>) -> Finding {
     }
 }
 
-/// Replicas in the data directory.
+/// Counts the replicas in the data directory.
 fn replicas(config: &BrokerConfig) -> usize {
     let shards = std::fs::read_dir(layout::groups_dir(&config.storage.data_dir));
     let replicas =

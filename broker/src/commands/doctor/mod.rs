@@ -1,7 +1,7 @@
-//! `altair doctor`: is this machine fit for the broker that the configuration describes?
+//! `altair doctor`: checks whether this machine is suitable for the configured broker.
 //!
-//! It looks while no broker runs, or beside one that does. It changes nothing but for a small file of its own, which has no name any
-//! more when it is written to, and talks only to addresses that the configuration names.
+//! It can run with or without a running broker. It changes nothing, apart from a small temporary file that is
+//! unlinked before it is written, and it contacts only addresses named in the configuration.
 
 mod certificates;
 mod finding;
@@ -32,10 +32,10 @@ pub(crate) struct DoctorArgs {
     output: Output,
 }
 
-/// Looks at everything; exit code 10 if there is a problem.
+/// Runs all checks and prints the report. The exit code is 10 if any check finds a problem.
 ///
 /// # Errors
-/// If the configuration is wrong.
+/// Fails if the configuration is invalid.
 pub(crate) fn run(args: &DoctorArgs) -> anyhow::Result<ExitCode> {
     let loaded = args.config.load()?;
     let found = examine(&loaded);
@@ -81,7 +81,8 @@ fn table(found: &[Checked]) -> String {
     let width = found.iter().map(|(check, _)| check.len()).max().unwrap_or(0);
     let mut text = String::new();
     for (check, Finding { state, seen, advice }) in found {
-        // Writing to a String cannot fail. Names come from files that others wrote.
+        // Writing to a `String` cannot fail. The text is sanitized because it can contain names from
+        // untrusted files.
         let _ = writeln!(text, "{:7}  {check:width$}  {}", state.name(), cli::visible::line(seen));
         if !advice.is_empty() {
             let _ = writeln!(text, "{:7}  {:width$}  -> {}", "", "", cli::visible::line(advice));

@@ -1,4 +1,5 @@
-//! Ports of this broker, names that others are told, and the seeds. Nothing is spoken: a connection that comes about is closed at once.
+//! Checks the broker's listen ports, the DNS resolution of its advertised addresses, and whether the seeds
+//! are reachable. No data is sent to a seed: the connection is closed as soon as it is established.
 
 use std::io;
 use std::net::SocketAddr;
@@ -13,7 +14,7 @@ use super::finding::{Checked, Finding, ok, problem, warning};
 use super::running::Running;
 use crate::commands::health;
 
-/// Time for a name server, and for a seed.
+/// Timeout for a DNS lookup or a connection attempt.
 const WITHIN: Duration = Duration::from_secs(3);
 
 pub(super) fn look(config: &BrokerConfig, running: Option<&Running>) -> Vec<Checked> {
@@ -27,7 +28,7 @@ pub(super) fn look(config: &BrokerConfig, running: Option<&Running>) -> Vec<Chec
         let seeds = seeds(config, running.is_some()).await.into_iter().map(|found| ("seed", found));
         ports.chain(names).chain(seeds).collect()
     });
-    // A name server that does not answer holds up its thread for longer than anybody wants to wait.
+    // Do not wait for lookups that are still blocked on an unresponsive DNS server.
     runtime.shutdown_background();
     found
 }
@@ -84,7 +85,8 @@ async fn ports(config: &BrokerConfig, running: Option<&Running>) -> Vec<Finding>
     tried.into_iter().map(judge).collect()
 }
 
-/// Takes an address without listening. A broker that starts at this moment can have it all the same, since both allow its reuse.
+/// Binds an address without listening on it. A broker that starts at the same moment can still bind it,
+/// because both set `SO_REUSEADDR`.
 fn bind(address: SocketAddr) -> io::Result<()> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
     socket.set_reuseaddr(true)?;
@@ -99,7 +101,7 @@ async fn resolve(address: &str) -> Result<Vec<SocketAddr>, String> {
     }
 }
 
-/// What others are told, as far as it has names.
+/// Resolves each advertised address that is set in the configuration.
 async fn names(config: &BrokerConfig) -> Vec<Finding> {
     let has_others = config.cluster.seeds.iter().any(|seed| !is_loopback_name(seed));
     let look = async |listener: ListenerSettings<'_>| {
@@ -167,7 +169,7 @@ mod tests {
     use super::super::finding::State;
     use super::*;
 
-    /// All listeners, as they are bound.
+    /// Returns a configuration that uses the addresses of the given listeners.
     fn config(listeners: &[TcpListener; 4]) -> BrokerConfig {
         let [grpc, http, kafka, peer] = listeners.each_ref().map(|listener| listener.local_addr().unwrap());
         let mut config = BrokerConfig::default();
@@ -187,7 +189,7 @@ mod tests {
         let states = |found: Vec<Finding>| found.iter().map(|finding| finding.state).collect::<Vec<_>>();
         let running = Running { pid: 1 };
         assert_eq!(states(ports(&config, Some(&running)).await), [State::Ok; 4]);
-        // Nobody accepts there, so it is no broker.
+        // The listeners never respond to HTTP, so they are not mistaken for a broker.
         assert_eq!(states(ports(&config, None).await), [State::Problem; 4]);
         drop(taken);
         assert_eq!(states(ports(&config, None).await), [State::Ok; 4]);

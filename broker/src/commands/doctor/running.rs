@@ -1,4 +1,5 @@
-//! Whether a broker runs in a data directory, without touching its lock: a broker that starts at this moment must get it.
+//! Detects whether a broker is running in a data directory. It never takes the directory lock, because that
+//! could make a broker that is just starting fail.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
@@ -12,34 +13,36 @@ pub(super) struct Running {
 }
 
 impl Running {
-    /// `None` as well where the kernel does not tell, as of a broker in another container.
+    /// Finds the broker that holds the lock of `root`. Also returns `None` if the kernel does not show the
+    /// holder, for example a broker in another container.
     pub(super) fn in_directory(root: &Path) -> Option<Self> {
         let inode = std::fs::metadata(layout::lock_file(root)).ok()?.ino();
         let pid = holder(&std::fs::read_to_string("/proc/locks").ok()?, inode)?;
-        // File systems number their files each for itself: only a broker counts.
+        // Inode numbers are unique only within a file system, so also check that the holder is a broker.
         let command = std::fs::read_to_string(format!("/proc/{pid}/comm")).ok()?;
         (command.trim_end() == "altair").then_some(Self { pid })
     }
 
-    /// Files that it may have open, connections included.
+    /// Returns the broker's limit on open files, which includes connections.
     pub(super) fn open_files_max(self) -> Option<u64> {
         let limits = std::fs::read_to_string(format!("/proc/{}/limits", self.pid)).ok()?;
         open_files(&limits)
     }
 }
 
-/// The process that has an exclusive lock on a file: `1: FLOCK  ADVISORY  WRITE 4711 fe:00:131 0 EOF` (proc(5)).
+/// Finds the PID that holds an exclusive lock on `inode` in the contents of `/proc/locks`. A line looks like
+/// `1: FLOCK  ADVISORY  WRITE 4711 fe:00:131 0 EOF`; see proc(5).
 fn holder(locks: &str, inode: u64) -> Option<u32> {
     let is_ours = |line: &&str| {
         let fields: Vec<&str> = line.split_whitespace().collect();
-        // Who waits for a lock has an arrow before its kind.
+        // A process that is only waiting for the lock has `->` before the lock type, so it does not match.
         let is_held = matches!(fields.as_slice(), [_, "FLOCK", _, "WRITE", ..]);
         is_held && fields.get(5).and_then(|file| file.rsplit(':').next()) == Some(&inode.to_string())
     };
     locks.lines().find(is_ours)?.split_whitespace().nth(4)?.parse().ok()
 }
 
-/// The soft limit in `/proc/<pid>/limits`.
+/// Parses the soft open file limit from the contents of `/proc/<pid>/limits`.
 fn open_files(limits: &str) -> Option<u64> {
     let soft =
         limits.lines().find_map(|line| line.strip_prefix("Max open files"))?.split_whitespace().next()?;

@@ -1,4 +1,4 @@
-//! The data directory: whose it is, its file system, the room on it, and how long a synced write takes.
+//! Checks the data directory: its ownership, file system, free space and fsync latency.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -14,20 +14,21 @@ use super::finding::{Checked, Finding, bytes, ok, problem, warning};
 use super::running::Running;
 
 const DIRECTORY: &str = "data directory";
-/// Share of the disk below which somebody should look after it.
+/// Warn when free space falls below this percentage of the disk.
 const ROOM_PERCENT: u64 = 15;
-/// The measure ends with whichever comes first. A broker beside it hardly notices: it syncs as often by itself.
+/// The fsync benchmark ends after this many writes or after `BENCHMARK_DURATION`, whichever comes first. It
+/// barely affects a running broker, which syncs just as often itself.
 const WRITES_MAX: usize = 200;
 const MEASURED_WITHIN: Duration = Duration::from_secs(1);
-/// What a vote, or a small batch of records, takes in the write-ahead log.
+/// Size of one benchmark write, which matches a vote or a small record batch in the write-ahead log.
 const WRITE_BYTES: usize = 4096;
-/// Room that the measure needs, many times over.
+/// The benchmark is skipped if less space than this is free. It needs only a small fraction of it.
 const MEASURED_ABOVE: u64 = 64 << 20;
-/// Half of the synced writes of a good disk take less. An SSD needs 0.1 to 2 ms, a spinning disk 10.
+/// Highest acceptable median fsync latency. An SSD takes 0.1 to 2 ms, and a spinning disk about 10 ms.
 const MEDIAN_MAX: Duration = Duration::from_millis(8);
-/// The slowest of a hundred.
+/// Highest acceptable 99th percentile fsync latency.
 const SLOWEST_MAX: Duration = Duration::from_millis(100);
-/// Faster than any device that has stored what it was given.
+/// No device can persist a write faster than this, so a lower latency suggests that fsync is ignored.
 const TOO_FAST: Duration = Duration::from_micros(5);
 
 pub(super) fn look(config: &BrokerConfig, disk: &dyn Disk, running: Option<&Running>) -> Vec<Checked> {
@@ -52,7 +53,7 @@ pub(super) fn look(config: &BrokerConfig, disk: &dyn Disk, running: Option<&Runn
     found
 }
 
-/// The directory itself, or the one in which it would be made.
+/// Returns the data directory, or its closest existing ancestor if it does not exist yet.
 fn nearest(root: &Path) -> Option<PathBuf> {
     let root = std::path::absolute(root).ok()?;
     root.ancestors().find(|above| above.is_dir()).map(Path::to_path_buf)
@@ -98,7 +99,7 @@ fn directory(config: &BrokerConfig, disk: &dyn Disk, (place, running): (&Path, O
     }
 }
 
-/// Number of the directory's user if it is another one than that of this process.
+/// Returns the UID of the directory's owner if it differs from this process's user.
 fn owner(root: &Path) -> Option<u32> {
     let owner = std::fs::metadata(root).ok()?.uid();
     (owner != rustix::process::geteuid().as_raw()).then_some(owner)
@@ -127,14 +128,15 @@ fn file_system(disk: &dyn Disk, place: &Path) -> Finding {
     }
 }
 
-/// Kind and place of the mount that a path is on: `36 35 98:0 /root /place opts - ext4 /dev/sda opts` (proc(5)).
+/// Returns the file system type and mount point for `path`, given the contents of `/proc/self/mountinfo`. A
+/// line looks like `36 35 98:0 /root /mnt opts - ext4 /dev/sda opts`; see proc(5).
 fn mount_of<'m>(mounts: &'m str, path: &Path) -> Option<(&'m str, &'m str)> {
     let path = path.canonicalize().unwrap_or_else(|_| path.to_path_buf());
     let parsed = mounts.lines().filter_map(|line| {
         let place = line.split(' ').nth(4)?;
         Some((line.split_once(" - ")?.1.split(' ').next()?, place))
     });
-    // Of several mounts at one place the last one is seen.
+    // If several mounts share a mount point, the last one is the visible one.
     parsed.filter(|(_, place)| path.starts_with(place)).max_by_key(|(_, place)| place.len())
 }
 
@@ -173,11 +175,12 @@ fn speed(disk: &dyn Disk, place: &Path) -> Finding {
     }
 }
 
-/// Times of small synced writes, one after the other, as the write-ahead log makes them.
+/// Measures the latency of small, sequential writes that are each followed by an fsync, like those of the
+/// write-ahead log.
 fn measure(disk: &dyn Disk, place: &Path) -> Result<Vec<Duration>, DiskError> {
     let path = place.join(format!("doctor-{}.tmp", std::process::id()));
     let file = disk.open(&path, OpenOptions { create_new: true, write: true, ..OpenOptions::default() })?;
-    // Without a name it is gone with this process, however that ends.
+    // Unlink the file immediately, so that it disappears however this process exits.
     disk.remove(&path)?;
     let length = u64::try_from(WRITES_MAX * WRITE_BYTES).unwrap_or(u64::MAX);
     file.zero(0, length)?;

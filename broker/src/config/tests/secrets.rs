@@ -1,4 +1,5 @@
-//! Secrets, with a section of the test's own: what sets them, and what is never said of them.
+//! Tests for secret settings, using a test-only section: how secrets are set, and that messages never reveal
+//! them.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -9,7 +10,7 @@ use settings::{Range, Secret, SecretText, Section as _, section};
 use super::super::layers::{Layered, Layers};
 
 section! {
-    /// Who may do everything.
+    /// The admin user.
     pub struct AdminConfig = "vault.admin" {
         /// Name of this user.
         pub name: String as Text [Range::Any] = "admin".to_owned();
@@ -65,7 +66,7 @@ fn a_secret_may_stand_in_a_file_of_its_own() {
     assert_eq!(found.problems[0].key, "vault.admin.password_file");
 }
 
-/// Method: every way to write it wrong that comes to mind; whatever is said then, the secret is not in it.
+/// Tries many malformed ways of writing a secret, and checks that no error message contains it.
 #[test]
 fn no_message_repeats_a_secret() {
     let wrong = [
@@ -95,7 +96,7 @@ fn no_message_repeats_a_secret() {
         ["hunter2\n", "vault: hunter2\n", "vault:\n  admin: hunter2\n", "[hunter2]\n", "vault: [\"hunter2\n"];
     for text in nested.chain(others.map(str::to_owned)) {
         let (_, found) = read(&text, &[("PW", "hunter2")], &[]);
-        // What a tag means is the parser's affair.
+        // The parser decides whether a YAML tag is an error.
         assert!(!found.problems.is_empty() || text.contains('!'), "{text}");
         let said: String = found.problems.iter().map(ToString::to_string).collect();
         assert!(!said.contains("unter"), "{text}: {said}");

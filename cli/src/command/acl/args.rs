@@ -1,114 +1,115 @@
-//! The command line of `acl`.
+//! Command-line arguments of `acl`.
 
 use clap::{Args, Subcommand, ValueEnum};
 use clap_complete::ArgValueCompleter;
 
 use crate::candidates;
 
-/// What is done with rules.
+/// Subcommands of `acl`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Acl {
-    /// Add rules. What no rule speaks of is denied, and a rule that denies wins over all that allow
+    /// Add ACLs. Authorization denies any request that no ACL matches, and a deny ACL overrides all allow
+    /// ACLs
     #[command(after_help = "Examples:\n  \
         altair-cli acl add --principal alice --allow read --topic shop. --prefix\n  \
         altair-cli acl add --principal alice --allow read --group billing\n  \
         altair-cli acl add --principal role:ops --allow all --cluster --host 10.1.0.0/16")]
     Add(Rules),
-    /// List rules
+    /// List ACLs
     List {
-        /// Only those of this user or role:NAME
+        /// Show only the ACLs of this user or role:NAME
         #[arg(long, value_name = "NAME")]
         principal: Option<String>,
     },
-    /// Remove rules, by their ids or by the flags with which they were added
+    /// Remove ACLs, by ID or with the same flags that added them
     Remove {
-        /// Ids of rules, as `acl list` prints them
+        /// ACL IDs, as shown by `acl list`
         ids: Vec<String>,
         #[command(flatten)]
         rules: Rules,
     },
-    /// Say whether a user may do something, and which rule decides. If not, the exit code is 5
+    /// Check whether a user has a permission and show the deciding ACL. Exits with code 5 if access is denied
     #[command(after_help = "Example: altair-cli acl check alice read orders")]
     Check {
-        /// The user
+        /// User name
         user: String,
-        /// What the user wants to do
+        /// Permission to check
         #[arg(value_enum)]
         right: Right,
-        /// Name of the topic, or of another thing with --resource
+        /// Topic name, or the name of another resource with --resource
         #[arg(default_value = "*", hide_default_value = true)]
         name: String,
-        /// What the thing is
+        /// Resource type
         #[arg(long, value_enum, default_value = "topic")]
         resource: Resource,
     },
 }
 
-/// What may be done.
+/// An operation that an ACL allows or denies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Right {
-    /// Everything
+    /// All permissions
     All,
-    /// Read records or offsets, and take part in a group
+    /// Read records or offsets, and join a consumer group
     Read,
     /// Write records
     Write,
-    /// Make it
+    /// Create the resource
     Create,
-    /// Remove it
+    /// Delete the resource
     Delete,
-    /// Change it
+    /// Modify the resource
     Alter,
-    /// See that it is there; who may read, write, delete or alter may also see
+    /// View the resource; implied by read, write, delete and alter
     Describe,
 }
 
-/// What a rule is about.
+/// The type of resource that an ACL applies to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Resource {
-    /// Brokers, users, and what concerns all
+    /// Brokers, users and other cluster-wide resources
     Cluster,
     /// Topics
     Topic,
-    /// Groups and queues
+    /// Consumer groups and queues
     Group,
-    /// HTTP endpoints of queues
+    /// Webhook subscriptions
     Subscription,
-    /// Transactions
+    /// Transactional IDs
     TransactionalId,
 }
 
-/// Rules, as flags: one for each principal, right and thing.
+/// Flags that select ACLs: one ACL for each combination of principal, permission and resource.
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct Rules {
-    /// A user, role:NAME, or '*' for everybody; can be repeated
+    /// A user name, role:NAME, or '*' for all users; can be repeated
     #[arg(long = "principal", value_name = "NAME", value_delimiter = ',')]
     pub(crate) principals: Vec<String>,
-    /// What is allowed: all, read, write, create, delete, alter, describe; can be repeated
+    /// Permissions to allow: all, read, write, create, delete, alter, describe; can be repeated
     #[arg(long, value_enum, value_name = "RIGHT", value_delimiter = ',', hide_possible_values = true)]
     pub(crate) allow: Vec<Right>,
-    /// What is denied
+    /// Permissions to deny
     #[arg(long, value_enum, value_name = "RIGHT", value_delimiter = ',', hide_possible_values = true)]
     pub(crate) deny: Vec<Right>,
     /// A topic, or '*' for all; can be repeated
     #[arg(long = "topic", value_name = "TOPIC", value_delimiter = ',', add = ArgValueCompleter::new(candidates::topics))]
     pub(crate) topics: Vec<String>,
-    /// A group or queue, or '*' for all; can be repeated
+    /// A consumer group or queue, or '*' for all; can be repeated
     #[arg(long = "group", value_name = "GROUP", value_delimiter = ',')]
     pub(crate) groups: Vec<String>,
-    /// A subscription: its HTTP endpoint; can be repeated
+    /// A webhook subscription; can be repeated
     #[arg(long = "subscription", value_name = "NAME", value_delimiter = ',')]
     pub(crate) subscriptions: Vec<String>,
-    /// A transactional id; can be repeated
+    /// A transactional ID; can be repeated
     #[arg(long = "transactional-id", value_name = "ID", value_delimiter = ',')]
     pub(crate) transactional_ids: Vec<String>,
-    /// The cluster itself: brokers, users and rules
+    /// The cluster resource: brokers, users and ACLs
     #[arg(long)]
     pub(crate) cluster: bool,
-    /// The names are the beginnings of names
+    /// Match the resource names as prefixes
     #[arg(long)]
     pub(crate) prefix: bool,
-    /// Only for requests from this address or network, such as 10.1.0.0/16
+    /// Apply only to requests from this address or network, such as 10.1.0.0/16
     #[arg(long, value_name = "ADDRESS")]
     pub(crate) host: Option<String>,
 }

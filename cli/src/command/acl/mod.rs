@@ -1,4 +1,4 @@
-//! `acl`: rules that say who may do what.
+//! The `acl` command: adds, lists, removes and checks ACLs.
 
 pub(crate) mod args;
 
@@ -71,7 +71,8 @@ pub(crate) async fn run(context: &Context, command: Acl) -> Result<(), Failure> 
     }
 }
 
-/// What may be wrong with the question, and what changes the answer.
+/// Returns notes for `acl check`: a warning if the user is unknown, and the command that would change a
+/// denial.
 fn notes(asked: &pb::CheckRightRequest, found: &pb::CheckRightResponse) -> Vec<String> {
     let mut notes = Vec::new();
     let user = advice::word(&asked.user).unwrap_or_default();
@@ -120,7 +121,7 @@ async fn remove(context: &Context, ids: &[String], flags: &Rules) -> Result<(), 
 }
 
 impl Rules {
-    /// One rule for each principal, right and thing.
+    /// Expands the flags into one ACL for each combination of principal, permission and resource.
     fn all(&self) -> Result<Vec<pb::Rule>, Failure> {
         let usage = |message: &str, hint: &str| Err(Failure::usage(message, hint));
         if self.principals.is_empty() {
@@ -169,7 +170,7 @@ impl Rules {
     }
 }
 
-/// The rule as a sentence.
+/// Formats an ACL as a sentence.
 fn told(rule: &pb::Rule) -> String {
     let verb = if rule.deny { "denied" } else { "allowed" };
     let host = text(&rule.host).map(|host| format!(" from {host}")).unwrap_or_default();

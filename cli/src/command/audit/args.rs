@@ -1,71 +1,72 @@
-//! The command line of `audit`.
+//! Command-line arguments of `audit`.
 
 use clap::{Args, Subcommand, ValueEnum};
 use wire::place::Place;
 
 use crate::convert;
 
-/// What is done with the audit trail.
+/// Subcommands of `audit`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Audit {
-    /// Show the newest entries: logins, refusals and changes
+    /// Show the most recent audit log entries: authentication attempts, denied requests and changes
     #[command(after_help = "Example: altair-cli audit tail -f")]
     Tail {
-        /// How many
+        /// Number of entries to show
         #[arg(short = 'n', long, default_value_t = 20)]
         count: u64,
-        /// Go on with new entries until Ctrl-C
+        /// Keep printing new entries until Ctrl-C
         #[arg(short, long)]
         follow: bool,
     },
-    /// Find entries
+    /// Search the audit log
     #[command(after_help = "Examples:\n  \
         altair-cli audit search --principal alice --since -1d\n  \
         altair-cli audit search --operation delete_topic --name orders -o json")]
     Search {
-        /// Only from this time on, such as -1d or 2026-12-01T08:00Z
+        /// Only entries at or after this time, such as -1d or 2026-12-01T08:00Z
         #[arg(long, value_name = "TIME", allow_hyphen_values = true, value_parser = convert::time)]
         since: Option<Place>,
         #[command(flatten)]
         wanted: Wanted,
-        /// Most entries, the newest
+        /// Maximum number of entries to show; the newest are kept
         #[arg(short = 'n', long, default_value_t = 1_000)]
         count: usize,
     },
 }
 
-/// Which entries are shown.
+/// Filters for audit log entries.
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct Wanted {
-    /// Only what this user did
+    /// Only entries for this user
     #[arg(long, value_name = "NAME")]
     pub(crate) principal: Option<String>,
-    /// Only what is called so or in part: login, create_topic, put_user, change_rules, set_quota, …
+    /// Only operations whose name contains this text: login, create_topic, put_user, change_rules, set_quota,
+    /// …
     #[arg(long, value_name = "OPERATION")]
     pub(crate) operation: Option<String>,
-    /// Only what was done to this topic, group, user or rule
+    /// Only entries that affect this topic, group, user or ACL
     #[arg(long, value_name = "NAME")]
     pub(crate) name: Option<String>,
-    /// Only from this address
+    /// Only requests from this client address
     #[arg(long, value_name = "ADDRESS")]
     pub(crate) host: Option<String>,
-    /// Only what ended so
+    /// Only entries with this outcome
     #[arg(long, value_enum)]
     pub(crate) outcome: Option<Outcome>,
-    /// Only entries with this text
+    /// Only entries that contain this text
     #[arg(long)]
     pub(crate) text: Option<String>,
 }
 
-/// How something ended.
+/// The outcome of an audited operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Outcome {
-    /// As it was wanted
+    /// The operation succeeded
     Done,
-    /// It was not allowed
+    /// The operation was denied
     Refused,
-    /// It had no effect
+    /// The operation failed and had no effect
     Failed,
-    /// Nobody knows
+    /// The outcome is unknown
     Unknown,
 }

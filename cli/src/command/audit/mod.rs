@@ -1,4 +1,4 @@
-//! `audit`: who logged in, who was refused, and who changed what.
+//! The `audit` command: reads the audit log of logins, denied requests and changes.
 
 pub(crate) mod args;
 
@@ -25,9 +25,9 @@ use crate::output::{Format, Row, View, first_of, kind, most};
 use crate::terminal;
 use crate::visible;
 
-/// Longest wait of one poll.
+/// Maximum time that one poll waits for records.
 const POLL: Duration = Duration::from_millis(500);
-/// Names that a line has.
+/// Maximum number of resource names shown in a table row.
 const NAMES_SHOWN: usize = 3;
 
 kind! {
@@ -75,7 +75,7 @@ pub(crate) async fn run(context: &Context, command: Audit) -> Result<(), Failure
     }
 }
 
-/// Reads the trail, which is a topic with one partition.
+/// Reads the audit log, which is stored in a single-partition topic.
 struct Reader<'a> {
     context: &'a Context,
     consumer: Consumer,
@@ -116,7 +116,7 @@ impl<'a> Reader<'a> {
         Ok(self.consumer.seek(AUDIT, 0, Position::Offset(offset))?)
     }
 
-    /// The newest entries before `end` that are wanted.
+    /// Reads up to offset `end` and returns the newest `limit` entries that pass `filter`.
     async fn read(
         &mut self,
         end: u64,
@@ -215,7 +215,7 @@ fn show(context: &Context, entries: VecDeque<Value>) -> Result<(), Failure> {
         .show(View::list(&ENTRIES, entries.into_iter().map(row).collect()).if_empty("no matching entries"))
 }
 
-/// One line for an entry that has just come.
+/// Prints one entry on a single line, for `--follow`.
 fn print(context: &Context, entry: Value) -> Result<(), Failure> {
     let mut out = io::stdout().lock();
     if context.chosen_format().is_none_or(|format| matches!(format, Format::Table | Format::Wide)) {

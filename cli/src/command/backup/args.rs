@@ -1,4 +1,4 @@
-//! The flags of `backup`.
+//! Command-line arguments of `backup`.
 
 use backup::Place as Store;
 use clap::{Args, Subcommand};
@@ -10,7 +10,8 @@ use crate::convert;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Backup {
-    /// Copy topics to a folder or bucket. The same name again adds what is new
+    /// Back up topics to a directory or S3 bucket for disaster recovery. Reusing a backup name makes an
+    /// incremental backup
     #[command(
         after_help = "Each run creates a restore point. After Ctrl-C or a failure, run the same command again to \
          resume. Only one command per backup name can run at a time.\n\nIf authentication is enabled, this \
@@ -19,23 +20,24 @@ pub(crate) enum Backup {
          orders\n  altair-cli backup create nightly --to s3://backups/shop --keep 30d"
     )]
     Create(BackupCreate),
-    /// Show the backups at a place, or every moment of one backup that can be restored
+    /// List the backups in a location, or the restore points of one backup
     #[command(after_help = "Example: altair-cli backup list --from /mnt/backups")]
     List {
-        /// Only this backup, with all its moments
+        /// List the restore points of this backup
         name: Option<String>,
-        /// Folder or bucket that has them
+        /// Directory or bucket that contains the backups
         #[arg(long, value_name = "LOCATION")]
         from: Store,
         #[command(flatten)]
         endpoint: Endpoint,
     },
-    /// Read a whole backup, and name each file that is missing or damaged; the exit code is then 10
+    /// Verify a backup by reading all of its files. Lists missing or corrupt files and exits with code 10 if
+    /// there are any
     #[command(after_help = "Example: altair-cli backup verify nightly --from /mnt/backups")]
     Verify {
         /// Name of the backup
         name: String,
-        /// Folder or bucket that has it
+        /// Directory or bucket that contains the backup
         #[arg(long, value_name = "LOCATION")]
         from: Store,
         #[command(flatten)]
@@ -44,7 +46,7 @@ pub(crate) enum Backup {
         #[arg(long)]
         no_progress: bool,
     },
-    /// Put topics back, with the same offsets
+    /// Restore topics from a backup, preserving their offsets
     #[command(
         after_help = "The topic must not exist. After Ctrl-C or a failure, run the same command again to resume.\n\nIf \
          authentication is enabled, this requires the create, alter and write permissions on the topics, \
@@ -55,12 +57,12 @@ pub(crate) enum Backup {
     Restore(BackupRestore),
 }
 
-/// Where buckets are that are not Amazon's.
+/// The endpoint of an S3-compatible object store other than Amazon S3.
 #[derive(Debug, Args)]
 pub(crate) struct Endpoint {
-    /// Address of a server for buckets other than Amazon S3 [default: AWS_ENDPOINT_URL_S3]. Credentials come from
-    /// AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_SESSION_TOKEN, or the role that AWS_* variables name, the region
-    /// from AWS_REGION
+    /// URL of an S3-compatible object store other than Amazon S3 [default: AWS_ENDPOINT_URL_S3]. Credentials
+    /// are read from AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_SESSION_TOKEN, or obtained for the role
+    /// that the AWS_* variables specify. The region is read from AWS_REGION
     #[arg(long, value_name = "URL")]
     pub(crate) endpoint: Option<String>,
 }
@@ -69,18 +71,20 @@ pub(crate) struct Endpoint {
 pub(crate) struct BackupCreate {
     /// Name of the backup
     pub(crate) name: String,
-    /// Folder to write to, or s3://bucket/folder; it may have other backups
+    /// Destination directory, or s3://bucket/prefix; it may contain other backups
     #[arg(long, value_name = "LOCATION")]
     pub(crate) to: Store,
     #[command(flatten)]
     pub(crate) endpoint: Endpoint,
-    /// Only this topic, or topics by pattern (orders.*, orders.>); can be repeated [default: all topics]
+    /// Back up only this topic, or the topics that match a pattern (orders.*, orders.>); can be repeated
+    /// [default: all topics]
     #[arg(long = "topic", value_name = "TOPIC", add = ArgValueCompleter::new(candidates::topics))]
     pub(crate) topics: Vec<String>,
-    /// Then remove what only older moments need, for example those of more than 30d ago [default: keep all]
+    /// After the backup, delete restore points older than this, such as 30d, and the files that only they
+    /// need [default: keep all]
     #[arg(long, value_name = "DURATION", value_parser = convert::duration_ms)]
     pub(crate) keep: Option<u64>,
-    /// Only show what would be in the backup; write nothing
+    /// Show what would be backed up without writing anything
     #[arg(long)]
     pub(crate) dry_run: bool,
     /// Do not show a progress bar
@@ -92,27 +96,27 @@ pub(crate) struct BackupCreate {
 pub(crate) struct BackupRestore {
     /// Name of the backup
     pub(crate) name: String,
-    /// Folder that has it, or s3://bucket/folder
+    /// Directory that contains the backup, or s3://bucket/prefix
     #[arg(long, value_name = "LOCATION")]
     pub(crate) from: Store,
     #[command(flatten)]
     pub(crate) endpoint: Endpoint,
-    /// Only this topic; can be repeated [default: all topics]
+    /// Restore only this topic; can be repeated [default: all topics]
     #[arg(long = "topic", value_name = "TOPIC")]
     pub(crate) topics: Vec<String>,
     /// Restore the topic under another name
     #[arg(long = "as", value_name = "NAME")]
     pub(crate) rename: Option<String>,
-    /// With --as: also give consumer groups the places in it that they had under its old name
+    /// With --as: also restore the consumer groups' committed offsets, for the new topic name
     #[arg(long, requires = "rename")]
     pub(crate) groups: bool,
     /// Restore the topic as it was at this time (2026-11-20T10:00Z, or -2h for two hours ago) [default: the newest backup]
     #[arg(long, visible_alias = "at", value_name = "TIME", allow_hyphen_values = true, value_parser = convert::time)]
     pub(crate) until: Option<Place>,
-    /// Replicas of each partition [default: as many as before]
+    /// Replication factor [default: that of the original topic]
     #[arg(long = "rf", visible_alias = "replication-factor", value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) rf: Option<u32>,
-    /// Only show what would be restored; change nothing
+    /// Show what would be restored without changing anything
     #[arg(long)]
     pub(crate) dry_run: bool,
     /// Do not show a progress bar

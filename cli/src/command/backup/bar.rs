@@ -1,4 +1,4 @@
-//! Long work with a progress bar, which Ctrl-C ends.
+//! Runs a long backup operation with a progress bar. Ctrl-C interrupts it.
 
 use std::future::Future;
 use std::pin::pin;
@@ -16,7 +16,7 @@ use crate::terminal;
 
 const TICK: Duration = Duration::from_millis(200);
 
-/// Does the work to its end, or until somebody wants it to end: what is done of it stays.
+/// Runs `work` until it completes or the user interrupts it. Progress made before an interruption is kept.
 pub(super) async fn with_bar<T>(
     context: &Context,
     progress: &Progress,

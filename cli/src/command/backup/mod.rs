@@ -1,4 +1,4 @@
-//! `backup`: copies of topics outside of the cluster, and back.
+//! The `backup` command: copies topics to storage outside the cluster and restores them.
 
 pub(crate) mod args;
 mod bar;

@@ -1,4 +1,4 @@
-//! Backups as tables and JSON.
+//! Table and JSON output for backups.
 
 use backup::{Fault, Listed, Run, TopicCopy};
 

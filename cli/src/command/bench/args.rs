@@ -1,4 +1,4 @@
-//! The flags of `bench`.
+//! Command-line arguments of `bench`.
 
 use std::time::Duration;
 
@@ -6,38 +6,38 @@ use clap::{Args, Subcommand, ValueEnum};
 
 use crate::convert;
 
-/// What is measured.
+/// Subcommands of `bench`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Bench {
-    /// Measure how many records per second can be written, and how long an acknowledgement takes
+    /// Measure write throughput and acknowledgement latency
     #[command(after_help = "Examples:\n  \
         altair-cli bench produce\n  \
         altair-cli bench produce --record-size 100 --acks leader --duration 30s\n  \
         altair-cli bench produce --rate 1000 --linger 0ms\n  \
         altair-cli bench produce --scenario realistic -o json")]
     Produce(ProduceBench),
-    /// Measure how many records per second can be read; without --topic, writes them first
+    /// Measure read throughput. Without --topic, first writes the records to a new topic
     #[command(after_help = "Examples:\n  \
         altair-cli bench consume --preload 1GiB\n  \
         altair-cli bench consume --topic orders")]
     Consume(ConsumeBench),
-    /// Measure how long a record takes from the producer to a consumer
+    /// Measure end-to-end latency from producer to consumer
     #[command(after_help = "Example: altair-cli bench e2e --rate 1000 --record-size 1KiB --duration 30s")]
     E2e(E2eBench),
 }
 
-/// A load with a name.
+/// A predefined workload.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Scenario {
-    /// Records as fast as possible, in full batches
+    /// Maximum throughput with full batches
     Size,
-    /// 10 records per second, each in a batch of its own
+    /// 10 records per second, one record per batch
     Time,
-    /// 2,000 records per second, with keys and of mixed sizes
+    /// 2,000 keyed records per second with mixed sizes
     Realistic,
 }
 
-/// Where the records go.
+/// Flags that select or create the benchmark topic.
 #[derive(Debug, Clone, Args)]
 #[command(next_help_heading = "Topic")]
 pub(crate) struct Target {
@@ -47,7 +47,7 @@ pub(crate) struct Target {
     /// Number of partitions of the new topic
     #[arg(long, short, value_name = "N", default_value_t = 12, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     pub(crate) partitions: u32,
-    /// Replicas of each partition of the new topic [default: the broker's topics.default_rf]
+    /// Replication factor of the new topic [default: the broker's topics.default_rf]
     #[arg(
         long = "rf",
         visible_alias = "replication-factor",
@@ -60,7 +60,7 @@ pub(crate) struct Target {
     pub(crate) keep: bool,
 }
 
-/// How records are written.
+/// Producer settings for a benchmark.
 #[derive(Debug, Clone, Args)]
 #[command(next_help_heading = "Records")]
 pub(crate) struct Writing {
@@ -73,7 +73,7 @@ pub(crate) struct Writing {
     /// How long a batch waits for more records
     #[arg(long, value_name = "DURATION", default_value = "5ms", value_parser = convert::duration)]
     pub(crate) linger: Duration,
-    /// How many batches of a partition may wait for their acknowledgement at the same time
+    /// Maximum number of unacknowledged batches per partition
     #[arg(long, value_name = "N", default_value_t = 16, value_parser = clap::value_parser!(u32).range(1..=16))]
     pub(crate) in_flight: u32,
     /// When a record counts as written: all (on disk on a majority of its replicas), leader (on the leader's disk), or none
@@ -88,7 +88,7 @@ pub(crate) struct Writing {
     pub(crate) producers: u32,
 }
 
-/// How long it is measured.
+/// Flags that control the measurement period.
 #[derive(Debug, Clone, Args)]
 #[command(next_help_heading = "Measurement")]
 pub(crate) struct Span {
@@ -103,7 +103,7 @@ pub(crate) struct Span {
     pub(crate) no_progress: bool,
 }
 
-/// `bench produce`.
+/// Arguments of `bench produce`.
 #[derive(Debug, Args)]
 pub(crate) struct ProduceBench {
     #[command(flatten)]
@@ -112,16 +112,16 @@ pub(crate) struct ProduceBench {
     pub(crate) writing: Writing,
     #[command(flatten)]
     pub(crate) span: Span,
-    /// Records per second, of all producers together. Times are then measured from when a record was due, so that they
-    /// include the wait during a stall [default: as fast as possible]
+    /// Total records per second across all producers. Latency is then measured from each record's scheduled
+    /// send time, so it includes time spent waiting during a stall [default: as fast as possible]
     #[arg(long, value_name = "N", default_value_t = 0, hide_default_value = true)]
     pub(crate) rate: u32,
-    /// A predefined load, instead of --rate, --record-size and --linger
+    /// Use a predefined workload instead of --rate, --record-size and --linger
     #[arg(long, value_enum, conflicts_with_all = ["rate", "record_size", "linger"])]
     pub(crate) scenario: Option<Scenario>,
 }
 
-/// `bench consume`.
+/// Arguments of `bench consume`.
 #[derive(Debug, Args)]
 pub(crate) struct ConsumeBench {
     #[command(flatten)]
@@ -131,7 +131,7 @@ pub(crate) struct ConsumeBench {
     /// How much data to write to the new topic before reading it
     #[arg(long, value_name = "SIZE", default_value = "256MiB", value_parser = convert::size)]
     pub(crate) preload: u64,
-    /// Stop after this time, even if not everything is read
+    /// Stop after this time, even if unread records remain
     #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = convert::duration)]
     pub(crate) duration: Duration,
     /// Do not show progress
@@ -139,7 +139,7 @@ pub(crate) struct ConsumeBench {
     pub(crate) no_progress: bool,
 }
 
-/// `bench e2e`.
+/// Arguments of `bench e2e`.
 #[derive(Debug, Args)]
 pub(crate) struct E2eBench {
     #[command(flatten)]
@@ -148,7 +148,8 @@ pub(crate) struct E2eBench {
     pub(crate) writing: Writing,
     #[command(flatten)]
     pub(crate) span: Span,
-    /// Records per second; 0 means as fast as possible, and then records mostly wait in the producer
+    /// Records per second; 0 means as fast as possible, in which case latency is mostly queueing time in the
+    /// producer
     #[arg(long, value_name = "N", default_value_t = 1_000)]
     pub(crate) rate: u32,
 }

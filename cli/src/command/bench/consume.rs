@@ -1,4 +1,4 @@
-//! `bench consume`: how fast a log is read from its begin to its end.
+//! `bench consume`: measures the throughput of reading a topic from beginning to end.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,11 +16,11 @@ use super::topic::Stage;
 use crate::context::Context;
 use crate::exit::Failure;
 
-/// Longest time to write what is read then.
+/// Maximum time for writing the records that the benchmark then reads.
 const PRELOAD_WITHIN: Duration = Duration::from_secs(600);
-/// Longest wait of one poll.
+/// Maximum time that one poll waits for records.
 const POLL: Duration = Duration::from_millis(200);
-/// Records of one poll.
+/// Maximum number of records per poll.
 const POLL_RECORDS: u32 = 10_000;
 
 pub(super) async fn measure(
@@ -66,7 +66,8 @@ async fn preload(
     Ok(())
 }
 
-/// Reads everything that is there, or for as long as it may take. Returns the seconds to the last record, too.
+/// Reads up to the current end offsets, for at most `max_duration`. Returns the totals and the elapsed time
+/// in seconds.
 async fn read(
     client: &Client,
     mut consumer: Consumer,
@@ -79,7 +80,8 @@ async fn read(
         .collect();
     let ends = consumer.end_offsets(&all).await?;
     let begins = consumer.beginning_offsets(&all).await?;
-    // What a partition holds, by its offsets: gaps of a compacted log would not be waited for, there are none.
+    // End offsets of the partitions that still have unread records. Offset gaps, as in a compacted log, are
+    // assumed not to occur.
     let mut left: BTreeMap<u32, u64> = ends
         .iter()
         .filter(|(partition, end)| **end > begins.get(partition).copied().unwrap_or(0))

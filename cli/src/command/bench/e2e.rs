@@ -1,4 +1,5 @@
-//! `bench e2e`: a producer and a consumer in one process, on one clock.
+//! `bench e2e`: measures end-to-end latency. The producer and the consumer run in one process, so they share
+//! a clock.
 
 use std::time::Duration;
 
@@ -16,9 +17,9 @@ use super::topic::Stage;
 use crate::context::Context;
 use crate::exit::Failure;
 
-/// Time for the last records to arrive.
+/// Maximum time to wait for the last records to arrive.
 const ARRIVE_WITHIN: Duration = Duration::from_secs(30);
-/// Longest wait of one poll.
+/// Maximum time that one poll waits for records.
 const POLL: Duration = Duration::from_millis(100);
 
 pub(super) async fn measure(
@@ -60,12 +61,13 @@ pub(super) async fn measure(
     })
 }
 
-/// A consumer at the end of every partition.
+/// Creates a consumer positioned at the end of every partition.
 async fn tail(client: &Client, stage: &Stage) -> Result<Consumer, Failure> {
     let mut consumer = client.consumer(ConsumerConfig::default())?;
     consumer.assign_topic(&stage.name).await?;
     consumer.seek_all(Position::Latest);
-    // The place is known once a broker was asked; what is sent before would be missed.
+    // Positions are resolved lazily by a broker. Wait for them, or records sent in the meantime would be
+    // missed.
     let begun = Instant::now();
     while consumer.positions().values().any(Option::is_none) {
         if begun.elapsed() >= ARRIVE_WITHIN {
@@ -78,7 +80,7 @@ async fn tail(client: &Client, stage: &Stage) -> Result<Consumer, Failure> {
     Ok(consumer)
 }
 
-/// Reads until every acknowledged record of the window has arrived.
+/// Reads until every acknowledged record of the measurement window has arrived.
 async fn read(
     mut consumer: Consumer,
     stamp: Stamp,

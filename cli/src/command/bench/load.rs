@@ -1,4 +1,4 @@
-//! What is sent, when, and what became of it.
+//! The benchmark workload: generates records, sends them at the target rate and collects the results.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,34 +14,35 @@ use super::measure::{Meter, Tally, Window};
 use crate::context::millis;
 use crate::exit::Failure;
 
-/// Receipts that one lane waits for at once; beyond them sending waits. Above what the SDK's buffer holds of small records.
+/// Maximum number of pending acknowledgements per channel; sending blocks at the limit. This is more than the
+/// number of small records that fit in the SDK's buffer.
 const LANE_DEPTH: usize = 64 << 10;
-/// Lateness of the timer that says when a record is due, which is not the cluster's.
+/// Timer delay up to this limit is attributed to the local timer and excluded from the measured latency.
 const TIMER_SLACK: Duration = Duration::from_millis(2);
-/// Keys of records that have keys.
+/// Number of distinct keys in a keyed workload.
 const KEYS: usize = 64;
-/// Sizes of the realistic scenario: mostly small, some large.
+/// Record sizes of the realistic scenario: mostly small, some large.
 const MIXED_SIZES: [usize; 8] = [120, 250, 250, 400, 700, 1_024, 2_048, 16_384];
-/// Bytes at the begin of a value that the reader of an end-to-end run gives meaning to.
+/// Length of the `LatencyStamp` at the start of each value in an end-to-end run.
 const STAMP_BYTES: usize = 16;
 
-/// What one producer sends.
+/// The workload of one producer.
 #[derive(Debug, Clone)]
 pub(super) struct Load {
     topic: Arc<str>,
-    /// Partitions are filled batch by batch in turn; `None`: chosen by key.
+    /// Number of partitions, which are filled round-robin, one batch at a time. `None` partitions by key.
     partitions: Option<u32>,
     sizes: Vec<usize>,
-    /// Bytes for one partition before the next one's turn.
+    /// Bytes to send to one partition before moving to the next.
     batch_bytes: usize,
-    /// Time between two records; `None`: as fast as it goes.
+    /// Interval between two records. `None` sends as fast as possible.
     pace: Option<Duration>,
-    /// Random bytes that values are cut from: compression finds nothing in them.
+    /// Incompressible random bytes from which values are sliced.
     noise: Bytes,
     stamp: Option<Stamp>,
 }
 
-/// What an end-to-end run writes at the begin of each value: when the record was due, and of which run it is.
+/// Encodes the scheduled send time and a run ID at the start of each value in an end-to-end run.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Stamp {
     begun: Instant,
@@ -49,12 +50,13 @@ pub(super) struct Stamp {
 }
 
 impl Stamp {
-    /// A stamp for a run that begins now.
+    /// Creates a stamp for a run that starts now.
     pub(super) fn now() -> Self {
         Self { begun: Instant::now(), nonce: u64::from(std::process::id()) }
     }
 
-    /// Nanoseconds since the run began, then the nonce; both little-endian.
+    /// Encodes the nanoseconds from the start of the run to `due`, followed by the nonce. Both are
+    /// little-endian.
     fn at(self, due: Instant) -> [u8; STAMP_BYTES] {
         let nanos = u64::try_from((due - self.begun).as_nanos()).unwrap_or(u64::MAX);
         let mut stamp = [0; STAMP_BYTES];
@@ -63,7 +65,7 @@ impl Stamp {
         stamp
     }
 
-    /// When a record was due; `None` if it is not of this run.
+    /// Decodes the scheduled send time from a value. Returns `None` if the record belongs to another run.
     pub(super) fn due(self, value: &[u8]) -> Option<Instant> {
         let (nanos, rest) = value.split_first_chunk::<8>()?;
         let (nonce, _) = rest.split_first_chunk::<8>()?;
@@ -73,7 +75,7 @@ impl Stamp {
 }
 
 impl Load {
-    /// The load of one of `writing.producers` producers.
+    /// Creates the workload for one of the `args.producers` producers, which share `rate` equally.
     pub(super) fn new(topic: &str, partitions: u32, writing: &Writing, rate: u32) -> Result<Self, Failure> {
         let size = usize::try_from(writing.record_size).unwrap_or(usize::MAX);
         if size > wire::limits::MESSAGE_BYTES_MAX {
@@ -95,7 +97,7 @@ impl Load {
         })
     }
 
-    /// A load with a name.
+    /// Applies a predefined scenario.
     pub(super) fn scenario(mut self, scenario: Scenario, producers: u32) -> Self {
         let every = |rate: f64| Some(Duration::from_secs_f64(f64::from(producers) / rate));
         match scenario {
@@ -113,17 +115,18 @@ impl Load {
         self
     }
 
-    /// Values begin with `stamp`.
+    /// Prefixes every value with `stamp`.
     pub(super) fn stamped(self, stamp: Stamp) -> Self {
         Self { stamp: Some(stamp), ..self }
     }
 
-    /// Sends at a pace or not.
+    /// Returns true if records are sent at a fixed rate.
     pub(super) fn is_paced(&self) -> bool {
         self.pace.is_some()
     }
 
-    /// Ways on which receipts come in the order in which records were sent.
+    /// Returns the number of channels, one per partition or key. Within a channel, acknowledgements arrive in
+    /// send order.
     fn lanes(&self) -> usize {
         self.partitions.map_or(KEYS, |partitions| partitions as usize)
     }
@@ -148,7 +151,7 @@ impl Load {
     }
 }
 
-/// Bytes that do not compress, the same in every run (xorshift64).
+/// Generates incompressible bytes that are the same in every run (xorshift64).
 fn noise(len: usize) -> Bytes {
     let mut state = 0x9E37_79B9_7F4A_7C15_u64;
     let mut bytes = BytesMut::with_capacity(len + 8);
@@ -161,7 +164,7 @@ fn noise(len: usize) -> Bytes {
     bytes.freeze()
 }
 
-/// The SDK's settings for `writing`.
+/// Builds the SDK producer configuration from the command-line arguments.
 pub(super) fn producer_config(writing: &Writing) -> ProducerConfig {
     let bytes = |size: u64| u32::try_from(size).unwrap_or(u32::MAX);
     let defaults = ProducerConfig::default();
@@ -171,7 +174,7 @@ pub(super) fn producer_config(writing: &Writing) -> ProducerConfig {
         linger_ms: millis(writing.linger),
         max_in_flight: writing.in_flight,
         compression: writing.compression,
-        // The SDK insists on room for a batch in a request.
+        // The SDK requires that a full batch fits in one request.
         max_request_bytes: defaults.max_request_bytes.max(bytes(writing.batch_size)),
         ..defaults
     }
@@ -188,13 +191,13 @@ fn acks(writing: &Writing) -> Acks {
 /// When to stop sending.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Until {
-    /// The window closes.
+    /// Stop at the end of the measurement window.
     WindowEnds,
-    /// This many bytes were sent.
+    /// Stop after this many bytes have been sent.
     Bytes(u64),
 }
 
-/// How a load is run.
+/// Parameters for one run of a workload.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Course<'a> {
     pub(super) window: Window,
@@ -202,19 +205,19 @@ pub(super) struct Course<'a> {
     pub(super) meter: &'a Meter,
 }
 
-/// One record on its way: when it was due, its size, its receipt to come.
+/// A record in flight: its scheduled send time, its size and its pending acknowledgement.
 type Sent = (Instant, usize, Delivery);
 
-/// Sends `load` and waits for every receipt.
+/// Sends `load` and waits for all acknowledgements.
 ///
 /// # Errors
-/// A record that the SDK did not take.
+/// Fails if the SDK rejects a record.
 pub(super) async fn send(producer: &Producer, load: &Load, course: Course<'_>) -> Result<Tally, Failure> {
     let (inlets, outlets): (Vec<_>, Vec<_>) = (0..load.lanes()).map(|_| mpsc::channel(LANE_DEPTH)).unzip();
     let receipts = join_all(outlets.into_iter().map(|outlet| receive(outlet, course)));
     let sending = async {
         let sent = send_all(producer, load, course, inlets).await;
-        // What it says of records that failed, their receipts say as well, and those are counted.
+        // Ignore the flush result: failed records are counted from their individual delivery results.
         let _told = producer.flush().await;
         sent
     };
@@ -246,7 +249,7 @@ async fn send_all(
         let record = load.record(lane, number, due);
         let bytes = record.value.as_ref().map_or(0, Bytes::len);
         let delivery = producer.send(record).await.map_err(|error| Failure::Api(error.into_api()))?;
-        // Only a lane that panicked is closed, and then there is nobody to tell.
+        // The channel is closed only if its receiver panicked, in which case there is nothing to report to.
         let _ = inlets[lane].send((due, bytes, delivery)).await;
         number += 1;
         total += bytes as u64;
@@ -258,15 +261,15 @@ async fn send_all(
     }
 }
 
-/// Waits until a record is due; says from when on its time counts. What the timer adds is not the cluster's; what the
-/// sender is late beyond that is, because the cluster held it up.
+/// Sleeps until `due` and returns the instant from which the record's latency is measured. Timer jitter is
+/// excluded. A longer delay is included, because it means that the cluster held up the sender.
 async fn wait_until(due: Instant) -> Instant {
     tokio::time::sleep_until(due).await;
     let now = Instant::now();
     if now - due <= TIMER_SLACK { now } else { due }
 }
 
-/// Takes in the receipts of one lane.
+/// Collects the acknowledgements of one channel.
 async fn receive(mut lane: mpsc::Receiver<Sent>, course: Course<'_>) -> Tally {
     let Course { window, meter, .. } = course;
     let mut tally = Tally::default();

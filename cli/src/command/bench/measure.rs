@@ -1,4 +1,4 @@
-//! Counting and timing.
+//! Counters, latency histograms and the progress display for benchmarks.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -10,14 +10,14 @@ use tokio::time::Instant;
 use crate::context::Context;
 use crate::convert::{count_text, size_text};
 
-/// Longest time that is told apart from longer ones. Unit: µs.
+/// Largest latency that the histogram records, in microseconds. Larger values are clamped.
 const TIME_MAX_US: u64 = 600_000_000;
-/// Digits of a time that are kept.
+/// Number of significant digits that the histogram keeps.
 const DIGITS: u8 = 3;
-/// Between two updates of the progress line.
+/// Interval between updates of the progress line.
 const PROGRESS_EVERY: Duration = Duration::from_millis(250);
 
-/// When it is measured.
+/// The half-open time interval during which a benchmark is measured.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Window {
     pub(super) from: Instant,
@@ -25,7 +25,7 @@ pub(super) struct Window {
 }
 
 impl Window {
-    /// A window that opens after `warmup`.
+    /// Creates a window that starts after `warmup`.
     pub(super) fn after(warmup: Duration, length: Duration) -> Self {
         let from = Instant::now() + warmup;
         Self { from, to: from + length }
@@ -40,14 +40,14 @@ impl Window {
     }
 }
 
-/// Times in µs.
+/// A histogram of latencies in microseconds.
 #[derive(Debug)]
 pub(super) struct Times(Histogram<u64>);
 
 impl Default for Times {
     fn default() -> Self {
         let bounded = Histogram::new_with_bounds(1, TIME_MAX_US, DIGITS);
-        // Only bounds that contradict each other are refused.
+        // This fails only for inconsistent bounds, and the bounds are constants.
         Self(bounded.unwrap_or_else(|_| unreachable!("1 < {TIME_MAX_US}, {DIGITS} ≤ 5")))
     }
 }
@@ -58,7 +58,7 @@ impl Times {
     }
 
     pub(super) fn merge(&mut self, other: &Self) {
-        // Both have the same bounds, which is all that can be wrong.
+        // Adding fails only if the bounds differ, and all histograms use the same bounds.
         let _ = self.0.add(&other.0);
     }
 
@@ -66,7 +66,7 @@ impl Times {
         self.0.len()
     }
 
-    /// A quantile in ms; 0 if nothing was timed.
+    /// Returns a latency quantile in milliseconds, or 0 if there are no samples.
     pub(super) fn quantile_ms(&self, quantile: f64) -> f64 {
         self.0.value_at_quantile(quantile) as f64 / 1e3
     }
@@ -80,26 +80,26 @@ impl Times {
     }
 }
 
-/// What became of records.
+/// Record counts and latencies of a benchmark run.
 #[derive(Debug, Default)]
 pub(super) struct Tally {
-    /// Done within the window.
+    /// Number of records completed within the measurement window.
     pub(super) records: u64,
     pub(super) bytes: u64,
-    /// Certainly not written, whenever.
+    /// Number of records that were definitely not written, inside or outside the window.
     pub(super) failed: u64,
-    /// Of unknown outcome, whenever.
+    /// Number of records with an unknown outcome, inside or outside the window.
     pub(super) unknown: u64,
-    /// Times of records that began within the window.
+    /// Latencies of the records that were sent within the window.
     pub(super) times: Times,
 }
 
-/// What reached a consumer.
+/// Statistics of the records that reached the consumer.
 #[derive(Debug, Default)]
 pub(super) struct Arrivals {
-    /// Bytes of values that arrived within the window, whenever they were sent.
+    /// Value bytes that arrived within the window, regardless of when they were sent.
     pub(super) bytes: u64,
-    /// Times of records that were sent within the window.
+    /// End-to-end latencies of the records that were sent within the window.
     pub(super) times: Times,
 }
 
@@ -114,7 +114,7 @@ impl Tally {
     }
 }
 
-/// What people see while they wait.
+/// Shows the current throughput while a benchmark runs.
 #[derive(Debug)]
 pub(super) struct Meter {
     bar: ProgressBar,
@@ -123,12 +123,12 @@ pub(super) struct Meter {
 }
 
 impl Meter {
-    /// A meter that shows itself on a terminal unless `hidden`.
+    /// Creates a meter that is drawn on the terminal unless `hidden` is set.
     pub(super) fn new(context: &Context, hidden: bool) -> Self {
         let bar = if hidden || !context.out.is_for_people() {
             ProgressBar::hidden()
         } else {
-            // Draws on standard error, and on terminals only.
+            // The spinner draws to standard error, and only if that is a terminal.
             let style = ProgressStyle::with_template("{spinner} {elapsed} {msg}");
             style.map_or_else(|_| ProgressBar::new_spinner(), |s| ProgressBar::new_spinner().with_style(s))
         };
@@ -144,7 +144,7 @@ impl Meter {
         self.bytes.load(Ordering::Relaxed)
     }
 
-    /// Shows the present rate while `work` goes on.
+    /// Runs `work` and shows the current throughput until it completes.
     pub(super) async fn over<T>(&self, what: &str, work: impl Future<Output = T>) -> T {
         let done = tokio::select! {
             biased;
@@ -174,7 +174,7 @@ impl Meter {
     }
 }
 
-/// A figure for people without its fraction.
+/// Truncates a non-negative rate to an integer for display.
 #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "a rate always fits in a u64")]
 pub(super) fn whole(figure: f64) -> u64 {
     figure.max(0.0) as u64

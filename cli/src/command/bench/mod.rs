@@ -1,8 +1,9 @@
-//! `bench`: what a cluster does a second, and how long it takes, as its own clients see it.
+//! The `bench` command: measures the throughput and latency of a cluster from the client's point of view.
 //!
-//! Everything runs through the SDK that applications use. A record's time ends when its receipt or the record itself is in
-//! the hands of the application. Warm-up is not counted; what was sent but not answered within the measured time is waited
-//! for, and counted for times and failures only.
+//! All traffic goes through the same SDK that applications use. A record's latency is measured until the
+//! application receives its acknowledgement or the record itself. The warm-up period is excluded. Records
+//! that are still in flight at the end of the measurement window are awaited, and count toward latency and
+//! failures but not toward throughput.
 
 pub(crate) mod args;
 mod consume;

@@ -1,25 +1,25 @@
-//! What the benchmark and the brokers on this machine cost, from `/proc` (proc(5)).
+//! Reads the CPU and memory usage of the benchmark and of local brokers from `/proc` (see proc(5)).
 
 use std::collections::BTreeMap;
 use std::path::Path;
 
-/// Clock ticks a second in `/proc/<pid>/stat`, fixed on Linux.
+/// Clock ticks per second in `/proc/<pid>/stat`. The value is fixed on Linux.
 const TICKS_PER_SECOND: f64 = 100.0;
-/// The brokers' program and its command.
+/// The binary name and subcommand that identify a broker process.
 const BROKER: [&str; 2] = ["altair", "serve"];
 
-/// What was spent during a measurement; zero where there is no `/proc`.
+/// Resource usage during a measurement. All values are zero on systems without `/proc`.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Cost {
-    /// Brokers found on this machine.
+    /// Number of broker processes found on this machine.
     pub(super) brokers: u64,
     pub(super) client_cpu_seconds: f64,
     pub(super) broker_cpu_seconds: f64,
-    /// At its end.
+    /// Total resident memory of the brokers at the end of the measurement.
     pub(super) broker_rss_bytes: u64,
 }
 
-/// Processor time of this process and of each broker up to a moment.
+/// A snapshot of the cumulative CPU time of this process and of each local broker, in seconds.
 #[derive(Debug)]
 pub(super) struct Spent {
     client: f64,
@@ -35,7 +35,7 @@ impl Spent {
         Self { client: cpu_seconds("self"), brokers }
     }
 
-    /// What was spent since then. Of a broker that ended meanwhile nothing is known.
+    /// Returns the usage since this snapshot was taken. Brokers that have exited since then are not counted.
     pub(super) fn cost(&self) -> Cost {
         let now = Self::now();
         let since = |(pid, spent): (&String, &f64)| spent - self.brokers.get(pid).unwrap_or(&0.0);
@@ -52,7 +52,7 @@ fn read(pid: &str, file: &str) -> String {
     std::fs::read_to_string(Path::new("/proc").join(pid).join(file)).unwrap_or_default()
 }
 
-/// `altair serve …`, wherever the program lies.
+/// Returns true if the process is `altair serve …`, regardless of the path of the binary.
 fn is_broker(pid: &str) -> bool {
     let line = read(pid, "cmdline");
     let mut words = line.split('\0');
@@ -60,7 +60,8 @@ fn is_broker(pid: &str) -> bool {
     program == Some(BROKER[0]) && words.next() == Some(BROKER[1])
 }
 
-/// User and system time: fields 14 and 15, counted behind the name, which may hold anything.
+/// Returns user plus system CPU time (fields 14 and 15). Fields are counted from the end of the process name,
+/// which can contain any character.
 fn cpu_seconds(pid: &str) -> f64 {
     let stat = read(pid, "stat");
     let fields = stat.rsplit_once(')').map_or("", |(_, rest)| rest).split_whitespace();

@@ -1,4 +1,4 @@
-//! `bench produce`.
+//! `bench produce`: measures write throughput and acknowledgement latency.
 
 use client::Producer;
 use futures::future::try_join_all;
@@ -46,7 +46,7 @@ fn producers(context: &Context, args: &ProduceBench) -> Result<Vec<Producer>, Fa
     (0..args.writing.producers).map(|_| Ok(context.patient_client()?.producer(config.clone())?)).collect()
 }
 
-/// What is spent while the window is open.
+/// Measures resource usage over the measurement window.
 pub(super) async fn cost_of(window: Window) -> Cost {
     tokio::time::sleep_until(window.from).await;
     let before = Spent::now();

@@ -1,4 +1,4 @@
-//! What a benchmark prints.
+//! The result of a benchmark, and its table and JSON output.
 
 use serde_json::{Value, json};
 
@@ -73,19 +73,20 @@ pub(super) const RESULT: Kind = Kind {
 pub(super) struct Result {
     pub(super) bench: &'static str,
     pub(super) stage: Stage,
-    /// How the records were written, if that was done here.
+    /// The producer settings, if the benchmark wrote the records itself.
     pub(super) settings: Option<Writing>,
     pub(super) seconds: f64,
     pub(super) tally: Tally,
-    /// What arrived at a consumer.
+    /// Statistics of the consumer, for an end-to-end run.
     pub(super) arrived: Option<Arrivals>,
-    /// True if times count from when a record was due.
+    /// True if latency is measured from each record's scheduled send time, which corrects for coordinated
+    /// omission.
     pub(super) corrected: bool,
     pub(super) cost: Cost,
 }
 
 impl Result {
-    /// Prints it; an error if records were lost on the way.
+    /// Prints the result. Returns an error if any record failed or had an unknown outcome.
     pub(super) fn show(self, context: &Context, next: &str) -> std::result::Result<(), Failure> {
         let lost = self.tally.failed + self.tally.unknown;
         context.out.show(View::one(&RESULT, self.row()).note(next))?;
@@ -96,14 +97,15 @@ impl Result {
         count as f64 / self.seconds.max(f64::EPSILON)
     }
 
-    /// CPU seconds for 10^9 bytes; `None` if nothing was moved.
+    /// Returns CPU seconds per 10^9 bytes, or `None` if no bytes were transferred.
     fn cpu_per_gb(&self) -> Option<f64> {
         let spent = self.cost.client_cpu_seconds + self.cost.broker_cpu_seconds;
         (self.tally.bytes > 0).then(|| spent / (self.tally.bytes as f64 / 1e9))
     }
 
     fn row(&self) -> Row {
-        // The table has room for one time: the one that the benchmark is about.
+        // The table shows only one latency: end-to-end if it was measured, and acknowledgement latency
+        // otherwise.
         let times = self.arrived.as_ref().map_or(&self.tally.times, |arrived| &arrived.times);
         let cell = |ms: f64| if times.count() == 0 { "-".to_owned() } else { format!("{ms:.2}") };
         Row {

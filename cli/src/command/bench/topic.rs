@@ -1,4 +1,4 @@
-//! The topic that a benchmark writes to: the user's, or one of its own that goes with it.
+//! Sets up the benchmark topic: either an existing topic, or a temporary one that is deleted afterwards.
 
 use std::cell::Cell;
 use std::future::Future;
@@ -14,22 +14,24 @@ use crate::exit::{ERROR, Failure};
 use crate::interrupt::Interrupts;
 use crate::terminal;
 
-/// Time for a new topic with many partitions to get its leaders.
+/// Maximum time for all partitions of a new topic to elect a leader.
 const LED_WITHIN: Duration = Duration::from_secs(60);
 
-/// A topic to write to and read from.
+/// The topic that a benchmark writes to and reads from.
 #[derive(Debug, Clone)]
 pub(super) struct Stage {
     pub(super) name: String,
     pub(super) partitions: u32,
-    /// It was made for this benchmark.
+    /// True if the topic was created for this benchmark.
     pub(super) own: bool,
 }
 
-/// Runs `bench` on the topic that `target` names. A topic of its own is deleted behind it, however it ends.
+/// Runs `bench` on the topic that `target` selects. A temporary topic is deleted afterwards, whatever the
+/// outcome, unless `--keep` is set.
 ///
 /// # Errors
-/// The topic cannot be made or is not there; whatever `bench` ends with; [`ERROR`] if it was interrupted.
+/// Fails if the topic does not exist or cannot be created, or if `bench` fails. Exits with [`ERROR`] if
+/// interrupted.
 pub(super) async fn on_a_topic<T, F: Future<Output = Result<T, Failure>>>(
     context: &Context,
     target: &Target,
@@ -56,7 +58,8 @@ pub(super) async fn on_a_topic<T, F: Future<Output = Result<T, Failure>>>(
     outcome
 }
 
-/// Finds the topic, or makes one and notes its name in `own` as soon as it may be there.
+/// Looks up the existing topic or creates a temporary one. The name is stored in `created_topic` as soon as
+/// the topic may exist, so that an interrupted run can delete it.
 async fn prepare(
     context: &Context,
     client: &Client,
@@ -68,7 +71,8 @@ async fn prepare(
         return Ok(Stage { name: name.clone(), partitions: client.partitions(name).await?, own: false });
     }
     let request = pb::CreateTopicRequest {
-        // Processes in containers have the same numbers.
+        // The timestamp makes the name unique, because processes in different containers can have the same
+        // PID.
         name: format!("bench-{}-{}", std::process::id(), Clock::system().now_ms()),
         partitions: target.partitions,
         replication_factor: target.rf.unwrap_or(0),
@@ -93,7 +97,7 @@ async fn remove(context: &Context, client: &Client, name: &str) {
     let request = pb::DeleteTopicRequest { name: name.to_owned(), dry_run: false };
     match client.admin().delete_topic(context.call("Admin/DeleteTopic", request)).await {
         Ok(_) => {}
-        // It was interrupted before it came to be.
+        // The benchmark was interrupted before the topic was created.
         Err(error) if error.code() == ErrorCode::UnknownTopic => {}
         Err(error) => terminal::note(&format!("warning: failed to delete topic {name}: {error}")),
     }

@@ -1,4 +1,4 @@
-//! Asks how the cluster is.
+//! Fetches the cluster status.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use wire::pb;
 use crate::context::Context;
 use crate::exit::Failure;
 
-/// Between two looks of whoever waits for it to be well.
+/// Interval between status requests while waiting for the cluster to become healthy.
 pub(super) const HEALTH_PAUSE: Duration = Duration::from_millis(200);
 
 pub(crate) async fn ask(context: &Context) -> Result<pb::ClusterStatusResponse, Failure> {

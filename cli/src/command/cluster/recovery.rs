@@ -1,4 +1,4 @@
-//! `cluster recover`: the cluster goes on after most of the brokers that vote were lost for good.
+//! `cluster recover`: restores the metadata quorum after a majority of the voters has been permanently lost.
 
 use tokio::time::Instant;
 use wire::pb;
@@ -70,7 +70,7 @@ async fn recover(context: &Context, accepts_loss: bool, gone: Vec<u32>, yes: boo
     show_recovery(context, &recovery, false)
 }
 
-/// Waits until some broker leads the metadata group again: the survivor starts anew for that.
+/// Waits until the metadata group has a leader again. The survivor has to restart first.
 async fn wait_for_controller(context: &Context) {
     let deadline = Instant::now() + context.timeout();
     while Instant::now() < deadline {

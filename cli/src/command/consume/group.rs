@@ -1,4 +1,4 @@
-//! `consume --group`: as a member of a consumer group. What was printed counts as done.
+//! `consume --group`: reads as a member of a consumer group and commits the offsets of the printed records.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -24,12 +24,12 @@ use crate::exit::{ERROR, Failure};
 use crate::interrupt::Interrupts;
 use crate::terminal;
 
-/// Time for a group to share out what a dead member had, once its session is over.
+/// Time allowed for the group to reassign a dead member's partitions after its session expires.
 const SHARED_WITHIN: Duration = Duration::from_secs(5);
 
 pub(super) async fn run(context: &Context, args: &Consume, group: &str) -> Result<(), Failure> {
     let client = context.patient_client()?;
-    // What is no name at all is refused below.
+    // An invalid topic name is rejected below, when subscribing.
     let is_name = topic_name::validate(&args.topic).is_ok();
     if is_name
         && client.partitions(&args.topic).await.is_err_and(|error| error.code() == ErrorCode::UnknownTopic)
@@ -46,7 +46,7 @@ pub(super) async fn run(context: &Context, args: &Consume, group: &str) -> Resul
         ..ConsumerConfig::default()
     };
     let mut member = client.group_consumer(GroupConfig { consumer, ..GroupConfig::new(group) })?;
-    // From here on the group may know this member, and must hear that it goes.
+    // From here on the member may have joined the group, so it must leave cleanly on an interrupt.
     let mut interrupts = Interrupts::listen()?;
     member.subscribe([&args.topic])?;
     member.on_notice(|notice| terminal::note(&notice.to_string()));
@@ -64,7 +64,7 @@ pub(super) async fn run(context: &Context, args: &Consume, group: &str) -> Resul
     interrupts.over(&stop, "", work).await.unwrap_or(Err(Failure::Told(ERROR)))
 }
 
-/// Gives the member's place back. Records that were not printed are not done: then nothing is committed any more.
+/// Leaves the group. Offsets are committed only if all records were written to standard output.
 async fn leave(
     context: &Context,
     member: GroupConsumer,
@@ -83,7 +83,7 @@ async fn leave(
     Ok(left?)
 }
 
-/// Where a partition begins that has no committed offset.
+/// Maps `--from` to the offset reset policy for partitions without a committed offset.
 fn reset(from: Option<Range>, group: &str) -> Result<OffsetReset, Failure> {
     match from {
         None => Ok(OffsetReset::Earliest),
@@ -101,15 +101,15 @@ fn reset(from: Option<Range>, group: &str) -> Result<OffsetReset, Failure> {
     }
 }
 
-/// Reads until everything that was there is read, and knows when waiting is no use any more.
+/// Reads the assigned partitions up to their end offsets, and times out if no progress is made.
 struct Reader<'a> {
     context: &'a Context,
     client: Client,
     group: &'a str,
     ends: Ends,
-    /// The last time when it came further, or when there was something new to read.
+    /// The last time that a position advanced or a new partition was assigned.
     last_progress: Instant,
-    /// The sum of its positions then.
+    /// The sum of the member's positions at the last check, used to detect progress.
     reached: u64,
     patience: Duration,
 }
@@ -135,7 +135,7 @@ impl<'a> Reader<'a> {
                 continue;
             }
             let is_new = self.ends.learn((&self.client, self.context.timeout()), member).await?;
-            // With a filter it may go on for long without a record.
+            // With a filter, positions can advance for a long time without returning a record.
             let of = member.assignment().into_iter();
             let reached = of.filter_map(|at| member.position(&at.topic, at.partition.0)).sum();
             if is_new || !records.is_empty() || reached != std::mem::replace(&mut self.reached, reached) {
@@ -153,7 +153,8 @@ impl<'a> Reader<'a> {
         Ok(())
     }
 
-    /// True if partitions may still come from a member that died: the group keeps them for it until its session is over.
+    /// Returns true if this member has no partitions but may still receive those of a dead member, which stay
+    /// assigned until that member's session expires. Extends the idle timeout to cover that wait.
     async fn may_inherit(&mut self, member: &GroupConsumer) -> bool {
         if !member.assignment().is_empty() {
             return false;
@@ -172,29 +173,30 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// One by one if they are counted: what is beyond the count is left to the group.
+/// Polls for records. With `-n`, takes one record at a time so that records beyond the count stay
+/// uncommitted.
 async fn records(args: &Consume, member: &mut GroupConsumer) -> Result<Vec<ConsumedRecord>, ClientError> {
     let records = match args.count {
         None => member.poll(POLL).await,
         Some(_) => member.next(POLL).await.map(|record| record.into_iter().collect()),
     };
     match records {
-        // That was said at the beginning.
+        // The missing topic was already reported at startup.
         Err(error) if args.follow && error.code() == ErrorCode::UnknownTopic => Ok(Vec::new()),
         records => records,
     }
 }
 
-/// Where partitions ended when they were assigned.
+/// The end offset of each partition at the time it was assigned.
 #[derive(Default)]
 struct Ends {
     known: BTreeMap<TopicPartition, u64>,
-    /// Nobody leads them, so that there is nothing to wait for.
+    /// Partitions without a leader, which are not waited for.
     missing: Missing,
 }
 
 impl Ends {
-    /// Asks for the ends of what is new; true if there is any.
+    /// Fetches the end offsets of newly assigned partitions. Returns true if there were any.
     async fn learn(&mut self, asking: (&Client, Duration), member: &GroupConsumer) -> Result<bool, Failure> {
         let is_new = |at: &TopicPartition| !self.known.contains_key(at) && !self.missing.contains_key(at);
         let new: Vec<TopicPartition> = member.assignment().into_iter().filter(is_new).collect();
@@ -210,7 +212,7 @@ impl Ends {
         Ok(true)
     }
 
-    /// True if the member has partitions and has read each of them up to here.
+    /// Returns true if the member has an assignment and has read every assigned partition to its end offset.
     fn are_reached(&self, member: &GroupConsumer) -> bool {
         let mine = member.assignment();
         let is_read = |at: &TopicPartition| {

@@ -1,4 +1,4 @@
-//! Which part of which partition is read, as far as their leaders tell.
+//! Resolves `--from` and `--to` into an offset range for each partition by querying the partition leaders.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -17,16 +17,17 @@ use crate::convert::counted;
 use crate::exit::{Failure, UNAVAILABLE, exit_code};
 use crate::output::first_of;
 
-/// Longest wait of one poll.
+/// Maximum time that one poll waits for records.
 pub(super) const POLL: Duration = Duration::from_millis(500);
-/// Longest wait of one poll during a search. It is short because a poll does not return when it only passes markers.
+/// Poll timeout during a backward search. It is short because a poll does not return early if it only skips
+/// transaction markers.
 const SEARCH_POLL: Duration = Duration::from_millis(20);
-/// Partitions that a message names.
+/// Maximum number of partitions listed in a message.
 const NAMED_MAX: usize = 8;
-/// Partitions that are searched for their last records at the same time.
+/// Maximum number of partitions searched concurrently for their last records.
 const CONCURRENT_SEARCHES: usize = 16;
 
-/// The part of a partition that is read; `end` is not included.
+/// The offsets of a partition that remain to be read. `end` is exclusive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Span {
     pub(super) next: u64,
@@ -39,10 +40,10 @@ impl Span {
     }
 }
 
-/// Partitions that nobody can be asked for now, and why.
+/// The partitions that are currently unavailable, each with its error.
 pub(super) type Missing = BTreeMap<TopicPartition, ApiError>;
 
-/// What a command reads.
+/// The offset ranges that `consume` reads, and the partitions whose range could not be resolved.
 #[derive(Debug, Default)]
 pub(super) struct Plan {
     pub(super) spans: BTreeMap<u32, Span>,
@@ -50,10 +51,11 @@ pub(super) struct Plan {
 }
 
 impl Plan {
-    /// From where `--from` says up to where `--to` says, or to the present end. `asking`: whom, and for how long.
+    /// Resolves the range from `--from` to `--to`, or to the current end. `lookup` is the client and the
+    /// timeout for offset lookups.
     ///
     /// # Errors
-    /// The topic or a partition does not exist, or the places are none.
+    /// Fails if the topic or a partition does not exist, or if a position is invalid.
     pub(super) async fn of(asking: (&Client, Duration), args: &Consume) -> Result<Self, Failure> {
         let of = chosen(asking.0, args).await?;
         let range = args.from.unwrap_or(Range { from: None, to: None });
@@ -76,10 +78,10 @@ impl Plan {
     }
 }
 
-/// The partitions that were asked for, all if none was.
+/// Returns the partitions selected with `--partition`, or all partitions if none were selected.
 ///
 /// # Errors
-/// One of them, or the topic, does not exist.
+/// Fails if the topic or a selected partition does not exist.
 pub(super) async fn chosen(client: &Client, args: &Consume) -> Result<Vec<TopicPartition>, Failure> {
     let count = client.partitions(&args.topic).await?;
     let chosen: Vec<u32> =
@@ -95,10 +97,11 @@ pub(super) async fn chosen(client: &Client, args: &Consume) -> Result<Vec<TopicP
     Ok(chosen.into_iter().map(at).collect())
 }
 
-/// How a command ends that read everything but these.
+/// Returns an error that lists the partitions that could not be read, or `Ok` if there are none.
 pub(super) fn unread(missing: &Missing) -> Result<(), Failure> {
     let Some((first, error)) = missing.first_key_value() else { return Ok(()) };
-    // Whatever a leader that is away looks like, another try may find it.
+    // An unreachable leader can cause many different errors. Always report one that marks the failure as
+    // worth retrying.
     let is_named = exit_code(error.code) == UNAVAILABLE;
     let code = if is_named { error.code } else { ErrorCode::Unavailable };
     let message =
@@ -115,13 +118,13 @@ pub(super) fn named(missing: &Missing) -> String {
     first_of(&names, NAMED_MAX, ", ")
 }
 
-/// An offset of each partition, or why there is none now.
+/// The offset of each partition, or the error that prevented its lookup.
 pub(super) type Offsets = BTreeMap<TopicPartition, Result<u64, ApiError>>;
 
-/// Where a position is in each partition.
+/// Resolves `position` to an offset in each partition.
 ///
 /// # Errors
-/// What asking again would not change.
+/// Fails on a non-retriable error. Retriable errors are returned per partition.
 pub(super) async fn offsets(
     asking: (&Client, Duration),
     of: &[TopicPartition],
@@ -138,7 +141,7 @@ pub(super) async fn offsets(
     found.into_iter().map(one).collect()
 }
 
-/// Where partitions begin and end now.
+/// The current start and end offsets of the selected partitions.
 struct Bounds<'a> {
     asking: (&'a Client, Duration),
     begin: Offsets,
@@ -152,7 +155,7 @@ impl<'a> Bounds<'a> {
         Ok(Self { asking, begin, end })
     }
 
-    /// A place as an offset of each partition.
+    /// Resolves a command-line position to an offset in each partition.
     async fn resolve(&self, place: Place) -> Result<Offsets, Failure> {
         let at_time = match place {
             Place::Earliest => return Ok(self.begin.clone()),
@@ -168,7 +171,7 @@ impl<'a> Bounds<'a> {
         offsets(self.asking, &of, Position::Timestamp(at_time)).await
     }
 
-    /// Where the last `count` records of each partition begin.
+    /// Finds the offset at which the last `count` records of each partition start.
     async fn before_end(&self, count: u64) -> Result<Offsets, Failure> {
         let ends = self.map(|_, end| Ok(end))?;
         let search = |(at, end): (TopicPartition, Result<u64, ApiError>)| async move {
@@ -195,8 +198,9 @@ impl<'a> Bounds<'a> {
     }
 }
 
-/// Where the last `count` records among the offsets `unread` begin. Transaction markers, aborted batches and compacted records leave
-/// gaps between offsets, so the partition is read backwards, in windows of doubling size, until enough records are found.
+/// Finds the offset at which the last `count` records in the range `unread` start. Transaction markers,
+/// aborted batches and compaction leave gaps between offsets, so the partition is read backwards, in windows
+/// of doubling size, until enough records are found.
 async fn find_last_records(
     (client, timeout): (&Client, Duration),
     at: &TopicPartition,
@@ -239,7 +243,8 @@ fn no_leader(at: &TopicPartition) -> ApiError {
     ApiError::new(ErrorCode::NoLeader, format!("{at} currently has no leader"))
 }
 
-/// One partition's offset must exist; of several, each is read as far as it goes.
+/// Clamps `offset` to the partition's range when several partitions are read. With a single partition, an
+/// out-of-range offset is an error.
 fn clamp(offset: u64, begin: u64, end: u64, of: usize) -> Result<u64, Failure> {
     if of > 1 || (begin..=end).contains(&offset) {
         return Ok(offset.clamp(begin, end.max(begin)));

@@ -1,7 +1,7 @@
-//! Records on standard output.
+//! Prints consumed records to standard output.
 //!
-//! A thread of its own writes them: where nobody takes them, as in a pager that waits, the program still hears that it shall
-//! end.
+//! Writes run on a separate thread, so the command still reacts to signals when standard output blocks, for
+//! example in a paused pager.
 
 use std::collections::BTreeMap;
 use std::io::{self, IsTerminal, Write};
@@ -21,26 +21,26 @@ use crate::terminal;
 use crate::visible;
 use crate::yaml::to_yaml;
 
-/// Time for the last records to be taken by whoever reads them, when the command was asked to end.
+/// Maximum time to wait for the final flush when the command ends.
 const LAST_WITHIN: Duration = Duration::from_secs(2);
 
 /// Writes records to standard output.
 pub(super) struct Printer {
     format: Format,
     delimiter: Vec<u8>,
-    /// Values are for people, not for programs.
+    /// True if standard output is a terminal, in which case control characters are escaped.
     on_terminal: bool,
     client: Client,
-    /// Number of partitions of each topic that was read, if the output contains it.
+    /// Partition count of each topic read. Filled only for output formats that include it.
     partitions: BTreeMap<Arc<str>, u32>,
-    /// Printed and not handed to the thread yet.
+    /// Formatted output that has not been passed to the writer thread yet.
     buffer: Vec<u8>,
     writing: Option<JoinHandle<io::Result<Vec<u8>>>>,
     pub(super) printed: u64,
 }
 
 impl Printer {
-    /// `client` is the one that reads: it knows the topics.
+    /// Creates a printer. `client` should be the consuming client, which already has the topic metadata.
     pub(super) fn new(context: &Context, args: &Consume, client: Client) -> Self {
         Self {
             format: context.chosen_format().unwrap_or(Format::Value),
@@ -54,7 +54,7 @@ impl Printer {
         }
     }
 
-    /// Looks up what the output says about the topics of these records.
+    /// Looks up the partition counts of these records' topics, if the output format includes them.
     pub(super) async fn learn(&mut self, records: &[ConsumedRecord]) {
         if !matches!(self.format, Format::Json | Format::Ndjson | Format::Yaml) {
             return;
@@ -72,7 +72,7 @@ impl Printer {
         record_json(record, self.partitions.get(&record.topic).copied())
     }
 
-    /// Prints a record; [`flush`](Self::flush) writes it.
+    /// Formats a record into the buffer. [`flush`](Self::flush) writes it out.
     pub(super) fn print(&mut self, record: &ConsumedRecord) {
         match self.format {
             Format::Value | Format::Help => {
@@ -111,13 +111,13 @@ impl Printer {
         self.put(&format!("{:>9} {:>12}  {time:<24}  {key:<20}  {value}\n", record.partition, record.offset));
     }
 
-    /// Waits until everything that was printed is written.
+    /// Waits until all buffered output has been written.
     ///
     /// # Errors
-    /// Nobody reads it any more, or the disk that it goes to has no room.
+    /// Fails if the pipe is closed or the destination disk is full.
     ///
     /// # Cancel safety
-    /// Safe: the writing goes on, and the next call waits for it.
+    /// Cancel safe: the write continues in the background, and the next call waits for it.
     pub(super) async fn flush(&mut self) -> io::Result<()> {
         loop {
             if let Some(writing) = &mut self.writing {
@@ -142,10 +142,11 @@ impl Printer {
         }
     }
 
-    /// Ends after the command was asked to end, or has nothing more to print; false if nobody took the last records.
+    /// Flushes the remaining output when the command ends. Returns false if the flush timed out because the
+    /// reader is blocked.
     ///
     /// # Errors
-    /// As [`flush`](Self::flush).
+    /// See [`flush`](Self::flush).
     pub(super) async fn finish(&mut self, context: &Context) -> io::Result<bool> {
         let Ok(written) = tokio::time::timeout(LAST_WITHIN, self.flush()).await else { return Ok(false) };
         written?;

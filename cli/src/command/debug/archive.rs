@@ -1,4 +1,4 @@
-//! An archive of a few texts: a tape archive (ustar), compressed with gzip. Every system unpacks it.
+//! Writes and reads the debug bundle format: a gzip-compressed tar (ustar) archive.
 
 use std::io::{self, Read as _, Write as _};
 use std::num::ParseIntError;
@@ -7,18 +7,18 @@ use flate2::Compression;
 use flate2::read::GzDecoder;
 use flate2::write::GzEncoder;
 
-/// Headers and contents fill whole blocks.
+/// The tar block size. Headers and file contents are padded to a multiple of it.
 const BLOCK: usize = 512;
 
-/// A file of the archive.
+/// A file in the archive.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct File {
-    /// Below the archive's folder, of at most 99 bytes with that.
+    /// Path relative to the archive's top-level directory. The full path must not exceed 99 bytes.
     pub(super) name: String,
     pub(super) content: Vec<u8>,
 }
 
-/// Packs files into a folder. `time`: seconds since 1970.
+/// Packs `files` into an archive under the top-level directory `directory`. `mtime` is Unix time in seconds.
 pub(super) fn pack(folder: &str, files: &[File], time: u64) -> io::Result<Vec<u8>> {
     let mut packed = GzEncoder::new(Vec::new(), Compression::default());
     for File { name, content } in files {
@@ -30,7 +30,8 @@ pub(super) fn pack(folder: &str, files: &[File], time: u64) -> io::Result<Vec<u8
     packed.finish()
 }
 
-/// The content of the first file with this name in such an archive, in whatever folder; `None` if the bytes are no archive.
+/// Extracts the first file called `name`, in any directory. Returns `None` if `packed` is not gzip data, and
+/// `Some(Ok(None))` if the archive has no such file.
 pub(crate) fn unpacked(packed: &[u8], name: &str) -> Option<io::Result<Option<Vec<u8>>>> {
     packed.starts_with(&[0x1f, 0x8b]).then(|| {
         let mut archive = GzDecoder::new(packed);
@@ -60,15 +61,15 @@ pub(crate) fn unpacked(packed: &[u8], name: &str) -> Option<io::Result<Option<Ve
     })
 }
 
-/// POSIX.1-1988, ustar interchange format: texts at fixed places, numbers in octal.
+/// Builds a ustar header (POSIX.1-1988): text fields at fixed offsets, with numbers in octal.
 ///
-/// | at  | content | at  | content           |
-/// |-----|---------|-----|-------------------|
-/// | 0   | name    | 136 | time              |
-/// | 100 | mode    | 148 | sum of all bytes  |
-/// | 108 | user    | 156 | `0`: a file       |
-/// | 116 | group   | 257 | `ustar`, 0, `00`  |
-/// | 124 | length  |     |                   |
+/// | offset | field | offset | field               |
+/// |--------|-------|--------|---------------------|
+/// | 0      | name  | 136    | modification time   |
+/// | 100    | mode  | 148    | checksum            |
+/// | 108    | user  | 156    | `0`: a regular file |
+/// | 116    | group | 257    | `ustar`, 0, `00`    |
+/// | 124    | size  |        |                     |
 fn header(name: &str, length: usize, time: u64) -> io::Result<[u8; BLOCK]> {
     let length = length as u64;
     if name.len() >= 100 || length >= 1 << 33 {
@@ -84,13 +85,13 @@ fn header(name: &str, length: usize, time: u64) -> io::Result<[u8; BLOCK]> {
         }
     };
     put(0, name);
-    // Only its owner needs to read it.
+    // Readable and writable by the owner only.
     put(100, "0000600");
     put(108, "0000000");
     put(116, "0000000");
     put(124, &format!("{length:011o}"));
     put(136, &format!("{time:011o}"));
-    // The sum counts its own place as blanks.
+    // The checksum is computed with its own field filled with spaces.
     put(148, "        ");
     put(156, "0");
     put(257, "ustar\0");

@@ -1,4 +1,4 @@
-//! What `debug` takes.
+//! Command-line arguments of `debug`.
 
 use std::path::PathBuf;
 
@@ -6,7 +6,7 @@ use clap::{Args, Subcommand};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Debug {
-    /// Collect what support needs to know about the cluster into one archive, without secrets
+    /// Collect cluster diagnostics into one archive for support, without secrets
     Bundle(Bundle),
 }
 
@@ -22,10 +22,10 @@ pub(crate) enum Debug {
      bundle\n  altair-cli --timeout 1m debug bundle --out case-4711.tar.gz"
 )]
 pub(crate) struct Bundle {
-    /// The archive to write; it must not exist [default: altair-bundle-<time>.tar.gz]
+    /// Path of the archive to create; the file must not exist [default: altair-bundle-<time>.tar.gz]
     #[arg(long, value_name = "FILE")]
     pub(super) out: Option<PathBuf>,
-    /// Also put the last N records of each partition into it, with their keys, values and headers
+    /// Also include the last N records of each partition, with their keys, values and headers
     #[arg(long, value_name = "N", default_value_t = 0, hide_default_value = true, value_parser = clap::value_parser!(u32).range(0..=1_000))]
     pub(super) records: u32,
 }

@@ -1,4 +1,4 @@
-//! Asks the cluster and each of its brokers.
+//! Collects the contents of a debug bundle from the cluster and from each broker.
 
 use std::fmt::Write as _;
 use std::future::Future;
@@ -15,17 +15,17 @@ use crate::context::Context;
 use crate::exit::{DENIED, Failure};
 use crate::output::Row;
 
-/// What was found, and what was not.
+/// The files collected for a bundle, and descriptions of the data that could not be collected.
 #[derive(Debug, Default)]
 pub(super) struct Collected {
     pub(super) files: Vec<File>,
     pub(super) missing: Vec<String>,
 }
 
-/// Everything that can be asked now.
+/// Collects all diagnostics that are currently available.
 ///
 /// # Errors
-/// No broker answers, or the caller may not see it.
+/// Fails if no broker responds or the caller is not authorized.
 pub(super) async fn all(context: &Context) -> Result<Collected, Failure> {
     let admin = context.client()?.admin();
     let brokers =
@@ -37,7 +37,7 @@ pub(super) async fn all(context: &Context) -> Result<Collected, Failure> {
     for (id, inspection) in inspected {
         match inspection {
             Ok(inspection) => found.add_broker(id, inspection),
-            // It would be denied for all of them.
+            // The request would be denied for every broker, so stop here.
             Err(failure) if failure.exit_code() == DENIED => return Err(failure),
             Err(failure) => {
                 found.lacks(&format!("health, metrics, settings and log of broker {id}"), &failure)
@@ -106,7 +106,7 @@ impl Collected {
         self.missing.push(format!("{what}: {why}"));
     }
 
-    /// Puts a page about the bundle before everything else.
+    /// Inserts `about.txt`, which describes the bundle, as the first file.
     pub(super) fn describe(&mut self, time: &str, records: u32) {
         let mut text = format!("created {time} by altair-cli {}\n", env!("CARGO_PKG_VERSION"));
         text.push_str(match records {
@@ -121,7 +121,8 @@ impl Collected {
     }
 }
 
-/// Paths and queries of endpoints often are secrets by themselves: whoever knows them can send there. The host stays.
+/// Strips the path and query from every `url` value and keeps the host. Webhook paths and queries are often
+/// secrets, because knowing them is enough to post to the endpoint.
 fn without_paths(value: &Value) -> Value {
     match value {
         Value::Object(map) => map
@@ -139,7 +140,7 @@ fn without_paths(value: &Value) -> Value {
 fn host_of(url: &str) -> String {
     let (scheme, rest) = url.split_once("://").unwrap_or(("", url));
     let host = rest.split(['/', '?', '#']).next().unwrap_or_default();
-    // A name and a password may stand before the host.
+    // Drop the credentials that may precede the host.
     let host = host.rsplit('@').next().unwrap_or_default();
     format!("{scheme}://{host}/…")
 }

@@ -1,5 +1,5 @@
-//! `debug bundle`: everything that support would ask for, in one archive. Neither secrets nor, unless somebody asks for them, records
-//! are in it.
+//! The `debug bundle` command: collects diagnostics for support into one archive. The archive contains no
+//! secrets, and contains records only on request.
 
 pub(crate) mod archive;
 pub(crate) mod args;
@@ -69,7 +69,7 @@ async fn bundle(context: &Context, args: &Bundle) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Says on standard error what leaves the house with the archive.
+/// Prints a summary of the archive's contents to standard error, so the user knows what sharing it discloses.
 fn tell(files: &[File], records: u32) {
     let broker = |file: &&File| file.name.ends_with("health.json");
     let brokers = counted(files.iter().filter(broker).count() as u64, "broker");
@@ -103,7 +103,7 @@ fn write(path: &Path, packed: &[u8]) -> Result<(), Failure> {
     let written = file.and_then(|mut file| {
         let written = file.write_all(packed).and_then(|()| file.sync_all());
         if written.is_err() {
-            // Half an archive is of no use. Nothing can be done if it stays.
+            // A partial archive is useless. If removing it fails, there is nothing more to do.
             let _ = std::fs::remove_file(path);
         }
         written

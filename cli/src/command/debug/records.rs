@@ -1,4 +1,4 @@
-//! The last records of each partition, for who asks for them.
+//! Adds the last records of each partition to a debug bundle, for `--records`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,13 +13,13 @@ use crate::command::record::record_json;
 use crate::context::Context;
 use crate::exit::Failure;
 
-/// Bytes of one topic's records in a bundle; the rest is left out.
+/// Size limit for one topic's records in a bundle. Further records are omitted.
 const BYTES_MAX: usize = 64 << 20;
-/// Names in the archive have at most 99 bytes, with their folders.
+/// Longest topic name that is used as a file name. Paths in the archive are limited to 99 bytes.
 const NAME_MAX: usize = 50;
 const TURN: Duration = Duration::from_millis(200);
 
-/// Adds a file for each topic.
+/// Adds one file per topic with the last `count` records of each partition.
 pub(super) async fn add(context: &Context, count: u32, found: &mut Collected) {
     let topics = match topics(context).await {
         Ok(topics) => topics,
@@ -40,7 +40,7 @@ async fn topics(context: &Context) -> Result<Vec<String>, Failure> {
     Ok(topics.into_iter().map(|topic| topic.name).collect())
 }
 
-/// The last records of a topic, one JSON object a line.
+/// Reads the last `count` records of each partition of `topic` as NDJSON.
 async fn last(context: &Context, topic: &str, count: u32) -> Result<Vec<u8>, Failure> {
     let mut consumer = context.client()?.consumer(ConsumerConfig::default())?;
     consumer.assign_topic(topic).await?;

@@ -1,4 +1,4 @@
-//! The flags of `dlq`.
+//! Command-line arguments of `dlq`.
 
 use clap::{Args, Subcommand, ValueEnum};
 use clap_complete::ArgValueCompleter;
@@ -8,81 +8,81 @@ use crate::candidates;
 use crate::convert;
 use crate::watch::Watch;
 
-/// What is done with dead letters.
+/// Subcommands of `dlq`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Dlq {
-    /// List the topics that have dead letters, or the dead letters of one topic
+    /// List dead-letter (DLQ) topics, or the dead letters in one topic
     List {
-        /// Topic with dead letters [default: list all such topics]
+        /// Dead-letter topic [default: list all dead-letter topics]
         #[arg(add = ArgValueCompleter::new(candidates::topics))]
         topic: Option<String>,
         #[command(flatten)]
         which: Which,
-        /// List at most this many
+        /// Maximum number of dead letters to list
         #[arg(short = 'n', long = "count", value_name = "N", default_value_t = 100)]
         count: usize,
         #[command(flatten)]
         watch: Watch,
     },
-    /// Show dead letters with all that is in them, and why each was given up
+    /// Show the full contents of dead letters and why each was dead-lettered
     #[command(
         after_help = "Examples:\n  altair-cli dlq inspect orders.dlq --reason rejected -n 3\n  altair-cli dlq inspect \
          orders.dlq -o ndjson | jq -c .record >fixed; altair-cli produce orders --format json --file fixed"
     )]
     Inspect {
-        /// Topic with dead letters
+        /// Dead-letter topic
         #[arg(add = ArgValueCompleter::new(candidates::topics))]
         topic: String,
         #[command(flatten)]
         which: Which,
-        /// Show at most this many
+        /// Maximum number of dead letters to show
         #[arg(short = 'n', long = "count", value_name = "N", default_value_t = 10)]
         count: usize,
     },
-    /// Write dead letters to the topics that they came from, so that they are worked on again
+    /// Redrive dead letters: write them back to their source topics to be processed again
     #[command(
         after_help = "Example: altair-cli dlq redrive orders.dlq --reason attempts --from @-1h --dry-run"
     )]
     Redrive(Settle),
-    /// Drop dead letters, for good
+    /// Permanently drop dead letters
     #[command(after_help = "Example: altair-cli dlq drop orders.dlq --key customer-7 --yes")]
     Drop(Settle),
 }
 
-/// Why a record was given up.
+/// The reason why a record was dead-lettered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Reason {
-    /// It failed too often
+    /// The record reached the maximum number of delivery attempts
     Attempts,
-    /// It became too old
+    /// The record's time to live (TTL) expired
     Expired,
-    /// A worker rejected it
+    /// A worker rejected the record
     Rejected,
 }
 
-/// Which dead letters are meant. All that is given must hold.
+/// Filters that select dead letters. A dead letter must match all given filters.
 #[derive(Debug, Clone, Default, PartialEq, Args)]
 pub(crate) struct Which {
-    /// Only records that were given up for this reason
+    /// Only records dead-lettered for this reason
     #[arg(long, value_enum)]
     pub(crate) reason: Option<Reason>,
     /// Only records with this key
     #[arg(long, value_name = "KEY")]
     pub(crate) key: Option<String>,
-    /// Only records that were given up at this time (@2026-11-20T10:00Z, @-15m) or later
+    /// Only records dead-lettered at or after this time (@2026-11-20T10:00Z, @-15m)
     #[arg(long, value_name = "TIME", allow_hyphen_values = true, value_parser = convert::time)]
     pub(crate) from: Option<Place>,
-    /// Only records that were given up before this time
+    /// Only records dead-lettered before this time
     #[arg(long, value_name = "TIME", allow_hyphen_values = true, value_parser = convert::time)]
     pub(crate) until: Option<Place>,
-    /// Only these, separated by commas, for example orders.dlq/0@12
+    /// Only these dead letter IDs, separated by commas, for example orders.dlq/0@12
     #[arg(long = "id", value_name = "ID", value_delimiter = ',')]
     pub(crate) ids: Vec<String>,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct Settle {
-    /// Topic with dead letters
+    /// Dead-letter topic
     #[arg(add = ArgValueCompleter::new(candidates::topics))]
     pub(crate) topic: String,
     #[command(flatten)]
@@ -90,7 +90,7 @@ pub(crate) struct Settle {
     /// Do not ask for confirmation
     #[arg(long, short = 'y')]
     pub(crate) yes: bool,
-    /// Only count them; change nothing
+    /// Only count the matching dead letters; change nothing
     #[arg(long)]
     pub(crate) dry_run: bool,
 }

@@ -1,4 +1,4 @@
-//! `dlq`: dead letters, which are records that a queue gave up.
+//! The `dlq` command: lists, inspects, redrives and drops the records in dead-letter topics.
 
 pub(crate) mod args;
 mod shown;
@@ -18,7 +18,7 @@ use crate::exit::Failure;
 use crate::output::{Row, View};
 use crate::terminal;
 
-/// Dead letters that one answer may have: each is as large as its record.
+/// Maximum number of dead letters per response. Each one contains its full record.
 const AT_ONCE: usize = 100;
 
 pub(crate) async fn run(context: &Context, command: Dlq) -> Result<(), Failure> {
@@ -82,7 +82,8 @@ fn told(view: View, topic: &str, count: usize, is_all: bool) -> View {
     }
 }
 
-/// The first dead letters that are meant, and whether these are all.
+/// Fetches the first `count` dead letters that match `filter`. The returned flag is true if there are no
+/// further matches.
 async fn letters(
     context: &Context,
     topic: &str,
@@ -94,7 +95,8 @@ async fn letters(
     let mut missing: BTreeSet<&str> = which.ids.iter().map(String::as_str).collect();
     let (mut found, mut after) = (Vec::new(), String::new());
     loop {
-        // One more than are shown tells whether there are more. Brokers do not choose by id.
+        // Request one extra entry to detect whether there are more. Brokers cannot filter by ID, so that is
+        // done here.
         let limit = if which.ids.is_empty() { (count - found.len()).saturating_add(1) } else { AT_ONCE };
         let request = pb::ListDeadLettersRequest {
             topic: topic.to_owned(),
@@ -154,7 +156,7 @@ async fn settle(context: &Context, args: &Settle, redrive: bool) -> Result<(), F
     context.out.show(View::one(&SETTLED, Row::of(&SETTLED, json)).next("changed", args.dry_run, next))
 }
 
-/// Both bounds in ms since 1970; 0 = none.
+/// Resolves `--from` and `--until` to Unix time in milliseconds. 0 means unbounded.
 async fn times(context: &Context, which: &Which) -> Result<(i64, i64), Failure> {
     let client = context.client()?;
     let from = brokers_time::of(&client, which.from).await?.unwrap_or(0);

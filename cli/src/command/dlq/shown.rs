@@ -1,4 +1,4 @@
-//! Dead letters as people and scripts see them.
+//! Table, text and JSON output for dead letters.
 
 use wire::pb;
 
@@ -40,7 +40,7 @@ kind! {
     dry_run: "boolean", "true if nothing was changed";
 }
 
-/// All of a dead letter, for people.
+/// Formats a dead letter with its metadata and full record, for `dlq inspect`.
 pub(super) fn letter_text(letter: &pb::DeadLetter) -> String {
     let attempts = counted(u64::from(letter.attempts), "attempt");
     let why = match letter.reason.as_str() {

@@ -1,4 +1,4 @@
-//! The command line of `explain`.
+//! Command-line arguments of `explain`.
 
 use std::path::PathBuf;
 
@@ -15,15 +15,15 @@ use why::Kind;
      altair-bundle-20261120T021500Z.tar.gz"
 )]
 pub(crate) struct Explain {
-    /// What to explain: cluster, broker, topic, partition, group, queue or subscription
+    /// Resource type to diagnose: cluster, broker, topic, partition, group, queue or subscription
     #[arg(value_name = "KIND", default_value = "cluster", hide_default_value = true, value_parser = str::parse::<Kind>)]
     pub(super) kind: Kind,
-    /// Its name; the cluster needs none
+    /// Resource name; omit it for the cluster
     #[arg(value_name = "NAME", required_if_eq_any = [
         ("kind", "broker"), ("kind", "topic"), ("kind", "partition"), ("kind", "group"), ("kind", "queue"), ("kind", "subscription")
     ])]
     pub(super) name: Option<String>,
-    /// Explain what was known then, out of a bundle of `debug bundle` or its facts.json; no broker is asked
+    /// Diagnose offline from a `debug bundle` archive or its facts.json, without contacting a broker
     #[arg(long, value_name = "FILE")]
     pub(super) facts: Option<PathBuf>,
 }

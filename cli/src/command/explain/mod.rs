@@ -1,4 +1,4 @@
-//! `explain`: what is wrong with something, why, and what to do next.
+//! The `explain` command: diagnoses a cluster, broker, topic, partition or group, and suggests a next step.
 
 pub(crate) mod args;
 
@@ -50,7 +50,7 @@ pub(crate) async fn run(context: &Context, args: Explain) -> Result<(), Failure>
     if answer.causes.is_empty() { Ok(()) } else { Err(Failure::Told(UNHEALTHY)) }
 }
 
-/// The answer of a broker, and if wanted the facts that it rests on.
+/// Requests a diagnosis from a broker. Also returns the underlying facts as JSON if `with_facts` is set.
 pub(crate) async fn ask(
     context: &Context,
     subject: &Subject,
@@ -65,7 +65,7 @@ pub(crate) async fn ask(
     Ok((serde_json::from_str(&found.answer).map_err(unread)?, found.facts))
 }
 
-/// Facts of a file, or of the bundle that has them.
+/// Reads facts from a `facts.json` file, or from a debug bundle that contains one.
 fn read(file: &Path) -> Result<Facts, Failure> {
     let refused = |why: String| {
         let error =
@@ -87,7 +87,7 @@ fn read(file: &Path) -> Result<Facts, Failure> {
     Facts::read(&text).map_err(refused)
 }
 
-/// The same facts, if they know the thing that is asked about.
+/// Returns a copy of `facts` if they cover `subject`, and a not-found error otherwise.
 fn known(facts: &Facts, subject: &Subject, file: &Path) -> Result<Facts, Failure> {
     if facts.knows(subject) {
         return Ok(facts.clone());

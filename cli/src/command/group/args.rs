@@ -1,4 +1,4 @@
-//! The flags of `group`.
+//! Command-line arguments of `group`.
 
 use std::time::Duration;
 
@@ -12,45 +12,45 @@ use crate::candidates;
 use crate::convert;
 use crate::watch::Watch;
 
-/// What is done with groups.
+/// Subcommands of `group`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Group {
-    /// Create a group, and choose how it shares out the records of its topics
+    /// Create a consumer group or a work queue
     #[command(after_help = "Examples:\n  \
         altair-cli group create billing --topic orders --mode queue\n  \
         altair-cli group create billing --topic orders --mode keyed-queue --max-attempts 5 --dlq orders.dlq\n  \
         altair-cli group create reports --topic orders --mode stream --from latest")]
     Create(Box<GroupCreate>),
-    /// Change what a queue does with its records
+    /// Change the settings of a queue
     #[command(after_help = "Example: altair-cli group update billing --lease 5m --backoff 10s..1h")]
     Update(Box<GroupUpdate>),
-    /// List groups of all modes
+    /// List consumer groups and queues
     List {
-        /// Only groups whose id contains this
+        /// Only groups whose ID contains this text
         filter: Option<String>,
         #[command(flatten)]
         watch: Watch,
     },
-    /// Show everything about groups: members or workers, partitions, and how far they are behind
+    /// Show the details of groups: members or workers, partitions and lag
     Describe {
-        /// Ids of groups
+        /// Group IDs
         #[arg(required = true, add = ArgValueCompleter::new(candidates::groups))]
         names: Vec<String>,
         #[command(flatten)]
         watch: Watch,
     },
-    /// Show how far groups are behind, in records and in time
+    /// Show consumer lag, in records and in time
     Lag {
-        /// Ids of groups [default: all]
+        /// Group IDs [default: all]
         #[arg(add = ArgValueCompleter::new(candidates::groups))]
         names: Vec<String>,
-        /// One line for each partition
+        /// Show one row per partition
         #[arg(long, short)]
         partitions: bool,
         #[command(flatten)]
         watch: Watch,
     },
-    /// Move a group forward or back: its members, or the workers of a queue, continue from there
+    /// Reset the offsets of a consumer group or queue
     #[command(
         after_help = "A POSITION is earliest, latest, an offset (4711), -100 (the last 100 records of each \
              partition), a time in UTC (@2026-11-20T10:00Z), or a relative time \
@@ -59,99 +59,100 @@ pub(crate) enum Group {
              --partition orders/3 --yes"
     )]
     Seek(GroupSeek),
-    /// Delete queues, and other groups that have no members, with their offsets
+    /// Delete queues or empty consumer groups, including their offsets
     Delete {
-        /// Ids of groups
+        /// Group IDs
         #[arg(required = true, add = ArgValueCompleter::new(candidates::groups))]
         names: Vec<String>,
         /// Do not ask for confirmation
         #[arg(long, short = 'y')]
         yes: bool,
-        /// Only check whether it would work; change nothing
+        /// Validate the request without changing anything
         #[arg(long)]
         dry_run: bool,
     },
-    /// Make groups stop reading; members keep their partitions, and workers the records that they have
+    /// Pause consumption. Members keep their partitions, and workers keep their leased records
     Pause {
-        /// Ids of groups
+        /// Group IDs
         #[arg(required = true, add = ArgValueCompleter::new(candidates::groups))]
         names: Vec<String>,
     },
-    /// Let paused groups read again
+    /// Resume paused groups
     Resume {
-        /// Ids of groups
+        /// Group IDs
         #[arg(required = true, add = ArgValueCompleter::new(candidates::groups))]
         names: Vec<String>,
     },
 }
 
-/// How a group shares out records.
+/// How a group distributes records among its consumers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Mode {
-    /// Members share partitions, and remember how far they are
+    /// Consumer group: partitions are assigned to members, which commit offsets
     Stream,
-    /// Any worker gets any record, and says what became of it
+    /// Work queue: any worker can receive any record and acknowledges it individually (at-least-once)
     Queue,
-    /// The same, but records with the same key come one after the other
+    /// Work queue with FIFO order per key: records with the same key are delivered one at a time
     KeyedQueue,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct GroupCreate {
-    /// Id of the new group
+    /// ID of the new group
     pub(crate) name: String,
     /// Topic to read, or a pattern such as 'pay.>'; can be repeated
     #[arg(long = "topic", value_name = "TOPIC", required = true, value_delimiter = ',', add = ArgValueCompleter::new(candidates::topics))]
     pub(crate) topics: Vec<String>,
-    /// How the group shares out records. It cannot become a stream, or stop being one, later
+    /// How the group distributes records. It cannot be changed to or from stream later
     #[arg(long, value_enum)]
     pub(crate) mode: Mode,
-    /// Where it begins [default: earliest]
+    /// Initial position [default: earliest]
     #[arg(long, value_enum, value_name = "POSITION")]
     pub(crate) from: Option<Start>,
-    /// How long a worker has for a record, unless it asks for another time; 1s to 12h [default: 30s]
+    /// Default lease (visibility timeout): how long a worker has to process a record; 1s to 12h [default:
+    /// 30s]
     #[arg(long, value_name = "DURATION", value_parser = convert::duration)]
     pub(crate) lease: Option<Duration>,
     #[command(flatten)]
     pub(crate) rules: Rules,
-    /// Only check whether it would work; create nothing
+    /// Validate the request without creating anything
     #[arg(long)]
     pub(crate) dry_run: bool,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct GroupUpdate {
-    /// Id of the queue
+    /// Queue ID
     #[arg(add = ArgValueCompleter::new(candidates::groups))]
     pub(crate) name: String,
-    /// Topics or patterns to read instead of the present ones; can be repeated
+    /// Replace the queue's topics or patterns; can be repeated
     #[arg(long = "topic", value_name = "TOPIC", value_delimiter = ',', add = ArgValueCompleter::new(candidates::topics))]
     pub(crate) topics: Vec<String>,
-    /// How long a worker has for a record, unless it asks for another time
+    /// Default lease (visibility timeout): how long a worker has to process a record
     #[arg(long, value_name = "DURATION", value_parser = convert::duration)]
     pub(crate) lease: Option<Duration>,
     #[command(flatten)]
     pub(crate) rules: Rules,
-    /// Only check whether it would work; change nothing
+    /// Validate the request without changing anything
     #[arg(long)]
     pub(crate) dry_run: bool,
 }
 
 #[derive(Debug, Clone, Args)]
 pub(crate) struct GroupSeek {
-    /// Id of the group
+    /// Group ID
     #[arg(add = ArgValueCompleter::new(candidates::groups))]
     pub(crate) name: String,
-    /// Where the group continues to read
+    /// Position to reset the offsets to
     #[arg(long, value_name = "POSITION", allow_hyphen_values = true, required_unless_present = "shift")]
     pub(crate) to: Option<Place>,
-    /// Move by this many records; a negative number moves back. Not for queues
+    /// Shift the offsets by this many records; a negative number moves back. Not supported for queues
     #[arg(long, value_name = "N", allow_hyphen_values = true, conflicts_with = "to")]
     pub(crate) shift: Option<i64>,
-    /// Only these topics, separated by commas [default: all that the group reads or has offsets for]
+    /// Only these topics, separated by commas [default: all topics that the group reads or has offsets for]
     #[arg(long, value_name = "TOPIC", value_delimiter = ',', add = ArgValueCompleter::new(candidates::topics))]
     pub(crate) topic: Vec<String>,
-    /// Only these partitions, separated by commas, for example orders/3. Not for queues
+    /// Only these partitions, separated by commas, for example orders/3. Not supported for queues
     #[arg(long, value_name = "TOPIC/N", value_delimiter = ',')]
     pub(crate) partition: Vec<String>,
     /// Do not ask for confirmation

@@ -1,4 +1,4 @@
-//! `group update`, `group delete`, `group pause` and `group resume`.
+//! The `group update`, `group delete`, `group pause` and `group resume` commands.
 
 use serde_json::json;
 use wire::pb;

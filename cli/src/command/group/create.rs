@@ -1,4 +1,4 @@
-//! `group create`: a queue, or a stream that begins at a certain place.
+//! `group create`: creates a queue, or a consumer group with initial offsets.
 
 use serde_json::json;
 use wire::api_error::ApiError;
@@ -55,7 +55,8 @@ async fn new_queue(context: &Context, args: &GroupCreate) -> Result<Row, Failure
     Ok(Row::of(&GROUPS, queue::summary_json(&found)))
 }
 
-/// A stream is there once it has offsets. Its members say which topics they read.
+/// Creates a consumer group by committing its initial offsets. Its members choose their own subscriptions
+/// later.
 async fn stream(context: &Context, args: &GroupCreate) -> Result<Row, Failure> {
     check_stream(args)?;
     if exists(context, &args.name).await? {
@@ -90,7 +91,7 @@ async fn stream(context: &Context, args: &GroupCreate) -> Result<Row, Failure> {
     Ok(group_row(&group))
 }
 
-/// Refuses what only queues know.
+/// Rejects flags that apply only to queues.
 fn check_stream(args: &GroupCreate) -> Result<(), Failure> {
     if args.lease.is_none() && args.rules == Rules::default() {
         return Ok(());
@@ -102,7 +103,8 @@ fn check_stream(args: &GroupCreate) -> Result<(), Failure> {
     ))
 }
 
-/// Names and patterns as the topics that are there: only these have offsets. Members choose for themselves what they read later.
+/// Expands topic patterns to the existing topics that match, because offsets can be set only for those. Plain
+/// names are kept. This does not restrict what members subscribe to later.
 async fn present(context: &Context, wanted: &[String]) -> Result<Vec<String>, Failure> {
     let (patterns, mut topics): (Vec<String>, Vec<String>) =
         wanted.iter().cloned().partition(|name| TopicPattern::is_pattern(name));
@@ -124,7 +126,8 @@ async fn present(context: &Context, wanted: &[String]) -> Result<Vec<String>, Fa
     Ok(topics)
 }
 
-/// True if the name is taken: to set the offsets of a group that is there would move its members.
+/// Returns true if a group or queue with this name exists. Setting the offsets of an existing group would
+/// reposition its members.
 async fn exists(context: &Context, name: &str) -> Result<bool, Failure> {
     let groups = context.client()?.groups();
     let request = pb::ListGroupsRequest { filter: name.to_owned() };

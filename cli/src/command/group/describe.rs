@@ -1,4 +1,4 @@
-//! `group describe`: everything about a group on one page.
+//! `group describe`: shows the state, members, partitions and lag of groups.
 
 use std::fmt::Write;
 
@@ -24,12 +24,12 @@ pub(super) async fn run(context: &Context, names: &[String]) -> Result<(), Failu
     context.out.show(View::named(&GROUPS, streams.iter().map(row).chain(queues).collect()).detail(page))
 }
 
-/// The rows of groups that must all be there.
+/// Returns one row per named consumer group. Fails if any of them does not exist.
 pub(super) async fn rows(context: &Context, names: Vec<String>) -> Result<Vec<Row>, Failure> {
     Ok(described(context, names).await?.iter().map(row).collect())
 }
 
-/// Groups that must all be there.
+/// Describes the named consumer groups, including lag. Fails if any of them does not exist.
 pub(super) async fn described(
     context: &Context,
     names: Vec<String>,
@@ -52,7 +52,8 @@ fn row(group: &pb::GroupDescription) -> Row {
         .last_rebalance
         .as_ref()
         .map(|last| json!({ "reason": last.reason, "time_ms": time(last.time_ms), "moved": last.moved }));
-    // Scripts count on a committed offset wherever no member reads; `group lag` has the partitions without one.
+    // Scripts expect every listed partition without a member to have a committed offset. `group lag` lists
+    // the partitions that have neither.
     let known =
         group.partitions.iter().filter(|at| at.committed_offset.is_some() || !at.member_id.is_empty());
     let more = json!({
@@ -88,7 +89,7 @@ kind! {
     ]
 }
 
-/// What people see.
+/// Formats the text output of `group describe` for a consumer group.
 fn page(group: &pb::GroupDescription) -> String {
     let summary = group.summary.clone().unwrap_or_default();
     let coordinator = group.coordinator_id.map_or_else(|| "unknown".to_owned(), |id| format!("broker {id}"));
@@ -120,7 +121,7 @@ fn page(group: &pb::GroupDescription) -> String {
             )
         }
         None if summary.generation == 0 => write!(page, "\nno rebalance yet"),
-        // Kafka's clients share out partitions by themselves, and do not say why.
+        // Kafka clients assign partitions themselves and do not report a rebalance reason.
         None => Ok(()),
     };
     if !group.members.is_empty() {
@@ -153,7 +154,7 @@ fn assigned_row(group: &pb::GroupDescription, at: &pb::GroupPartition) -> Row {
     Row::with(&PARTITIONS, partition_row(at).json, [("MEMBER", member)])
 }
 
-/// A static member by the name that people gave it.
+/// Returns the instance ID of a static member, or the member ID otherwise.
 pub(super) fn name_of(member: &pb::GroupMember) -> String {
     text(&member.instance_id).unwrap_or(&member.member_id).to_owned()
 }

@@ -1,4 +1,4 @@
-//! `group lag`: how far groups are behind.
+//! `group lag`: shows the lag of consumer groups and queues.
 
 use serde_json::json;
 use wire::pb;
@@ -11,7 +11,7 @@ use crate::context::Context;
 use crate::exit::Failure;
 use crate::output::{Row, View};
 
-/// Groups that one call may ask for.
+/// Maximum number of groups per `DescribeGroups` request.
 const AT_ONCE: usize = 1_000;
 
 pub(super) async fn run(context: &Context, names: &[String], partitions: bool) -> Result<(), Failure> {
@@ -51,7 +51,8 @@ fn queue_row(found: &pb::QueueDescription) -> Row {
     Row::of(&LAGS, json)
 }
 
-/// The partitions of a queue as those of a group without members: it has committed what lies below its first open record.
+/// Converts a queue to the description of a consumer group without members. The committed offset of each
+/// partition is that of its first unacknowledged record.
 fn as_group(found: &pb::QueueDescription) -> pb::GroupDescription {
     let partition = |at: &pb::QueuePartition| {
         let known = |value: u64| at.error.is_none().then_some(value);

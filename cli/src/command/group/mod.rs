@@ -1,4 +1,4 @@
-//! `group`: create, update, list, describe, lag, seek, delete, pause, resume.
+//! The `group` command: create, update, list, describe, lag, seek, delete, pause and resume.
 
 pub(crate) mod args;
 mod change;
@@ -43,7 +43,7 @@ pub(crate) async fn run(context: &Context, command: Group) -> Result<(), Failure
     }
 }
 
-/// Groups of all modes, with members and how far they are behind.
+/// Returns rows for all consumer groups and queues. Consumer group rows include members and lag.
 pub(super) async fn all(context: &Context) -> Result<Vec<Row>, Failure> {
     let request = context.call("Groups/ListGroups", pb::ListGroupsRequest::default());
     let streams = context.client()?.groups().list_groups(request).await?.groups;

@@ -1,4 +1,5 @@
-//! Which groups are queues. For users both are groups; brokers have a service for each.
+//! Distinguishes queues from consumer groups. The CLI presents both as groups, but brokers serve them through
+//! separate gRPC services.
 
 use std::collections::BTreeSet;
 
@@ -9,7 +10,8 @@ use wire::pb;
 use crate::context::Context;
 use crate::exit::Failure;
 
-/// Queues whose name contains this. Brokers of earlier versions have none.
+/// Lists the queues whose name contains `filter`. Returns an empty list if the broker is too old to support
+/// queues.
 pub(super) async fn queues(context: &Context, filter: &str) -> Result<Vec<pb::QueueDescription>, Failure> {
     let request = pb::ListQueuesRequest { filter: filter.to_owned(), push_only: false };
     let admin = context.client()?.queues();
@@ -28,7 +30,7 @@ fn is_unheard_of(code: ErrorCode) -> bool {
     matches!(code, ErrorCode::UnsupportedVersion | ErrorCode::NotSupported)
 }
 
-/// Names of groups, by their modes.
+/// Group names, split into consumer groups (`streams`) and queues.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Named {
     pub(super) streams: Vec<String>,
@@ -36,7 +38,8 @@ pub(super) struct Named {
 }
 
 impl Named {
-    /// Looks up which of these are queues. Names that nobody knows count as streams, whose service says so.
+    /// Looks up which of `names` are queues. Unknown names are treated as consumer groups, so the group
+    /// service reports them as not found.
     pub(super) async fn of(context: &Context, names: &[String]) -> Result<Self, Failure> {
         let filter = if let [only] = names { only.as_str() } else { "" };
         Ok(Self::split(names, &queues(context, filter).await?))

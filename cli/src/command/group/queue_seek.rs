@@ -1,4 +1,4 @@
-//! Moves a queue: `group seek`, and `sub replay`.
+//! Resets the position of a queue, for `group seek` and `sub replay`.
 
 use serde_json::json;
 use wire::pb;
@@ -21,7 +21,7 @@ pub(crate) async fn run(context: &Context, seek: &SubReplay) -> Result<(), Failu
     let to = target(context, seek.from).await?;
     let mut moved = sought(context, seek, (to, true)).await?;
     if !seek.dry_run {
-        // Half of a queue moved is worse than none.
+        // Fail before changing anything: a partially reset queue is worse than an unchanged one.
         for at in &moved {
             checked(at.error.clone())?;
         }
@@ -36,7 +36,8 @@ pub(crate) async fn run(context: &Context, seek: &SubReplay) -> Result<(), Failu
     moved.into_iter().try_for_each(|at| checked(at.error))
 }
 
-/// Where the partitions go. `to`: the place, and whether this is only a look.
+/// Sends the seek requests to position `to`, and returns the old and new offset of each partition. With
+/// `dry_run`, nothing is changed.
 async fn sought(
     context: &Context,
     seek: &SubReplay,

@@ -1,4 +1,5 @@
-//! `group seek`: moves committed offsets, or what a queue hands out, after a look at where that would lead.
+//! `group seek`: previews and then resets the committed offsets of a consumer group, or the position of a
+//! queue.
 
 use std::collections::BTreeMap;
 
@@ -46,7 +47,8 @@ pub(super) async fn run(context: &Context, args: &GroupSeek) -> Result<(), Failu
     context.out.show(View::list(&SEEKS, rows).next("changed", args.dry_run, next))
 }
 
-/// Queues move to a place, in whole topics: there is no offset up to which everything was done, from which to count.
+/// Converts the arguments to a queue seek. A queue can seek only whole topics to a position, because it has
+/// no single committed offset to shift from.
 fn queue(args: &GroupSeek) -> Result<SubReplay, Failure> {
     let (Some(to), true) = (args.to, args.partition.is_empty()) else {
         let message =
@@ -81,7 +83,7 @@ fn target(args: &GroupSeek, now_ms: i64) -> Result<To, Failure> {
     })
 }
 
-/// Topics whole, and single partitions of others.
+/// Builds the reset scope from `--topic` (all partitions) and `--partition` (single partitions).
 fn scope(args: &GroupSeek) -> Result<Vec<pb::ResetScope>, Failure> {
     let mut wanted: BTreeMap<String, Vec<u32>> = BTreeMap::new();
     for name in &args.partition {
@@ -89,7 +91,7 @@ fn scope(args: &GroupSeek) -> Result<Vec<pb::ResetScope>, Failure> {
         wanted.entry(topic).or_default().push(partition);
     }
     for topic in &args.topic {
-        // An empty list means all of them.
+        // An empty list selects all partitions.
         wanted.insert(topic.clone(), Vec::new());
     }
     let scope = wanted.into_iter().map(|(topic, partitions)| pb::ResetScope { topic, partitions });

@@ -1,4 +1,4 @@
-//! Groups, their lag and their offsets as people and scripts see them.
+//! Table and JSON output for groups, lag and offset resets.
 
 use wire::pb;
 
@@ -104,7 +104,7 @@ kind! {
     dry_run: "boolean", "true if nothing was changed" = dry_run;
 }
 
-/// `stable`, or `stable, paused`.
+/// Formats the group state, for example `stable` or `stable, paused`.
 pub(super) fn state(group: &pb::GroupSummary) -> String {
     if group.paused { format!("{}, paused", group.state) } else { group.state.clone() }
 }

@@ -1,30 +1,30 @@
-//! The command line of `job`, and of the commands that start jobs.
+//! Command-line arguments of `job`, and the flags shared by commands that start jobs.
 
 use clap::{Args, Subcommand};
 
 use crate::watch::Watch;
 
-/// Look at what the brokers move, and take orders back.
+/// List, watch and cancel replica reassignments.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Job {
-    /// List jobs that run, and what the cluster moves by itself
+    /// List running jobs, including automatic reassignments
     List {
-        /// Also those that ended lately
+        /// Also list recently finished jobs
         #[arg(long)]
         all: bool,
         #[command(flatten)]
         watch: Watch,
     },
-    /// Follow a job to its end; if it fails, the exit code is 4
+    /// Watch a job until it ends. Exits with code 4 if the job fails
     Watch {
-        /// Number of the job
+        /// Job number
         number: u64,
     },
-    /// Take an order back; replicas that are on their way still arrive
+    /// Cancel a job. Replica moves that are already in progress still complete
     Cancel {
-        /// Number of the job
+        /// Job number
         number: u64,
-        /// Only check whether it would work; change nothing
+        /// Validate the request without changing anything
         #[arg(long)]
         dry_run: bool,
     },
@@ -33,10 +33,10 @@ pub(crate) enum Job {
 /// Flags of every command that starts a job.
 #[derive(Debug, Clone, Copy, Args)]
 pub(crate) struct Manner {
-    /// Show what would move, how many bytes, how long it would take and what is at risk; change nothing
+    /// Show the planned moves, their size, the estimated duration and any risks, without changing anything
     #[arg(long)]
     pub(crate) dry_run: bool,
-    /// Follow the job to its end; Ctrl-C leaves it running
+    /// Wait for the job to finish; Ctrl-C stops waiting but leaves the job running
     #[arg(long, conflicts_with = "dry_run")]
     pub(crate) wait: bool,
 }

@@ -1,4 +1,5 @@
-//! `job`: list, watch, cancel. The commands that start jobs show them by what stands here.
+//! The `job` command: lists, watches and cancels reassignment jobs. Other commands start their jobs through
+//! `start`.
 
 pub(crate) mod args;
 
@@ -48,11 +49,11 @@ kind! {
     warnings: "array of string", "warnings about the risks of the job";
 }
 
-/// Between two looks at a job.
+/// Interval between status requests while watching a job.
 const PAUSE: Duration = Duration::from_millis(500);
-/// Between two lines about its progress.
+/// Interval between progress messages.
 const TOLD_EVERY: Duration = Duration::from_secs(5);
-/// Replicas shown one by one; `-o json` has all.
+/// Maximum number of replica moves listed in text output. `-o json` lists all of them.
 const SHOWN_MOVES: usize = 20;
 
 pub(crate) async fn run(context: &Context, command: Job) -> Result<(), Failure> {
@@ -86,7 +87,7 @@ async fn cancel(context: &Context, number: u64, dry_run: bool) -> Result<(), Fai
     context.out.show(View::one(&JOBS, row(&job)).detail(format!("job {number} ({}) {what}", job.what)))
 }
 
-/// Follows a job until it has ended.
+/// Polls a job and prints its progress until it ends.
 async fn follow(context: &Context, number: u64) -> Result<(), Failure> {
     let mut interrupts = Interrupts::listen_for_ctrl_c()?;
     let mut told: Option<Instant> = None;
@@ -127,7 +128,7 @@ fn progress(job: &pb::Job) -> String {
     line
 }
 
-/// Gives an order, and shows what it does.
+/// Starts a job and prints its plan. With `--wait`, follows the job until it ends.
 pub(crate) async fn start(context: &Context, order: Order, manner: Manner) -> Result<(), Failure> {
     context.out.explained(&PLANS)?;
     let request = pb::StartJobRequest { order: Some(order), dry_run: manner.dry_run };

@@ -1,16 +1,16 @@
-//! Walking a segment file of a partition log.
+//! Scans and validates the batches in a segment file of a partition log.
 
 use disk::DiskFile;
 use wire::limits::MESSAGE_BYTES_MAX;
 use wire::record::{BATCH_HEADER_LEN, BatchHeader, RecordError, validate_batch};
 
-/// First offset in the name of a segment's log file.
+/// Parses the base offset from the name of a segment's `.log` file.
 pub(super) fn segment_base(name: &str) -> Option<u64> {
     let digits = name.strip_suffix(".log")?;
     if digits.len() == 20 && digits.bytes().all(|b| b.is_ascii_digit()) { digits.parse().ok() } else { None }
 }
 
-/// Walks the batches of one segment file and stops at the first that is not whole.
+/// Iterates over the batches of one segment file, and stops at the first incomplete or corrupt batch.
 pub(super) struct Scan<'a> {
     file: &'a dyn DiskFile,
     pub(super) length: u64,
@@ -66,7 +66,8 @@ impl<'a> Scan<'a> {
         Ok(Some((position, header)))
     }
 
-    /// Reads and checks the batch at the position; the length it declares is believed only within the file.
+    /// Reads and validates the batch at the current position. Its declared length is trusted only if it fits
+    /// in the file.
     fn read(&mut self) -> disk::Result<Result<BatchHeader, String>> {
         let rest = self.length - self.position;
         self.fill(rest.min(BATCH_HEADER_LEN as u64))?;
@@ -87,7 +88,7 @@ impl<'a> Scan<'a> {
     }
 
     fn fill(&mut self, bytes: u64) -> disk::Result<()> {
-        // At most one batch, see above.
+        // `read_batch` limits `bytes` to the size of one batch.
         self.buffer.resize(usize::try_from(bytes).unwrap_or(MESSAGE_BYTES_MAX), 0);
         self.file.read_exact_at(&mut self.buffer, self.position)
     }

@@ -1,4 +1,4 @@
-//! The write-ahead log and the checkpoints of a data directory.
+//! Dumps the write-ahead log (WAL) and the checkpoints of a data directory.
 
 use disk::{Disk, DiskError};
 use raft_store::inspect::{self, CheckpointView, FrameContent, FrameView, WalFileView};
@@ -11,7 +11,7 @@ use super::{Dump, local};
 use crate::convert::size_text;
 use crate::exit::Failure;
 
-/// Counted in one WAL file.
+/// Frame statistics of one WAL file.
 #[derive(Default)]
 struct Counted {
     frames: u64,
@@ -126,7 +126,7 @@ fn failed(error: &WalError) -> Failure {
     Failure::Api(ApiError::new(ErrorCode::LocalIo, error.to_string()))
 }
 
-/// A log position as people write it.
+/// Formats a log position as `term.index`.
 fn at(position: LogPosition) -> String {
     format!("{}.{}", position.term, position.index)
 }

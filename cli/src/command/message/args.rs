@@ -1,11 +1,11 @@
-//! The command line of `message`.
+//! Command-line arguments of `message`.
 
 use clap::Subcommand;
 
-/// What is done with a single record.
+/// Subcommands of `message`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Message {
-    /// Show a record, and what each group did with it
+    /// Show a record and how each group processed it
     #[command(after_help = "Example: altair-cli message trace orders/3@4711")]
     Trace {
         /// Topic, partition and offset of the record, for example orders/3@4711

@@ -1,4 +1,4 @@
-//! `message`: what became of one record.
+//! The `message trace` command: shows the delivery history of one record.
 
 pub(crate) mod args;
 

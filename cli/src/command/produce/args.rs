@@ -1,4 +1,4 @@
-//! Flags of `produce` that say how records stand in a file, and when they are meant to be read.
+//! Flags of `produce` for the input format, delayed delivery and expiry.
 
 use std::time::Duration;
 
@@ -13,10 +13,10 @@ pub(crate) struct InputArgs {
     /// Format of the input
     #[arg(long, value_enum, value_name = "FORMAT")]
     pub(crate) format: Option<InputFormat>,
-    /// Encoding of a text, csv or json input, for example windows-1252 [default: UTF-8 or UTF-16, as the input shows]
+    /// Encoding of text, csv or json input, for example windows-1252 [default: detect UTF-8 or UTF-16]
     #[arg(long, value_name = "NAME")]
     pub(crate) encoding: Option<String>,
-    /// Character between the columns of a csv input [default: comma, semicolon or tab, as the first line shows]
+    /// Column separator of csv input [default: detect comma, semicolon or tab from the first line]
     #[arg(long, value_name = "CHARACTER")]
     pub(crate) separator: Option<String>,
     #[command(flatten)]
@@ -26,21 +26,21 @@ pub(crate) struct InputArgs {
     pub(crate) start_at: u64,
 }
 
-/// When records appear, and how long they are of use.
+/// Flags for delayed delivery and record expiry.
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct TimeArgs {
-    /// Let the records appear in the topic only after this time, for example 10m
+    /// Delay delivery: the records appear in the topic after this duration, for example 10m
     #[arg(long, value_name = "DURATION", value_parser = convert::duration, conflicts_with = "at")]
     pub(crate) delay: Option<Duration>,
-    /// Let the records appear in the topic at this time (UTC), for example 2026-12-24T18:00Z
+    /// Schedule delivery: the records appear in the topic at this time (UTC), for example 2026-12-24T18:00Z
     #[arg(long, value_name = "TIME", allow_hyphen_values = true, value_parser = moment)]
     pub(crate) at: Option<i64>,
-    /// How long the records are of use: queues and subscriptions give them up after this time
+    /// Time to live (TTL): queues and subscriptions dead-letter the records after this duration
     #[arg(long, value_name = "DURATION", value_parser = convert::duration)]
     pub(crate) ttl: Option<Duration>,
 }
 
-/// A time that may lie ahead. Unit: ms since 1970.
+/// Parses an absolute time, which may be in the future, into Unix time in milliseconds.
 fn moment(text: &str) -> Result<i64, String> {
     match convert::time(text)? {
         Place::Time(ms) => Ok(ms),
@@ -51,17 +51,17 @@ fn moment(text: &str) -> Result<i64, String> {
     }
 }
 
-/// Formats of an input.
+/// Input formats of `produce`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum InputFormat {
-    /// Everything up to the next --delimiter, byte for byte. This is the default, except for files marked as UTF-16, which
-    /// are read as text
+    /// Raw bytes, split at each --delimiter. This is the default, except for files with a UTF-16 byte-order
+    /// mark, which are read as text
     Lines,
     /// Lines of text, in UTF-8 or UTF-16; byte-order marks and Windows line ends are removed
     Text,
-    /// Rows of a table; the first line names the columns
+    /// CSV rows; the first line contains the column names
     Csv,
-    /// JSON objects, as `consume -o json` prints them, or in a list
+    /// JSON objects, as printed by `consume -o json`, or a JSON array of them
     Json,
     /// The whole input is one record
     Whole,

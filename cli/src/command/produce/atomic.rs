@@ -1,4 +1,4 @@
-//! `produce --atomic`: readers see all records of the input at once, or none.
+//! `produce --atomic`: writes the input in one transaction, so consumers see either all records or none.
 
 use client::{ClientError, DeliveryError, Producer};
 use tokio::time::Instant;
@@ -14,7 +14,7 @@ use crate::input::{Cut, Records};
 use crate::output::View;
 use crate::terminal;
 
-/// Reads the whole input, and writes what `cut` makes of it in one transaction.
+/// Reads the whole input, splits it into records according to `framing`, and writes them in one transaction.
 pub(super) async fn run(
     context: &Context,
     args: &Produce,
@@ -45,7 +45,7 @@ pub(super) async fn run(
             report.count(number, bytes);
         }
     }
-    // The same transaction is written once.
+    // Retrying the commit is idempotent: the transaction is written at most once.
     while let Err(error) = transaction.commit().await {
         match error {
             ClientError::Unknown(error) if begun.elapsed() < args.delivery_timeout => {

@@ -1,4 +1,4 @@
-//! Chooses how the input of `produce` is cut into records.
+//! Selects the input format of `produce` and builds the parser that splits the input into records.
 
 use std::fmt::Display;
 use std::path::Path;
@@ -16,7 +16,7 @@ use crate::input::split::Splitter;
 use crate::input::text::{Text, TextLines, unnamed_lines};
 use crate::input::{Cut, json};
 
-/// The format that is asked for. An empty delimiter separates nothing.
+/// Returns the effective input format. An empty delimiter makes the whole input one record.
 pub(super) fn chosen(args: &Produce) -> InputFormat {
     match (args.input.format, &args.delimiter) {
         (None | Some(InputFormat::Lines), Some(delimiter)) if delimiter.is_empty() => InputFormat::Whole,
@@ -24,10 +24,10 @@ pub(super) fn chosen(args: &Produce) -> InputFormat {
     }
 }
 
-/// What reads the input.
+/// Builds the parser that splits the input into records.
 ///
 /// # Errors
-/// Flags that mean nothing in this format.
+/// Fails if a flag does not apply to the selected format.
 pub(super) fn cut(args: &Produce) -> Result<Cut, Failure> {
     check(args)?;
     let (input, first, keep_empty) = (&args.input, args.input.start_at, args.keep_empty);
@@ -58,7 +58,7 @@ pub(super) fn cut(args: &Produce) -> Result<Cut, Failure> {
     })
 }
 
-/// Refuses flags that would have no effect.
+/// Rejects flags that would have no effect with the selected format.
 fn check(args: &Produce) -> Result<(), Failure> {
     use InputFormat::{Csv, Json, Lines, Text, Whole};
     let input = &args.input;
@@ -114,13 +114,13 @@ fn separator(input: &InputArgs) -> Result<Option<char>, Failure> {
     }
 }
 
-/// How errors name a place in the input.
+/// Formats locations in the input (file, line or record number) for error messages.
 #[derive(Debug, Clone)]
 pub(super) struct Input {
-    /// `None` for standard input.
+    /// The input file, or `None` for standard input.
     file: Option<String>,
     format: InputFormat,
-    /// Records are lines.
+    /// True if record numbers are line numbers.
     is_by_line: bool,
 }
 
@@ -136,12 +136,12 @@ impl Input {
         Self { file: file.map(|path| path.display().to_string()), format, is_by_line }
     }
 
-    /// What is counted: records that need not be lines, or lines.
+    /// Returns the unit in which input positions are counted: "record" or "line".
     pub(super) fn unit(&self) -> &'static str {
         if matches!(self.format, InputFormat::Lines | InputFormat::Whole) { "record" } else { "line" }
     }
 
-    /// A message about a record, with its place.
+    /// Prefixes `message` with the location of record `number`.
     pub(super) fn about(&self, number: u64, message: impl Display) -> String {
         match &self.file {
             Some(file) if self.is_by_line => format!("{file}:{number}: {message}"),
@@ -151,7 +151,7 @@ impl Input {
         }
     }
 
-    /// The message of a fault, with line and column as far as they are known.
+    /// Formats an input error with its line and, if known, its column.
     pub(super) fn told(&self, fault: &Fault) -> String {
         let message = &fault.error.message;
         match (&self.file, fault.column) {

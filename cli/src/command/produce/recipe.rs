@@ -1,4 +1,4 @@
-//! What becomes of a piece of the input.
+//! Builds producer records from parsed input and the flags of `produce`.
 
 use std::sync::Arc;
 
@@ -13,22 +13,22 @@ use crate::args::Produce;
 use crate::input::key::KeyRule;
 use crate::input::piece::{Content, Parts};
 
-/// Makes records of what was read.
+/// The settings for turning raw input records into producer records.
 pub(super) struct Recipe {
-    /// What all records have in common.
+    /// The fields that all records share.
     pub(super) template: ProducerRecord,
-    /// Where a record's key stands in its text.
+    /// How to extract the key from the text of a record.
     pub(super) keys: KeyRule,
-    /// How batches are compressed.
+    /// The compression codec for batches.
     pub(super) compression: Compression,
-    /// Bytes of the largest batch that the topic takes.
+    /// The maximum batch size that the topic accepts, in bytes.
     pub(super) largest: usize,
-    /// How many the topic has.
+    /// The partition count of the topic.
     pub(super) partitions: u32,
 }
 
 impl Recipe {
-    /// The record of a piece, if the topic takes it.
+    /// Builds a producer record from `content`. Fails if the record is invalid or too large for the topic.
     pub(super) fn record(&self, content: Content) -> Result<ProducerRecord, ApiError> {
         let record = match content {
             Content::Plain(record) => self.plain(record)?,
@@ -38,7 +38,7 @@ impl Recipe {
         Ok(record)
     }
 
-    /// A record whose key stands in its text, or nowhere.
+    /// Builds a record from unstructured bytes, extracting the key according to `keys`.
     fn plain(&self, record: Bytes) -> Result<ProducerRecord, ApiError> {
         let (key, value) = self.keys.apply(record).map_err(|what| {
             ApiError::new(ErrorCode::InvalidRecord, format!("the record {what}"))
@@ -48,10 +48,12 @@ impl Recipe {
         Ok(ProducerRecord { key: key.or(template.key), value: Some(value), ..template })
     }
 
-    /// A record whose parts are named. What the flags say of all records goes before what it says itself.
+    /// Builds a record from structured input (CSV or JSON). Command-line flags override the record's own key
+    /// and partition.
     fn whole(&self, parts: Parts) -> Result<ProducerRecord, ApiError> {
         let Self { template, partitions, .. } = self;
-        // In a topic with another number of partitions, new records of a key may go to another partition than this one.
+        // Keep the original partition only if the source topic had the same partition count. Otherwise new
+        // records with the same key could go to a different partition than this one.
         let is_at_home = parts.partitions.is_none_or(|count| count == *partitions);
         let partition = template.partition.or(parts.partition.filter(|_| is_at_home));
         if let Some(partition) = partition.filter(|partition| partition >= partitions) {
@@ -72,7 +74,7 @@ impl Recipe {
     }
 }
 
-/// Where the flags say that a record's key stands.
+/// Returns the key extraction rule selected by `--key-separator` or `--key-field`.
 pub(super) fn key_rule(args: &Produce) -> KeyRule {
     if let Some(separator) = &args.key_separator {
         KeyRule::Separator(separator.clone())
@@ -83,7 +85,7 @@ pub(super) fn key_rule(args: &Produce) -> KeyRule {
     }
 }
 
-/// Bytes of a record's key and value.
+/// Returns the combined size of a record's key and value.
 pub(super) fn bytes_of(record: &ProducerRecord) -> usize {
     [&record.key, &record.value].into_iter().flatten().map(Bytes::len).sum()
 }

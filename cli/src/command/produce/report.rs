@@ -1,4 +1,4 @@
-//! What `produce` says at the end.
+//! Tracks delivery results and formats the receipt or summary that `produce` prints.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,14 +14,14 @@ use crate::exit::{ERROR, Failure};
 use crate::output::{Row, kind, most};
 use crate::terminal;
 
-/// Partitions whose offsets a table has room for.
+/// Maximum number of partitions whose offset ranges are listed in the summary table.
 const PARTITIONS_SHOWN: usize = 4;
 
-/// How the command ends if a record was not delivered.
+/// Converts a delivery error into the command's failure.
 pub(super) fn undelivered(error: DeliveryError) -> Failure {
     match error {
         DeliveryError::Failed(error) => Failure::Api(error),
-        // Whatever broke, what the user must know is that the outcome is open.
+        // Whatever the underlying error, the user must be told that the outcome is unknown.
         DeliveryError::Unknown(error) if error.definite() => Failure::Api(
             ApiError::new(ErrorCode::OutcomeUnknown, "the record may or may not have been written")
                 .reason(format!("{error:#}")),
@@ -30,7 +30,7 @@ pub(super) fn undelivered(error: DeliveryError) -> Failure {
     }
 }
 
-/// What a delivery ends with.
+/// The result of delivering one record.
 pub(super) type Outcome = Result<RecordMetadata, DeliveryError>;
 
 kind! {
@@ -86,7 +86,7 @@ pub(super) fn receipt(written: &RecordMetadata) -> Row {
     Row { name, ..plain_receipt(written) }
 }
 
-/// The receipt of a record that waits for its time.
+/// Builds the receipt of a delayed record.
 pub(super) fn later(written: &RecordMetadata, id: &str) -> Row {
     let mut row = Row { name: id.to_owned(), ..receipt(written) };
     row.add("schedule_id", json!(id));
@@ -102,22 +102,22 @@ struct PartitionReport {
     last: Option<u64>,
 }
 
-/// Where a record stands.
+/// The position of a record in the input and in the send order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Place {
-    /// In the input, from 1.
+    /// The line or record number in the input, starting at 1.
     number: u64,
-    /// Records that were sent before it.
+    /// Number of records sent before this one.
     before: u64,
-    /// How many of those have the same number: a line may have several.
+    /// Number of earlier records with the same `number`. One line can contain several records.
     beside: u64,
 }
 
-/// Counts what became of a stream of records.
+/// Accumulates the delivery results of a stream of records.
 #[derive(Debug, Default)]
 pub(super) struct Report {
     topic: String,
-    /// What the numbers of records count.
+    /// The unit of input positions: "line" or "record".
     unit: &'static str,
     pub(super) sent: u64,
     written: u64,
@@ -126,14 +126,14 @@ pub(super) struct Report {
     unknown: u64,
     duplicates: u64,
     partitions: BTreeMap<u32, PartitionReport>,
-    /// Number of the last record that was sent.
+    /// Input position of the last record sent.
     last: u64,
-    /// Records that were sent before the first with that number.
+    /// Number of records sent before the first record at `last_number`.
     before_last: u64,
-    /// The first record without a receipt, or that was not sent.
+    /// The first record that was not sent or not acknowledged.
     unwritten: Option<Place>,
     cause: Option<DeliveryError>,
-    /// Why a record was not sent.
+    /// The error that prevented a record from being sent.
     refusal: Option<ApiError>,
     elapsed: Duration,
 }
@@ -143,7 +143,7 @@ impl Report {
         Self { topic: topic.to_owned(), unit, ..Self::default() }
     }
 
-    /// Record `number` of the input was given to the producer.
+    /// Records that input record `number` was passed to the producer, and returns its position.
     pub(super) fn count(&mut self, number: u64, bytes: usize) -> Place {
         if number != self.last {
             self.before_last = self.sent;
@@ -155,20 +155,21 @@ impl Report {
         place
     }
 
-    /// Record `number` of the input is not sent, nor is what follows it.
+    /// Records that input record `number` was rejected. Neither it nor any later record is sent.
     pub(super) fn refuse(&mut self, number: u64, why: ApiError) {
         self.miss(self.place(number));
         self.refusal = Some(why);
     }
 
-    /// The user wants no more of the input to be sent.
+    /// Records that the user interrupted the command before the end of the input.
     pub(super) fn interrupt(&mut self) {
-        // Where lines have several records, more of the last line may follow: rather some twice than one never.
+        // If the last line had several records, more may remain on it. Resume at that line: duplicates are
+        // better than a lost record.
         let has_several = self.sent - self.before_last > 1;
         self.miss(self.place(if has_several { self.last } else { self.last + 1 }));
     }
 
-    /// The place of the next record, which has this number.
+    /// Returns the position of the next record to send, which has the input position `number`.
     fn place(&self, number: u64) -> Place {
         let beside = if number == self.last { self.sent - self.before_last } else { 0 };
         Place { number, before: self.sent, beside }
@@ -178,7 +179,7 @@ impl Report {
         self.unwritten = Some(self.unwritten.map_or(place, |first| first.min(place)));
     }
 
-    /// A record has its outcome.
+    /// Records the delivery result of the record at `position`.
     pub(super) fn add(&mut self, place: Place, outcome: Outcome) {
         match outcome {
             Ok(written) => {
@@ -197,7 +198,7 @@ impl Report {
                     DeliveryError::Unknown(_) => self.unknown += 1,
                 }
                 self.miss(place);
-                // What was given up because another record failed says nothing about why.
+                // A record that was aborted because another record failed does not reveal the root cause.
                 let is_follower = |error: &DeliveryError| error.api().code == ErrorCode::ClientClosed;
                 if self.cause.as_ref().is_none_or(|known| is_follower(known) && !is_follower(&error)) {
                     self.cause = Some(error);
@@ -214,7 +215,7 @@ impl Report {
         self.cause.is_some()
     }
 
-    /// True if everything that was read is written.
+    /// Returns true if every record that was read has been written.
     pub(super) fn is_whole(&self) -> bool {
         self.unwritten.is_none()
     }
@@ -223,12 +224,13 @@ impl Report {
         self.written
     }
 
-    /// Everything that was sent is written; where is not known.
+    /// Marks all sent records as written, without offsets. Used after a transaction commits.
     pub(super) fn wrote_all(&mut self) {
         self.written = self.sent;
     }
 
-    /// How the command ends: with what failed first, how many records it concerns, and where the rest of the input begins.
+    /// Returns the result of the command. An error reports the first failure, the number of affected records,
+    /// and where to resume.
     pub(super) fn outcome(&self) -> Result<(), Failure> {
         let Some(first) = self.unwritten else { return Ok(()) };
         let later = match self.written().saturating_sub(first.before) {
@@ -366,7 +368,7 @@ mod tests {
     #[test]
     fn the_user_is_told_where_the_rest_begins_and_why() {
         let mut report = Report::new("orders", "record");
-        // An empty record, which is skipped, is the second of the input.
+        // Input record 2 is empty and therefore skipped.
         let places = [1, 3, 4, 5].map(|number| report.count(number, 10));
         let failed = |code| Err(DeliveryError::Failed(ApiError::new(code, "x")));
         report.add(places[2], failed(ErrorCode::ClientClosed));

@@ -1,4 +1,4 @@
-//! Whether a topic can take a record, known before it is sent.
+//! Checks a record against the topic's batch size limit before it is sent.
 
 use client::{Compression, ProducerRecord};
 use wire::api_error::ApiError;
@@ -6,15 +6,16 @@ use wire::error_code::ErrorCode;
 use wire::limits::BATCH_BYTES_MAX;
 use wire::record::RecordBatchBuilder;
 
-/// Bytes of a batch beside the contents of its only record: header, lengths, deltas, counts at their longest.
+/// Upper bound on the overhead of a single-record batch: the batch header, lengths, deltas and counts.
 const BATCH_OVERHEAD: usize = 128;
-/// The same of each header of the record.
+/// Upper bound on the encoding overhead of each record header.
 const HEADER_OVERHEAD: usize = 10;
 
-/// Checks that a record alone makes a batch of at most `largest` bytes, as the broker counts them: compressed.
+/// Checks that a batch with only this record is at most `max_batch_bytes` long. Like the broker, this
+/// measures the compressed size.
 ///
 /// # Errors
-/// `RecordTooLarge` with its size.
+/// Returns `RecordTooLarge` with the actual size.
 pub(super) fn check(
     record: &ProducerRecord,
     compression: Compression,
@@ -59,7 +60,7 @@ mod tests {
         assert_eq!(error.code, ErrorCode::RecordTooLarge);
         assert!(error.message.contains(&exact.to_string()), "{error}");
         assert!(check(&record(5_000), Compression::Zstd, exact - 1).is_ok());
-        // Zeros alone compress so well that they are sent as they are.
+        // The hint depends on whether any topic could accept the record.
         for (bytes, advice) in [(3_000_000, "max_batch_bytes=3MiB"), (9_000_000, "smaller records")] {
             let error = check(&record(bytes), Compression::None, 1 << 20).unwrap_err();
             assert!(error.hint.contains(advice), "{error}");

@@ -1,4 +1,4 @@
-//! A stream of records: sent in order, and ended at the first one that fails.
+//! Streams records to a topic in input order, and stops at the first failure.
 
 use std::io::IsTerminal;
 use std::sync::atomic::Ordering;
@@ -27,13 +27,13 @@ use crate::interrupt::Interrupts;
 use crate::output::View;
 use crate::terminal;
 
-/// Between two updates of the progress bar.
+/// Interval between updates of the progress bar.
 const PROGRESS_EVERY: Duration = Duration::from_millis(100);
 const INTERRUPTED: &str = "interrupted: writing the records read so far; interrupt again to stop immediately";
 const INTERRUPTED_PACED: &str =
     "interrupted: waiting for in-flight records; interrupt again to stop immediately";
 
-/// Sends the records that `cut` makes of what `args` names.
+/// Reads the input that `args` selects, splits it into records according to `framing`, and sends them.
 pub(super) async fn run(
     context: &Context,
     args: &Produce,
@@ -70,7 +70,8 @@ pub(super) async fn run(
         stream.read(&mut records, &stop).await;
         stream.settle().await
     };
-    // Its handle goes with the work: what is given up is resolved when the producer has none any more.
+    // This producer handle is dropped together with `work`. That matters for `abort`: pending deliveries
+    // resolve only when the last handle is gone.
     let work = waits::telling(producer, move |line| bar.suspend(|| terminal::note(line)), work);
     let told = if args.rate > 0 { INTERRUPTED_PACED } else { INTERRUPTED };
     let settled = interrupts.over(&stop, told, work).await;
@@ -95,7 +96,7 @@ pub(super) async fn run(
 
 fn progress_bar(context: &Context, args: &Produce, records: &Records) -> ProgressBar {
     let wanted = std::io::stderr().is_terminal() && context.out.is_for_people() && !args.no_progress;
-    // Typing and a bar on one terminal would overwrite each other.
+    // A progress bar would overwrite the input that the user is typing on the same terminal.
     let typing = records.total.is_none() && std::io::stdin().is_terminal();
     if !wanted || typing {
         return ProgressBar::hidden();
@@ -115,12 +116,13 @@ fn progress_bar(context: &Context, args: &Produce, records: &Records) -> Progres
     }
 }
 
-/// A stream on its way.
+/// The state of a running `produce` stream.
 ///
-/// **Invariant:** records go out in the order of the input, and the producer sends none behind one that failed.
+/// **Invariant:** records are sent in input order, and the producer sends nothing after a failed record.
 struct Stream {
     report: Report,
-    /// Bounded by the producer's buffer: what it does not hold any more is resolved.
+    /// Pending deliveries. Bounded by the producer's buffer, because a record that has left the buffer is
+    /// resolved.
     waiting: FuturesUnordered<Join<Ready<Place>, Delivery>>,
     bar: ProgressBar,
     drawn: Instant,
@@ -131,11 +133,11 @@ struct Stream {
 }
 
 impl Stream {
-    /// Sends everything up to the end of the input, to the first record that fails, or to where it is when `stop` comes.
+    /// Sends records until the input ends, a record fails, or `stop` is cancelled.
     async fn read(&mut self, records: &mut Records, stop: &CancellationToken) {
         while let Some(batch) = self.next_batch(records, stop).await {
             for record in batch {
-                // At a slow pace, what was read ahead takes hours.
+                // With a low rate limit, sending the read-ahead records could take hours.
                 if self.is_paced && stop.is_cancelled() {
                     return;
                 }
@@ -151,7 +153,7 @@ impl Stream {
         }
     }
 
-    /// Waits for input and takes in receipts meanwhile.
+    /// Waits for the next batch of input, collecting delivery results in the meantime.
     async fn next_batch(&mut self, records: &mut Records, stop: &CancellationToken) -> Option<Vec<Piece>> {
         let mut ending = stop.is_cancelled();
         loop {
@@ -179,7 +181,7 @@ impl Stream {
         }
     }
 
-    /// Gives a record to the producer; false if it and what follows it will not be written.
+    /// Passes a record to the producer. Returns false if this record and all later ones will not be written.
     async fn send(&mut self, Piece { number, content }: Piece) -> bool {
         let record = match self.recipe.record(content) {
             Ok(record) => record,
@@ -195,7 +197,7 @@ impl Stream {
                 self.waiting.push(join(ready(place), delivery));
                 true
             }
-            // A record before this one failed, and its receipt says why.
+            // An earlier record failed, and its delivery result carries the error.
             Err(SendError::Closed) => false,
             Err(error) => {
                 self.refuse(number, error.into_api());
@@ -209,14 +211,14 @@ impl Stream {
         self.report.refuse(number, ApiError { message, ..error });
     }
 
-    /// Takes in the receipts that are there.
+    /// Collects the delivery results that are ready, without waiting.
     fn reap(&mut self) {
         while let Some(Some((place, outcome))) = self.waiting.next().now_or_never() {
             self.report.add(place, outcome);
         }
     }
 
-    /// Waits for all receipts.
+    /// Flushes the producer and waits for all delivery results.
     async fn settle(&mut self) -> Result<(), Failure> {
         let producer = self.producer.clone();
         let (flushed, ()) = tokio::join!(producer.flush(), self.drain());
@@ -229,10 +231,11 @@ impl Stream {
         }
     }
 
-    /// Ends without waiting for the cluster: what has no receipt yet is told as unknown, or as not written if it was not sent.
+    /// Stops without waiting for the cluster. Unacknowledged records are reported as unknown, or as failed if
+    /// they were never sent.
     async fn give_up(self) -> Report {
         let Self { mut report, mut waiting, producer, .. } = self;
-        // Without its last handle the producer resolves everything at once.
+        // Dropping the last producer handle resolves all pending deliveries immediately.
         drop(producer);
         while let Some((place, outcome)) = waiting.next().await {
             report.add(place, outcome);

@@ -1,4 +1,4 @@
-//! What `produce` says while the cluster does not take its records.
+//! Tells the user why `produce` is stalled while the cluster is not accepting records.
 
 use std::collections::BTreeSet;
 use std::future::Future;
@@ -8,12 +8,14 @@ use std::time::Duration;
 use client::Producer;
 use tokio::time::Instant;
 
-/// A cluster that works takes records again sooner, also after one of its brokers died.
+/// How long a stall must last before it is reported. A healthy cluster recovers sooner, even from a broker
+/// failure.
 const SILENT_FOR: Duration = Duration::from_secs(3);
-/// Between two looks at the producer.
+/// Interval between checks of the producer's state.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 
-/// Does the work, and tells what holds up the producer's records meanwhile: each kind of cause once.
+/// Runs `work` and calls `notify` if the producer stalls in the meantime. Each error code is reported only
+/// once.
 pub(super) async fn telling<T>(producer: Producer, tell: impl Fn(&str), work: impl Future<Output = T>) -> T {
     let mut work = pin!(work);
     let (mut since, mut told) = (None, BTreeSet::new());

@@ -1,4 +1,4 @@
-//! The flags of `queue`.
+//! Command-line arguments of `queue`.
 
 use std::time::Duration;
 
@@ -8,19 +8,20 @@ use clap_complete::ArgValueCompleter;
 use crate::candidates;
 use crate::convert;
 
-/// Where a new group begins.
+/// The initial position of a new group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Start {
-    /// At the first record that is stored
+    /// Start at the oldest retained record
     Earliest,
-    /// After the last record
+    /// Start after the newest record
     Latest,
 }
 
-/// What a worker does.
+/// Subcommands of `queue`: the operations of a worker.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Queue {
-    /// Take records from a queue. Each has a lease: say what became of it before that ends, or another worker gets the record
+    /// Receive records from a queue. Each record has a lease (visibility timeout): acknowledge it before the
+    /// lease expires, or it is redelivered
     #[command(
         after_help = "The command waits for the first record and then returns the records that are available. \
              Receiving no record is not an error. If the output pipe is closed, the records are released \
@@ -31,7 +32,7 @@ pub(crate) enum Queue {
              ack billing -"
     )]
     Receive(Receive),
-    /// Say that records are done, for good
+    /// Acknowledge records so that they are not delivered again
     #[command(
         after_help = "A LEASE is the token returned with a record, for example orders/3@4711:1f000000025e6c1a2b. \
              Records that were received together from one partition can also be given as a range: \
@@ -43,47 +44,48 @@ pub(crate) enum Queue {
         #[command(flatten)]
         leases: Leases,
     },
-    /// Give records back, so that another worker gets them
+    /// Release records back to the queue for redelivery
     #[command(
         after_help = "Example: altair-cli queue release billing orders/3@4711:1f000000025e6c1a2b --after 10s"
     )]
     Release {
         #[command(flatten)]
         leases: Leases,
-        /// Let them wait for this time first
+        /// Delay the redelivery by this duration
         #[arg(long, value_name = "DURATION", default_value = "0s", hide_default_value = true, value_parser = convert::duration)]
         after: Duration,
     },
-    /// Say that records failed: they come again after the queue's pause, or are given up if they failed too often
+    /// Negatively acknowledge (nack) records: retry after the backoff, or dead-letter them after
+    /// `--max-attempts`
     #[command(
         after_help = "Example: altair-cli queue fail billing orders/3@4711:1f000000025e6c1a2b --reason 'no connection'"
     )]
     Fail {
         #[command(flatten)]
         leases: Leases,
-        /// What went wrong; it is kept with the dead letter if this was the last attempt
+        /// Error message; stored with the dead letter if this was the last attempt
         #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
         reason: String,
     },
-    /// Give records up at once, because no attempt can succeed: they become dead letters
+    /// Dead-letter records immediately, without further retries
     #[command(
         after_help = "Example: altair-cli queue reject billing orders/3@4711:1f000000025e6c1a2b --reason 'no such customer'"
     )]
     Reject {
         #[command(flatten)]
         leases: Leases,
-        /// Why; it is kept with the dead letter
+        /// Reason for the rejection; stored with the dead letter
         #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
         reason: String,
     },
-    /// Keep records for longer
+    /// Extend the lease (visibility timeout) of records
     #[command(
         after_help = "Example: altair-cli queue extend billing orders/3@4711:1f000000025e6c1a2b --lease 5m"
     )]
     Extend {
         #[command(flatten)]
         leases: Leases,
-        /// How long from now
+        /// New lease duration, measured from now
         #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = convert::duration)]
         lease: Duration,
     },
@@ -91,27 +93,28 @@ pub(crate) enum Queue {
 
 #[derive(Debug, Args)]
 pub(crate) struct Receive {
-    /// Id of the queue
+    /// Queue ID
     #[arg(add = ArgValueCompleter::new(candidates::groups))]
     pub(crate) name: String,
-    /// Take at most this many records
+    /// Maximum number of records to receive
     #[arg(short = 'n', long = "count", value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) count: u64,
-    /// How long you have for them [default: as the queue says]
+    /// Lease duration (visibility timeout) [default: the queue's setting]
     #[arg(long, value_name = "DURATION", value_parser = convert::duration)]
     pub(crate) lease: Option<Duration>,
-    /// How long to wait if there is no record
+    /// How long to wait if no record is available
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = convert::duration)]
     pub(crate) wait: Duration,
 }
 
-/// Records, by their leases.
+/// A queue, and the leases of the records to settle.
 #[derive(Debug, Args)]
 pub(crate) struct Leases {
-    /// Id of the queue
+    /// Queue ID
     #[arg(add = ArgValueCompleter::new(candidates::groups))]
     pub(crate) name: String,
-    /// Leases of the records; - reads them from standard input, one on each line, also as `queue receive -o json` prints them
+    /// Leases of the records; - reads them from standard input, one per line, either plain or as printed by
+    /// `queue receive -o json`
     #[arg(required = true, value_name = "LEASE")]
     pub(crate) leases: Vec<String>,
 }

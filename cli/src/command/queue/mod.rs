@@ -1,4 +1,5 @@
-//! `queue`: what a worker does from a shell. Queues themselves are made and looked at with `group`.
+//! The `queue` command: worker operations (receive and settle) from a shell. Queues are created and inspected
+//! with `group`.
 
 pub(crate) mod args;
 mod receive;
@@ -15,7 +16,8 @@ use self::args::Queue;
 use crate::context::{Context, millis};
 use crate::exit::Failure;
 
-/// Queues that are asked for at the same time: each asks the leaders of its partitions.
+/// Maximum number of concurrent `DescribeQueue` requests. Each one queries the leaders of the queue's
+/// partitions.
 const ASKED_AT_ONCE: usize = 16;
 
 pub(crate) async fn run(context: &Context, command: Queue) -> Result<(), Failure> {
@@ -30,13 +32,14 @@ pub(crate) async fn run(context: &Context, command: Queue) -> Result<(), Failure
     settle::run(context, &leases, &outcome).await
 }
 
-/// What to say of topics that are not there yet: a queue may be older than they are, and a name may be misspelt.
+/// Returns a note that lists the topics that do not exist yet. A queue may be created before its topics, but
+/// the name could also be a typo.
 pub(crate) async fn missing(context: &Context, topics: &[String]) -> Option<String> {
     let named: Vec<String> = topics.iter().filter(|name| !TopicPattern::is_pattern(name)).cloned().collect();
     if named.is_empty() {
         return None;
     }
-    // The queue is made: if nobody answers now, that is no failure.
+    // The queue has already been created, so a failed lookup is not an error.
     let known = context.client().ok()?.admin().metadata(named.clone()).await.ok()?.topics;
     let is_missing = |name: &&String| known.iter().all(|topic| topic.name != **name || topic.error.is_some());
     let missing: Vec<&str> = named.iter().filter(is_missing).map(String::as_str).collect();
@@ -48,10 +51,10 @@ pub(crate) async fn missing(context: &Context, topics: &[String]) -> Option<Stri
     })
 }
 
-/// Queues, with where they stand, in the order of their names here.
+/// Describes the queues and their current state, in the order of `names`.
 ///
 /// # Errors
-/// One of them does not exist, or is none.
+/// Fails if a name does not exist or is not a queue.
 pub(crate) async fn described(
     context: &Context,
     names: &[String],

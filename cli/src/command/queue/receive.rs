@@ -1,4 +1,4 @@
-//! `queue receive`: takes records with their leases, and prints them.
+//! `queue receive`: leases records from a queue and prints them.
 
 use std::io::{self, IsTerminal, Write};
 use std::time::Duration;
@@ -19,11 +19,11 @@ use crate::terminal;
 use crate::visible;
 use crate::yaml::to_yaml;
 
-/// Records that one call may ask for.
+/// Maximum number of records per `Receive` request.
 const AT_ONCE: u64 = 10_000;
-/// Nobody waits longer, and no clock counts much further.
+/// Upper bound for `--wait`, which keeps the deadline from overflowing.
 const WAIT_MAX: Duration = Duration::from_secs(366 * 24 * 3_600);
-/// Between two calls that brought nothing.
+/// Backoff after a request that returned no records.
 const EMPTY_PAUSE: Duration = Duration::from_millis(100);
 
 kind! {
@@ -43,7 +43,7 @@ kind! {
     headers: "array of object", "record headers, each with key and either value or value_base64";
 }
 
-/// Takes what there is, up to the count; waits only for the first record.
+/// Receives up to `--count` available records. Waits only for the first record.
 pub(super) async fn run(context: &Context, args: &Receive) -> Result<(), Failure> {
     context.out.explained(&RECORDS)?;
     let queues = context.client()?.queues();
@@ -62,7 +62,8 @@ pub(super) async fn run(context: &Context, args: &Receive) -> Result<(), Failure
         };
         let records = match queues.receive(context.call("Queues/Receive", request)).await {
             Ok(answer) => answer.records,
-            // What is printed has leases that run: whoever works on it must not take this for a failure of all.
+            // The records already printed have active leases, so do not fail the whole command: the caller
+            // should still process them.
             Err(error) if taken > 0 => {
                 terminal::note(&format!("failed to receive more records: {error}"));
                 break;
@@ -77,7 +78,7 @@ pub(super) async fn run(context: &Context, args: &Receive) -> Result<(), Failure
             if taken > 0 || Instant::now() >= until {
                 break;
             }
-            // A broker that stops answers sooner than it was asked to.
+            // A broker that is shutting down responds before the wait time is over.
             tokio::time::sleep(EMPTY_PAUSE).await;
         }
         taken += records.len() as u64;
@@ -92,7 +93,8 @@ pub(super) async fn run(context: &Context, args: &Receive) -> Result<(), Failure
     Ok(())
 }
 
-/// Nobody has seen these records. If they cannot be given back, they come again when their leases end.
+/// Releases records that could not be printed. If the release fails, they are redelivered when their leases
+/// expire.
 async fn give_back(queues: &QueueAdmin, queue: &str, records: &[pb::LeasedRecord]) {
     let release = |record: &pb::LeasedRecord| pb::Settlement {
         lease: record.lease.clone(),
@@ -102,7 +104,7 @@ async fn give_back(queues: &QueueAdmin, queue: &str, records: &[pb::LeasedRecord
     let _ = queues.settle(pb::SettleRequest { queue: queue.to_owned(), settlements }).await;
 }
 
-/// Writes records to standard output at once: their leases run.
+/// Writes records to standard output and flushes immediately, because their leases are already running.
 fn print(records: &[pb::LeasedRecord], format: Format, is_first: bool) -> io::Result<()> {
     if records.is_empty() {
         return Ok(());
@@ -126,7 +128,7 @@ fn print(records: &[pb::LeasedRecord], format: Format, is_first: bool) -> io::Re
     out.flush()
 }
 
-/// A record as it is printed, with the end of its line.
+/// Formats a record for output, including the trailing newline.
 fn line(leased: &pb::LeasedRecord, format: Format) -> Vec<u8> {
     let text = match format {
         Format::Json | Format::Ndjson => format!("{}\n", leased_json(leased)),

@@ -1,4 +1,4 @@
-//! The flags that say what a queue does with its records, the same for `group` and `sub`.
+//! Delivery policy flags, shared by `group` and `sub`.
 
 use std::time::Duration;
 
@@ -9,28 +9,31 @@ use wire::pb;
 use crate::candidates;
 use crate::convert;
 
-/// Retries, dead letters, and which records are meant.
+/// Flags for retries, dead-lettering, expiry and filtering.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Args)]
 pub(crate) struct Rules {
-    /// Give up a record after this many failed attempts, and write it to the topic of --dlq; 0 means never [default: 0]
+    /// Dead-letter a record to the --dlq topic after this many failed attempts; 0 means unlimited attempts
+    /// [default: 0]
     #[arg(long, value_name = "N")]
     pub(crate) max_attempts: Option<u32>,
-    /// Topic for records that are given up; '' means none
+    /// Dead-letter topic (DLQ); '' means none
     #[arg(long, value_name = "TOPIC", add = ArgValueCompleter::new(candidates::topics))]
     pub(crate) dlq: Option<String>,
-    /// Pause after the first failure, which doubles with each further one, and the longest pause [default: 1s..10m]
+    /// Initial and maximum retry backoff; the delay doubles after each failure [default: 1s..10m]
     #[arg(long, value_name = "FIRST..LONGEST")]
     pub(crate) backoff: Option<Backoff>,
-    /// Give up records that are older than this, for example 1d, or none
+    /// Time to live (TTL): dead-letter records older than this, for example 1d, or none
     #[arg(long, value_name = "DURATION", value_parser = convert::duration_or_none)]
     pub(crate) ttl: Option<Duration>,
-    /// Only records with this key or these headers, for example 'key = 7 and header.type ~ "order-*"'; '' means all
+    /// Deliver only records that match this key or header filter, for example 'key = 7 and header.type ~
+    /// "order-*"'; '' means all
     #[arg(long, value_name = "FILTER")]
     pub(crate) filter: Option<String>,
 }
 
 impl Rules {
-    /// As a request carries them: what is not given is as before, or has its default.
+    /// Converts the flags to request settings. Omitted flags stay unset, so the broker keeps the current or
+    /// default value.
     pub(crate) fn settings(&self) -> pb::QueueSettings {
         pb::QueueSettings {
             max_attempts: self.max_attempts,
@@ -44,7 +47,7 @@ impl Rules {
     }
 }
 
-/// Pauses between attempts. A side that is not named stays as it is. Unit: ms.
+/// The initial and maximum retry backoff, in milliseconds. An omitted bound is left unchanged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Backoff {
     first_ms: Option<u64>,

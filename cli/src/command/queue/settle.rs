@@ -1,4 +1,4 @@
-//! `queue ack`, `release`, `fail`, `reject` and `extend`: say what became of records.
+//! `queue ack`, `release`, `fail`, `reject` and `extend`: settle leased records.
 
 use client::QueueAdmin;
 use serde_json::{Value, json};
@@ -16,11 +16,11 @@ use crate::input::piece::{Content, Piece};
 use crate::input::split::Splitter;
 use crate::output::{Row, View, kind};
 
-/// Leases that one call may have.
+/// Maximum number of leases per `Settle` request.
 const AT_ONCE: usize = 10_000;
-/// Refusals that are listed; all are counted.
+/// Maximum number of rejected leases that are listed. All of them are counted.
 const REFUSALS_MAX: usize = 1_000;
-/// The argument that stands for standard input.
+/// The argument that selects standard input.
 const STDIN: &str = "-";
 
 kind! {
@@ -42,7 +42,7 @@ pub(super) async fn run(context: &Context, args: &Leases, outcome: &Outcome) -> 
     if end.is_ok() && args.leases.iter().any(|lease| lease == STDIN) {
         end = settle.stdin(&mut report).await;
     }
-    // What was accepted before a failure stays accepted, and the user should know.
+    // Settlements accepted before a failure remain in effect, so report them.
     if end.is_ok() || report.accepted + report.refused > 0 {
         context.out.show(View::one(&SETTLED, report.row(&args.name, outcome)))?;
     }
@@ -57,7 +57,8 @@ struct Settle<'a> {
 }
 
 impl Settle<'_> {
-    /// Sends what comes as soon as it comes: other leases run meanwhile.
+    /// Settles leases from standard input as they arrive, because they could expire while waiting for more
+    /// input.
     async fn stdin(&self, report: &mut Report) -> Result<(), Failure> {
         let lines = Splitter::new(b"\n".to_vec(), false);
         let mut lines = Records::open(None, Box::new(|source| lines.cut(source)))?;
@@ -66,7 +67,7 @@ impl Settle<'_> {
                 let hint = "pass only the leases: altair-cli queue receive billing -o name";
                 Failure::Api(fault.error.hint(hint))
             })?;
-            // A line that is no lease ends the input, but not what stands before it.
+            // An invalid line ends the input, but the leases before it are still settled.
             let (mut leases, mut wrong) = (Vec::with_capacity(pieces.len()), Ok(()));
             for piece in &pieces {
                 match lease(piece) {
@@ -96,7 +97,8 @@ impl Settle<'_> {
     }
 }
 
-/// The lease on a line: as it is, or in the JSON of its record.
+/// Parses one input line: either a plain lease or a JSON record with a `lease` field. Returns `None` for a
+/// blank line.
 fn lease(piece: &Piece) -> Result<Option<String>, Failure> {
     let wrong = || {
         Failure::usage(
@@ -114,12 +116,12 @@ fn lease(piece: &Piece) -> Result<Option<String>, Failure> {
     Ok(Some(lease.to_owned()))
 }
 
-/// Counts what became of leases.
+/// Counts accepted and rejected leases.
 #[derive(Debug, Default)]
 struct Report {
     accepted: u64,
     refused: u64,
-    /// The first of them.
+    /// The first `MAX_LISTED_REJECTIONS` rejected leases, with their errors.
     refusals: Vec<(String, ApiError)>,
 }
 
@@ -149,7 +151,7 @@ impl Report {
         Row::of(&SETTLED, json)
     }
 
-    /// How the command ends: with the first refusal, if there is one.
+    /// Returns the result of the command: an error based on the first rejection, if there was one.
     fn outcome(self) -> Result<(), Failure> {
         if self.refused == 0 {
             return Ok(());

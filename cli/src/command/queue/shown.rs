@@ -1,4 +1,4 @@
-//! Queues as people and scripts see them, with an HTTP endpoint or without.
+//! Text and JSON output for queues and webhook subscriptions.
 
 use std::fmt::Write;
 
@@ -11,38 +11,39 @@ use crate::convert::{counted, duration_text, time_text};
 use crate::output::{Row, extend, kind, most, render};
 use crate::visible;
 
-/// Letters of an endpoint's answer that a table has room for.
+/// Maximum number of characters of an endpoint's response that are shown in a table.
 const ANSWER_LETTERS: usize = 60;
 
-/// `active` or `paused`.
+/// Returns `active` or `paused`.
 pub(crate) fn state(queue: &pb::QueueDescription) -> &'static str {
     if queue.paused.is_empty() { "active" } else { "paused" }
 }
 
-/// `queue` or `keyed-queue`.
+/// Returns `queue` or `keyed-queue`.
 pub(crate) fn mode(queue: &pb::QueueDescription) -> &str {
     queue.settings.as_ref().and_then(|settings| settings.mode.as_deref()).unwrap_or("queue")
 }
 
-/// Names and patterns of the topics that it reads.
+/// Formats the queue's topic names and patterns as a comma-separated list.
 pub(crate) fn topics(queue: &pb::QueueDescription) -> String {
     let topics = queue.settings.as_ref().map(|settings| settings.topics.join(","));
     topics.filter(|topics| !topics.is_empty()).unwrap_or_else(|| "-".to_owned())
 }
 
-/// Records that were given up; not known if a leader did not answer.
+/// Returns the number of dead letters, or `None` if a partition leader did not respond.
 pub(crate) fn dead(queue: &pb::QueueDescription) -> Option<u64> {
     queue.partitions.iter().all(|at| at.error.is_none()).then_some(queue.dead)
 }
 
-/// Records that are not done, and the age of the oldest. Not known if a leader did not answer.
+/// Returns the backlog in records and the age of the oldest unacknowledged record. Both are `None` if a
+/// partition leader did not respond.
 pub(crate) fn lag(queue: &pb::QueueDescription) -> (Option<u64>, Option<u64>) {
     let is_known = queue.partitions.iter().all(|at| at.error.is_none());
     (is_known.then_some(queue.open), is_known.then_some(queue.oldest_ms))
 }
 
-/// The JSON of a queue as lists and changes have it. Of its secrets it has those that the answer brought: only the one to the change
-/// that made them does.
+/// Builds the queue's JSON for lists and for the results of changes. Signing secrets are included only if the
+/// response has them, which is the case only for the request that created them.
 pub(crate) fn summary_json(queue: &pb::QueueDescription) -> Value {
     let settings = queue.settings.clone().unwrap_or_default();
     let mut json = json!({
@@ -57,7 +58,7 @@ pub(crate) fn summary_json(queue: &pb::QueueDescription) -> Value {
     json
 }
 
-/// The JSON of a queue whose partitions were asked where it stands.
+/// Builds the queue's full JSON, including backlog and per-partition state.
 pub(crate) fn queue_json(queue: &pb::QueueDescription) -> Value {
     let (open, oldest_ms) = lag(queue);
     let mut json = summary_json(queue);
@@ -114,7 +115,7 @@ kind! {
 }
 
 kind! {
-    /// Requests to an endpoint.
+    /// Delivery attempts to a webhook endpoint.
     pub(crate) ATTEMPTS = "attempts" [
         time_ms "TIME" Time, status "STATUS" Number, took_ms "TOOK" Duration, webhook_id "WEBHOOK ID",
         "RESPONSE" = answer_text(attempt)
@@ -140,7 +141,7 @@ fn answer_text(attempt: &pb::DeliveryAttempt) -> String {
     visible::line(&line).into_owned()
 }
 
-/// Everything about a queue, for people.
+/// Formats the full description of a queue for `group describe` and `sub describe`.
 pub(crate) fn page(queue: &pb::QueueDescription) -> String {
     let settings = queue.settings.clone().unwrap_or_default();
     let mut page = format!("group {}   {}   {}", queue.name, mode(queue), state(queue));
@@ -253,7 +254,7 @@ fn put_endpoint(
 
 fn circuit(state: &pb::EndpointState) -> String {
     if state.pause_ms > 0 {
-        // Whole seconds, as the endpoint said it.
+        // Round up to whole seconds, the unit in which the endpoint specified the delay.
         let pause = duration_text(state.pause_ms.div_ceil(1_000) * 1_000);
         return format!("the endpoint requested a delay: nothing is sent for {pause}");
     }
@@ -274,7 +275,7 @@ pub(crate) mod tests {
 
     use super::*;
 
-    /// A queue with an endpoint, of which everything is set.
+    /// Returns a sample queue with a webhook endpoint and most settings populated.
     pub(crate) fn described() -> pb::QueueDescription {
         let push = pb::PushSettings {
             url: Some("https://shop.example/hook".into()),

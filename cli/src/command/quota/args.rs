@@ -1,14 +1,14 @@
-//! The command line of `quota`.
+//! Command-line arguments of `quota`.
 
 use clap::{Args, Subcommand};
 use clap_complete::ArgValueCompleter;
 
 use crate::candidates;
 
-/// What is done with quotas.
+/// Subcommands of `quota`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Quota {
-    /// Limit what a user, a client or a topic uses at each broker. Limits that are not named stay as they are
+    /// Set per-broker rate limits for a user, client or topic. Limits that are not specified stay unchanged
     #[command(
         after_help = "Each limit falls back to that of '*' separately: a user with only --fetch keeps the --produce limit of '*'.\n\n\
         Examples:\n  \
@@ -19,16 +19,16 @@ pub(crate) enum Quota {
     Set {
         #[command(flatten)]
         whose: Whose,
-        /// Bytes written in a second, such as 10MiB; none = no limit
+        /// Produce throughput in bytes per second, such as 10MiB; none removes the limit
         #[arg(long, value_name = "BYTES", value_parser = bytes)]
         produce: Option<Limit>,
-        /// Bytes read in a second
+        /// Fetch throughput in bytes per second
         #[arg(long, value_name = "BYTES", value_parser = bytes)]
         fetch: Option<Limit>,
-        /// Requests in a second
+        /// Requests per second
         #[arg(long, value_name = "COUNT", value_parser = count)]
         requests: Option<Limit>,
-        /// Open connections; for users and clients
+        /// Maximum number of open connections; for users and clients only
         #[arg(long, value_name = "COUNT", value_parser = count)]
         connections: Option<Limit>,
     },
@@ -41,7 +41,7 @@ pub(crate) enum Quota {
     },
 }
 
-/// A limit, or none.
+/// The value of a quota flag. `None` means unlimited.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Limit(pub(crate) Option<u64>);
 
@@ -56,14 +56,14 @@ fn count(text: &str) -> Result<Limit, String> {
     text.parse().map(|count| Limit(Some(count))).map_err(|_| "expected a number or none".to_owned())
 }
 
-/// Whom a quota holds.
+/// The user, client or topic that a quota applies to.
 #[derive(Debug, Clone, Default, Args)]
 #[group(required = true, multiple = false)]
 pub(crate) struct Whose {
-    /// A user, or '*' for the default of each user
+    /// A user name, or '*' for the default per-user quota
     #[arg(long = "principal", value_name = "NAME")]
     pub(crate) user: Option<String>,
-    /// What a client calls itself, or '*'
+    /// A client name, as reported by the client, or '*'
     #[arg(long, value_name = "NAME")]
     pub(crate) client: Option<String>,
     /// A topic, or '*'

@@ -1,4 +1,4 @@
-//! `quota`: how much users, clients and topics may use.
+//! The `quota` command: manages rate and connection limits for users, clients and topics.
 
 pub(crate) mod args;
 

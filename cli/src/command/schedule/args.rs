@@ -1,4 +1,4 @@
-//! The command line of `schedule`.
+//! Command-line arguments of `schedule`.
 
 use clap::Subcommand;
 use clap_complete::ArgValueCompleter;
@@ -6,23 +6,23 @@ use clap_complete::ArgValueCompleter;
 use crate::candidates;
 use crate::watch::Watch;
 
-/// What is done with records that wait for their time.
+/// Subcommands of `schedule`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Schedule {
-    /// List records that wait for their time; those that come first stand first
+    /// List delayed records, earliest delivery time first
     List {
         /// Only records for this topic
         #[arg(long, value_name = "TOPIC", add = ArgValueCompleter::new(candidates::topics))]
         topic: Option<String>,
-        /// List at most this many
+        /// Maximum number of records to list
         #[arg(short = 'n', long = "count", value_name = "N", default_value_t = 100)]
         count: usize,
         #[command(flatten)]
         watch: Watch,
     },
-    /// Drop records that wait for their time: they never appear
+    /// Cancel delayed records so that they are never delivered
     Cancel {
-        /// Ids of the records, as `produce --delay` and `schedule list` print them
+        /// Schedule IDs, as printed by `produce --delay` and `schedule list`
         #[arg(required = true, value_name = "ID")]
         ids: Vec<String>,
     },

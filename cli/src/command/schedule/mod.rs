@@ -1,4 +1,4 @@
-//! `schedule`: records that appear in their topics later.
+//! The `schedule` command: lists and cancels delayed records.
 
 pub(crate) mod args;
 
@@ -12,7 +12,7 @@ use crate::convert::counted;
 use crate::exit::Failure;
 use crate::output::{Row, View, kind};
 
-/// Records that one answer may have: they come whole.
+/// Maximum number of records per response. Each one is returned in full.
 const AT_ONCE: usize = 100;
 
 kind! {

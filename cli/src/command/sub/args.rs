@@ -1,4 +1,4 @@
-//! The flags of `sub`.
+//! Command-line arguments of `sub`.
 
 use std::time::Duration;
 
@@ -12,11 +12,11 @@ use crate::candidates;
 use crate::convert;
 use crate::watch::Watch;
 
-/// What is done with subscriptions.
+/// Subcommands of `sub`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Sub {
-    /// Send the records of topics to an HTTP endpoint, each until the endpoint accepts it, and print the secret that requests
-    /// are signed with; or write them to another topic
+    /// Create a webhook subscription with at-least-once delivery to an HTTP endpoint and print its signing
+    /// secret, or create a route to another topic
     #[command(
         after_help = "Any status from 200 to 299 acknowledges a record. All other responses are retried. -o value \
              prints only the signing secret.\nExamples:\n  altair-cli sub create billing --topic orders \
@@ -27,14 +27,14 @@ pub(crate) enum Sub {
              orders-eu --topic orders --to orders.eu --filter 'header.region = eu'"
     )]
     Create(Box<SubCreate>),
-    /// List subscriptions, and how their endpoints do
+    /// List subscriptions and the status of their endpoints
     List {
-        /// Only subscriptions whose name contains this
+        /// Only subscriptions whose name contains this text
         filter: Option<String>,
         #[command(flatten)]
         watch: Watch,
     },
-    /// Show everything about subscriptions, with the last answers of their endpoints
+    /// Show the details of subscriptions, including the circuit breaker state and recent delivery attempts
     Describe {
         /// Names of subscriptions
         #[arg(required = true, add = ArgValueCompleter::new(candidates::subscriptions))]
@@ -42,35 +42,36 @@ pub(crate) enum Sub {
         #[command(flatten)]
         watch: Watch,
     },
-    /// Send a made-up record to the endpoint, once, and show the answer. If the endpoint does not accept it, the exit code is 1
+    /// Send one test record to the webhook and show the response. Exits with code 1 if the endpoint does not
+    /// accept it
     Test {
         /// Name of the subscription
         #[arg(add = ArgValueCompleter::new(candidates::subscriptions))]
         name: String,
     },
-    /// Send nothing until `sub resume`
+    /// Pause delivery until `sub resume`
     Pause {
         /// Names of subscriptions
         #[arg(required = true, add = ArgValueCompleter::new(candidates::subscriptions))]
         names: Vec<String>,
     },
-    /// Let paused subscriptions send again
+    /// Resume delivery for paused subscriptions
     Resume {
         /// Names of subscriptions
         #[arg(required = true, add = ArgValueCompleter::new(candidates::subscriptions))]
         names: Vec<String>,
     },
-    /// Send everything from a place on once more, and nothing before it
+    /// Redeliver all records from a position onward, and skip everything before it
     #[command(
         after_help = "A POSITION is earliest, latest, an offset (4711), -100 (the last 100 records of each \
              partition), a time in UTC (@2026-11-20T10:00Z), or a relative time (@-15m).\nExample: \
              altair-cli sub replay billing --from @-1h --dry-run"
     )]
     Replay(SubReplay),
-    /// Change a subscription; what is not named stays as it is
+    /// Update a subscription. Settings that are not specified stay unchanged
     #[command(after_help = "Example: altair-cli sub update billing --url https://shop.example/new --rate 50")]
     Update(Box<SubUpdate>),
-    /// Delete subscriptions; the records of their topics stay
+    /// Delete subscriptions. The records in their topics are kept
     Delete {
         /// Names of subscriptions
         #[arg(required = true, add = ArgValueCompleter::new(candidates::subscriptions))]
@@ -78,11 +79,12 @@ pub(crate) enum Sub {
         /// Do not ask for confirmation
         #[arg(long, short = 'y')]
         yes: bool,
-        /// Only check whether it would work; change nothing
+        /// Validate the request without changing anything
         #[arg(long)]
         dry_run: bool,
     },
-    /// Sign requests with a new secret, and print it. For a while they are signed with the old one as well
+    /// Generate and print a new signing secret. During the overlap period, requests are signed with both
+    /// secrets
     RotateSecret {
         /// Name of the subscription
         #[arg(add = ArgValueCompleter::new(candidates::subscriptions))]
@@ -93,17 +95,17 @@ pub(crate) enum Sub {
     },
 }
 
-/// What keeps its order.
+/// The ordering guarantee of a subscription.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum OrderBy {
-    /// Records with the same key are sent one after the other
+    /// FIFO per key: records with the same key are delivered one at a time
     Key,
-    /// Every record is sent as soon as possible
+    /// No ordering: every record is delivered as soon as possible
     None,
 }
 
 impl OrderBy {
-    /// The mode of the queue.
+    /// Returns the queue mode that provides this ordering.
     pub(super) fn mode(self) -> String {
         match self {
             Self::Key => "keyed-queue",
@@ -113,33 +115,34 @@ impl OrderBy {
     }
 }
 
-/// How requests are made.
+/// Flags for the HTTP requests of a webhook subscription.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Args)]
 pub(crate) struct Requests {
-    /// Send up to this many records in one request, as a JSON list [default: 1, each record as it is]
+    /// Send up to this many records per request, as a JSON array [default: 1, the raw record]
     #[arg(long, value_name = "N")]
     pub(crate) batch: Option<u32>,
-    /// Send at most this many requests per second; 0 means as many as the endpoint can take [default: 0]
+    /// Rate limit in requests per second; 0 means as fast as the endpoint allows [default: 0]
     #[arg(long, value_name = "N")]
     pub(crate) rate: Option<u32>,
-    /// How long the endpoint has for an answer [default: 15s]
+    /// Timeout for the endpoint's response [default: 15s]
     #[arg(long, value_name = "DURATION", value_parser = convert::duration)]
     pub(crate) request_timeout: Option<Duration>,
-    /// How many requests may wait for an answer at a time, from all brokers together; 0 means as many as the brokers find right
-    /// [default: 0]
+    /// Maximum number of concurrent requests across all brokers; 0 lets the brokers adapt to the endpoint's
+    /// backpressure [default: 0]
     #[arg(long, value_name = "N")]
     pub(crate) max_in_flight: Option<u32>,
-    /// How long a connection to the endpoint may take, with its name and TLS [default: 3s]
+    /// Timeout for connecting to the endpoint, including DNS lookup and TLS handshake [default: 3s]
     #[arg(long, value_name = "DURATION", value_parser = convert::duration)]
     pub(crate) connect_timeout: Option<Duration>,
-    /// While there is nothing to send, connect this often to see whether the endpoint is there; or none [default: 15s]
+    /// Interval between connection probes while there is nothing to send, or none [default: 15s]
     #[arg(long, value_name = "DURATION", value_parser = convert::duration_or_none)]
     pub(crate) probe_every: Option<Duration>,
-    /// Header of every request, as 'NAME: VALUE', or @FILE with such lines; can be repeated. Other users of this machine can
-    /// see command lines: for a secret use a file or --header-env
+    /// Header to add to every request, as 'NAME: VALUE', or @FILE with one header per line; can be repeated.
+    /// Command lines are visible to other users of this machine, so pass secrets in a file or with
+    /// --header-env
     #[arg(long = "header", short = 'H', value_name = "NAME: VALUE")]
     pub(crate) headers: Vec<String>,
-    /// Header of every request, with its value from an environment variable; can be repeated
+    /// Header to add to every request, with its value read from an environment variable; can be repeated
     #[arg(long, value_name = "NAME=VARIABLE", value_parser = convert::header)]
     pub(crate) header_env: Vec<(String, String)>,
 }
@@ -151,23 +154,23 @@ pub(crate) struct SubCreate {
     /// Topic to read, or a pattern such as 'orders.>'; can be repeated
     #[arg(long = "topic", value_name = "TOPIC", required = true, value_delimiter = ',', add = ArgValueCompleter::new(candidates::topics))]
     pub(crate) topics: Vec<String>,
-    /// Address of the endpoint
+    /// Webhook URL
     #[arg(long, value_name = "URL", required_unless_present = "to")]
     pub(crate) url: Option<String>,
-    /// Topic to write the records to, in place of an endpoint
+    /// Route the records to this topic instead of a webhook
     #[arg(long, value_name = "TOPIC", conflicts_with_all = ["url", "headers", "header_env"], add = ArgValueCompleter::new(candidates::topics))]
     pub(crate) to: Option<String>,
-    /// What keeps its order [default: none, or key with --to]
+    /// Ordering guarantee [default: none, or key with --to]
     #[arg(long, value_enum)]
     pub(crate) order_by: Option<OrderBy>,
-    /// Where it begins [default: latest]
+    /// Initial position [default: latest]
     #[arg(long, value_enum, value_name = "POSITION")]
     pub(crate) from: Option<Start>,
     #[command(flatten)]
     pub(crate) rules: Rules,
     #[command(flatten)]
     pub(crate) requests: Requests,
-    /// Only check whether it would work; create nothing
+    /// Validate the request without creating anything
     #[arg(long)]
     pub(crate) dry_run: bool,
 }
@@ -177,23 +180,23 @@ pub(crate) struct SubUpdate {
     /// Name of the subscription
     #[arg(add = ArgValueCompleter::new(candidates::subscriptions))]
     pub(crate) name: String,
-    /// Topics or patterns to read instead of the present ones; can be repeated
+    /// Replace the subscription's topics or patterns; can be repeated
     #[arg(long = "topic", value_name = "TOPIC", value_delimiter = ',', add = ArgValueCompleter::new(candidates::topics))]
     pub(crate) topics: Vec<String>,
-    /// New address of the endpoint
+    /// New webhook URL
     #[arg(long, value_name = "URL")]
     pub(crate) url: Option<String>,
-    /// Topic to write the records to from now on
+    /// New destination topic
     #[arg(long, value_name = "TOPIC", conflicts_with_all = ["url", "headers", "header_env"], add = ArgValueCompleter::new(candidates::topics))]
     pub(crate) to: Option<String>,
     #[command(flatten)]
     pub(crate) rules: Rules,
     #[command(flatten)]
     pub(crate) requests: Requests,
-    /// Send no headers of your own any more
+    /// Remove all custom headers
     #[arg(long, conflicts_with_all = ["headers", "header_env"])]
     pub(crate) no_headers: bool,
-    /// Only check whether it would work; change nothing
+    /// Validate the request without changing anything
     #[arg(long)]
     pub(crate) dry_run: bool,
 }
@@ -203,7 +206,7 @@ pub(crate) struct SubReplay {
     /// Name of the subscription
     #[arg(add = ArgValueCompleter::new(candidates::subscriptions))]
     pub(crate) name: String,
-    /// Where to begin
+    /// Position to replay from
     #[arg(long, value_name = "POSITION", allow_hyphen_values = true)]
     pub(crate) from: Place,
     /// Only these topics, separated by commas [default: all]
@@ -212,7 +215,7 @@ pub(crate) struct SubReplay {
     /// Do not ask for confirmation
     #[arg(long, short = 'y')]
     pub(crate) yes: bool,
-    /// Only show where it would begin; change nothing
+    /// Only show the new offsets; change nothing
     #[arg(long)]
     pub(crate) dry_run: bool,
 }

@@ -1,4 +1,4 @@
-//! What changes a subscription.
+//! The `sub` commands that modify subscriptions: create, update, rotate-secret, pause, resume and delete.
 
 use std::io::{self, Write};
 use std::time::Duration;
@@ -17,7 +17,7 @@ use crate::exit::Failure;
 use crate::output::{Format, Row, View};
 use crate::terminal;
 
-/// How an endpoint checks a request, in one line.
+/// A one-line explanation of how an endpoint verifies the signature of a request.
 const CHECK: &str = "the webhook-signature header is \"v1,\" followed by the base64-encoded HMAC-SHA256 of \
      ID.TIMESTAMP.BODY (from the webhook-id and webhook-timestamp headers); the key is the base64-decoded \
      part of the secret after whsec_";
@@ -70,7 +70,7 @@ pub(super) async fn update(context: &Context, args: &SubUpdate) -> Result<(), Fa
     note_forgotten(&args.requests, &found);
     let mut shown = changed_row(&found);
     shown.add("dry_run", json!(args.dry_run));
-    // The address of a first endpoint makes a secret as well.
+    // Setting a webhook URL for the first time also generates a signing secret.
     if !found.secrets.is_empty() {
         return show_secrets(context, &found);
     }
@@ -78,7 +78,7 @@ pub(super) async fn update(context: &Context, args: &SubUpdate) -> Result<(), Fa
     context.out.show(View::one(&SUBSCRIPTIONS, shown).next("changed", args.dry_run, next))
 }
 
-/// A broker that is older than this program leaves out what it does not know.
+/// Warns if the broker ignored settings because it is too old to support them.
 fn note_forgotten(args: &Requests, found: &pb::QueueDescription) {
     let says = args.max_in_flight.is_some() || args.connect_timeout.is_some() || args.probe_every.is_some();
     let push = found.settings.as_ref().and_then(|settings| settings.push.as_ref());
@@ -90,7 +90,7 @@ fn note_forgotten(args: &Requests, found: &pb::QueueDescription) {
     }
 }
 
-/// The endpoint as a request names it, a topic among them.
+/// Returns the destination URL for the request. A route to a topic is encoded as `topic:<name>`.
 fn endpoint(url: &Option<String>, topic: &Option<String>) -> Option<String> {
     url.clone().or_else(|| topic.as_ref().map(|topic| format!("topic:{topic}")))
 }
@@ -109,11 +109,12 @@ fn push(url: Option<String>, args: &Requests) -> Result<pb::PushSettings, Failur
     })
 }
 
-/// Shows a subscription whose answer brought secrets. With `-o value` only these are printed, for a script.
+/// Prints a subscription with the signing secrets from the response. With `-o value`, prints only the
+/// secrets, for scripts.
 fn show_secrets(context: &Context, found: &pb::QueueDescription) -> Result<(), Failure> {
     let name = word(&found.name).unwrap_or_default();
     if found.secrets.is_empty() {
-        // Nothing is signed on the way to a topic.
+        // A route to a topic has no signing secret.
         let next = format!("next: altair-cli sub describe {name}");
         return context.out.show(View::one(&SUBSCRIPTIONS, changed_row(found)).note(next));
     }
@@ -139,7 +140,7 @@ fn show_secrets(context: &Context, found: &pb::QueueDescription) -> Result<(), F
     )
 }
 
-/// Settings as `-v` may show them: the values of headers may be secrets.
+/// Returns the settings with header values redacted for `-v` output, because the values may be secrets.
 fn without_values(settings: &Option<pb::QueueSettings>) -> Option<pb::QueueSettings> {
     let mut settings = settings.clone();
     let push = settings.as_mut().and_then(|settings| settings.push.as_mut());

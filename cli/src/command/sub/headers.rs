@@ -1,4 +1,5 @@
-//! The headers of requests, from the command line, files and the environment. Their values may be secrets: no error shows one.
+//! Reads webhook request headers from the command line, files and the environment. Header values may be
+//! secrets, so errors never include them.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +8,7 @@ use wire::error_code::ErrorCode;
 use super::args::Requests;
 use crate::exit::Failure;
 
-/// All headers that the flags name.
+/// Collects the headers from `--header` and `--header-env`.
 pub(super) fn read(
     args: &Requests,
     variable: impl Fn(&str) -> Option<String>,
@@ -47,7 +48,7 @@ fn put(headers: &mut BTreeMap<String, String>, line: &str, place: &str) -> Resul
     Ok(())
 }
 
-/// The name of a header (RFC 9110, section 5.6.2).
+/// Returns true if `name` is a valid header name (a token in RFC 9110, section 5.6.2).
 fn is_token(name: &str) -> bool {
     !name.is_empty() && name.bytes().all(|b| b.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&b))
 }

@@ -1,4 +1,5 @@
-//! `sub`: queues whose records the broker sends to an HTTP endpoint, or writes to another topic.
+//! The `sub` command: manages subscriptions, which are queues whose records the broker delivers to a webhook
+//! or routes to another topic.
 
 pub(crate) mod args;
 mod change;
@@ -35,7 +36,7 @@ pub(crate) async fn run(context: &Context, command: Sub) -> Result<(), Failure> 
     }
 }
 
-/// All subscriptions, and how their endpoints do.
+/// Returns one row per subscription, including the state of its endpoint.
 pub(super) async fn all(context: &Context) -> Result<Vec<Row>, Failure> {
     Ok(matching(context, None).await?.iter().map(row).collect())
 }
@@ -45,7 +46,7 @@ async fn matching(context: &Context, filter: Option<&str>) -> Result<Vec<pb::Que
     let request = pb::ListQueuesRequest { filter: filter.unwrap_or_default().to_owned(), push_only: true };
     let listed = queues.list_queues(context.call("Queues/ListQueues", request)).await?.queues;
     let names: Vec<String> = listed.into_iter().map(|queue| queue.name).collect();
-    // Only the partitions' leaders know how endpoints do.
+    // Only the partition leaders know the state of the endpoints, so describe each subscription.
     described(context, &names).await
 }
 

@@ -1,4 +1,4 @@
-//! Subscriptions in tables and in JSON.
+//! Table and JSON output for subscriptions.
 
 use wire::pb;
 

@@ -1,4 +1,4 @@
-//! The command line of `token`.
+//! Command-line arguments of `token`.
 
 use std::time::Duration;
 
@@ -6,28 +6,28 @@ use clap::Subcommand;
 
 use crate::convert;
 
-/// What is done with tokens.
+/// Subcommands of `token`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Token {
-    /// Make a token with which a program acts for a user, and print it this once
+    /// Create an API token for authentication as a user. The token is printed only once
     #[command(
         after_help = "Example: export ALTAIR_TOKEN=$(altair-cli token create billing --expires 90d -o value)"
     )]
     Create {
-        /// The user
+        /// User that the token authenticates as
         user: String,
-        /// How long it is good [default: until it is deleted]
+        /// Lifetime of the token [default: no expiry]
         #[arg(long, value_name = "DURATION", value_parser = convert::duration)]
         expires: Option<Duration>,
-        /// What it is for
+        /// Note that describes the token's purpose
         #[arg(long, default_value = "", hide_default_value = true)]
         note: String,
     },
-    /// List tokens, without what they are
+    /// List API tokens, without their secret values
     List,
-    /// Delete tokens; what is open with them ends within seconds
+    /// Revoke API tokens. Sessions that use them end within seconds
     Delete {
-        /// Ids of tokens
+        /// Token IDs
         #[arg(required = true)]
         ids: Vec<String>,
         /// Do not ask for confirmation

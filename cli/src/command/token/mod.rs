@@ -1,4 +1,4 @@
-//! `token`: keys with which programs act for a user.
+//! The `token` command: manages API tokens, with which applications authenticate as a user.
 
 pub(crate) mod args;
 

@@ -8,7 +8,7 @@ use crate::context::Context;
 use crate::exit::Failure;
 use crate::terminal;
 
-/// Start of the broker's warnings about existing records that an update deletes.
+/// Prefix of the broker's warnings that an update would delete existing records.
 const DATA_LOSS: &str = "data loss: ";
 
 /// On a terminal, shows how many records an update would delete and asks for confirmation. Scripts are never asked. Returns true if
@@ -34,7 +34,8 @@ pub(super) fn is_data_loss(warning: &str) -> bool {
     warning.starts_with(DATA_LOSS)
 }
 
-/// Asks before topics are deleted. On a terminal, first names those that could not be restored.
+/// Asks for confirmation before topics are deleted. On a terminal, first warns about each topic whose
+/// deletion could not be undone.
 pub(super) async fn delete(context: &Context, names: &[String], yes: bool) -> Result<(), Failure> {
     if !yes && is_interactive() {
         let admin = context.client()?.admin();

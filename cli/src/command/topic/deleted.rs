@@ -1,4 +1,4 @@
-//! Deleted topics: which can come back, and how.
+//! Lists deleted topics that can still be restored, and restores them (`topic undelete`).
 
 use serde_json::json;
 use wire::pb;
@@ -55,7 +55,7 @@ fn row(deleted: &pb::DeletedTopicInfo) -> Row {
     Row::with(&DELETED, json, own)
 }
 
-/// To the minute while there are some; a number of milliseconds helps nobody.
+/// Formats the remaining time in whole minutes, or in seconds if less than a minute is left.
 fn time_left(ms: u64) -> String {
     const MINUTE: u64 = 60_000;
     match ms {

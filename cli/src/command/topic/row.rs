@@ -1,4 +1,4 @@
-//! Topics as tables and programs see them.
+//! Table and JSON output for topics.
 
 use serde_json::{Value, json};
 use wire::pb;
@@ -9,7 +9,7 @@ use crate::context::Context;
 use crate::output::{Row, kind};
 
 kind! {
-    /// What there is to a topic.
+    /// The columns and JSON fields of a topic.
     pub(super) TOPICS = "topics" [
         name "TOPIC", partition_count "PARTITIONS" Number, replication_factor "RF" Number,
         "RETENTION" = retention(topic), status "STATUS", topic_id "ID" + wide, overridden "OVERRIDDEN" + wide,
@@ -39,7 +39,7 @@ kind! {
 }
 
 impl Row {
-    /// Says something else of the topic than its partitions do.
+    /// Overrides the topic status that was derived from the partitions.
     pub(super) fn set_status(&mut self, status: String) {
         self.add("status", json!(status));
         if let Some(cell) = self.cells.get_mut(4) {
@@ -66,9 +66,10 @@ pub(super) async fn current_rows(context: &Context, topics: &[pb::TopicInfo], is
     rows
 }
 
-/// `cluster` is `None` if the caller may not see the cluster's status, or the request failed.
+/// Computes a topic's status from the live cluster status. `cluster` is `None` if the caller is not
+/// authorized to see it, or if the request failed.
 fn status_in_outage(topic: &pb::TopicInfo, cluster: Option<&pb::ClusterStatusResponse>) -> String {
-    /// The broker cuts each list of partitions off at this length.
+    /// The broker truncates each list of partitions to this length.
     const LISTED_MAX: usize = 1_000;
     let Some(cluster) = cluster else { return "unknown".to_owned() };
     let lists = [&cluster.leaderless, &cluster.without_majority];
@@ -89,19 +90,19 @@ pub(super) fn partition_json(partition: &pb::PartitionInfo) -> Value {
     })
 }
 
-/// `team=shop, env=test`; a dash if there are none.
+/// Formats labels as `team=shop, env=test`, or `-` if there are none.
 pub(super) fn labels_text(topic: &pb::TopicInfo) -> String {
     let labels: Vec<String> = topic.labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
     if labels.is_empty() { "-".to_owned() } else { labels.join(", ") }
 }
 
-/// Its description; a dash if there is none.
+/// Returns the topic's description, or `-` if it has none.
 pub(super) fn description(topic: &pb::TopicInfo) -> String {
     let text = topic.config.get("description").filter(|text| !text.is_empty());
     text.map_or_else(|| "-".to_owned(), String::clone)
 }
 
-/// True if a topic has this in its name, and all of these labels.
+/// Returns true if the topic's name contains `filter` and its labels match all selectors.
 pub(super) fn is_meant(topic: &pb::TopicInfo, filter: Option<&str>, labels: &[Selector]) -> bool {
     filter.is_none_or(|part| topic.name.contains(part))
         && labels.iter().all(|label| label.matches(&topic.labels))

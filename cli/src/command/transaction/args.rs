@@ -1,30 +1,30 @@
-//! The command line of `transaction`.
+//! Command-line arguments of `transaction`.
 
 use clap::Subcommand;
 use clap::builder::NonEmptyStringValueParser;
 
 use crate::watch::Watch;
 
-/// Transactions of producers.
+/// Inspect and abort the transactions of exactly-once producers.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Transaction {
-    /// List transactional ids, those with an open transaction first
+    /// List transactional IDs, starting with those that have an open transaction
     List {
-        /// Only those whose transaction is open: readers wait for its end
+        /// Only IDs with an open transaction, which blocks consumers until it ends
         #[arg(long)]
         open: bool,
         #[command(flatten)]
         watch: Watch,
     },
-    /// Show one transactional id, and who waits for its transaction
+    /// Show a transactional ID and the consumer groups that its transaction blocks
     Describe {
-        /// The transactional id
+        /// Transactional ID
         #[arg(value_parser = NonEmptyStringValueParser::new())]
         id: String,
     },
-    /// Abort the open transaction of a transactional id; its producer can write no more
+    /// Abort the open transaction of a transactional ID and fence its producer
     Abort {
-        /// The transactional id
+        /// Transactional ID
         #[arg(value_parser = NonEmptyStringValueParser::new())]
         id: String,
     },

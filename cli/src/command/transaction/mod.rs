@@ -1,4 +1,4 @@
-//! `transaction`: what producers write all or none.
+//! The `transaction` command: lists, describes and aborts producer transactions.
 
 pub(crate) mod args;
 
@@ -35,7 +35,7 @@ pub(crate) async fn run(context: &Context, command: Transaction) -> Result<(), F
             let one = find(context, id).await?;
             let text = described(&one);
             let next = format!("next: altair-cli transaction abort {}", one.id);
-            // Others have to be quoted, in a way that depends on the shell.
+            // Suggest the command only for IDs that need no quoting, because quoting depends on the shell.
             let is_plain = one.id.chars().all(|c| c.is_ascii_alphanumeric() || "._:/".contains(c));
             context.out.show(
                 View::one(&TRANSACTIONS, row(&one)).detail(text).note_if(one.began_ms > 0 && is_plain, next),

@@ -1,37 +1,38 @@
-//! The command line of `user`.
+//! Command-line arguments of `user`.
 
 use clap::Subcommand;
 
 pub(crate) use super::password::Password;
 
-/// What is done with users.
+/// Subcommands of `user`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum User {
-    /// Make a user; rules say what it may do
+    /// Create a user for authentication, for example with SASL. Grant permissions with ACLs
     #[command(after_help = "Examples:\n  \
         altair-cli user create alice\n  \
         altair-cli user create ops --role admin --password-stdin")]
     Create {
         /// Name of the new user
         name: String,
-        /// Role of the user; can be repeated. Whoever has the role admin may do everything
+        /// Role of the user; can be repeated. The admin role grants all permissions
         #[arg(long = "role", value_name = "ROLE", value_delimiter = ',')]
         roles: Vec<String>,
-        /// Make it without a password: it logs in by keys or certificates only
+        /// Create the user without a password; it can then authenticate only with API tokens or client
+        /// certificates (mTLS)
         #[arg(long, conflicts_with = "password_stdin")]
         no_password: bool,
         #[command(flatten)]
         password: Password,
     },
-    /// Give a user other roles
+    /// Change the roles of a user
     Update {
         /// Name of the user
         name: String,
-        /// Roles in place of the present ones; can be repeated, and '' means none
+        /// Replace the user's roles; can be repeated, and '' removes all roles
         #[arg(long = "role", value_name = "ROLE", value_delimiter = ',', required = true)]
         roles: Vec<String>,
     },
-    /// Give a user another password; everybody may do that for themselves
+    /// Change the password of a user. Every user may change their own password
     Passwd {
         /// Name of the user
         name: String,
@@ -40,9 +41,9 @@ pub(crate) enum User {
     },
     /// List users
     List,
-    /// Show who the brokers take you for
+    /// Show the user that you are authenticated as
     Whoami,
-    /// Delete users with their keys; what they have open ends within seconds
+    /// Delete users and their API tokens. Their sessions end within seconds
     Delete {
         /// Names of users
         #[arg(required = true)]

@@ -1,4 +1,4 @@
-//! `user`: who may log in.
+//! The `user` command: manages user accounts, roles and passwords.
 
 pub(crate) mod args;
 mod password;
@@ -53,7 +53,7 @@ pub(crate) async fn run(context: &Context, command: User) -> Result<(), Failure>
     }
 }
 
-/// The request is not shown: it has a password.
+/// Creates or updates a user. Only the name is shown with `-v`, because the request contains a password.
 async fn put(context: &Context, request: pb::PutUserRequest) -> Result<(), Failure> {
     context.call("Security/PutUser", &request.name);
     let (name, is_new) = (request.name.clone(), !request.exists);

@@ -1,4 +1,4 @@
-//! A new password: typed without being shown, or from a program.
+//! Reads a new password from a hidden terminal prompt or from standard input.
 
 use std::io::{self, BufRead, IsTerminal, Write};
 
@@ -7,16 +7,16 @@ use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 
 use crate::exit::Failure;
 
-/// Where a password comes from.
+/// The flag that selects where the password is read from.
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct Password {
-    /// Read the password from standard input, up to the end of the first line
+    /// Read the password from the first line of standard input
     #[arg(long)]
     password_stdin: bool,
 }
 
 impl Password {
-    /// The password of a user. On a terminal it is asked for twice.
+    /// Reads the new password for user `name`. On a terminal, prompts twice for confirmation.
     pub(super) fn read(&self, name: &str) -> Result<String, Failure> {
         if !self.password_stdin && !io::stdin().is_terminal() {
             return Err(Failure::usage(
@@ -41,7 +41,7 @@ fn line() -> Result<String, Failure> {
     Ok(line.trim_end_matches(['\n', '\r']).to_owned())
 }
 
-/// Asks on the terminal, which does not show what is typed.
+/// Prompts on the terminal with echo disabled.
 fn typed(question: &str) -> Result<String, Failure> {
     let (terminal, mut err) = (io::stdin(), io::stderr());
     write!(err, "{question}")?;

@@ -1,4 +1,4 @@
-//! The words of `verify`.
+//! Command-line arguments of `verify`.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -47,22 +47,22 @@ pub(crate) struct VerifyRun {
     /// How long to run, for example 90s or 1h
     #[arg(long, value_name = "DURATION", value_parser = convert::duration)]
     pub(crate) duration: Option<Duration>,
-    /// First part of the topic's name; the time and a number follow
+    /// Prefix of the topic name; a timestamp and the process ID are appended
     #[arg(long, value_name = "NAME", default_value = "altair-verify")]
     pub(crate) topic_prefix: String,
     /// Number of partitions of the topic
     #[arg(long, short, value_name = "N", default_value_t = 6, value_parser = clap::value_parser!(u32).range(1..=1_000))]
     pub(crate) partitions: u32,
-    /// Replicas of each partition [default: 3, or as many as there are brokers]
+    /// Replication factor [default: 3, or the number of brokers if there are fewer]
     #[arg(long = "rf", visible_alias = "replication-factor", value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) rf: Option<u32>,
     /// Number of writers; each has its own connection and sends about 100 records per second
     #[arg(long, value_name = "N", default_value_t = 4, value_parser = clap::value_parser!(u32).range(1..=200))]
     pub(crate) writers: u32,
-    /// Number of readers; every second one also jumps back and forth in the topic
+    /// Number of readers; half of them also seek back and forth in the topic
     #[arg(long, value_name = "N", default_value_t = 2, value_parser = clap::value_parser!(u32).range(0..=200))]
     pub(crate) readers: u32,
-    /// Faults that the run causes [default: none]
+    /// Faults to inject [default: none]
     #[arg(long = "with", value_name = "FAULT", value_delimiter = ',', value_enum)]
     pub(crate) with: Vec<VerifyFault>,
     /// Save the history and the report in this directory
@@ -71,14 +71,14 @@ pub(crate) struct VerifyRun {
     /// Do not delete the topic at the end
     #[arg(long)]
     pub(crate) keep_topic: bool,
-    /// Do not ask for confirmation before causing faults
+    /// Do not ask for confirmation before injecting faults
     #[arg(long, short = 'y')]
     pub(crate) yes: bool,
 }
 
-/// What a run may do to the cluster besides writing and reading.
+/// A fault that a run can inject.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum VerifyFault {
-    /// Move the leaders of the topic's partitions from broker to broker
+    /// Repeatedly transfer the leadership of the topic's partitions between brokers
     Transfers,
 }

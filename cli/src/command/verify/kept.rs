@@ -1,4 +1,4 @@
-//! The files of a run: the history while it is recorded, the report beside it.
+//! Manages the output files of a `verify` run: the history and the report.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -11,22 +11,22 @@ use wire::error_code::ErrorCode;
 
 use crate::exit::Failure;
 
-/// Name of the history in a directory that the user named.
+/// File name of the history in the `--keep` directory.
 const HISTORY: &str = "history.jsonl";
 
-/// Where a run writes its history.
+/// The locations of a run's history and report files.
 #[derive(Debug)]
 pub(super) struct Kept {
-    /// The directory that the user named, if any.
+    /// The `--keep` directory, if one was given.
     dir: Option<PathBuf>,
     pub(super) history: PathBuf,
 }
 
 impl Kept {
-    /// Makes the file, in the directory that the user named or among the temporary files, and a recorder to it.
+    /// Creates the history file, in `dir` or in the temporary directory, and a recorder that writes to it.
     ///
     /// # Errors
-    /// The directory or file cannot be made, or there is a history already.
+    /// Fails if the directory or file cannot be created, or if the history file already exists.
     pub(super) fn create(dir: Option<&Path>, topic: &str) -> Result<(Self, Recorder), Failure> {
         let history = match dir {
             Some(dir) => {
@@ -42,15 +42,15 @@ impl Kept {
         Ok((Self { dir: dir.map(Path::to_owned), history }, recorder))
     }
 
-    /// True if the user asked for the files.
+    /// Returns true if the user asked to keep the files.
     pub(super) fn is_wanted(&self) -> bool {
         self.dir.is_some()
     }
 
-    /// Writes the report beside the history, where the user asked for it.
+    /// Writes the report next to the history, if `--keep` was given.
     ///
     /// # Errors
-    /// It cannot be written.
+    /// Fails if a report file cannot be written.
     pub(super) fn keep_report(&self, report: &Report) -> Result<(), Failure> {
         let Some(dir) = &self.dir else { return Ok(()) };
         for (name, text) in
@@ -62,9 +62,9 @@ impl Kept {
         Ok(())
     }
 
-    /// Removes the history of a run that nobody wants to see again.
+    /// Deletes the history file when it is no longer needed.
     pub(super) fn remove(&self) {
-        // A file left among the temporary ones harms nobody.
+        // Ignore errors: a leftover temporary file is harmless.
         let _ = std::fs::remove_file(&self.history);
     }
 }

@@ -1,4 +1,4 @@
-//! What a person sees while a run goes on.
+//! Shows the progress of a `verify` run.
 
 use std::collections::BTreeMap;
 use std::io::IsTerminal;
@@ -13,14 +13,15 @@ use crate::context::Context;
 use crate::convert::{count_text, counted, duration_text};
 use crate::terminal;
 
-/// Between two looks.
+/// Interval between progress samples.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
-/// Between two lines where there is no terminal to draw on.
+/// Interval between progress lines when standard error is not a terminal.
 const LINE_EVERY: Duration = Duration::from_secs(10);
-/// A partition without a new ack for this long is named.
+/// A partition is reported as stalled if it has no new acknowledgement for this long.
 const SILENT_AFTER: Duration = Duration::from_secs(3);
 
-/// Shows how far the workload is, until `stop`: a bar on a terminal, a line now and then elsewhere, nothing with `-q`.
+/// Shows the workload's progress until `stop` is cancelled: a bar on a terminal, periodic lines otherwise,
+/// and nothing with `-q`.
 pub(super) async fn show(
     context: &Context,
     progress: &ProgressWatch,
@@ -72,12 +73,13 @@ fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// When each partition was last seen to take a write.
+/// Tracks, per partition, the acknowledgement count and the time when it last increased.
 #[derive(Default)]
 struct Silent(BTreeMap<(String, u32), (u64, Option<Instant>)>);
 
 impl Silent {
-    /// Partitions that have taken nothing for too long.
+    /// Updates the counts and returns the partitions that have had no new acknowledgement for
+    /// `STALL_THRESHOLD`.
     fn look(&mut self, now: &Progress, at: Instant) -> Vec<String> {
         let mut silent = Vec::new();
         for (place, partition) in &now.partitions {

@@ -1,4 +1,5 @@
-//! `verify`: run a workload on a cluster and judge what its clients saw, or judge a kept history once more.
+//! The `verify` command: runs a workload against a cluster and checks the recorded client history for
+//! anomalies, or checks a saved history again.
 
 pub(crate) mod args;
 mod kept;

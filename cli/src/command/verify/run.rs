@@ -1,4 +1,4 @@
-//! `verify run`: the run from the first check to the verdict.
+//! `verify run`: creates the topic, runs the workload, reads all replicas and checks the history.
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -27,13 +27,13 @@ use crate::exit::{ERROR, Failure};
 use crate::interrupt::Interrupts;
 use crate::terminal;
 
-/// How long the workload runs where nobody said it.
+/// Duration of the workload if neither `--minutes` nor `--duration` is given.
 const DURATION: Duration = Duration::from_secs(60);
-/// Records that one writer sends before it drops its client and begins anew, as applications do.
+/// Number of records after which a restarting writer replaces its client, to simulate application restarts.
 const RESTART_AFTER: u32 = 2_000;
 const INTERRUPTED: &str =
     "interrupted: finishing early and checking the records; press Ctrl-C again to stop immediately";
-/// Keys of the writers that choose partitions by key.
+/// Number of distinct keys for writers that partition by key.
 const KEYS: u32 = 100;
 
 pub(super) async fn run(context: &Context, args: &VerifyRun) -> Result<(), Failure> {
@@ -68,7 +68,7 @@ pub(super) async fn run(context: &Context, args: &VerifyRun) -> Result<(), Failu
     outcome.unwrap_or_else(|| run.abandon())
 }
 
-/// Creates the topic; its replication factor.
+/// Creates the topic and returns its replication factor.
 async fn prepare(
     context: &Context,
     client: &Client,
@@ -89,7 +89,7 @@ struct Run<'a> {
     rf: u32,
     recorder: Recorder,
     kept: Kept,
-    /// Cancelled at the end of the time, or when somebody wants the run to end.
+    /// Cancelled when the duration has elapsed or the user interrupts the run.
     stop: CancellationToken,
 }
 
@@ -123,7 +123,7 @@ impl Run<'_> {
         minutes.or(self.args.duration).unwrap_or(DURATION)
     }
 
-    /// Runs the workload; true if it was ended early.
+    /// Runs the workload. Returns true if it was interrupted.
     async fn work(&self, duration: Duration) -> Result<bool, Failure> {
         let workload = Workload::new(self.workload()?, self.recorder.clone())
             .map_err(|error| Failure::usage(error.to_string(), "check --addr, --writers and --readers"))?;
@@ -153,7 +153,7 @@ impl Run<'_> {
     fn workload(&self) -> Result<WorkloadSpec, Failure> {
         let config = self.context.config()?;
         let clients = Arc::new(move |_worker| config.clone());
-        // What is chosen need not repeat itself: the history is the record.
+        // The seed need not be reproducible, because the history records everything that happened.
         let seed = u64::from(std::process::id());
         let mut spec = WorkloadSpec::new(seed, clients, self.topics());
         spec.writers = (0..self.args.writers).map(writer).collect();
@@ -169,7 +169,8 @@ impl Run<'_> {
         Ok(FinalReadSpec::new(self.context.config()?, self.topics()))
     }
 
-    /// Replicas that the cluster itself knew to be away cannot be asked for; those that it called in sync can.
+    /// Builds the checker's expectations. Replicas that the cluster knew to be offline are not required to be
+    /// readable; in-sync replicas are.
     fn expectations(&self, read: &FinalReads) -> Expectations {
         let unproven = unproven(read).is_some();
         let replicas = if unproven { 0 } else { self.rf.saturating_sub(away(&read.troubles)) };
@@ -178,14 +179,15 @@ impl Run<'_> {
 
     async fn judge(&self) -> Result<Report, Failure> {
         let path = self.kept.history.clone();
-        // On a thread of its own: a long history takes seconds, and Ctrl-C must be heard meanwhile.
+        // Run on a blocking thread: a long history takes seconds to check, and Ctrl-C must still be handled.
         let judged = tokio::task::spawn_blocking(move || judge(&[path])).await;
         judged.map_err(|error| {
             Failure::new(ErrorCode::Internal, format!("failed to check the history: {error}"))
         })?
     }
 
-    /// Shows the report; removes what is not needed as evidence.
+    /// Prints the report, and deletes the topic and history unless they are needed as evidence or the user
+    /// asked to keep them.
     async fn conclude(&self, report: &Report, end: (&FinalReads, bool)) -> Result<(), Failure> {
         let (read, interrupted) = end;
         let removed = report.is_clean()
@@ -219,7 +221,8 @@ impl Run<'_> {
         show(self.context, report, more, next)
     }
 
-    /// A clean verdict over nothing is no proof.
+    /// Fails if the run is inconclusive: a clean verdict means nothing if no record was acknowledged or the
+    /// final read was incomplete.
     fn is_proof(&self, report: &Report, read: &FinalReads) -> Result<(), Failure> {
         let lacks = match unproven(read) {
             Some(trouble) => format!("the final read was incomplete: {trouble}"),
@@ -232,9 +235,9 @@ impl Run<'_> {
         ))
     }
 
-    /// Asked to end for the second time: everything stays as it is.
+    /// Handles a second interrupt: exits without checking the history or cleaning up.
     fn abandon(&self) -> Result<(), Failure> {
-        // The recording ends here in order, so that it can be judged.
+        // Close the history cleanly so that it can be checked later.
         let _ = self.recorder.finish();
         terminal::note(&format!(
             "stopped without a result; the partial history is in {}\nnext: {}",
@@ -251,7 +254,8 @@ impl Run<'_> {
     }
 }
 
-/// Most writers promise all that can be promised, in several ways; each fourth takes what acks=leader gives.
+/// Returns the spec of writer `number`. Three in four writers use acks=all, with different partitioning
+/// strategies; the fourth uses acks=leader.
 fn writer(number: u32) -> WriterSpec {
     let plain = WriterSpec::default();
     match number % 4 {
@@ -270,7 +274,7 @@ fn reader(number: u32) -> ReaderSpec {
     ReaderSpec { seek_every, ..ReaderSpec::default() }
 }
 
-/// A final read that did not even begin.
+/// Builds the result of a final read that could not be started.
 fn unread(topic: &str, error: ApiError) -> FinalReads {
     let trouble = Trouble {
         topic: topic.to_owned(),
@@ -282,13 +286,14 @@ fn unread(topic: &str, error: ApiError) -> FinalReads {
     FinalReads { troubles: vec![trouble], ..FinalReads::default() }
 }
 
-/// A partition of which nobody proves the end: what its replicas have is not final.
+/// Finds a partition whose end offset could not be confirmed, so the contents of its replicas may not be
+/// final.
 fn unproven(read: &FinalReads) -> Option<&Trouble> {
     read.troubles.iter().find(|trouble| trouble.broker.is_none())
 }
 
-/// The most replicas of one partition that the cluster itself knew to be away; none if a replica in sync is in trouble,
-/// for that is the cluster's fault.
+/// Returns the largest number of replicas of any one partition that the cluster knew to be offline. Returns 0
+/// if an in-sync replica could not be read, because that counts as a violation.
 fn away(troubles: &[Trouble]) -> u32 {
     if troubles.iter().any(|trouble| trouble.in_sync) {
         return 0;

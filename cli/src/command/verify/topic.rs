@@ -1,4 +1,4 @@
-//! The topic of a run: made for it, seen by nobody else, removed at the end.
+//! Creates and deletes the temporary topic of a `verify` run.
 
 use std::cell::Cell;
 
@@ -13,18 +13,18 @@ use crate::convert::{counted, time_text};
 use crate::exit::Failure;
 use crate::terminal;
 
-/// Replicas where nobody said how many, and there are brokers enough.
+/// Replication factor if `--rf` is not given and the cluster has enough brokers.
 const RF_WANTED: u32 = 3;
 
-/// Characters of `20261120t100000`.
+/// Length of the timestamp in the topic name, such as `20261120t100000`.
 const SECOND_DIGITS: usize = 15;
 
-/// A name that no other run has: the prefix, the time, and the number of this process.
+/// Builds a unique topic name from the prefix, the current time and the process ID.
 ///
 /// # Errors
-/// The prefix gives no legal name.
+/// Fails if the prefix results in an invalid topic name.
 pub(super) fn unique_name(prefix: &str) -> Result<String, Failure> {
-    // 2026-11-20T10:00:00.123Z to the second, without what a name cannot have.
+    // Truncate a time like 2026-11-20T10:00:00.123Z to seconds, and drop the punctuation.
     let now = time_text(Clock::system().now_ms());
     let now: String = now.chars().filter(char::is_ascii_alphanumeric).take(SECOND_DIGITS).collect();
     let name = format!("{prefix}-{}-{}", now.to_lowercase(), std::process::id());
@@ -32,10 +32,10 @@ pub(super) fn unique_name(prefix: &str) -> Result<String, Failure> {
     Ok(name)
 }
 
-/// Replicas of each partition: as asked for, or as many as there are brokers for.
+/// Returns the requested replication factor, or else `DEFAULT_RF` capped at the number of live brokers.
 ///
 /// # Errors
-/// No broker tells who is there.
+/// Fails if the brokers cannot be listed.
 pub(super) async fn replicas(
     context: &Context,
     client: &Client,
@@ -58,10 +58,10 @@ pub(super) async fn replicas(
     Ok(rf)
 }
 
-/// Creates the topic and waits for its leaders. `may_exist` is set for as long as the topic may be there.
+/// Creates the topic and waits for its leaders. `may_exist` is true whenever the topic may have been created.
 ///
 /// # Errors
-/// The broker's; too few brokers, or a name that is taken, among them.
+/// Returns the broker's error, for example if there are too few brokers or the name is taken.
 pub(super) async fn create(
     context: &Context,
     client: &Client,
@@ -74,7 +74,7 @@ pub(super) async fn create(
         name: name.to_owned(),
         partitions: args.partitions,
         replication_factor: rf,
-        // A record that retention removes could not be told from one that is lost.
+        // Disable retention: a record deleted by retention would be indistinguishable from a lost one.
         config: [
             setting("retention_ms", "none"),
             setting("retention_bytes", "none"),
@@ -104,12 +104,12 @@ fn refused(error: ApiError) -> Failure {
     })
 }
 
-/// Removes the topic; a failure is told and harms no verdict.
+/// Deletes the topic and returns true on success. A failure is reported but does not affect the verdict.
 pub(super) async fn remove(context: &Context, client: &Client, name: &str) -> bool {
     let request = pb::DeleteTopicRequest { name: name.to_owned(), dry_run: false };
     match client.admin().delete_topic(context.call("Admin/DeleteTopic", request)).await {
         Ok(_) => true,
-        // The run ended before it came to be.
+        // The run ended before the topic was created.
         Err(error) if error.code() == ErrorCode::UnknownTopic => true,
         Err(error) => {
             terminal::note(&format!("failed to delete the topic: {}", error.into_api()));
@@ -119,7 +119,7 @@ pub(super) async fn remove(context: &Context, client: &Client, name: &str) -> bo
     }
 }
 
-/// How a person removes the topic.
+/// Returns the command that deletes the topic manually.
 pub(super) fn removal(name: &str) -> String {
     format!("altair-cli topic delete {name} --yes")
 }

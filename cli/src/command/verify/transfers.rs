@@ -1,4 +1,5 @@
-//! The one fault that a run may cause on a cluster that is not its own: leaders of its own partitions move to and fro.
+//! Repeatedly transfers the leadership of the test topic's partitions. This is the only fault that `verify`
+//! injects into a user's cluster.
 
 use std::time::Duration;
 
@@ -8,12 +9,14 @@ use wire::pb;
 
 use crate::context::Context;
 
-/// Between two transfers: long enough to see writes again, short enough for some in a minute.
+/// Interval between transfers: long enough for writes to resume, and short enough for several transfers per
+/// minute.
 const EVERY: Duration = Duration::from_secs(2);
-/// Longest wait for one transfer.
+/// Timeout of one leadership transfer.
 const TIMEOUT_MS: u32 = 5_000;
 
-/// Moves leaders until it is dropped: one partition after the other, to the next replica in sync.
+/// Transfers leadership until the future is dropped, one partition at a time, each to its next in-sync
+/// replica.
 pub(super) async fn transfer(context: &Context, client: &Client, topic: &str, recorder: &Recorder) {
     for turn in 0_usize.. {
         tokio::time::sleep(EVERY).await;
@@ -42,7 +45,7 @@ pub(super) async fn transfer(context: &Context, client: &Client, topic: &str, re
     }
 }
 
-/// The partition whose turn it is, and the replica after its leader among those in sync.
+/// Picks the partition for this round, and the in-sync replica that follows its current leader.
 async fn target(client: &Client, topic: &str, turn: usize) -> Option<(u32, u32)> {
     let request = pb::DescribeTopicsRequest { names: vec![topic.to_owned()] };
     let topics = client.admin().describe_topics(request).await.ok()?.topics;

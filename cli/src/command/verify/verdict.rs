@@ -1,4 +1,4 @@
-//! What the judge of a history says, and how a command ends that has shown it.
+//! Checks a recorded history, prints the report and maps it to an exit code.
 
 use std::path::PathBuf;
 
@@ -57,7 +57,7 @@ pub(super) const VERDICTS: Kind = Kind {
     ],
 };
 
-/// Reads a history back and judges it by its own expectations.
+/// Reads a history and checks it against the expectations recorded in it.
 pub(super) fn judge(paths: &[PathBuf]) -> Result<Report, Failure> {
     let history = files_of(paths).and_then(|files| History::read(&files)).map_err(|e| unbelievable(&e))?;
     Ok(Report::judge(&history, &history.expectations.unwrap_or_default()))
@@ -68,7 +68,7 @@ pub(super) fn unbelievable(error: &HistoryError) -> Failure {
     Failure::Api(ApiError::new(ErrorCode::InvalidHistory, error.to_string()).reason(reason))
 }
 
-/// Prints a report, with what a run adds to it and the next useful command.
+/// Prints a report with the run's extra fields and an optional suggested next command.
 pub(super) fn show(
     context: &Context,
     report: &Report,
@@ -93,7 +93,7 @@ pub(super) fn show(
     })
 }
 
-/// How a command ends that has shown this report.
+/// Maps a report to the command's result: a failure if it contains violations.
 pub(super) fn verdict(report: &Report) -> Result<(), Failure> {
     if report.is_clean() { Ok(()) } else { Err(Failure::Told(UNHEALTHY)) }
 }

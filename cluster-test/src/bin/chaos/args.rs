@@ -1,4 +1,4 @@
-//! The command line.
+//! Command-line arguments of the `chaos` binary.
 
 use std::path::PathBuf;
 
@@ -6,11 +6,12 @@ use clap::Parser;
 use cluster_test::chaos::fabric::FabricKind;
 use cluster_test::chaos::plan::families;
 
-/// Runs clusters of real `altair` processes through faults, and judges what their clients saw.
+/// Injects faults into clusters of real `altair` processes and checks the history that the clients recorded.
 ///
-/// Each round has its own cluster: start, load, faults, heal, writes again everywhere, a final read of every
-/// replica, the verdict. The seed decides every random choice. The last line is one JSON object; the exit
-/// code is 1 if anything is wrong with the cluster, 2 if the command is invalid or impossible here.
+/// Each round starts a new cluster, injects faults under load, heals the cluster, waits until every partition
+/// accepts writes again, reads every replica and checks the history. The seed determines every random choice.
+/// The last line of the output is a JSON summary. The exit code is 1 if a round failed, and 2 if the command
+/// line is invalid or this machine cannot run the test.
 #[derive(Debug, Parser)]
 #[command(
     name = "chaos",
@@ -20,43 +21,44 @@ use cluster_test::chaos::plan::families;
          prints the command that replays it."
 )]
 pub(crate) struct Args {
-    /// What carries the links: network namespaces (netns; root) or TCP proxies (proxy; anybody).
+    /// Network to run on: network namespaces (netns; requires root) or TCP proxies (proxy; unprivileged).
     #[arg(long, default_value = "netns", value_parser = fabric)]
     pub(crate) fabric: FabricKind,
-    /// Brokers of each cluster: 3 or 5.
+    /// Number of brokers in each cluster: 3 or 5.
     #[arg(long, default_value_t = 3, value_parser = size)]
     pub(crate) nodes: u32,
-    /// Rounds to play.
+    /// Number of rounds to run.
     #[arg(long, default_value_t = 6, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     pub(crate) rounds: u32,
-    /// Duration of the faults in each round. Unit: s.
+    /// Duration of the fault injection phase of each round, in seconds.
     #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u64).range(1..=3_600))]
     pub(crate) secs: u64,
-    /// Decides every random choice. Default: a new one each time.
+    /// Seed that determines every random choice. Default: a new random seed.
     #[arg(long)]
     pub(crate) seed: Option<u64>,
-    /// Plays only this round of the seed.
+    /// Run only this round of the given seed.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) round: Option<u32>,
-    /// Draws from these families of faults only; `--faults help` names them.
+    /// Inject only faults of these families; `--faults help` lists them.
     #[arg(long, value_name = "A,B", value_delimiter = ',', value_parser = family)]
     pub(crate) faults: Vec<String>,
-    /// Keeps histories, logs and reports of all rounds here. Those of failed rounds are always kept.
+    /// Save the histories, logs and reports of all rounds in this directory. Those of failed rounds are
+    /// always saved.
     #[arg(long, value_name = "DIR")]
     pub(crate) keep: Option<PathBuf>,
-    /// The `altair` binary. Default: that of this build.
+    /// Path of the `altair` binary. Default: the binary of this build.
     #[arg(long, value_name = "FILE")]
     pub(crate) binary: Option<PathBuf>,
-    /// Removes what killed runs left on this machine, lists it, and plays nothing.
+    /// Remove and list the files that killed runs left on this machine, then exit without running a round.
     #[arg(long)]
     pub(crate) clean: bool,
-    /// Plays in this directory, which belongs to the process that waits for this one.
+    /// Internal: run the rounds in this working directory, which the launcher process owns.
     #[arg(long, hide = true, value_name = "DIR")]
     pub(crate) inside: Option<PathBuf>,
 }
 
 impl Args {
-    /// The flags that determine a round.
+    /// Returns the flags that are needed to replay a round.
     pub(crate) fn flags(&self) -> Vec<String> {
         let mut words = vec!["--fabric".to_owned(), self.fabric.name().to_owned()];
         let numbers = [

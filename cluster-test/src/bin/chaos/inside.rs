@@ -1,4 +1,4 @@
-//! The process that plays the rounds.
+//! The sandboxed child process, which runs the chaos rounds.
 
 use std::path::Path;
 use std::process::ExitCode;
@@ -15,7 +15,7 @@ use super::EXIT_FOUND;
 use super::args::Args;
 use super::keep::keep;
 
-/// Plays in `work`, a directory of the waiting process.
+/// Runs the rounds in `work_dir`, a directory that the launcher process owns.
 pub(crate) fn run(args: &Args, work: &Path) -> Result<ExitCode> {
     sandbox::enter(work)?;
     if let Ok(level) = std::env::var("RUST_LOG") {
@@ -50,7 +50,7 @@ async fn play(args: &Args, work: &Path) -> Result<RunReport> {
         };
         let round = round::run(&spec).await;
         tell(args, &spec, &round)?;
-        // Removes the data of the finished round, which would fill the disk.
+        // Remove the data of the finished round, so that a long run does not fill the disk.
         std::fs::remove_dir_all(&spec.dir)
             .with_context(|| format!("failed to remove {}", spec.dir.display()))?;
         report.rounds.push(round);
@@ -58,7 +58,7 @@ async fn play(args: &Args, work: &Path) -> Result<RunReport> {
     Ok(report)
 }
 
-/// Prints a round, and how to replay it.
+/// Prints the report of a round, with the command that replays it if it failed, and saves its artifacts.
 fn tell(args: &Args, spec: &RoundSpec, round: &RoundReport) -> Result<()> {
     print(round.text().trim_end());
     if !round.is_clean() {

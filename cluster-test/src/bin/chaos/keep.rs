@@ -1,4 +1,4 @@
-//! Keeps the files of a round for later analysis.
+//! Saves the artifacts of a round (history, logs, plan and report) for later analysis.
 
 use std::path::{Path, PathBuf};
 
@@ -8,8 +8,8 @@ use cluster_test::chaos::round::RoundSpec;
 
 use super::args::Args;
 
-/// Copies a round's history, logs, plan and report to their own folder, if they are to be kept; returns that
-/// folder.
+/// Copies the history, logs, plan and report of a round to a directory of their own if the round failed or
+/// `--keep` was given. Returns that directory.
 pub(crate) fn keep(args: &Args, spec: &RoundSpec, round: &RoundReport) -> Result<Option<PathBuf>> {
     if args.keep.is_none() && round.is_clean() {
         return Ok(None);
@@ -21,7 +21,7 @@ pub(crate) fn keep(args: &Args, spec: &RoundSpec, round: &RoundReport) -> Result
     Ok(Some(into))
 }
 
-/// Next to the build's output.
+/// Returns the default directory for artifacts: `chaos` in Cargo's target directory.
 fn default_folder() -> PathBuf {
     let own = std::env::current_exe().unwrap_or_default();
     own.ancestors().nth(2).map_or_else(std::env::temp_dir, Path::to_owned).join("chaos")

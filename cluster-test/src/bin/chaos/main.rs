@@ -1,4 +1,5 @@
-//! Chaos on real processes: rounds of faults under load, and a verdict on what clients saw.
+//! The `chaos` binary: injects faults into clusters of real broker processes under load and checks the
+//! history that the clients recorded.
 
 mod args;
 mod inside;
@@ -12,9 +13,9 @@ use cluster_test::harness::say;
 
 use args::Args;
 
-/// Something is wrong with the cluster, or the harness broke.
+/// Exit code when a violation was found or the harness itself failed.
 const EXIT_FOUND: u8 = 1;
-/// The command is invalid, or this machine cannot do it.
+/// Exit code when the command line is invalid or this machine cannot run the test.
 const EXIT_USAGE: u8 = 2;
 
 fn main() -> ExitCode {

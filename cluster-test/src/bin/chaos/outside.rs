@@ -1,6 +1,6 @@
-//! The process that the user starts: it checks the machine, prepares what has to be done outside of the
-//! sandbox, and waits for a second process that plays the rounds. Each of the two cleans up if the other one
-//! is killed.
+//! The launcher process, which the user starts. It checks the machine, does the setup that must happen
+//! outside the sandbox, and waits for a child process that runs the rounds. Each of the two processes cleans
+//! up if the other is killed.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, Stdio};
@@ -22,7 +22,8 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode> {
     }
     let walled = match args.fabric {
         FabricKind::Netns => sandbox::check().map(|()| true)?,
-        // Not required, but with namespaces nothing can be left behind, and disks can be created.
+        // Namespaces are optional for this fabric, but they guarantee cleanup and allow disk images to be
+        // mounted.
         FabricKind::Proxy => sandbox::possible(),
     };
     let binary = binary(args.binary.as_deref())?;
@@ -31,7 +32,7 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode> {
         None => engine::runtime::Random::from_os()?.range(1..1 << 32),
     };
     let work = workdir::WorkDir::make(&std::env::temp_dir())?;
-    // Of a flag that comes twice, the last one counts.
+    // If a flag is given twice, the last occurrence wins.
     let more =
         [("--seed", seed.to_string().into()), ("--binary", binary.into()), ("--inside", work.path().into())];
     let more = more.into_iter().flat_map(|(name, value)| [name.into(), value]);
@@ -43,8 +44,8 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode> {
     Ok(ExitCode::from(code.unwrap_or(EXIT_FOUND)))
 }
 
-/// The server binary. If cargo started this program, the binary is built first, because it must come from the
-/// same tree.
+/// Returns the path of the server binary. When run through Cargo, builds the binary first, because it must
+/// come from the same source tree.
 fn binary(given: Option<&Path>) -> Result<PathBuf> {
     if let Some(path) = given {
         ensure!(path.is_file(), "{} is not a file; pass the path of the server binary", path.display());
@@ -55,7 +56,8 @@ fn binary(given: Option<&Path>) -> Result<PathBuf> {
     {
         let profile = if cfg!(debug_assertions) { "dev" } else { "release" };
         let built = Command::new(cargo)
-            // Together with this package, so that the dependencies already built for this program are reused.
+            // Select this package too, so that the dependencies that were already built for `chaos` are
+            // reused.
             .args(["build", "--quiet", "--locked", "-p", "altair", "-p", "cluster-test", "--bin", "altair"])
             .args(["--profile", profile])
             .current_dir(env!("CARGO_MANIFEST_DIR"))

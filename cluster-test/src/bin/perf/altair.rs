@@ -1,4 +1,4 @@
-//! Altair under `altair-cli bench`, with a new cluster for each run.
+//! Runs `altair-cli bench` against Altair, with a new cluster for each run.
 
 use std::time::Duration;
 
@@ -8,37 +8,38 @@ use serde_json::Value;
 
 use super::contest::Figures;
 
-/// Processor time of all brokers together during `span`, in percent of one core.
+/// Measures the total CPU usage of all brokers over `duration`, in percent of one core.
 ///
 /// # Errors
-/// If one has ended.
+/// Fails if a broker process exits during the measurement.
 pub(super) async fn processor(cluster: &TestCluster, span: Duration) -> Result<f64> {
     let before = cluster.usage()?.cpu_seconds;
     tokio::time::sleep(span).await;
     Ok((cluster.usage()?.cpu_seconds - before) / span.as_secs_f64() * 100.0)
 }
 
-/// Starts a cluster, runs `altair-cli bench` with these arguments, stops the cluster.
+/// Starts a cluster, runs `altair-cli bench` with the given arguments, and stops the cluster.
 ///
 /// # Errors
-/// If either fails.
+/// Fails if the cluster does not start or the benchmark fails.
 pub(super) async fn bench(brokers: u32, args: &str, seconds: Option<u64>) -> Result<Figures> {
     let cluster = TestCluster::start(brokers).await?;
     bench_at(&cluster.brokers.bootstrap(), &args.split(' ').collect::<Vec<_>>(), seconds).await
 }
 
-/// Runs a benchmark on an existing cluster. `seconds` is how long it measures, if it accepts a duration.
+/// Runs `altair-cli bench` against an existing cluster. `seconds` is the measurement duration, for benchmarks
+/// that accept one.
 ///
 /// # Errors
-/// If it fails.
+/// Fails if the benchmark fails.
 pub(super) async fn bench_at(bootstrap: &[String], what: &[&str], seconds: Option<u64>) -> Result<Figures> {
     bench_as((Vec::new(), Vec::new()), bootstrap, what, seconds).await
 }
 
-/// The same with more arguments, and with variables of the environment.
+/// Like [`bench_cluster`], with additional global arguments and environment variables.
 ///
 /// # Errors
-/// If it fails.
+/// Fails if the benchmark fails.
 pub(super) async fn bench_as(
     (more, environment): (Vec<String>, Vec<String>),
     bootstrap: &[String],
@@ -62,7 +63,8 @@ pub(super) async fn bench_as(
     )
 }
 
-/// The results of a benchmark, by the names that rows use.
+/// Extracts the measurements from a JSON report of `altair-cli bench`, keyed by the metric names that rows
+/// use.
 fn figures(report: &Value) -> Result<Figures> {
     let report = report.get("results").and_then(|all| all.get(0)).unwrap_or(report);
     let number =

@@ -1,4 +1,4 @@
-//! The suite `brokers`: how soon they start and take over, what idle ones cost, and how large the program is.
+//! The `brokers` suite: startup time, failover time, idle resource usage and binary size.
 
 use std::ffi::OsStr;
 use std::process::Stdio;
@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use super::contest::{Contest, Figures, Plan, Row};
 use super::scale;
 
-/// Time limit for anything to get ready.
+/// Maximum time to wait for brokers to become ready.
 const READY: Duration = Duration::from_secs(60);
 
 pub(super) fn contests(plan: Plan) -> Vec<Contest> {
@@ -47,7 +47,7 @@ pub(super) fn contests(plan: Plan) -> Vec<Contest> {
     ]
 }
 
-/// A leader killed under load: the longest time without an ack in `altair demo`.
+/// Failover benchmark: the longest gap between acks when `altair demo` kills a leader under load.
 pub(super) fn failover() -> Contest {
     let gap = |what| Row::new("gap", "ms", what);
     let rows = vec![
@@ -75,7 +75,7 @@ async fn start(brokers: u32) -> Result<Figures> {
     Ok(Figures::from([("ready", ready), ("written", millis(begun))]))
 }
 
-/// `altair dev --brokers 3` until its greeting.
+/// Measures the time until `altair dev --brokers 3` prints its ready banner.
 async fn dev() -> Result<Figures> {
     let dir = tempfile::tempdir()?;
     let begun = Instant::now();
@@ -97,7 +97,8 @@ async fn dev() -> Result<Figures> {
     Ok(Figures::from([("greeting", greeted)]))
 }
 
-/// One demo: three brokers, a producer at full speed, the leader killed. It fails if anything acknowledged is lost.
+/// Runs `altair demo` once: three brokers, a producer at full speed, and a killed leader. The demo fails if
+/// an acknowledged record is lost.
 async fn demo() -> Result<Figures> {
     let begun = Instant::now();
     let text = said(altair(), ["demo", "--output", "json"]).await?;
@@ -114,7 +115,7 @@ fn millis(since: Instant) -> f64 {
     since.elapsed().as_secs_f64() * 1e3
 }
 
-/// The output of a program that succeeds.
+/// Runs a program and returns its standard output. Fails if the program exits with an error.
 async fn said<A: AsRef<OsStr>>(
     program: std::path::PathBuf,
     args: impl IntoIterator<Item = A>,

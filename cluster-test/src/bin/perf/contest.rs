@@ -1,4 +1,5 @@
-//! Lets several systems do the same work in turns, and compares their medians.
+//! Benchmark definitions: runs the same workload on several systems in alternating order and compares the
+//! medians.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,24 +10,24 @@ use futures::future::LocalBoxFuture;
 use super::quiet;
 use super::table::say;
 
-/// The side that most rows are about, and what most of its acknowledgements say.
+/// Name of the default system under test, and its default durability guarantee.
 pub(super) const ALTAIR: &str = "Altair";
 pub(super) const FSYNC_ALL: &str = "fsync on a majority before the ack";
 
-/// How often and how long.
+/// Number and duration of the runs of a benchmark.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Plan {
     pub(super) runs: u32,
     pub(super) span: Duration,
 }
 
-/// Figures of one run, by the names that rows use.
+/// The values measured in one run, keyed by the metric names that rows use.
 pub(super) type Figures = BTreeMap<&'static str, f64>;
 
-/// One of the compared systems.
+/// One of the systems or configurations that a benchmark compares.
 pub(super) struct Side {
     pub(super) name: &'static str,
-    /// The guarantee behind its acknowledgement.
+    /// The durability guarantee that the system gives when it acknowledges a write.
     pub(super) durability: &'static str,
     pub(super) work: Box<dyn Fn() -> LocalBoxFuture<'static, Result<Figures>>>,
 }
@@ -40,7 +41,7 @@ impl Side {
     }
 }
 
-/// The required value of a median.
+/// A performance target: the lower or upper bound that a result must meet.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(super) enum Bound {
     AtLeast(f64),
@@ -56,24 +57,24 @@ impl Bound {
     }
 }
 
-/// One line of the table.
+/// One row of the result table: a metric, optionally with a baseline and a target.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Row {
-    /// Name of the figure, and its label in the table.
+    /// Key of the metric in [`Measurements`]. The next two fields label it in the table.
     pub(super) figure: &'static str,
     pub(super) what: &'static str,
     pub(super) unit: &'static str,
-    /// The side whose figure is judged.
+    /// The system whose result this row reports.
     pub(super) of: &'static str,
-    /// The side that it is divided by; `None`: the figure itself is judged.
+    /// The system whose result is the denominator of the ratio. If `None`, the absolute value is used.
     pub(super) against: Option<&'static str>,
     pub(super) asked: Option<Bound>,
-    /// True if the worst (highest) of all runs counts instead of the median.
+    /// Whether to use the worst (highest) value of all runs instead of the median.
     pub(super) worst: bool,
 }
 
 impl Row {
-    /// A median of Altair without a bound.
+    /// Creates a row that reports Altair's median, without a target.
     pub(super) const fn new(figure: &'static str, unit: &'static str, what: &'static str) -> Self {
         Self { figure, what, unit, of: ALTAIR, against: None, asked: None, worst: false }
     }
@@ -99,22 +100,22 @@ impl Row {
     }
 }
 
-/// Several sides, and the rows that are computed from their figures.
+/// A benchmark: the systems to measure, and the table rows that are computed from their measurements.
 pub(super) struct Contest {
     pub(super) name: &'static str,
     pub(super) what: &'static str,
     pub(super) sides: Vec<Side>,
     pub(super) rows: Vec<Row>,
-    /// Runs of each side; overrides the plan.
+    /// Number of runs per system. Overrides [`RunOptions::runs`].
     pub(super) runs: Option<u32>,
 }
 
-/// Result of a contest.
+/// The measurements of a completed benchmark.
 #[derive(Debug)]
 pub(super) struct Outcome {
     pub(super) contest: &'static str,
     pub(super) durability: BTreeMap<&'static str, &'static str>,
-    /// Every run of every side.
+    /// The measurements of every run, by system name.
     pub(super) runs: BTreeMap<&'static str, Vec<Figures>>,
     pub(super) rows: Vec<Row>,
 }
@@ -124,7 +125,7 @@ impl Contest {
         Self { name, what, sides, rows, runs: None }
     }
 
-    /// Altair alone, for so many runs.
+    /// Creates a benchmark that measures only Altair, with a fixed number of runs.
     pub(super) fn alone<F>(
         name: &'static str,
         what: &'static str,
@@ -138,10 +139,10 @@ impl Contest {
         Self { runs: Some(runs), ..Self::new(name, what, sides, rows) }
     }
 
-    /// Runs the sides in turns.
+    /// Runs the benchmark, alternating between the systems.
     ///
     /// # Errors
-    /// If a side fails.
+    /// Fails if a run of any system fails.
     pub(super) async fn run(self, plan: Plan) -> Result<Outcome> {
         let mut runs: BTreeMap<&'static str, Vec<Figures>> = BTreeMap::new();
         let turns = self.runs.unwrap_or(plan.runs);
@@ -164,7 +165,7 @@ impl Contest {
 }
 
 impl Outcome {
-    /// Median of a figure over the runs of a side.
+    /// Returns the median of a metric over all runs of a system.
     pub(super) fn median(&self, side: &str, figure: &str) -> Option<f64> {
         let mut values: Vec<f64> =
             self.runs.get(side)?.iter().filter_map(|run| run.get(figure).copied()).collect();
@@ -173,7 +174,7 @@ impl Outcome {
         Some(f64::midpoint(*low, *high))
     }
 
-    /// The figure of a row on one side.
+    /// Returns the row's metric for one system: the median, or the worst run if the row specifies that.
     pub(super) fn figure(&self, row: &Row, side: &str) -> Option<f64> {
         if !row.worst {
             return self.median(side, row.figure);
@@ -181,7 +182,8 @@ impl Outcome {
         self.runs.get(side)?.iter().filter_map(|run| run.get(row.figure).copied()).reduce(f64::max)
     }
 
-    /// The value that a row is judged by: a ratio, or the figure itself.
+    /// Returns the value to compare with the row's target: the ratio to the baseline, or the absolute value
+    /// if there is no baseline.
     pub(super) fn judged(&self, row: &Row) -> Option<f64> {
         let value = self.figure(row, row.of)?;
         match row.against {
@@ -190,7 +192,7 @@ impl Outcome {
         }
     }
 
-    /// True if every row meets its bound.
+    /// Returns whether every row meets its target.
     pub(super) fn holds(&self) -> bool {
         let holds = |row: &Row| match row.asked {
             Some(bound) => self.judged(row).is_some_and(|value| bound.holds(value)),
@@ -200,10 +202,10 @@ impl Outcome {
     }
 }
 
-/// The contests with these names, or all.
+/// Selects the benchmarks with the given names, or all of them if `names` is empty.
 ///
 /// # Errors
-/// An unknown name.
+/// Fails if a name is unknown.
 pub(super) fn chosen(all: Vec<Contest>, names: &[String]) -> Result<Vec<Contest>> {
     for name in names {
         if !all.iter().any(|contest| contest.name == name) {

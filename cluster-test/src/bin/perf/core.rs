@@ -1,4 +1,4 @@
-//! The suite `core`: the required speed of the product, one contest for each kind of work.
+//! The `core` suite: Altair's main performance targets, with one benchmark per workload.
 
 use std::time::Duration;
 
@@ -18,8 +18,8 @@ const NATS_SYNC: &str = "NATS, sync always";
 const KAFKA: &str = "Kafka";
 const MACHINE: &str = "this machine";
 
-/// All contests. If records are written at full speed, both sides are measured after eight seconds
-/// (`nats_load::WARMUP_UNDER_LOAD`).
+/// Returns all benchmarks of the suite. Benchmarks that write at full speed start measuring after a warm-up
+/// of eight seconds on every system (`nats_load::WARMUP_UNDER_LOAD`).
 pub(super) fn contests(plan: Plan) -> Vec<Contest> {
     let span = plan.span;
     let mut all = vec![machine(span), one_broker(span)];
@@ -44,12 +44,12 @@ pub(super) fn contests(plan: Plan) -> Vec<Contest> {
     all
 }
 
-/// Altair under `altair-cli bench`.
+/// Altair as a system under test, driven by `altair-cli bench`.
 fn ours(durability: &'static str, brokers: u32, args: &'static str, span: Option<Duration>) -> Side {
     Side::new(ALTAIR, durability, move || bench(brokers, args, span.map(|span| span.as_secs())))
 }
 
-/// The same load on NATS.
+/// NATS as a system under test, driven by an equivalent load.
 fn theirs(sync: Sync, load: Load, span: Duration) -> Side {
     let (name, durability) = match sync {
         Sync::Default => (NATS, "no fsync before the ack"),
@@ -130,7 +130,8 @@ fn produce(span: Duration) -> [Contest; 3] {
     ]
 }
 
-/// As Apache Iggy is measured, whose server is in no registry of packages.
+/// Follows the benchmark setup of Apache Iggy. Iggy itself is not measured, because its server is not
+/// available from any package registry.
 fn one_partition(span: Duration) -> Contest {
     const HUNDRED: &str = "Altair, batches of 100";
     const READ: &str = "Altair, read";

@@ -1,7 +1,8 @@
-//! The suite `costs`: the processor time of each way into and out of the brokers, by the parts of the program that take it.
+//! The `costs` suite: the CPU time of each write and read path, broken down by broker component.
 //!
-//! While a load runs, Linux's `perf` notes many times a second which functions each processor is in. The innermost one that belongs to a part
-//! says which part it is, so what the kernel does for a part counts with it.
+//! While a workload runs, Linux `perf` samples the call stack of every CPU. Each sample is attributed to the
+//! component of the innermost function that belongs to one, so kernel time spent on behalf of a component
+//! counts towards that component.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -19,11 +20,11 @@ use super::secured::Secured;
 use super::single::{Door, Target};
 use super::{kafka, queues};
 
-/// Looks a second at each processor.
+/// Number of stack samples per second and CPU.
 const RATE: u32 = 199;
-/// How much of each stack is kept. Unit: bytes.
+/// Number of stack bytes recorded per sample.
 const STACK: u32 = 32 << 10;
-/// Until a log reuses its files, creating them takes time.
+/// Warm-up time in seconds. Until the write-ahead log reuses its files, creating them takes extra time.
 const WARMUP: u64 = 8;
 const SPAN: u64 = 8;
 const RECORDS: u64 = 300_000;
@@ -33,7 +34,7 @@ const KIB: f64 = 1024.0;
 const CLIENT: &str = "client";
 const KERNEL: &str = "kernel";
 const REST: &str = "rest";
-/// The parts of a broker, and what the names of their functions begin with.
+/// The components of a broker, each with the symbol prefixes of its functions.
 const PARTS: [(&str, &[&str]); 10] = [
     ("tls", &["rustls::", "aws_lc_"]),
     ("doors", &["http_server::", "grpc_server::", "kafka_server::", "hyper", "h2::", "tonic::"]),
@@ -182,12 +183,12 @@ async fn push() -> Result<Figures> {
     Ok(each(&spent, (RECORDS / 6) as f64 / 1e6))
 }
 
-/// What each of so many units took.
+/// Divides the CPU time of each component by the number of `units` of work.
 fn each(spent: &Figures, units: f64) -> Figures {
     WHAT.iter().map(|(part, _)| (*part, spent.get(part).unwrap_or(&0.0) / units)).collect()
 }
 
-/// Does something, and returns what each part took meanwhile. Unit: s of a processor.
+/// Runs `workload` under `perf record`. Returns its result and the CPU seconds that each component used.
 async fn watched<T>(work: impl Future<Output = Result<T>>) -> Result<(T, Figures)> {
     let dir = tempfile::tempdir()?;
     let data = dir.path().join("looks");
@@ -195,7 +196,7 @@ async fn watched<T>(work: impl Future<Output = Result<T>>) -> Result<(T, Figures
     let mut recorder = Command::new("perf")
         .args(["record", "--all-cpus", "--freq", &RATE.to_string(), "--call-graph", &stack, "--output"])
         .arg(&data)
-        // It starts the command once it records, and ends when that has read its input.
+        // `perf` starts this command once it is recording, and exits when the command's stdin is closed.
         .args(["--mmap-pages", "8M", "--", "sh", "-c", "echo; read line"])
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
@@ -231,8 +232,9 @@ async fn looks(data: &Path, recorder: i32) -> Result<Figures> {
     Ok(counts.into_iter().map(|(part, count)| (part, f64::from(count) / f64::from(RATE))).collect())
 }
 
-/// The part that a processor worked for: a line with the name of the thread and its process, and one for each function, the innermost first.
-/// `None` if it did nothing.
+/// Returns the component that a stack sample is attributed to, or `None` if the CPU was idle or running
+/// `perf` itself. A sample consists of a line with the thread name and process ID, followed by one line per
+/// stack frame, innermost first.
 fn part(look: &str, recorder: i32) -> Option<&'static str> {
     let mut lines = look.trim_start_matches('\n').lines();
     let (thread, process) = lines.next()?.trim().rsplit_once(char::is_whitespace)?;
@@ -241,7 +243,7 @@ fn part(look: &str, recorder: i32) -> Option<&'static str> {
         return None;
     }
     if process <= 0 && thread.starts_with("swapper") {
-        // A processor that has nothing else to do still serves interrupts.
+        // An otherwise idle CPU still handles interrupts.
         let mut names = lines.filter_map(|line| line.trim().split_once(' '));
         return names
             .any(|(_, name)| ["handle_softirqs", "handle_irq_event"].contains(&name))

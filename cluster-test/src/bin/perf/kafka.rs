@@ -1,4 +1,5 @@
-//! Kafka's own load generator on Altair and on a real Kafka, by the script `cluster-test/kafka/speed`.
+//! Runs Kafka's performance tools against Altair and against Apache Kafka, using the script
+//! `cluster-test/kafka/speed`.
 
 use std::ffi::OsString;
 use std::path::Path;
@@ -9,20 +10,20 @@ use cluster_test::harness::{TestCluster, altair, run};
 use super::contest::Figures;
 use super::program;
 
-/// Where Kafka and its tools are kept, beside the folder of the programs.
+/// Directory that holds Kafka and its tools, relative to the directory of the binaries.
 const FOLDER: &str = "../kafka";
-/// With its best compiler, as in the script.
+/// JVM options that enable the optimizing JIT compiler, as the `speed` script does.
 const JAVA_OPTIONS: &str = "JAVA_OPTIONS=-Xms1G -Xmx1G -XX:+UseG1GC";
 
-/// True if this machine can run Kafka.
+/// Returns whether Java and Maven, which are needed to run Kafka, are installed.
 pub(super) fn is_there() -> bool {
     program("java").is_some() && program("mvn").is_some()
 }
 
-/// What Kafka's producer writes and its consumer reads, in MiB/s.
+/// Measures the throughput of Kafka's producer and consumer against `system`, in MiB/s.
 ///
 /// # Errors
-/// If one of them fails.
+/// Fails if the producer or the consumer fails.
 pub(super) async fn measure(side: &'static str) -> Result<Figures> {
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("kafka/speed");
     let altair = altair();
@@ -41,10 +42,10 @@ pub(super) async fn measure(side: &'static str) -> Result<Figures> {
     Ok(Figures::from([("written", next()?), ("read", next()?)]))
 }
 
-/// Writes so many records of 1 KiB with Kafka's own producer to a topic `speed`.
+/// Writes the given number of 1 KiB records to the topic `speed` with Kafka's `ProducerPerformance` tool.
 ///
 /// # Errors
-/// If it fails.
+/// Fails if the tool fails.
 pub(super) async fn write(cluster: &TestCluster, records: u64) -> Result<()> {
     tool(
         cluster,
@@ -54,10 +55,10 @@ pub(super) async fn write(cluster: &TestCluster, records: u64) -> Result<()> {
     .await
 }
 
-/// Reads so many records from it with Kafka's own consumer.
+/// Reads the given number of records from the topic `speed` with Kafka's `ConsumerPerformance` tool.
 ///
 /// # Errors
-/// If it fails.
+/// Fails if the tool fails.
 pub(super) async fn read(cluster: &TestCluster, records: u64) -> Result<()> {
     tool(cluster, records, &["org.apache.kafka.tools.ConsumerPerformance"]).await
 }

@@ -1,4 +1,4 @@
-//! Measures what keep-alive probes of idle connections cost a broker.
+//! Measures the CPU cost that keep-alive probes on idle connections cause on a broker.
 
 use std::time::Duration;
 
@@ -10,13 +10,13 @@ use futures::future::try_join_all;
 use super::altair::processor;
 use super::contest::Figures;
 
-/// Connected clients that send nothing.
+/// Number of connected clients that send no requests.
 const CLIENTS: usize = 300;
 
-/// Processor time of one broker while its clients probe it after every `keep_alive_ms` of silence.
+/// Measures the CPU usage of one broker whose idle clients send a probe every `keep_alive_ms`.
 ///
 /// # Errors
-/// If the broker does not start or a client cannot connect.
+/// Fails if the broker does not start or a client cannot connect.
 pub(super) async fn silence(keep_alive_ms: u32, span: Duration) -> Result<Figures> {
     let cluster = TestCluster::start(1).await?;
     let config = ClientConfig { keep_alive_ms, ..ClientConfig::new(cluster.brokers.bootstrap()) };

@@ -1,7 +1,9 @@
-//! Measures Altair, beside other systems on the same machine where there are any: one table of medians and ratios.
+//! The `perf` binary: benchmarks Altair, compares it with other systems that are installed on the same
+//! machine, and prints a table of medians and ratios.
 //!
-//! `cargo run --release -p cluster-test --bin perf -- --suite core`. All servers are started here, one after
-//! the other and in turns, so that they are measured under the same conditions; nothing is left behind.
+//! Run it with `cargo run --release -p cluster-test --bin perf -- --suite core`. The tool starts all servers
+//! itself, one system at a time and in alternating order, so that they are measured under the same
+//! conditions. It cleans up after itself.
 
 mod altair;
 mod args;
@@ -34,12 +36,12 @@ use clap::Parser;
 use args::{Args, Suite};
 use contest::Plan;
 
-/// A bound was not met.
+/// Exit code when a performance target was missed.
 const EXIT_MISSED: u8 = 1;
-/// The command is invalid, or the machine cannot do it.
+/// Exit code when the command line is invalid or this machine cannot run the benchmark.
 const EXIT_USAGE: u8 = 2;
 
-/// A program of the PATH, if it is there.
+/// Looks up an executable in `PATH`.
 fn program(name: &str) -> Option<PathBuf> {
     let paths = std::env::var_os("PATH")?;
     std::env::split_paths(&paths).map(|dir| dir.join(name)).find(|path| path.is_file())

@@ -1,4 +1,5 @@
-//! The loads of `altair-cli bench` on NATS JetStream: one stream for each partition, one connection.
+//! Reproduces the workloads of `altair-cli bench` on NATS JetStream, with one stream per partition over a
+//! single connection.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -22,49 +23,50 @@ const PARTITIONS: usize = 12;
 /// Maximum number of unacknowledged messages over all streams.
 const IN_FLIGHT: usize = 8_192;
 const WARMUP: Duration = Duration::from_secs(2);
-/// Warm-up if records are written at full speed, on both sides: until a log starts to reuse its files, the
-/// disk is partly busy with creating them.
+/// Warm-up time for full-speed writes, on every system. Until a log starts to reuse its files, the disk is
+/// partly busy creating them.
 pub(super) const WARMUP_UNDER_LOAD: Duration = Duration::from_secs(8);
-/// Time after which an ack or a message counts as lost.
+/// Time after which a missing ack or message is considered lost.
 const PATIENCE: Duration = Duration::from_secs(30);
-/// Bytes that are written before reading starts.
+/// Number of bytes that are written before the consume benchmark starts.
 const PRELOAD: u64 = 256 << 20;
-/// Messages that a reader requests at once.
+/// Number of messages that a consumer requests per pull.
 const ASKED: usize = 2_000;
 const MIB: f64 = 1024.0 * 1024.0;
 
-/// What is published.
+/// Parameters of a publish workload.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Load {
-    /// Size of a message. Unit: bytes.
+    /// Message size in bytes.
     pub(super) size: usize,
-    /// Messages per second; `None`: as fast as it goes.
+    /// Messages per second, or `None` to publish at full speed.
     pub(super) rate: Option<u32>,
-    /// True if one reader reads from the tail meanwhile.
+    /// Whether a consumer tails the streams while messages are published.
     pub(super) is_read: bool,
 }
 
 impl Default for Load {
-    /// Messages of 1 KiB at full speed, which nobody reads.
+    /// Messages of 1 KiB at full speed, without a consumer.
     fn default() -> Self {
         Self { size: 1 << 10, rate: None, is_read: false }
     }
 }
 
-/// When it is measured.
+/// The start time of a workload and the interval in which it is measured.
 #[derive(Debug, Clone, Copy)]
 struct Window {
     begun: Instant,
     from: Instant,
     to: Instant,
-    /// Messages of a steady load, which is read to its last one.
+    /// Total number of messages of a fixed-rate workload, all of which the consumer reads. `None` at full
+    /// speed.
     total: Option<u64>,
 }
 
-/// Publishes a load. With a rate the times are those of messages on their way to the reader, else those of acks.
+/// Runs a publish workload. Reports end-to-end latency for a fixed rate, and ack latency at full speed.
 ///
 /// # Errors
-/// If the servers fail, or an ack or a message does not come.
+/// Fails if a server fails, or if an ack or a message times out.
 pub(super) async fn publish(sync: Sync, load: Load, span: Duration) -> Result<Figures> {
     let servers = Servers::start(sync).await?;
     let (writer, reader) = (context(&servers).await?, context(&servers).await?);
@@ -105,10 +107,10 @@ pub(super) async fn publish(sync: Sync, load: Load, span: Duration) -> Result<Fi
     ]))
 }
 
-/// Reads earlier messages, with one consumer per stream that acknowledges nothing.
+/// Preloads messages and measures how fast they are read, with one consumer per stream and no acks.
 ///
 /// # Errors
-/// If the servers fail, or a message does not come.
+/// Fails if a server fails or a message times out.
 pub(super) async fn consume(size: usize) -> Result<Figures> {
     let servers = Servers::start(Sync::Default).await?;
     let context = context(&servers).await?;
@@ -138,7 +140,7 @@ pub(super) async fn consume(size: usize) -> Result<Figures> {
     ]))
 }
 
-/// Counts and times.
+/// A message count and a latency histogram in microseconds.
 struct Tally {
     count: u64,
     times: Histogram<u64>,
@@ -161,8 +163,8 @@ impl Tally {
 
 type Sent = (Instant, PublishAckFuture);
 
-/// Publishes a load; the pending acks go to `send`. With a rate, a message begins with the time since the
-/// begin. Unit: ns.
+/// Publishes the workload and passes the pending acks to `ack_sender`. At a fixed rate, each message starts
+/// with its send time, in nanoseconds since the start of the workload.
 async fn publish_all(
     context: &jetstream::Context,
     load: Load,
@@ -187,13 +189,13 @@ async fn publish_all(
             }
         };
         let ack = context.publish(subject(number), value).await?;
-        // The receiver is gone once an ack has failed; that error is the one that is reported.
+        // The receiver is dropped when an ack fails. That failure is the error to report, so ignore this one.
         let _ = send.send((Instant::now(), ack)).await;
     }
     Ok(())
 }
 
-/// Reads a steady load to its end, and any other until the window closes.
+/// Reads all messages of a fixed-rate workload, or reads until the measurement window ends at full speed.
 async fn read(messages: Option<Messages>, window: Window) -> Result<Tally> {
     let mut tally = Tally::new()?;
     let Some(mut messages) = messages else { return Ok(tally) };
@@ -220,7 +222,7 @@ async fn next(messages: &mut Messages) -> Result<jetstream::Message> {
         .context("the message stream ended unexpectedly")??)
 }
 
-/// Waits for acks in the order of their messages; counts those within the window.
+/// Waits for the acks in publish order and records those that arrive within the measurement window.
 async fn acks(mut sent: mpsc::Receiver<Sent>, window: Window) -> Result<Tally> {
     let mut tally = Tally::new()?;
     while let Some((at, ack)) = sent.recv().await {
@@ -255,7 +257,7 @@ async fn streams(context: &jetstream::Context) -> Result<()> {
 
 type Messages = futures::stream::SelectAll<pull::Stream>;
 
-/// A reader of every stream.
+/// Creates a pull consumer for every stream and merges their messages.
 async fn readers(context: &jetstream::Context, deliver_policy: DeliverPolicy) -> Result<Messages> {
     let mut all = Vec::new();
     for number in 0..PARTITIONS {
@@ -266,7 +268,7 @@ async fn readers(context: &jetstream::Context, deliver_policy: DeliverPolicy) ->
     Ok(select_all(all))
 }
 
-/// Processor time of the servers and of this process.
+/// Returns the CPU time that the servers and this process have used, in seconds.
 fn spent(servers: &Servers) -> Result<f64> {
     Ok(servers.cpu_seconds()? + cpu_seconds("self")?)
 }

@@ -1,4 +1,4 @@
-//! The curve of the suite `scale`: resources of the largest broker over the number of partitions.
+//! Plots the results of the `scale` suite: broker memory and CPU usage by number of partitions.
 
 use std::path::Path;
 
@@ -10,7 +10,7 @@ use super::contest::{ALTAIR, Outcome};
 const SIZE: (u32, u32) = (860, 340);
 const FONT: &str = "sans-serif";
 
-/// One panel: its title, its unit, and its figures with their names.
+/// One chart of the plot: its title, its unit, and the metric, label and colour of each line.
 struct Panel {
     title: &'static str,
     unit: &'static str,
@@ -36,10 +36,10 @@ const PANELS: [Panel; 2] = [
     },
 ];
 
-/// Draws the medians of `outcomes` into an SVG file.
+/// Plots the medians of `results` and writes the plot to an SVG file.
 ///
 /// # Errors
-/// If there are fewer than two points, or the file cannot be written.
+/// Fails if there are fewer than two data points or the file cannot be written.
 pub(super) fn draw(outcomes: &[Outcome], path: &Path) -> Result<()> {
     let text = svg(outcomes).map_err(|error| anyhow!("failed to draw the plot: {error}"))?;
     std::fs::write(path, text).with_context(|| format!("failed to write {}", path.display()))
@@ -95,7 +95,8 @@ fn svg(outcomes: &[Outcome]) -> Result<String, Box<dyn std::error::Error>> {
     Ok(text)
 }
 
-/// A figure over the number of partitions, which is part of the contest's name.
+/// Returns the `(partition count, median)` points of a metric. The partition count is parsed from the
+/// benchmark name.
 fn points(outcomes: &[Outcome], figure: &str) -> Vec<(f64, f64)> {
     let point = |outcome: &Outcome| {
         let partitions = outcome.contest.strip_prefix("partitions-")?.parse().ok()?;

@@ -1,20 +1,21 @@
-//! Waits until the disks are idle: after a run they are still busy with deleted files, which would slow down
-//! the next side.
+//! Waits until the disks are idle. After a run they are still busy discarding deleted files, which would slow
+//! down the next system under test.
 
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
 const LOOK_EVERY: Duration = Duration::from_millis(500);
-/// Number of consecutive quiet checks that are enough.
+/// Number of consecutive idle polls after which the disks are considered idle.
 const QUIET_LOOKS: u32 = 3;
-/// Less activity than this between two checks is normal background noise. Unit: bytes.
+/// Disk activity below this number of bytes between two polls is treated as background noise.
 const NOISE: u64 = 2 << 20;
-/// Maximum wait; after that the activity is somebody else's and affects both sides.
+/// Maximum time to wait. Activity that lasts longer comes from another process and affects all systems
+/// equally.
 const LONGEST: Duration = Duration::from_secs(30);
 
-/// Waits until the machine's disks neither write nor discard, for half a minute at most. Does not wait if the
-/// activity cannot be read.
+/// Waits until the disks of this machine stop writing and discarding, for at most 30 seconds. Gives up if the
+/// disk statistics cannot be read.
 pub(super) async fn disk() {
     let deadline = Instant::now() + LONGEST;
     let (mut before, mut quiet) = (busy_bytes(), 0);
@@ -27,13 +28,14 @@ pub(super) async fn disk() {
     }
 }
 
-/// Bytes that all block devices have written and discarded.
+/// Returns the total number of bytes that all block devices have written and discarded.
 fn busy_bytes() -> Option<u64> {
     Some(std::fs::read_to_string("/proc/diskstats").ok()?.lines().map(of_device).sum())
 }
 
-/// One line of `/proc/diskstats` (the kernel's admin-guide/iostats): major, minor, name, then fields 1 to 17
-/// or fewer, of which the seventh counts sectors written and the fourteenth sectors discarded.
+/// Returns the bytes written and discarded according to one line of `/proc/diskstats` (see
+/// admin-guide/iostats in the kernel documentation). The major number, minor number and device name are
+/// followed by up to 17 fields. Field 7 counts sectors written and field 14 counts sectors discarded.
 fn of_device(line: &str) -> u64 {
     const SECTOR: u64 = 512;
     let fields: Vec<&str> = line.split_ascii_whitespace().skip(3).collect();

@@ -1,5 +1,5 @@
-//! Measures the limits of this machine without a broker: the disk's syncs, the write path of the log, the
-//! loopback interface.
+//! Measures the hardware limits of this machine without a broker: the fsync rate, the throughput of the raw
+//! log write path, and loopback throughput.
 
 use std::path::Path;
 use std::time::Duration;
@@ -13,21 +13,21 @@ use tokio::time::Instant;
 use super::contest::Figures;
 use super::nats_load::WARMUP_UNDER_LOAD;
 
-/// Length of the file that is written in a ring, zeroed in advance like the write-ahead log's files.
+/// Size of the ring file, which is zeroed in advance like the files of the write-ahead log.
 const FILE: u64 = 64 << 20;
 /// Size of a batch, and the number of batches that a producer has in flight.
 const BATCH: usize = 64 << 10;
 const IN_FLIGHT: usize = 16;
-/// Length of the segment, which is overwritten from the start when it is full, and how much of it is handed
-/// to the disk at a time.
+/// Size of the segment file, which wraps around when it is full, and the number of bytes after which
+/// writeback is started.
 const SEGMENT: u64 = 1 << 30;
 const WRITTEN_BACK: u64 = 4 << 20;
 const MIB: f64 = 1024.0 * 1024.0;
 
-/// Syncs of 4 KiB per second.
+/// Measures the number of synced 4 KiB writes per second.
 ///
 /// # Errors
-/// The disk's.
+/// Fails on a disk I/O error.
 pub(super) async fn syncs(span: Duration) -> Result<Figures> {
     let rate = tokio::task::spawn_blocking(move || -> Result<f64> {
         let dir = tempfile::tempdir()?;
@@ -43,12 +43,12 @@ pub(super) async fn syncs(span: Duration) -> Result<Figures> {
     Ok(Figures::from([("records", rate.await??)]))
 }
 
-/// The bare write path of batches to the disk and into a segment: all batches in flight in one synced write,
-/// their checksum, and the same bytes again through the page cache. As with brokers, the measurement starts
-/// after the disk has been busy for a while, and the page cache is written back meanwhile.
+/// Measures the throughput of the raw write path: all in-flight batches go to the log in one synced write,
+/// are checksummed, and are then written to a segment through the page cache. As for brokers, the measurement
+/// starts after a warm-up under load, and the page cache is written back continuously.
 ///
 /// # Errors
-/// The disk's.
+/// Fails on a disk I/O error.
 pub(super) async fn pipeline(span: Duration) -> Result<Figures> {
     let rate = tokio::task::spawn_blocking(move || -> Result<f64> {
         let dir = tempfile::tempdir()?;
@@ -77,7 +77,7 @@ pub(super) async fn pipeline(span: Duration) -> Result<Figures> {
     Ok(Figures::from([("mib", rate.await??)]))
 }
 
-/// A file that is written in a ring, with direct I/O if possible.
+/// A file that is written as a ring buffer, with direct I/O if possible.
 struct Ring {
     file: std::sync::Arc<dyn disk::DiskFile>,
     buf: AlignedBuf,
@@ -100,7 +100,7 @@ impl Ring {
         self.buf.as_slice()
     }
 
-    /// One synced write.
+    /// Writes the buffer at the current position and syncs the file.
     fn append(&mut self) -> Result<()> {
         let len = self.buf.as_slice().len() as u64;
         if self.at + len > FILE {
@@ -113,10 +113,10 @@ impl Ring {
     }
 }
 
-/// Bytes per second through one connection on the loopback interface.
+/// Measures the throughput of one TCP connection on the loopback interface.
 ///
 /// # Errors
-/// The network's.
+/// Fails on a network I/O error.
 pub(super) async fn loopback(span: Duration) -> Result<Figures> {
     let listener = TcpListener::bind(("127.0.0.1", 0)).await?;
     let address = listener.local_addr()?;

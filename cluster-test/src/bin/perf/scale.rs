@@ -1,5 +1,5 @@
-//! The suite `scale`: the cost of partitions on three brokers, from none to a thousand with three replicas
-//! each, and of ten thousand idle ones on a single broker.
+//! The `scale` suite: the resource cost of 0 to 1,000 partitions with replication factor 3 on three brokers,
+//! and of 10,000 idle partitions on a single broker.
 
 use std::time::Duration;
 
@@ -13,11 +13,11 @@ use super::contest::{Contest, Figures, Plan, Row};
 
 const MIB: f64 = 1024.0 * 1024.0;
 const TOPIC: &str = "scale";
-/// Pause after start-up and creation, whose work is not to be measured.
+/// Delay after startup and topic creation, so that their background work is excluded from the measurement.
 const SETTLE: Duration = Duration::from_secs(5);
 const HTTP: Duration = Duration::from_secs(5);
 
-/// A number of partitions and of brokers.
+/// One cluster configuration to measure: a number of brokers and partitions.
 #[derive(Debug, Clone, Copy)]
 struct Point {
     name: &'static str,
@@ -40,12 +40,12 @@ const POINTS: [Point; 6] = [
     },
 ];
 
-/// One contest for each number of partitions.
+/// Returns one benchmark per configuration.
 pub(super) fn contests(plan: Plan) -> Vec<Contest> {
     POINTS.map(|point| contest(point, plan)).into()
 }
 
-/// Three brokers without a topic.
+/// Returns the benchmark of three idle brokers without a topic.
 pub(super) fn idle(plan: Plan) -> Contest {
     contest(POINTS[0], plan)
 }
@@ -110,7 +110,7 @@ async fn measure(point: Point, span: Duration) -> Result<Figures> {
     Ok(figures)
 }
 
-/// Resources that the brokers use during `span`, and their totals at its end.
+/// Returns the resources that the brokers use during `duration`, and their cumulative usage at its end.
 async fn over(cluster: &TestCluster, span: Duration) -> Result<(Usage, Usage)> {
     let before = cluster.usage()?;
     tokio::time::sleep(span).await;
@@ -127,8 +127,8 @@ fn since(before: Usage, after: Usage) -> Usage {
     }
 }
 
-/// One record per second in each partition, by a producer with or without linger. With linger, a request has
-/// records of several partitions, which then share wake-ups, messages and syncs.
+/// Produces one record per second to each partition, with and without linger. With linger, a request carries
+/// records for several partitions, which then share wake-ups, replication messages and fsyncs.
 async fn trickle(
     cluster: &TestCluster,
     partitions: u32,
@@ -160,7 +160,7 @@ async fn busy(cluster: &TestCluster, span: Duration, figures: &mut Figures) -> R
     Ok(())
 }
 
-/// Entries written to the write-ahead logs of all brokers, and the number of syncs.
+/// Returns the total number of write-ahead log entries and fsyncs of all brokers.
 pub(super) async fn counted(cluster: &TestCluster) -> Result<(f64, f64)> {
     let (mut appends, mut syncs) = (0.0, 0.0);
     for id in cluster.brokers.ids() {
@@ -171,7 +171,7 @@ pub(super) async fn counted(cluster: &TestCluster) -> Result<(f64, f64)> {
     Ok((appends, syncs))
 }
 
-/// Sum of a metric over its labels.
+/// Sums a Prometheus metric over all of its label sets.
 fn total(metrics: &str, name: &str) -> f64 {
     let of = |line: &str| {
         let rest = line.strip_prefix(name)?;

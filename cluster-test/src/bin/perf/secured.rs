@@ -1,4 +1,5 @@
-//! What encryption, logins and quotas cost those who write, and how many can log in beside them.
+//! Measures the overhead of TLS, authentication and quotas for producers, and the login rate while producers
+//! are running.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -14,16 +15,17 @@ use super::contest::Figures;
 
 const USER: &str = "admin";
 const PASSWORD: &str = "not-a-secret-here";
-/// A load that leaves the machine some room.
+/// Produce rate in records per second, low enough to leave spare capacity on the machine.
 const RATE: &str = "20000";
 const LOGINS_AT_ONCE: usize = 16;
 const READY: Duration = Duration::from_secs(30);
 
-/// A cluster that asks for a login, with the files of its certificates.
+/// A cluster with TLS and authentication enabled, and its certificate files.
 pub(super) struct Secured {
     cluster: TestCluster,
     certificates: tempfile::TempDir,
-    /// Hashes its password once: that is the work of clients, which have machines of their own.
+    /// Shared by all logins so that the password is hashed only once. Hashing is client-side work, which in
+    /// production runs on other machines.
     user: Login,
 }
 
@@ -52,7 +54,7 @@ impl Secured {
         self.certificates.path().join("ca.crt")
     }
 
-    /// Arguments and environment of a command that logs in.
+    /// Returns the arguments and environment variables with which a CLI command authenticates.
     fn login(&self) -> (Vec<String>, Vec<String>) {
         let args = ["--user", USER, "--ca", &self.authority().display().to_string()].map(str::to_owned);
         (args.into(), vec![format!("ALTAIR_PASSWORD={PASSWORD}")])
@@ -64,7 +66,8 @@ impl Secured {
         Ok(Client::connect(config.login(self.user.clone())).await?)
     }
 
-    /// Logs in as often as it goes while `beside` runs. Returns how often.
+    /// Logs in repeatedly at full speed while `workload` runs. Returns the number of logins and the result of
+    /// the workload.
     pub(super) async fn logins_during<T>(&self, beside: impl Future<Output = Result<T>>) -> Result<(f64, T)> {
         let (ends, count) = (AtomicBool::new(false), AtomicU64::new(0));
         let one_after_the_other = (0..LOGINS_AT_ONCE).map(|_| async {
@@ -83,7 +86,7 @@ impl Secured {
         Ok((count.load(Ordering::Relaxed) as f64, beside))
     }
 
-    /// A quota that is never reached.
+    /// Sets a produce quota that is too high to be reached.
     pub(super) async fn set_quota(&self) -> Result<()> {
         let (login, environment) = self.login();
         let address = self.cluster.brokers.bootstrap().join(",");
@@ -105,20 +108,20 @@ impl Secured {
     }
 }
 
-/// Writes with TLS and a login, under a quota that is never reached.
+/// Measures produce throughput with TLS, authentication and a quota that is never reached.
 ///
 /// # Errors
-/// If the cluster or the benchmark fails.
+/// Fails if the cluster does not start or the benchmark fails.
 pub(super) async fn produce(args: &'static str, span: Duration) -> Result<Figures> {
     let secured = Secured::start().await?;
     secured.set_quota().await?;
     secured.produce(&args.split(' ').collect::<Vec<_>>(), span).await
 }
 
-/// Logs in as often as it goes, while others write.
+/// Measures the maximum login rate while a producer is running, and the effect of logins on its ack latency.
 ///
 /// # Errors
-/// If a login fails.
+/// Fails if a login fails.
 pub(super) async fn logins(span: Duration) -> Result<Figures> {
     let secured = Secured::start().await?;
     let load = ["produce", "--rate", RATE];

@@ -1,4 +1,4 @@
-//! Programs that do not batch: many connections to one door, each with one record at a time.
+//! Benchmarks clients that do not batch: many connections to one listener, each with one record in flight.
 
 #![expect(clippy::disallowed_methods, reason = "the connection tasks end with the benchmark")]
 
@@ -27,27 +27,27 @@ const WARMUP: Duration = Duration::from_secs(3);
 const TOPIC: &str = "single";
 const VALUE: [u8; 100] = [b'x'; 100];
 
-/// The way in.
+/// The protocol over which records are produced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Door {
-    /// One broker takes records for 12 partitions, and passes them on.
+    /// One broker receives the records for 12 partitions and forwards them to the leaders.
     Http,
-    /// The leader takes records for its one partition, as with `Kafka`.
+    /// The records are sent to the leader of a single partition. The same applies to `Kafka`.
     Grpc,
     Kafka,
 }
 
-/// Three brokers with the topic that is written, and where to.
+/// A three-broker cluster with the benchmark topic, and the listener to produce to.
 pub(super) struct Target {
     cluster: TestCluster,
     door: Door,
     address: SocketAddr,
 }
 
-/// Writes single records; the processor time is that of all brokers and of this program.
+/// Measures unbatched writes. The reported CPU time includes all brokers and this process.
 ///
 /// # Errors
-/// If a record is refused.
+/// Fails if a record is rejected.
 pub(super) async fn measure(door: Door, span: Duration) -> Result<Figures> {
     let target = Target::start(door).await?;
     target.write(WARMUP).await?;
@@ -79,7 +79,7 @@ impl Target {
         Ok(Self { cluster, door, address })
     }
 
-    /// Writes on all connections for so long. Returns how long each record took. Unit: µs.
+    /// Writes on all connections for `duration`. Returns a histogram of the record latencies in microseconds.
     pub(super) async fn write(&self, span: Duration) -> Result<Histogram<u64>> {
         let until = Instant::now() + span;
         let writers =
@@ -105,11 +105,12 @@ async fn write_one_by_one(door: Door, address: SocketAddr, until: Instant) -> Re
     }
 }
 
-/// Length of the first answer in a buffer, once it is whole; an error if it refuses.
+/// Returns the length of the first response in a buffer, or `None` while it is incomplete. Fails if the
+/// response reports an error.
 type AnswerLength = fn(&[u8]) -> Result<Option<usize>>;
 
 enum Connection {
-    /// Sends the same bytes each time.
+    /// A raw TCP connection that sends the same pre-encoded request every time.
     Plain {
         stream: TcpStream,
         request: Bytes,
@@ -168,25 +169,26 @@ fn http_request(address: SocketAddr) -> Bytes {
     ))
 }
 
-/// Produce in version 3, with `acks=all`.
+/// Encodes a Kafka Produce request (version 3) with `acks=all`.
 fn kafka_request() -> Result<Bytes> {
     let mut batch = RecordBatchBuilder::new(Compression::None);
     batch.push(1, None, Some(&VALUE), &[]);
     let (batch, mut request) = (batch.build()?, Vec::new());
-    // Key, version, a number in two halves, no name of the client, no transaction, acks.
+    // API key, API version, correlation ID (two halves), null client ID, null transactional ID, acks.
     [0, 3, 0, 0, -1, -1, -1].into_iter().for_each(|field| request.put_i16(field));
-    // Time to wait, one topic.
+    // Timeout, topic count.
     [30_000, 1].into_iter().for_each(|field| request.put_i32(field));
     request.put_i16(TOPIC.len().try_into()?);
     request.put_slice(TOPIC.as_bytes());
-    // One partition, its number, its batch.
+    // Partition count, partition index, batch length.
     [1, 0, batch.len().try_into()?].into_iter().for_each(|field| request.put_i32(field));
     request.put_slice(&batch);
     Ok([&u32::try_from(request.len())?.to_be_bytes()[..], &request].concat().into())
 }
 
 fn kafka_answer_length(buffer: &[u8]) -> Result<Option<usize>> {
-    /// Behind length, number, one topic with its name, and one partition with its number.
+    /// Position of the error code, which follows the size, correlation ID, topic count, topic name, partition
+    /// count and partition index.
     const ERROR_AT: usize = 4 + 4 + 4 + 2 + TOPIC.len() + 4 + 4;
     let Some(length) = buffer.first_chunk() else { return Ok(None) };
     let Some(answer) = buffer.get(..4 + usize::try_from(u32::from_be_bytes(*length))?) else {

@@ -1,4 +1,5 @@
-//! Measures acks with slow links between the brokers: proxies delay every byte by some milliseconds.
+//! Measures ack latency when the links between brokers are slow. Proxies delay all traffic by a few
+//! milliseconds.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,14 +12,14 @@ use super::altair::bench_at;
 use super::contest::Figures;
 
 const BROKERS: u32 = 3;
-/// One way. Unit: ms.
+/// One-way delay in milliseconds.
 const DELAY_MS: u32 = 5;
 const READY: Duration = Duration::from_secs(60);
 
-/// Acks of single records, with `leader` or `all`.
+/// Measures the ack latency of single records, with `acks` set to `leader` or `all`.
 ///
 /// # Errors
-/// If the cluster or the benchmark fails.
+/// Fails if the cluster does not start or the benchmark fails.
 pub(super) async fn acks(acks: &'static str, seconds: u64) -> Result<Figures> {
     let dir = tempfile::tempdir()?;
     let spec = FabricSpec {

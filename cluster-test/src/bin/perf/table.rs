@@ -1,23 +1,23 @@
-//! Output of the results.
+//! Formats benchmark results as a Markdown table or as JSON.
 
 use anyhow::Result;
 use serde_json::{Value, json};
 
 use super::contest::{Bound, Outcome, Row};
 
-/// A line of the result.
+/// Prints a line of results to standard output.
 #[expect(clippy::print_stdout, reason = "the output of a command-line tool")]
 pub(super) fn print(text: &str) {
     println!("{text}");
 }
 
-/// A progress line on standard error.
+/// Prints a progress message to standard error.
 #[expect(clippy::print_stderr, reason = "the progress of a command-line tool")]
 pub(super) fn say(text: &str) {
     eprintln!("{text}");
 }
 
-/// The results as a table for the documentation.
+/// Formats the results as a Markdown table for the documentation.
 pub(super) fn markdown(outcomes: &[Outcome]) -> String {
     let mut lines = vec![
         "| benchmark | metric | measured | baseline | ratio | target | |".to_owned(),
@@ -70,10 +70,10 @@ fn number(value: f64) -> String {
     }
 }
 
-/// One JSON document with every run.
+/// Formats the results, including every individual run, as one JSON document.
 ///
 /// # Errors
-/// Never for these types.
+/// Serialization cannot fail for these types.
 pub(super) fn json(outcomes: &[Outcome]) -> Result<String> {
     let all: Vec<Value> = outcomes.iter().map(document).collect();
     Ok(serde_json::to_string_pretty(&json!({ "contests": all }))?)

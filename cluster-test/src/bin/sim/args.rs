@@ -1,4 +1,4 @@
-//! The command line.
+//! Command-line arguments of the simulator.
 
 use std::ops::Range;
 use std::path::PathBuf;
@@ -9,16 +9,16 @@ use disk::mutant::Description;
 
 use super::mutants;
 
-/// Advice for a build without deliberate bugs.
+/// Error message for a build without the `mutants` feature.
 pub(crate) const NO_MUTANTS: &str = "this build contains no mutants (deliberate bugs); enable them with\n  cargo run --release -p \
      cluster-test --features mutants --bin sim -- --mutants all";
 
-/// Simulates whole clusters - real brokers, real clients - on simulated time, network and disks, under
-/// faults.
+/// Runs complete clusters (real brokers and real clients) on simulated time, network and disks, with fault
+/// injection.
 ///
-/// Each seed decides one run: size and settings of the cluster, load, faults. The last line is one JSON
-/// object; the exit code is 1 if any seed found anything and 2 if the command is invalid. Every finding comes
-/// with the command that replays it.
+/// Each seed determines one run: the cluster size and settings, the workload and the faults. The last line of
+/// output is a JSON object. The exit code is 1 if any seed failed and 2 if the arguments are invalid. Every
+/// failure is printed with the command that replays it.
 #[derive(Debug, Parser)]
 #[command(
     name = "sim",
@@ -32,68 +32,69 @@ pub(crate) struct Args {
     /// Runs the seeds A to B-1, each in its own process.
     #[arg(long, value_name = "A..B", value_parser = range)]
     seeds: Option<Range<u64>>,
-    /// Runs one seed and prints what happened in it.
+    /// Runs one seed and prints its event trace.
     #[arg(long, value_name = "SEED", value_parser = seed, allow_negative_numbers = true)]
     replay: Option<u64>,
     /// Runs each of the seeds A to B-1 in two processes and compares their traces.
     #[arg(long, value_name = "A..B", value_parser = range)]
     determinism: Option<Range<u64>>,
-    /// Runs seeds with each of these deliberate bugs, or all of them, until one seed finds it. Needs the
-    /// feature `mutants`.
+    /// Mutation testing: enables each named mutant (deliberate bug), or all of them, and runs seeds until one
+    /// detects it. Requires the `mutants` feature.
     #[arg(long, value_name = "all|NAME,…", value_delimiter = ',')]
     mutants: Vec<String>,
-    /// Seeds after which a mutant counts as not found.
+    /// Maximum number of seeds to try before a mutant is reported as survived.
     #[arg(long, default_value_t = 500, value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) max_seeds: u64,
-    /// Replays a seed with a deliberate bug. Needs the feature `mutants`.
+    /// Enables one mutant (deliberate bug) while running a seed. Requires the `mutants` feature.
     #[arg(long, value_name = "NAME")]
     pub(crate) mutant: Option<String>,
-    /// Kinds of faults that occur in every seed, besides those that it draws.
+    /// Fault kinds to enable in every seed, in addition to the randomly selected ones.
     #[arg(long, value_name = "KIND,…", value_delimiter = ',', value_parser = kind)]
     pub(crate) with: Vec<FaultKind>,
-    /// Gives every seed a queue; without it, some have one.
+    /// Adds a queue workload to every seed. By default, only some seeds have one.
     #[arg(long)]
     pub(crate) queues: bool,
     /// Runs one seed in this process and prints its report; used for child processes.
     #[arg(long, value_name = "SEED", hide = true, value_parser = seed)]
     one: Option<u64>,
-    /// Length of the phase with faults. Unit: simulated seconds.
+    /// Duration of the fault injection phase, in simulated seconds.
     #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u64).range(1..=3_600))]
     pub(crate) secs: u64,
-    /// Cluster sizes from which a seed chooses.
+    /// Cluster sizes (number of brokers) that a seed can choose from.
     #[arg(long, default_value = "3,5", value_delimiter = ',', value_parser = size)]
     pub(crate) nodes: Vec<u32>,
-    /// Seeds that run at the same time.
+    /// Number of seeds to run in parallel.
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u8).range(1..=64))]
     pub(crate) jobs: u8,
-    /// Injects no faults but those of `--with`.
+    /// Disables all faults except those given with `--with`.
     #[arg(long)]
     pub(crate) no_faults: bool,
-    /// Writes the history of each seed that found something to DIR/seed-N.jsonl; a replay always writes it.
+    /// Writes the history of each failed seed to DIR/seed-N.jsonl. A replay writes its history even if it
+    /// passes.
     #[arg(long, value_name = "DIR")]
     pub(crate) keep: Option<PathBuf>,
-    /// Wall-clock time after which a seed counts as hung. Unit: seconds.
+    /// Wall-clock timeout in seconds after which a seed is considered hung.
     #[arg(long, default_value_t = 300, value_parser = clap::value_parser!(u64).range(1..=86_400))]
     pub(crate) patience: u64,
 }
 
-/// What to do.
+/// The run mode selected on the command line.
 #[derive(Debug)]
 pub(crate) enum Mode {
-    /// Runs one seed in this process, for a parent process.
+    /// Runs one seed in this process and prints its report for the parent process.
     One(u64),
-    /// Runs one seed in this process, for the user.
+    /// Runs one seed in this process and prints its trace for the user.
     Replay(u64),
-    /// Runs each seed twice.
+    /// Runs each seed twice and compares the traces.
     Determinism(Range<u64>),
     /// Runs each seed once.
     Sweep(Range<u64>),
-    /// Runs seeds with each of these bugs.
+    /// Runs seeds with each of these mutants enabled.
     Mutants(Vec<&'static Description>),
 }
 
 impl Args {
-    /// The selected mode; an error unless exactly one was given.
+    /// Returns the selected mode. Fails unless exactly one mode was given.
     pub(crate) fn mode(&self) -> Result<Mode, String> {
         if let Some(seed) = self.one {
             return Ok(Mode::One(seed));
@@ -119,13 +120,13 @@ impl Args {
         }
     }
 
-    /// The sizes as on the command line.
+    /// Formats the cluster sizes as the value of `--nodes`.
     pub(crate) fn nodes_text(&self) -> String {
         self.nodes.iter().map(u32::to_string).collect::<Vec<_>>().join(",")
     }
 }
 
-/// Kinds of faults as on the command line.
+/// Formats fault kinds as the comma-separated value of `--with`.
 pub(crate) fn names(kinds: &[FaultKind]) -> String {
     kinds.iter().map(|kind| kind.name()).collect::<Vec<_>>().join(",")
 }

@@ -9,10 +9,11 @@ use cluster_test::sim::SeedReport;
 
 use super::args::Args;
 
-/// Number of lines that are shown of a process that ended without a report.
+/// Number of trailing stderr lines to show when a child process exits without a report.
 const LAST_WORDS: usize = 8;
 
-/// Runs a seed in a fresh process that is called as this one was, with `more` arguments: `--one` counts over any mode.
+/// Runs a seed in a child process with this process's arguments plus `extra_args`. The added `--one` flag
+/// overrides any other mode.
 pub(crate) fn apart(seed: u64, more: &[String]) -> Result<SeedReport> {
     let mut command = Command::new(std::env::current_exe()?);
     command.args(std::env::args_os().skip(1)).args(["--one", &seed.to_string()]).args(more);
@@ -30,7 +31,7 @@ pub(crate) fn apart(seed: u64, more: &[String]) -> Result<SeedReport> {
     }
 }
 
-/// Calls `work` for each number, several at a time.
+/// Calls `work` for each number in the range, on `--jobs` threads in parallel.
 pub(crate) fn each(args: &Args, numbers: Range<u64>, work: impl Fn(u64) + Sync) {
     let next = AtomicU64::new(numbers.start);
     std::thread::scope(|scope| {

@@ -1,4 +1,4 @@
-//! Runs seeds twice and compares.
+//! The determinism check: runs each seed twice and compares the trace hashes.
 
 use std::ops::Range;
 use std::sync::{Mutex, PoisonError};
@@ -9,7 +9,7 @@ use cluster_test::harness::{print, say};
 use super::args::Args;
 use super::children::{apart, each};
 
-/// Runs each seed in two processes; true if the traces were always equal.
+/// Runs each seed in two separate processes. Returns true if the traces matched for every seed.
 pub(crate) fn run(args: &Args, seeds: Range<u64>) -> Result<bool> {
     let differ = Mutex::new(Vec::new());
     let count = seeds.end - seeds.start;

@@ -1,4 +1,4 @@
-//! The deterministic simulator: whole clusters under faults, one seed per process.
+//! The deterministic simulator binary: runs complete clusters with injected faults, one seed per process.
 
 mod args;
 mod children;
@@ -15,13 +15,13 @@ use cluster_test::harness::say;
 
 use args::{Args, Mode};
 
-/// The broker's allocator; it makes seeds a tenth faster.
+/// The same allocator as the broker's. It makes simulation runs about 10% faster.
 #[global_allocator]
 static GLOBAL: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Something is wrong with the cluster.
+/// Exit code when the simulation found a failure.
 const EXIT_FOUND: u8 = 1;
-/// The command is invalid.
+/// Exit code for invalid command-line arguments.
 const EXIT_USAGE: u8 = 2;
 
 fn main() -> ExitCode {

@@ -1,6 +1,7 @@
-//! Runs seeds with each deliberate bug until one finds it: this tests the simulator itself.
+//! Mutation testing of the simulator: enables each mutant (deliberate bug) and runs seeds until one detects
+//! it.
 //!
-//! A seed counts only if it is clean without the bug, in the same build.
+//! A seed counts as detecting a mutant only if it passes in the same build with the mutant disabled.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
@@ -14,19 +15,19 @@ use tokio::time::Instant;
 use super::args::{Args, names};
 use super::children::{apart, each};
 
-/// Length to which a finding is cut in the table.
+/// Maximum number of characters of a finding shown in the result table.
 const FINDING_CHARS: usize = 96;
 
-/// Result of one mutant.
+/// The result of testing one mutant.
 struct Fate {
     mutant: &'static Description,
-    /// The seed that found it, and the finding; `None` if it survived.
+    /// The report of the seed that detected the mutant, and its first finding. `None` if the mutant survived.
     killed: Option<(SeedReport, String)>,
     seeds: u64,
     took: Duration,
 }
 
-/// The mutants with these names, or all; the error says which name is unknown.
+/// Looks up mutants by name; `all` selects every mutant. Fails on the first unknown name.
 pub(crate) fn named(names: &[String]) -> Result<Vec<&'static Description>, String> {
     if names.iter().any(|name| name == "all") {
         return Ok(ALL.iter().collect());
@@ -41,8 +42,8 @@ pub(crate) fn named(names: &[String]) -> Result<Vec<&'static Description>, Strin
     names.iter().map(find).collect()
 }
 
-/// Kinds of faults that a mutant needs to show itself; they occur in each of its seeds besides what the seed
-/// draws.
+/// Returns the fault kinds needed to expose a mutant. They are enabled in each of its seeds, in addition to
+/// the randomly selected ones.
 fn occasions(mutant: Mutant) -> Vec<FaultKind> {
     match mutant {
         Mutant::AckBeforeFsync | Mutant::SkipFsync => {
@@ -76,7 +77,7 @@ fn occasions(mutant: Mutant) -> Vec<FaultKind> {
     }
 }
 
-/// True for bugs that only queues can show.
+/// Returns true for mutants that only a queue workload can expose.
 const fn is_of_queues(mutant: Mutant) -> bool {
     matches!(
         mutant,
@@ -92,7 +93,7 @@ const fn is_of_queues(mutant: Mutant) -> bool {
     )
 }
 
-/// Runs mutants; true if every one was found.
+/// Tests the given mutants and prints a result table. Returns true if all of them were detected.
 pub(crate) fn run(args: &Args, mutants: &[&'static Description]) -> Result<bool> {
     let fates = Mutex::new(Vec::new());
     each(args, 0..mutants.len() as u64, |at| {
@@ -116,7 +117,7 @@ pub(crate) fn run(args: &Args, mutants: &[&'static Description]) -> Result<bool>
     Ok(survived.is_empty())
 }
 
-/// Runs seeds until one finds the mutant.
+/// Runs seeds until one detects the mutant, up to `--max-seeds`.
 fn hunt(args: &Args, mutant: &'static Description) -> Fate {
     let begun = Instant::now();
     let mut occasion = vec!["--with".to_owned(), names(&occasions(mutant.mutant))];
@@ -126,7 +127,7 @@ fn hunt(args: &Args, mutant: &'static Description) -> Fate {
     for seed in 0..args.max_seeds {
         seeds = seed + 1;
         let Some(killed) = found(seed, &bugged) else { continue };
-        // Without the bug the seed must be clean, or it proves nothing.
+        // The seed must pass without the mutant. Otherwise its failure proves nothing.
         if found(seed, &occasion).is_none() {
             return Fate { mutant, killed: Some(killed), seeds, took: begun.elapsed() };
         }
@@ -135,7 +136,7 @@ fn hunt(args: &Args, mutant: &'static Description) -> Fate {
     Fate { mutant, killed: None, seeds, took: begun.elapsed() }
 }
 
-/// What a seed finds; `None` if it is clean.
+/// Runs a seed and returns its report and first finding, or `None` if it passes.
 fn found(seed: u64, more: &[String]) -> Option<(SeedReport, String)> {
     match apart(seed, more) {
         Ok(report) => {

@@ -13,11 +13,11 @@ use verify::history::Event;
 use super::args::Args;
 use super::tell::tell;
 
-/// Exit code of a seed that did not end in time, as used by `timeout`.
+/// Exit code for a seed that timed out, the same as that of the `timeout` command.
 const EXIT_HUNG: i32 = 124;
 
-/// Runs a seed; prints its trace for the user (`replay`), or only its report for a parent process. True if it
-/// is clean.
+/// Runs a seed. With `replay`, prints its trace for the user; otherwise prints only the report for the parent
+/// process. Returns true if the seed passed.
 pub(crate) fn run(args: &Args, seed: u64, replay: bool) -> Result<bool> {
     if !replay {
         obey_parent(args.patience);
@@ -52,7 +52,7 @@ pub(crate) fn run(args: &Args, seed: u64, replay: bool) -> Result<bool> {
     Ok(report.is_clean())
 }
 
-/// Gives this process a deliberate bug.
+/// Enables the named mutant (deliberate bug) in this process.
 #[cfg(feature = "mutants")]
 fn carry(name: &str) -> Result<()> {
     disk::mutant::choose(name)?;
@@ -64,8 +64,8 @@ fn carry(_: &str) -> Result<()> {
     anyhow::bail!(super::args::NO_MUTANTS)
 }
 
-/// Ends this process if the parent dies or the seed hangs: a simulation in an endless loop cannot be stopped
-/// otherwise.
+/// Makes this process exit if its parent dies or the seed exceeds the timeout. A simulation that is stuck in
+/// an infinite loop cannot be stopped any other way.
 fn obey_parent(patience_s: u64) {
     if let Err(error) = set_parent_process_death_signal(Some(Signal::KILL)) {
         say(&format!(

@@ -1,4 +1,4 @@
-//! Runs many seeds and summarises them.
+//! The seed sweep: runs a range of seeds and summarizes the results.
 
 use std::ops::Range;
 use std::sync::{Mutex, PoisonError};
@@ -13,10 +13,10 @@ use super::args::Args;
 use super::children::{apart, each};
 use super::tell::tell;
 
-/// Time between two progress lines.
+/// Minimum interval between progress lines.
 const TELL_EVERY: Duration = Duration::from_secs(15);
 
-/// What came of the seeds so far.
+/// The reports of the seeds that have finished so far.
 #[derive(Default)]
 struct Sum(Vec<SeedReport>);
 
@@ -25,7 +25,7 @@ impl Sum {
         self.0.iter().map(count).sum()
     }
 
-    /// Simulated seconds, and seconds of processor time.
+    /// Returns the total simulated time and the total CPU time, in seconds.
     fn secs(&self) -> [f64; 2] {
         [self.of(|report| report.sim_ms), self.of(|report| report.cpu_ms)]
             .map(|ms| Duration::from_millis(ms).as_secs_f64())
@@ -38,7 +38,7 @@ impl Sum {
         seeds
     }
 
-    /// The last line of a sweep.
+    /// Formats the JSON summary that is printed as the last line of a sweep.
     fn line(&self) -> String {
         let rounded = |figure: f64| (figure * 10.0).round() / 10.0;
         let [sim, cpu] = self.secs();
@@ -50,14 +50,14 @@ impl Sum {
             "faults": self.of(|report| report.faults),
             "sim_secs": rounded(sim),
             "cpu_secs": rounded(cpu),
-            // Simulated seconds per second of processor time.
+            // Simulated seconds per second of CPU time.
             "sim_per_cpu": rounded(sim / cpu.max(0.001)),
             "failed_seeds": self.failed_seeds(),
         })
         .to_string()
     }
 
-    /// Prints the progress.
+    /// Prints a progress line with an estimate of the remaining time.
     fn tell(&self, seeds: u64, begun: Instant) {
         let (done, [sim, cpu]) = (self.0.len() as u64, self.secs());
         let rest = begun.elapsed().mul_f64(seeds.saturating_sub(done) as f64 / done.max(1) as f64);
@@ -70,7 +70,7 @@ impl Sum {
     }
 }
 
-/// Runs each seed once; true if nothing was found.
+/// Runs each seed once. Returns true if all seeds passed.
 pub(crate) fn run(args: &Args, seeds: Range<u64>) -> Result<bool> {
     let (begun, count) = (Instant::now(), seeds.end - seeds.start);
     let state = Mutex::new((Sum::default(), begun));

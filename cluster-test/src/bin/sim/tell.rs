@@ -1,11 +1,11 @@
-//! Output for the user.
+//! Prints the findings of failed seeds.
 
 use cluster_test::harness::{commit, say};
 use cluster_test::sim::SeedReport;
 
 use super::args::{Args, names};
 
-/// Prints what a seed found, and how to replay it.
+/// Prints the findings of a failed seed and the command that replays it. Prints nothing if the seed passed.
 pub(crate) fn tell(args: &Args, report: &SeedReport) {
     if report.is_clean() {
         return;

@@ -1,8 +1,9 @@
-//! A cluster of real brokers on a network that can be broken.
+//! The fabric: a cluster of real brokers on a network into which faults can be injected.
 //!
-//! A link is *directed and about calls*: the link from A to B carries the connections that A opens to B, with
-//! both directions of their bytes. In a one-way fault, one link is broken and the other one works: A cannot
-//! call B, while B calls A and is answered. This is the asymmetry that programs over TCP can observe.
+//! Links are *directed by who opens the connection*: the link from A to B carries the connections that A
+//! opens to B, including their traffic in both directions. A one-way fault breaks one link and leaves the
+//! opposite one intact, so A cannot connect to B, while B can still connect to A and receive responses. This
+//! is the kind of asymmetry that applications can observe over TCP.
 
 mod netns;
 mod proxy;
@@ -25,81 +26,82 @@ use super::power::{self, ImageDisk};
 use super::sandbox;
 use super::tool;
 
-/// One end of a link.
+/// One endpoint of a link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum End {
-    /// A broker, by id.
+    /// The broker with this ID.
     Broker(u32),
-    /// All clients of the harness. They call brokers; brokers never call them.
+    /// All clients of the harness. Clients connect to brokers, never the other way round.
     Clients,
 }
 
-/// How a link carries bytes that are not cut.
+/// Traffic shaping parameters of a link: delay, jitter and packet loss.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Shape {
-    /// Delay of each packet or piece. Unit: ms.
+    /// Delay of each packet or chunk, in milliseconds.
     pub delay_ms: u32,
-    /// Random change of the delay, up or down. If it exceeds the time between packets, they overtake each
-    /// other on fabrics that handle packets. Unit: ms.
+    /// Maximum random deviation from the delay in either direction, in milliseconds. On packet-based fabrics,
+    /// jitter larger than the time between packets reorders them.
     pub jitter_ms: u32,
-    /// Lost packets per 1,000. Needs [`Ability::Loss`].
+    /// Number of packets lost per 1,000. Requires [`Capability::PacketLoss`].
     pub loss_permille: u32,
 }
 
-/// Current behaviour of a link.
+/// The current behaviour of a link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum LinkState {
-    /// Everything passes without delay.
+    /// All traffic passes without delay.
     #[default]
     Whole,
-    /// Bytes are dropped silently: connections hang, new ones time out.
+    /// Traffic is dropped silently: open connections hang and new ones time out.
     BlackHole,
-    /// Open connections are reset, new ones refused.
+    /// Open connections are reset and new ones are refused.
     Reset,
-    /// Slow or lossy. Needs [`Ability::Delay`].
+    /// Traffic is delayed or lossy. Requires [`Capability::Delay`].
     Shaped(Shape),
-    /// Bytes are kept and delivered in order when the link works again. Needs [`Ability::Delay`].
+    /// Traffic is buffered, and delivered in order when the link is restored. Requires [`Capability::Delay`].
     Held,
 }
 
-/// The links that are not whole, by who calls and who is called.
+/// The state of every link that is not healthy, keyed by `(source, destination)`.
 type Links = BTreeMap<(End, End), LinkState>;
 
-/// Abilities that not every fabric or machine has.
+/// A fault injection capability that only some fabrics or machines have.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Ability {
-    /// Delay what links carry, or hold it.
+    /// Delaying or holding the traffic of a link.
     Delay,
-    /// Loss of single packets, and their reordering.
+    /// Dropping and reordering individual packets.
     Loss,
-    /// Unplug a broker's network cable: its interface goes down.
+    /// Taking a broker's network interface down.
     Unplug,
-    /// Attach to a broker's process with `strace`: failing and slow syncs.
+    /// Attaching `strace` to a broker to make its syncs fail or slow down.
     Trace,
-    /// Change a single broker's wall clock (`libfaketime`).
+    /// Changing the wall clock of a single broker with `libfaketime`.
     Clock,
-    /// Fill a broker's disk, or cut its power: anything not synced is gone.
+    /// Filling a broker's disk, or cutting its power so that unsynced data is lost.
     Disk,
 }
 
-/// What to build.
+/// Specification of the cluster that a [`Fabric`] runs.
 #[derive(Debug, Clone)]
 pub struct FabricSpec {
-    /// Number of brokers; ids are 1 to this.
+    /// Number of brokers. Their IDs start at 1.
     pub brokers: u32,
     /// Empty directory for configs, logs and data.
     pub dir: PathBuf,
-    /// The `altair` binary.
+    /// Path of the `altair` binary.
     pub binary: PathBuf,
-    /// Config keys that differ from the defaults.
+    /// Configuration settings that override the defaults.
     pub settings: BTreeMap<String, String>,
-    /// True if the brokers' clocks are to be changed.
+    /// Whether the brokers run with adjustable wall clocks.
     pub clocks: bool,
-    /// Size of each broker's own disk, if this machine can make one; `None`: its data is in a folder. Unit: bytes.
+    /// Size in bytes of each broker's disk image, if this machine can create images. `None` stores the data
+    /// in a plain directory.
     pub disk_bytes: Option<u64>,
 }
 
-/// Which fabric.
+/// The network implementation of a fabric.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FabricKind {
     /// Network namespaces created by the harness.
@@ -109,7 +111,7 @@ pub enum FabricKind {
 }
 
 impl FabricKind {
-    /// The name that people use.
+    /// Returns the name that is used on the command line and in reports.
     pub fn name(self) -> &'static str {
         match self {
             Self::Netns => "netns",
@@ -118,43 +120,45 @@ impl FabricKind {
     }
 }
 
-/// What carries the links.
+/// A network implementation that controls the links between brokers and clients.
 // SEAM: network namespaces, TCP proxies.
 trait Network: std::fmt::Debug + Send {
-    /// Whether it has an ability; the error says why not. Only asked for those of links and cables.
+    /// Checks that the network has a capability, and returns the reason if it does not. Only called for
+    /// network-related capabilities.
     fn can(&self, ability: Ability) -> Result<(), String>;
 
-    /// Where clients find a broker, so that their links apply.
+    /// Returns the gRPC address that clients must use for a broker, so that link faults apply to them.
     fn grpc(&self, id: u32) -> SocketAddr;
 
-    /// Gives these links their states, and makes all others whole.
+    /// Sets the given links to their states and restores all other links.
     fn apply(&self, links: &Links) -> Result<()>;
 
-    /// Unplugs a broker's cable, or plugs it in again.
+    /// Brings a broker's network interface up or down.
     fn plug(&self, id: u32, plugged: bool) -> Result<()>;
 
-    /// Notes a broker's new process.
+    /// Records the process ID of a broker that was just started.
     fn started(&self, _id: u32, _pid: u32) {}
 }
 
-/// A cluster and its network. Dropping it ends all processes and removes everything that it created.
+/// A cluster together with its network. Dropping it kills all brokers and removes everything that it created.
 #[derive(Debug)]
 pub struct Fabric {
-    /// The processes. Declared first, so that they end before what they use.
+    /// The broker processes. Declared first, so that they are dropped before the resources that they use.
     pub cluster: LocalCluster,
-    /// Clocks that can be changed.
+    /// The adjustable wall clocks, by broker ID.
     pub(super) clocks: BTreeMap<u32, BrokerClock>,
-    /// The error says why data is in folders.
+    /// The disk images by broker ID, or the reason why the data is stored in plain directories.
     disks: Result<BTreeMap<u32, ImageDisk>, String>,
     links: Links,
     network: Box<dyn Network>,
 }
 
 impl Fabric {
-    /// Creates network, directories and disks; starts nothing. `seed` decides which packets are lost or late.
+    /// Creates the network, directories and disks without starting any broker. `seed` determines which
+    /// packets are dropped or delayed.
     ///
     /// # Errors
-    /// If the machine refuses.
+    /// Fails if the network or the directories cannot be set up on this machine.
     pub async fn prepare(kind: FabricKind, spec: &FabricSpec, seed: u64) -> Result<Self> {
         let (network, mut own): (Box<dyn Network>, BTreeMap<u32, BrokerSpec>) = match kind {
             FabricKind::Netns => netns::lay(spec.brokers, seed)?,
@@ -188,12 +192,12 @@ impl Fabric {
         Ok(Self { cluster, clocks, disks, links: Links::new(), network })
     }
 
-    /// Kind of disks below the data directories, as a word for reports.
+    /// Returns the kind of disks that back the data directories, for reports.
     pub(super) fn disks(&self) -> &'static str {
         if self.disks.is_ok() { "image" } else { "plain" }
     }
 
-    /// Whether this cluster has an ability.
+    /// Checks that this fabric has a capability, and returns the reason if it does not.
     pub(super) fn can(&self, ability: Ability) -> Result<(), String> {
         match ability {
             Ability::Delay | Ability::Loss | Ability::Unplug => self.network.can(ability),
@@ -203,19 +207,20 @@ impl Fabric {
         }
     }
 
-    /// Configuration of a client that reaches only some brokers. The links from [`End::Clients`] apply.
+    /// Returns the configuration of a client that can connect only to the brokers that `is_reachable`
+    /// selects. The links from [`LinkEndpoint::Clients`] apply to it.
     pub fn client(&self, reaches: impl Fn(&u32) -> bool) -> ClientConfig {
         let ids = self.cluster.ids().filter(reaches);
         let addresses: Vec<String> = ids.map(|id| self.network.grpc(id).to_string()).collect();
         ClientConfig { connect: Arc::new(OnlyTo(addresses.clone())), ..ClientConfig::new(addresses) }
     }
 
-    /// A broker's data directory.
+    /// Returns the data directory of a broker.
     pub(super) fn data_dir(&self, id: u32) -> Result<PathBuf> {
         Ok(self.cluster.dir(id)?.join("data"))
     }
 
-    /// Process id of a running broker.
+    /// Returns the process ID of a broker, or `None` if it is not running.
     pub(super) fn pid(&self, id: u32) -> Result<Option<u32>> {
         Ok(match self.cluster.state(id)? {
             ProcessState::Running { pid } => Some(pid),
@@ -223,10 +228,10 @@ impl Fabric {
         })
     }
 
-    /// Starts a stopped broker, without waiting until it is ready.
+    /// Starts a stopped broker without waiting for it to become ready.
     ///
     /// # Errors
-    /// If it cannot be started.
+    /// Fails if the process cannot be started.
     pub fn start(&mut self, id: u32) -> Result<()> {
         self.cluster.start(id)?;
         if let Some(pid) = self.pid(id)? {
@@ -235,8 +240,8 @@ impl Fabric {
         Ok(())
     }
 
-    /// Cuts the power of these brokers' disks at the same moment and kills the brokers: anything not synced is gone.
-    /// Afterwards the brokers are stopped and the disks work again.
+    /// Cuts the power to these brokers' disks simultaneously and kills the brokers, so that unsynced data is
+    /// lost. Afterwards the brokers are stopped and their disks are mounted again.
     pub(super) async fn cut_power(&mut self, ids: &[u32]) -> Result<()> {
         let all = self.disks.as_ref().map_err(|why| anyhow::anyhow!("{why}"))?;
         let disks: Vec<&ImageDisk> = ids.iter().filter_map(|id| all.get(id)).collect();
@@ -258,28 +263,28 @@ impl Fabric {
         Ok(())
     }
 
-    /// Changes links, all at once. Other links stay as they are.
+    /// Sets the state of the given links in one update. Other links are unchanged.
     ///
     /// # Errors
-    /// If the machine refuses.
+    /// Fails if the network cannot be reconfigured.
     pub fn set_links(&mut self, links: impl IntoIterator<Item = (End, End)>, state: LinkState) -> Result<()> {
         self.links.extend(links.into_iter().map(|link| (link, state)));
         self.links.retain(|_, state| *state != LinkState::Whole);
         self.network.apply(&self.links)
     }
 
-    /// Repairs every link.
+    /// Restores every link to the healthy state.
     pub(super) fn heal(&mut self) -> Result<()> {
         self.links.clear();
         self.network.apply(&self.links)
     }
 
-    /// Unplugs a broker's network cable, or plugs it in again. Needs [`Ability::Unplug`].
+    /// Brings a broker's network interface up or down. Requires [`Capability::Unplug`].
     pub(super) fn plug(&self, id: u32, plugged: bool) -> Result<()> {
         self.network.plug(id, plugged)
     }
 
-    /// Copies each broker's log to `into` as `broker-ID.log`.
+    /// Copies each broker's log to `target_dir` as `broker-ID.log`.
     pub(super) fn keep_logs(&self, into: &Path) -> Result<()> {
         for id in self.cluster.ids() {
             let log = self.cluster.dir(id)?.join("broker.log");
@@ -292,7 +297,8 @@ impl Fabric {
     }
 }
 
-/// TCP to these addresses (`host:port`); connections to all others are refused, as by a firewall.
+/// A connector that allows TCP connections only to these `host:port` addresses and refuses all others, like a
+/// firewall.
 #[derive(Debug)]
 struct OnlyTo(Vec<String>);
 

@@ -1,11 +1,12 @@
-//! Brokers in network namespaces, each with a cable to a router in the middle. The harness is the router and
-//! runs the clients.
+//! The `netns` fabric. Each broker runs in its own network namespace, connected to a central router by a veth
+//! pair. The harness's namespace is the router and also runs the clients.
 //!
-//! Broken links are firewall rules, computed from all links and replaced as a whole. Slow, lossy or held ones go
-//! through a queue to the [`Shaper`], because small kernels, such as those of some virtual machines, have no `netem`.
+//! Broken links are implemented as firewall rules, which are computed from the states of all links and
+//! replaced as a whole. Packets on slow, lossy or held links go through a netfilter queue to the
+//! [`PacketShaper`], because minimal kernels, such as those of some virtual machines, lack `netem`.
 //!
-//! Only for use inside the [`sandbox`](crate::chaos::sandbox): names and addresses are fixed, because nobody
-//! else uses them there.
+//! Use this fabric only inside the [`sandbox`](crate::chaos::sandbox): it uses fixed names and addresses,
+//! which cannot conflict with anything there.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -18,26 +19,27 @@ use super::shaper::Shaper;
 use super::{Ability, End, LinkState, Links, Network};
 use crate::chaos::tool;
 
-/// Port for clients.
+/// Port on which brokers accept gRPC clients.
 pub(super) const GRPC_PORT: u16 = 7400;
-/// Ports for the harness's health checks and for Kafka's clients, which links never affect.
+/// Ports for the harness's health checks and for Kafka clients. Link faults never affect them.
 const HTTP_PORT: u16 = 8080;
 const KAFKA_PORT: u16 = 9092;
-/// Port for other brokers.
+/// Port on which brokers accept connections from other brokers.
 pub(super) const PEER_PORT: u16 = 7500;
-/// Number of the shaper's packet queue.
+/// Number of the netfilter queue that the packet shaper reads.
 pub(super) const QUEUE: u16 = 1;
 
 #[derive(Debug)]
 struct Netns {
     brokers: u32,
-    /// The error explains why packets cannot be shaped.
+    /// The packet shaper, or the reason why packets cannot be shaped.
     shaper: Result<Shaper, String>,
 }
 
-/// Creates namespaces and cables, and says where brokers run.
+/// Creates the namespaces and veth pairs. Returns the network, and for each broker the spec that runs it in
+/// its namespace.
 pub(super) fn lay(brokers: u32, seed: u64) -> Result<(Box<dyn Network>, BTreeMap<u32, BrokerSpec>)> {
-    // Clears the rules of an earlier cluster.
+    // Clear any rules left by an earlier cluster.
     tool::run("iptables-restore", &[], &rules(&Links::new())).context("failed to set up the firewall")?;
     let shaper = Shaper::start(seed).map_err(|error| format!("failed to open the netfilter queue: {error}"));
     let network = Netns { brokers, shaper };
@@ -57,7 +59,8 @@ pub(super) fn lay(brokers: u32, seed: u64) -> Result<(Box<dyn Network>, BTreeMap
     Ok((Box::new(network), own))
 }
 
-/// Creates a namespace for broker `id`, a cable from it to the router, and its default route.
+/// Creates the network namespace of broker `id`, a veth pair that connects it to the router, and its default
+/// route.
 fn cable(id: u32) -> Result<()> {
     let (namespace, plug) = (format!("n{id}"), format!("b{id}"));
     let (router, own) = (address(End::Clients, id), address(End::Broker(id), id));
@@ -76,8 +79,8 @@ fn cable(id: u32) -> Result<()> {
 impl Drop for Netns {
     fn drop(&mut self) {
         for id in 1..=self.brokers {
-            // The kernel keeps the namespace until its last process has ended; the name and the cable are
-            // removed now.
+            // The kernel keeps the namespace until its last process exits, but its name and its veth pair are
+            // removed immediately.
             let _ = tool::run("ip", &["link", "del", &format!("b{id}")], "");
             let _ = tool::run("ip", &["netns", "del", &format!("n{id}")], "");
         }
@@ -109,7 +112,8 @@ impl Network for Netns {
     }
 }
 
-/// Address of an end as seen from a broker: every broker has its own cable to the router in the middle.
+/// Returns the IP address of an endpoint. Clients run on the router, which has a separate address on each
+/// broker's subnet, so their address depends on the broker `subnet` from which they are seen.
 fn address(end: End, beside: u32) -> Ipv4Addr {
     let (net, host) = match end {
         End::Broker(id) => (id, 2),
@@ -118,7 +122,7 @@ fn address(end: End, beside: u32) -> Ipv4Addr {
     Ipv4Addr::new(10, 231, u8::try_from(net).unwrap_or(u8::MAX), host)
 }
 
-/// The end that an address belongs to.
+/// Returns the endpoint that an IP address belongs to.
 pub(super) fn end(address: Ipv4Addr) -> Option<End> {
     match address.octets() {
         [10, 231, id, 2] => Some(End::Broker(u32::from(id))),
@@ -127,8 +131,9 @@ pub(super) fn end(address: Ipv4Addr) -> Option<End> {
     }
 }
 
-/// Input of `iptables-restore`: replaces all rules by those of these links. A link from A to B is recognised by its
-/// ports: packets from A to a port of B, and packets from such a port back to A.
+/// Builds the input for `iptables-restore` that replaces all rules with the rules for these links. The link
+/// from A to B is matched by port: packets from A to a listening port of B, and packets from that port back
+/// to A.
 fn rules(links: &Links) -> String {
     let mut text = "*filter\n".to_owned();
     for ((from, to), state) in links {
@@ -136,7 +141,7 @@ fn rules(links: &Links) -> String {
         let target = match state {
             LinkState::Whole => continue,
             LinkState::BlackHole => "-j DROP".to_owned(),
-            // The resets themselves come back through the same rules.
+            // Exempt RST packets, because the generated resets pass through the same rules.
             LinkState::Reset => "! --tcp-flags RST RST -j REJECT --reject-with tcp-reset".to_owned(),
             LinkState::Shaped(_) | LinkState::Held => {
                 format!("-j NFQUEUE --queue-num {QUEUE} --queue-bypass")

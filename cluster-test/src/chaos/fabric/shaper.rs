@@ -1,5 +1,5 @@
-//! Slow, lossy and held links: the kernel passes packets to user space, where they wait and are then released
-//! or dropped.
+//! Implements slow, lossy and held links. The kernel passes their packets to user space through a netfilter
+//! queue, where they are delayed and then accepted or dropped.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -16,13 +16,13 @@ use tokio::time::Instant;
 use super::netns::{GRPC_PORT, PEER_PORT, QUEUE, end};
 use super::{End, LinkState, Links};
 
-/// Maximum number of waiting packets; the kernel drops any more. A held link of a busy cluster stays below
-/// it, because its connections stop when their windows are full.
+/// Maximum number of queued packets. The kernel drops any further ones. A held link of a busy cluster stays
+/// below this limit, because its connections stall once their TCP windows are full.
 const WAITING_MAX: u32 = 4096;
-/// Pause when there is nothing to do, and so the error of every delay.
+/// How long the worker sleeps when no packet has arrived. This is also the precision of every delay.
 const TICK: Duration = Duration::from_micros(300);
 
-/// A thread that forwards packets. Dropping it closes the queue.
+/// Handle to the thread that delays and drops packets. Dropping it stops the thread and closes the queue.
 #[derive(Debug)]
 pub(super) struct Shaper {
     links: Option<Sender<Links>>,
@@ -30,7 +30,8 @@ pub(super) struct Shaper {
 }
 
 impl Shaper {
-    /// Opens the queue. An error is the kernel's, for example that it has no packet queues.
+    /// Opens the netfilter queue and starts the thread. Fails with the kernel's error, for example if it does
+    /// not support netfilter queues.
     pub(super) fn start(seed: u64) -> io::Result<Self> {
         let mut queue = Queue::open()?;
         queue.bind(QUEUE)?;
@@ -44,9 +45,9 @@ impl Shaper {
         Ok(Self { links: Some(links), thread: Some(thread) })
     }
 
-    /// Changes the state of links. Packets of links that are no longer held are released at once.
+    /// Updates the link states. Packets on links that are no longer held are released immediately.
     pub(super) fn set(&self, links: &Links) {
-        // If the thread failed, the queue is closed and the kernel lets packets pass.
+        // If the thread has died, the queue is closed and the kernel lets all packets pass.
         let _ = self.links.as_ref().map(|news| news.send(links.clone()));
     }
 }
@@ -61,13 +62,14 @@ impl Drop for Shaper {
 struct Carrier {
     queue: Queue,
     links: Links,
-    /// Packets by release time, then by arrival.
+    /// Queued packets, ordered by release time and then by arrival.
     waiting: BTreeMap<(Instant, u64), (LinkOfPacket, Message)>,
     count: u64,
     random: StdRng,
 }
 
-/// `None` for a packet that belongs to no call.
+/// The link that a packet travels on, or `None` if it is not part of a connection to a broker's gRPC or peer
+/// port.
 type LinkOfPacket = Option<(End, End)>;
 
 impl Carrier {
@@ -79,8 +81,8 @@ impl Carrier {
                 Err(TryRecvError::Disconnected) => return,
             }
             let before = self.count;
-            // An error means that no packet is available, or that the kernel dropped some: either way there are
-            // no more now.
+            // An error means that no packet is available or that the kernel dropped some. In both cases there
+            // is nothing more to read right now.
             while let Ok(message) = self.queue.recv() {
                 self.take_in(message);
             }
@@ -106,7 +108,7 @@ impl Carrier {
         self.waiting.insert((Instant::now() + delay, self.count), (link, message));
     }
 
-    /// Releases packets that are due, but for those of held links.
+    /// Releases the packets whose delay has expired, except those on held links.
     fn release(&mut self) {
         let due = self.waiting.extract_if(..=(Instant::now(), u64::MAX), |_, (link, _)| {
             link.and_then(|link| self.links.get(&link)) != Some(&LinkState::Held)
@@ -118,12 +120,12 @@ impl Carrier {
 
     fn decide(&mut self, mut message: Message, verdict: Verdict) {
         message.set_verdict(verdict);
-        // The kernel may have dropped the packet, for example with its interface.
+        // The kernel may already have dropped the packet, for example because its interface was removed.
         let _ = self.queue.verdict(message);
     }
 }
 
-/// The link of an IPv4 packet with TCP.
+/// Determines the link of an IPv4 TCP packet from its addresses and ports.
 fn link_of(packet: &[u8]) -> LinkOfPacket {
     let header = usize::from(packet.first()? & 0x0f) * 4;
     let address = |at: usize| -> Option<Ipv4Addr> {
@@ -146,7 +148,7 @@ fn link_of(packet: &[u8]) -> LinkOfPacket {
 mod tests {
     use super::*;
 
-    /// An IPv4 header of 20 bytes, and the TCP ports after it.
+    /// Builds a 20-byte IPv4 header followed by the TCP ports.
     fn packet(from: [u8; 4], to: [u8; 4], source: u16, destination: u16) -> Vec<u8> {
         let mut bytes = vec![0_u8; 24];
         bytes[0] = 0x45;

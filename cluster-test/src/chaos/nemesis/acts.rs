@@ -1,4 +1,4 @@
-//! Does what each fault says, and reverts it.
+//! Implements the injection and the reversal of each fault action.
 
 use std::time::Duration;
 
@@ -15,17 +15,18 @@ use crate::chaos::fabric::{Fabric, LinkState};
 use crate::chaos::fault::Act;
 use crate::chaos::topic_probe::Layout;
 
-/// Time within which a broker must end after a failed sync.
+/// Maximum time for a broker to exit after a failed sync.
 const ENDS_WITHIN: Duration = Duration::from_secs(15);
-/// Time for a broker to see its clock jump: the offset that it uses may be a second old.
+/// Maximum time for a broker to observe a clock jump. Its cached offset can be up to a second old.
 const SEES_WITHIN: Duration = Duration::from_secs(5);
 const LOOK_EVERY: Duration = Duration::from_millis(20);
-/// Minimum free space that a broker needs to stay alive: its log must be able to grow by a file. Unit: bytes.
+/// Minimum free disk space that a broker needs to keep running: its log must be able to grow by one file.
 const CAN_LIVE_WITH: u64 = 40 << 20;
 
 impl Nemesis {
-    /// Does it to these brokers: all, or one. Returns details for the report. An error other than [`Skipped`] leaves
-    /// open whether it struck; `self.undo` reverts it in any case.
+    /// Applies `action` to the brokers in `ids`, which is either one broker or all of them, and returns
+    /// details for the report. After an error other than [`FaultSkipped`], it is unknown whether the fault
+    /// took effect. `self.undo` reverts it in either case.
     pub(super) async fn act(
         &mut self,
         fabric: &mut Fabric,
@@ -94,7 +95,7 @@ impl Nemesis {
         Ok(String::new())
     }
 
-    /// Kills brokers; they are started again at the end of the fault.
+    /// Kills the brokers. They are restarted when the fault ends.
     pub(super) async fn end(&mut self, fabric: &mut Fabric, ids: &[u32]) -> Result<()> {
         self.down.extend(ids);
         self.undo = Undo::Start(ids.to_vec());
@@ -127,12 +128,13 @@ impl Nemesis {
             }
             None => bail!("broker {id} did not sync within {ENDS_WITHIN:?}"),
         }
-        // The broker has ended, or will be killed, so there is nothing to restore.
+        // The broker has exited or is about to be killed, so the tracer does not need to detach cleanly.
         drop(tracer);
         self.end(fabric, &[id]).await
     }
 
-    /// Flips bits of one broker, `stopped` or at work.
+    /// Flips bits in the files of one broker. If `stopped` is set, the broker is killed first; otherwise it
+    /// keeps running.
     async fn flip(&mut self, fabric: &mut Fabric, layout: &Layout, id: u32, stopped: bool) -> Result<String> {
         if let Some(why) = layout.unsettled() {
             bail!(Skipped(format!("the other replicas may not have all of the broker's data: {why}")));
@@ -150,7 +152,7 @@ impl Nemesis {
         Ok(format!("broker {id}: {}", told.join(", ")))
     }
 
-    /// Reverts a fault; returns details for the report.
+    /// Reverts a fault and returns details for the report.
     pub(super) async fn revert(&mut self, fabric: &mut Fabric, undo: Undo) -> Result<String> {
         match undo {
             Undo::Nothing => {}
@@ -175,7 +177,7 @@ async fn trace(fabric: &Fabric, id: u32, syncs: Syncs) -> Result<Tracer> {
     Tracer::attach(fabric.pid(id)?.with_context(|| format!("broker {id} is not running"))?, syncs).await
 }
 
-/// Waits until the time that a broker reports is off by about `seconds`.
+/// Waits until the wall clock time that a broker reports is offset by about `seconds`.
 async fn sees_jump(fabric: &Fabric, id: u32, seconds: i64) -> Result<()> {
     let until = Instant::now() + SEES_WITHIN;
     loop {
@@ -193,7 +195,7 @@ async fn sees_jump(fabric: &Fabric, id: u32, seconds: i64) -> Result<()> {
     }
 }
 
-/// How far a broker's clock is off. Unit: ms.
+/// Returns the offset of a broker's wall clock from the real time, in milliseconds.
 async fn clock_error_ms(fabric: &Fabric, id: u32) -> Option<i64> {
     let answer = http_get(fabric.cluster.addresses(id).ok()?.http, "/health", SEES_WITHIN).await.ok()?;
     let document: serde_json::Value = serde_json::from_str(&answer.body).ok()?;

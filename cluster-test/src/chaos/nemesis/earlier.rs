@@ -1,4 +1,5 @@
-//! Sets disks back in time: the one fault that no cluster can survive, to test that it is found.
+//! Rolls all disks back to an earlier state. No cluster can survive this fault, so it verifies that the
+//! harness detects data loss.
 
 use std::path::{Path, PathBuf};
 
@@ -9,12 +10,12 @@ use super::{Nemesis, storage};
 use crate::chaos::fabric::Fabric;
 use crate::chaos::tool;
 
-/// Content of every disk at one time.
+/// A point-in-time copy of every broker's data directory.
 #[derive(Debug)]
 pub(super) struct Earlier(TempDir);
 
 impl Earlier {
-    /// Copies the disks of stopped brokers.
+    /// Copies the data directories of the given brokers, which must be stopped.
     pub(super) fn copy(fabric: &Fabric, ids: &[u32]) -> Result<Self> {
         let earlier =
             Self(tempfile::tempdir().context("failed to create a directory for the disk snapshot")?);
@@ -30,7 +31,7 @@ impl Earlier {
 }
 
 impl Nemesis {
-    /// Replaces the disks' content with the copies.
+    /// Kills all brokers, replaces their data with the snapshot, and restarts them.
     pub(super) async fn set_back(&mut self, fabric: &mut Fabric, earlier: &Earlier) -> Result<String> {
         let ids: Vec<u32> = (1..=self.brokers).collect();
         self.end(fabric, &ids).await?;
@@ -43,7 +44,7 @@ impl Nemesis {
     }
 }
 
-/// Copies the content of a folder into another one, which is created if it does not exist.
+/// Copies the contents of a directory into another directory, which is created if it does not exist.
 fn copy(from: &Path, to: &Path) -> Result<()> {
     std::fs::create_dir_all(to).with_context(|| format!("failed to create {}", to.display()))?;
     let contents = format!("{}/.", from.display());

@@ -1,11 +1,11 @@
-//! Which links a cut breaks, and whom it leaves alone.
+//! Computes which links a network partition breaks, and which brokers it leaves in a minority.
 
 use std::collections::BTreeSet;
 
 use crate::chaos::fabric::End;
 use crate::chaos::fault::Cut;
 
-/// The links that a cut breaks.
+/// Returns the links that a network partition around the `target` broker breaks.
 pub(super) fn broken(cut: Cut, victim: u32, brokers: u32) -> Vec<(End, End)> {
     let others: Vec<u32> = (1..=brokers).filter(|id| *id != victim).collect();
     let inward = others.iter().map(|id| (End::Broker(*id), End::Broker(victim)));
@@ -29,7 +29,8 @@ pub(super) fn broken(cut: Cut, victim: u32, brokers: u32) -> Vec<(End, End)> {
     }
 }
 
-/// Brokers that a cut separates from a majority while clients can still reach them; may be empty.
+/// Returns the brokers that a network partition separates from the majority while clients can still reach
+/// them. May be empty.
 pub(super) fn lonely(cut: Cut, victim: u32, brokers: u32) -> BTreeSet<u32> {
     match cut {
         Cut::OffBrokers | Cut::Outward => [victim].into(),
@@ -38,13 +39,14 @@ pub(super) fn lonely(cut: Cut, victim: u32, brokers: u32) -> BTreeSet<u32> {
     }
 }
 
-/// The largest minority that contains the victim: brokers with the following ids join it.
+/// Returns the largest minority that contains `target`: the target and the brokers with the next IDs,
+/// wrapping around.
 fn minority(victim: u32, brokers: u32) -> BTreeSet<u32> {
     let size = brokers.saturating_sub(1) / 2;
     (0..size).map(|step| (victim - 1 + step) % brokers + 1).collect()
 }
 
-/// Every link between two sides, in both directions.
+/// Returns every link between two groups of brokers, in both directions.
 fn between(one: &[u32], other: &[u32]) -> Vec<(End, End)> {
     let pairs = one.iter().flat_map(|a| other.iter().map(move |b| (End::Broker(*a), End::Broker(*b))));
     pairs.flat_map(|(a, b)| [(a, b), (b, a)]).collect()

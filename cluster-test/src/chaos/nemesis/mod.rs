@@ -1,7 +1,8 @@
-//! Applies the planned faults to a cluster, reverts them, and watches for brokers that end without a reason.
+//! The nemesis: injects the planned faults into a cluster, reverts them, and detects brokers that exit
+//! unexpectedly.
 //!
-//! The outcome of every fault is one of: it struck; it was skipped, and why; or unknown, and why. A broker
-//! that ends without a reason is a finding, like those from the history.
+//! Every fault is reported as installed, skipped (with the reason) or indeterminate (with the error). A
+//! broker that exits unexpectedly is a finding, just like an anomaly in the history.
 
 mod acts;
 mod earlier;
@@ -24,10 +25,10 @@ use super::fault::{Act, Fault};
 use super::report::FaultReport;
 use super::topic_probe::Layout;
 
-/// How to revert a fault.
+/// The action that reverts a fault.
 #[derive(Debug, Default)]
 enum Undo {
-    /// Nothing: the fault is already over, or never struck.
+    /// The fault is already over or was never injected.
     #[default]
     Nothing,
     Start(Vec<u32>),
@@ -40,12 +41,12 @@ enum Undo {
     SetBack(Earlier),
 }
 
-/// Why nothing was done.
+/// Error for a fault that was not injected, with the reason.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 struct Skipped(String);
 
-/// Applies the faults of one round.
+/// Injects and reverts the faults of one round.
 #[derive(Debug)]
 pub(super) struct Nemesis {
     brokers: u32,
@@ -53,19 +54,19 @@ pub(super) struct Nemesis {
     recorder: Recorder,
     /// Brokers that are down because of a fault.
     down: BTreeSet<u32>,
-    /// Brokers whose disk fails or is full: they may end by themselves.
+    /// Brokers whose disk is failing or full, and which are therefore allowed to exit.
     excused: BTreeSet<u32>,
-    /// The one broker whose files were damaged. No other may be, because the others have the only good
-    /// copies.
+    /// The only broker whose files were corrupted in this round. No other broker may be corrupted, because
+    /// the others hold the only intact copies.
     rotten: Option<u32>,
-    /// How to revert the current fault.
+    /// The action that reverts the current fault.
     undo: Undo,
-    /// Violations by brokers: they ended by themselves, or did not come back.
+    /// Violations by brokers, such as exiting unexpectedly or failing to restart.
     pub(super) findings: Vec<String>,
 }
 
 impl Nemesis {
-    /// For a cluster of this many running brokers. Every fault is recorded in the history.
+    /// Creates a nemesis for a cluster of `brokers` running brokers. It records every fault in the history.
     pub(super) fn new(brokers: u32, seed: u64, recorder: Recorder) -> Self {
         Self {
             brokers,
@@ -79,7 +80,8 @@ impl Nemesis {
         }
     }
 
-    /// Applies a fault; its times are the caller's to fill in. The layout is the state of the cluster right before.
+    /// Injects a fault. `layout` is the state of the cluster immediately before. The caller must fill in the
+    /// start time and duration of the returned report.
     pub(super) async fn strike(
         &mut self,
         fabric: &mut Fabric,
@@ -113,7 +115,7 @@ impl Nemesis {
         FaultReport { kind: fault.kind, target, outcome, detail, lonely, quorum, from_ms: 0, ms: 0 }
     }
 
-    /// Reverts a fault.
+    /// Reverts the current fault and appends any details to its report.
     pub(super) async fn lift(&mut self, fabric: &mut Fabric, strike: &mut FaultReport) -> Result<()> {
         let undo = std::mem::take(&mut self.undo);
         if matches!(undo, Undo::Nothing) {
@@ -125,7 +127,7 @@ impl Nemesis {
         Ok(())
     }
 
-    /// Reverts everything that may still be broken, so that all brokers run and all links work.
+    /// Reverts all remaining faults, so that every broker is running and every link is healthy.
     pub(super) async fn heal(&mut self, fabric: &mut Fabric) -> Result<()> {
         fabric.heal()?;
         self.watch(fabric)?;

@@ -1,4 +1,4 @@
-//! Restarts brokers that are down, and detects those that should not be.
+//! Restarts brokers that are down, and detects brokers that exited unexpectedly.
 
 use std::time::Duration;
 
@@ -8,13 +8,14 @@ use local_cluster::supervise::SuperviseError;
 use super::{Nemesis, storage};
 use crate::chaos::fabric::Fabric;
 
-/// Time for a broker to be ready again. A whole cluster must need no more than half of it after a power cut.
+/// Maximum time for a restarted broker to become ready. After a power cut, a whole cluster should need at
+/// most half of this.
 const READY: Duration = Duration::from_secs(60);
-/// Time for a broker to stop when it is asked to.
+/// Maximum time for a broker to shut down gracefully.
 const GRACE: Duration = Duration::from_secs(30);
 
 impl Nemesis {
-    /// Notes every broker that has ended without a fault that explains it.
+    /// Records a finding for every broker that has exited without a fault that explains it.
     pub(in crate::chaos) fn watch(&mut self, fabric: &Fabric) -> Result<()> {
         for id in 1..=self.brokers {
             if fabric.pid(id)?.is_none() && self.down.insert(id) && !self.excused.contains(&id) {
@@ -24,9 +25,9 @@ impl Nemesis {
         Ok(())
     }
 
-    /// Starts these brokers, unless they are running, and waits until each is ready; returns details for the
-    /// report. A broker that does not come back is a finding, unless its files were damaged: then it may
-    /// refuse to start, and gets an empty disk.
+    /// Starts those of the given brokers that are not running, waits until each is ready, and returns details
+    /// for the report. A broker that fails to restart is a finding, unless its files were corrupted: in that
+    /// case it may refuse to start, and is given an empty disk.
     pub(super) async fn bring_up(&mut self, fabric: &mut Fabric, ids: &[u32]) -> Result<String> {
         for id in ids {
             fabric.start(*id)?;
@@ -48,7 +49,8 @@ impl Nemesis {
         Ok(notes.join("; "))
     }
 
-    /// Replaces the disk of a broker that refuses it, as an operator would.
+    /// Wipes the disk of a broker that refuses to start with corrupted data and restarts it, as an operator
+    /// would.
     async fn replace_disk(
         &mut self,
         fabric: &mut Fabric,
@@ -70,7 +72,7 @@ impl Nemesis {
         Ok(format!("refused to start and was given an empty disk: {reason}"))
     }
 
-    /// Starts a broker again if it ended and was allowed to.
+    /// Restarts a broker if it has exited, and records a finding unless it was allowed to exit.
     pub(super) async fn revive_if_ended(&mut self, fabric: &mut Fabric, id: u32) -> Result<String> {
         let was_excused = self.excused.remove(&id);
         if fabric.pid(id)?.is_some() {
@@ -84,11 +86,11 @@ impl Nemesis {
         Ok("the broker exited and was restarted".to_owned())
     }
 
-    /// Stops, starts and waits for every broker in turn.
+    /// Restarts the brokers one at a time, waiting for each to become ready.
     pub(super) async fn restart_in_turn(&mut self, fabric: &mut Fabric, ids: &[u32]) -> Result<()> {
         for id in ids {
             self.down.insert(*id);
-            // A frozen process does not handle SIGTERM.
+            // A suspended process cannot handle SIGTERM, so resume it first.
             fabric.cluster.resume(*id)?;
             if !fabric.cluster.stop(*id, GRACE).await? {
                 self.findings.push(format!("broker {id} did not shut down within {GRACE:?} of SIGTERM"));

@@ -1,4 +1,4 @@
-//! Full disks and flipped bits.
+//! Storage faults: full disks and bit flips.
 
 use std::collections::BTreeMap;
 use std::io::{Read as _, Seek as _, SeekFrom, Write as _};
@@ -10,27 +10,29 @@ use engine::runtime::Random;
 
 use crate::chaos::tool;
 
-/// Name of the file that takes up the space.
+/// Name of the file that is used to fill the disk.
 const BALLAST: &str = "ballast";
-/// Size of the pieces by which it grows. Unit: bytes.
+/// Largest and smallest number of bytes by which the ballast file grows at a time.
 const PIECE_MAX: u64 = 256 << 20;
 const PIECE_MIN: u64 = 64 << 10;
-/// Attempts to hit a byte that is not zero: the unused part of a log is zero, and nobody reads it.
+/// Maximum number of attempts to find a non-zero byte to corrupt. The unused part of a log is zeroed and
+/// never read.
 const AIMS: u32 = 64;
 
-/// Fills the filesystem of `data` up to about `left_free` free bytes; returns the file that fills it.
+/// Fills the filesystem of `data_dir` until about `left_free` bytes remain. Returns the path of the ballast
+/// file.
 pub(super) fn fill(data: &Path, left_free: u64) -> Result<PathBuf> {
     let ballast = data.join(BALLAST);
     let filled = grow(&ballast, data, left_free);
     if filled.is_err() {
-        // It may not even have been created.
+        // The file may not have been created at all.
         let _ = std::fs::remove_file(&ballast);
     }
     filled.map(|()| ballast)
 }
 
-/// Grows a file in smaller and smaller pieces, because filesystems need an unknown part of their free space
-/// for metadata.
+/// Grows the ballast file in decreasing chunk sizes, because a filesystem needs an unknown share of its free
+/// space for metadata.
 fn grow(ballast: &Path, data: &Path, left_free: u64) -> Result<()> {
     let (file, mut size, mut piece) = (ballast.to_string_lossy(), 0, PIECE_MAX);
     while piece >= PIECE_MIN {
@@ -46,23 +48,24 @@ fn grow(ballast: &Path, data: &Path, left_free: u64) -> Result<()> {
     Ok(())
 }
 
-/// Which files may be damaged.
+/// Selects the files in which bits may be flipped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Files {
-    /// Any.
+    /// Any file.
     All,
-    /// Only files that a running broker accesses through the page cache, where changing one bit has no other
-    /// effect. The log bypasses the cache: writing a cached page back could overwrite newer data there.
+    /// Only files that a running broker accesses through the page cache, where flipping a bit has no side
+    /// effects. The write-ahead log bypasses the cache, so writing a cached page back could overwrite newer
+    /// data in it.
     Cached,
 }
 
-/// Folder of the log, relative to the data directory.
+/// Directory of the write-ahead log, relative to the data directory.
 const LOG: &str = "wal";
 
-/// A flipped bit in a broker's files.
+/// The location of a flipped bit in a broker's files.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Flip {
-    /// Relative to the data directory.
+    /// Path of the file, relative to the data directory.
     file: PathBuf,
     offset: u64,
     bit: u8,
@@ -74,8 +77,7 @@ impl std::fmt::Display for Flip {
     }
 }
 
-/// Flips a bit in each of up to `count` files of a broker, chosen so that every kind of file has the same
-/// chance.
+/// Flips `count` random bits in a broker's files. Each kind of file is equally likely to be chosen.
 pub(super) fn flip_bits(data: &Path, which: Files, count: u64, random: &Random) -> Result<Vec<Flip>> {
     let mut kinds: BTreeMap<String, Vec<(PathBuf, u64)>> = BTreeMap::new();
     for (path, len) in files_below(data)? {
@@ -102,7 +104,7 @@ fn index(random: &Random, len: usize) -> usize {
     usize::try_from(random.range(0..len as u64)).unwrap_or(0)
 }
 
-/// Flips a random bit of a file, in a byte that is not zero if one can be found.
+/// Flips a random bit of a file, preferably in a non-zero byte. Returns the byte offset and the bit number.
 #[expect(clippy::disallowed_types, reason = "corruption must bypass the broker's disk abstraction")]
 fn flip(path: &Path, len: u64, random: &Random) -> Result<(u64, u8)> {
     let mut file = std::fs::File::options().read(true).write(true).open(path)?;
@@ -123,7 +125,7 @@ fn flip(path: &Path, len: u64, random: &Random) -> Result<(u64, u8)> {
     Ok((offset, bit))
 }
 
-/// The kind of a file: its folder and extension without the numbers in them.
+/// Returns the kind of a file: its relative path with every run of hexadecimal digits replaced by `0`.
 fn kind_of(data: &Path, path: &Path) -> String {
     let relative = path.strip_prefix(data).unwrap_or(path);
     let text = relative.to_string_lossy();
@@ -135,14 +137,15 @@ fn kind_of(data: &Path, path: &Path) -> String {
     kind
 }
 
-/// Files that are not empty, with their lengths, by name.
+/// Recursively lists the non-empty files in a directory with their lengths, sorted by path. The ballast file
+/// is excluded.
 fn files_below(folder: &Path) -> Result<Vec<(PathBuf, u64)>> {
     let mut files = Vec::new();
     let entries =
         std::fs::read_dir(folder).with_context(|| format!("failed to list {}", folder.display()))?;
     for entry in entries {
         let entry = entry?;
-        // A running broker removes files, too.
+        // A running broker may have deleted the file in the meantime.
         let Ok(about) = entry.metadata() else { continue };
         if about.is_dir() {
             files.extend(files_below(&entry.path())?);
@@ -154,7 +157,7 @@ fn files_below(folder: &Path) -> Result<Vec<(PathBuf, u64)>> {
     Ok(files)
 }
 
-/// Removes everything in a folder, but not the folder itself, where a disk may be mounted.
+/// Removes the contents of a directory but not the directory itself, which may be a mount point.
 pub(super) fn empty(folder: &Path) -> Result<()> {
     for entry in std::fs::read_dir(folder).with_context(|| format!("failed to list {}", folder.display()))? {
         let path = entry?.path();
@@ -175,7 +178,7 @@ mod tests {
         let before = disk::OsDisk::new().space(data.path()).unwrap().free;
         let ballast = fill(data.path(), before.saturating_sub(40 << 20)).unwrap();
         let size = std::fs::metadata(&ballast).unwrap().len();
-        // Other programs use this disk too, but write far less.
+        // Other processes use this disk too, but they write far less than this.
         assert!((1..=40 << 20).contains(&size), "{size}");
         assert!(fill(&data.path().join("nowhere"), 0).is_err());
     }

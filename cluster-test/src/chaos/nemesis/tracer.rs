@@ -1,4 +1,4 @@
-//! Makes syncs fail or slow, with `strace` on a running broker.
+//! Makes the disk syncs of a running broker fail or slow down, using the fault injection of `strace`.
 
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
@@ -8,28 +8,28 @@ use anyhow::{Context, Result, bail, ensure};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::time::Instant;
 
-/// Time limit for the tracer to attach to every thread.
+/// Maximum time for `strace` to attach to every thread.
 const ATTACH: Duration = Duration::from_secs(10);
-/// Time limit for it to detach from them.
+/// Maximum time for `strace` to detach from every thread.
 const DETACH: Duration = Duration::from_secs(5);
 const LOOK_EVERY: Duration = Duration::from_millis(10);
-/// Calls that wait for a disk.
+/// The system calls that sync data to disk.
 const SYNCS: &str = "fdatasync,fsync,sync_file_range";
 
-/// Behaviour of syncs while a broker is traced.
+/// The fault that is injected into sync calls while a broker is traced.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Syncs {
-    /// They fail with EIO.
+    /// Syncs fail with EIO.
     Fail,
-    /// They take this much longer. Unit: ms.
+    /// Syncs are delayed by this many milliseconds.
     Slow(u32),
 }
 
-/// A running `strace`. Dropping it ends it.
+/// A running `strace` process. Dropping it kills the process.
 #[derive(Debug)]
 pub(super) struct Tracer {
     child: Child,
-    /// Its output, one line for each call.
+    /// The output of `strace`, with one line per system call.
     seen: tempfile::NamedTempFile,
 }
 
@@ -61,18 +61,18 @@ impl Tracer {
         Ok(tracer)
     }
 
-    /// Whether any sync was made to fail or slow.
+    /// Returns whether `strace` has injected a fault into at least one sync.
     pub(super) fn has_injected(&self) -> bool {
-        // A file that cannot be read counts as empty.
+        // An unreadable file is treated as empty.
         std::fs::read_to_string(self.seen.path()).is_ok_and(|seen| seen.contains("(INJECTED)"))
     }
 
     /// Detaches from the broker.
     pub(super) async fn detach(mut self) -> Result<()> {
-        // On SIGTERM it detaches from each thread properly; on SIGKILL, a call that it has changed would
-        // fail.
+        // On SIGTERM, `strace` detaches cleanly from each thread. With SIGKILL, a system call that it has
+        // modified would fail.
         let pid = Pid::from_child(&self.child);
-        // It ends by itself with the broker.
+        // `strace` may already have exited together with the broker.
         let _ = kill_process(pid, Signal::TERM);
         let until = Instant::now() + DETACH;
         while self.child.try_wait()?.is_none() {
@@ -90,7 +90,7 @@ impl Drop for Tracer {
     }
 }
 
-/// Whether every thread of a process is traced.
+/// Returns whether every thread of a process is being traced.
 fn traced(pid: u32) -> Result<bool> {
     let tasks = std::fs::read_dir(format!("/proc/{pid}/task"))
         .with_context(|| format!("process {pid} has exited"))?;
@@ -98,7 +98,7 @@ fn traced(pid: u32) -> Result<bool> {
 }
 
 fn has_tracer(task: &Path) -> bool {
-    // A thread that has just ended does not count.
+    // Ignore a thread that has just exited.
     let Ok(status) = std::fs::read_to_string(task.join("status")) else { return true };
     let tracer = status.lines().find_map(|line| line.strip_prefix("TracerPid:"));
     tracer.is_some_and(|pid| pid.trim() != "0")

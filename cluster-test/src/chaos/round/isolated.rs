@@ -1,5 +1,5 @@
-//! Clients that can only reach a side without a majority. None of their `acks=all` writes may be acknowledged
-//! while that side is cut off.
+//! Clients that can reach only the minority side of a network partition. None of their `acks=all` writes may
+//! be acknowledged while the partition lasts.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -13,12 +13,13 @@ use tokio_util::sync::CancellationToken;
 use verify::history::{History, Op, Outcome, Recorder};
 use verify::workload::{Placement, TopicTarget, Workload, WorkloadSpec, WriterSpec};
 
-/// Time after which such a write is given up, so that others are tried while the cut lasts. Unit: ms.
+/// Delivery timeout of these writes. It is short, so that several writes are attempted while the network is
+/// partitioned.
 const GIVE_UP_MS: u32 = 1_500;
-/// Time for such a client to end.
+/// Maximum time for these clients to finish after they are stopped.
 const SETTLE: Duration = Duration::from_secs(2);
 
-/// Running clients on one side of a cut.
+/// The running clients on the minority side of a network partition.
 #[derive(Debug)]
 pub(super) struct IsolatedClients {
     alone: MinorityWrites,
@@ -26,20 +27,21 @@ pub(super) struct IsolatedClients {
     task: JoinSet<()>,
 }
 
-/// The writes that were attempted on one side of a cut.
+/// Identifies the writes that were attempted on the minority side of a network partition.
 #[derive(Debug, Clone)]
 pub(super) struct MinorityWrites {
     side: BTreeSet<u32>,
-    /// Partitions of which this side has no majority.
+    /// The topic partitions for which these brokers do not hold a majority of the replicas.
     parts: BTreeSet<u32>,
     workers: Range<u32>,
-    /// End of the time in which the cut was certainly complete. Unit: ns since the round began.
+    /// Time until which the network partition was certainly in effect, in nanoseconds since the start of the
+    /// round.
     until_ns: u64,
 }
 
 impl IsolatedClients {
-    /// Starts a writer for each of the partitions `parts`, with a client that reaches only this side. Its producers are
-    /// not idempotent, because a producer id requires a majority.
+    /// Starts one writer for each of `partitions`, with a client that can reach only the minority side. The
+    /// producers are not idempotent, because allocating a producer ID requires a majority.
     pub(super) fn start(
         client: ClientConfig,
         topic: TopicTarget,
@@ -78,7 +80,7 @@ impl IsolatedClients {
         Ok(Self { alone, stop, task })
     }
 
-    /// Notes that the cut is about to be repaired; later acknowledgements prove nothing.
+    /// Records that the network partition is about to be healed. Later acknowledgements are legitimate.
     pub(super) fn mended(&mut self, now_ns: u64) {
         self.alone.until_ns = now_ns;
     }
@@ -92,13 +94,13 @@ impl IsolatedClients {
 }
 
 impl MinorityWrites {
-    /// Number of the first worker that these clients did not use.
+    /// Returns the first worker ID that these clients did not use.
     pub(super) fn next_worker(&self) -> u32 {
         self.workers.end
     }
 
-    /// The number of attempted writes, and a finding for each one that was acknowledged while the side was
-    /// cut off.
+    /// Returns the number of attempted writes, and a finding for each write that was acknowledged while the
+    /// network was partitioned.
     pub(super) fn judge(&self, history: &History) -> (u64, Vec<String>) {
         let mut tried = 0;
         let mut findings = Vec::new();
@@ -130,7 +132,7 @@ mod tests {
 
     use super::*;
 
-    /// One write to partition `part` by `worker`, acknowledged at `at`.
+    /// Builds a history with one write by `worker` to `partition`, acknowledged at time `acked_at`.
     fn acked(worker: u32, part: u32, at: u64) -> History {
         let now = Arc::new(std::sync::atomic::AtomicU64::new(10));
         let clock = Arc::clone(&now);

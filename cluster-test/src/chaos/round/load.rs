@@ -1,4 +1,4 @@
-//! The clients of a round: real SDK clients with their default timeouts.
+//! Defines the workload of a round, which uses real SDK clients with their default timeouts.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,36 +13,37 @@ use crate::chaos::plan::RoundPlan;
 
 /// The workload's topic.
 pub(super) const TOPIC: &str = "orders";
-/// Number of records after which one of the writers restarts, like an application that is deployed again.
+/// Number of records after which one of the writers restarts, to simulate an application being redeployed.
 const RESTARTS_AFTER: u32 = 400;
 
 /// The workload's consumer group.
 const GROUP: &str = "billing";
-/// Number of the worker that reads the rest for the group.
+/// ID of the worker that consumes the group's remaining records at the end of a round.
 const DRAINER: u32 = 9_000;
-/// Time limit for that: the sessions of dead members have to end first.
+/// Timeout for draining the group. The sessions of dead members must expire first.
 const DRAIN_WITHIN: Duration = Duration::from_secs(45);
 
-/// The workload's queue, and the topic for its dead letters.
+/// The workload's queue and its dead-letter topic.
 const QUEUE: &str = "shipping";
 const LETTERS: &str = "shipping.dlq";
-/// Its workers.
+/// Number of workers that consume the queue.
 const QUEUE_WORKERS: usize = 3;
-/// Number of the worker that does the rest.
+/// ID of the worker that processes the queue's remaining records at the end of a round.
 const LAST_WORKER: u32 = 9_001;
-/// Time limit for that: the leases of dead workers have to end first.
+/// Timeout for draining the queue. The leases of dead workers must expire first.
 const EMPTY_WITHIN: Duration = Duration::from_secs(45);
-/// Longest delay of records that appear later.
+/// Maximum delay of delayed records.
 const DELAY: Duration = Duration::from_secs(4);
 
-/// The topic as a workload's target.
+/// Returns the topic that the workload writes to.
 pub(super) fn topic(plan: &RoundPlan) -> TopicTarget {
     TopicTarget::new(TOPIC, plan.partitions)
 }
 
-/// A writer for each partition, whose acks show when that partition accepts writes; one writer that restarts,
-/// one with keys, one whose records appear later, and one for each weaker level of acks; readers, an observer, a
-/// consumer group in which one member comes and goes, and workers of a queue.
+/// Builds the workload of a round. It has one writer per partition, whose acks show when that partition
+/// accepts writes, plus a writer that restarts, one that uses keys, one that writes delayed records, and one
+/// for each weaker acks level. It also has readers, an observer, a consumer group in which one member
+/// repeatedly leaves and rejoins, and queue workers.
 pub(super) fn workload(plan: &RoundPlan, client: ClientConfig) -> WorkloadSpec {
     let seed = plan.seed;
     let clients = Arc::new(move |worker: u32| ClientConfig {
@@ -77,7 +78,7 @@ pub(super) fn workload(plan: &RoundPlan, client: ClientConfig) -> WorkloadSpec {
     spec
 }
 
-/// The queue. In half of the rounds it keeps the order of keys.
+/// Returns the spec of the queue. In odd-numbered rounds it is a keyed (FIFO per key) queue.
 pub(super) fn queue(plan: &RoundPlan) -> QueueSpec {
     QueueSpec {
         keyed: plan.number % 2 == 1,
@@ -87,12 +88,12 @@ pub(super) fn queue(plan: &RoundPlan) -> QueueSpec {
     }
 }
 
-/// What is left for the queue's last worker.
+/// Returns the spec for draining the queue at the end of a round.
 pub(super) fn rest(plan: &RoundPlan, client: ClientConfig) -> EmptySpec {
     EmptySpec { client, worker: LAST_WORKER, queue: Some(queue(plan)), patience: EMPTY_WITHIN }
 }
 
-/// What the group has to read at the end.
+/// Returns the spec for draining the consumer group at the end of a round.
 pub(super) fn drain(plan: &RoundPlan, client: ClientConfig) -> DrainSpec {
     let (group, topics) = (GROUP.to_owned(), vec![topic(plan)]);
     DrainSpec { client, worker: DRAINER, group, topics, patience: DRAIN_WITHIN }

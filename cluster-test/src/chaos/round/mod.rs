@@ -1,4 +1,4 @@
-//! Runs a round: a new cluster from its first process to the verdict.
+//! Runs one chaos round, from starting a new cluster to checking the recorded history.
 
 mod isolated;
 mod load;
@@ -27,17 +27,19 @@ use super::topic_probe::TopicProbe;
 use crate::transfers::Transfers;
 
 const NS_PER_MS: u64 = 1_000_000;
-/// Time for a new cluster to form and to create its topic.
+/// Maximum time for a new cluster to form and to create its topic.
 const FORM_WITHIN: Duration = Duration::from_secs(60);
-/// Time after a heal within which every partition must accept writes and every client must make progress.
+/// Maximum time after healing until every partition accepts writes and every client makes progress.
 const LIVE_WITHIN: Duration = Duration::from_secs(10);
-/// Time for replicas to catch up before the final read: one may have to be rebuilt completely.
+/// Maximum time for replicas to catch up before the final read. A replica may have to be rebuilt from
+/// scratch.
 const CATCH_UP_WITHIN: Duration = Duration::from_secs(60);
-/// Pause between two checks of the clients' progress.
+/// Interval at which the progress of the clients is polled.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
-/// Time that a round may take besides its faults, before it counts as hung.
+/// Time that a round may take in addition to its faults before it is considered hung.
 const HUNG_AFTER: Duration = Duration::from_secs(420);
-/// Number of the first worker on a cut-off side; the workload's own numbers are far below.
+/// ID of the first worker on the minority side of a network partition. The IDs of the main workload are all
+/// lower.
 const LONE_WORKERS: u32 = 10_000;
 
 /// Everything needed to run a round.
@@ -47,25 +49,25 @@ pub struct RoundSpec {
     pub fabric: FabricKind,
     /// The planned faults and settings.
     pub plan: RoundPlan,
-    /// The `altair` binary.
+    /// Path of the `altair` binary.
     pub binary: PathBuf,
     /// Empty directory for all files of the round.
     pub dir: PathBuf,
 }
 
 impl RoundSpec {
-    /// Path of the round's history.
+    /// Returns the path of the round's history file.
     pub fn history(&self) -> PathBuf {
         self.dir.join("history.jsonl")
     }
 
-    /// Directory for the brokers' logs.
+    /// Returns the directory for the brokers' logs.
     pub fn logs(&self) -> PathBuf {
         self.dir.join("logs")
     }
 }
 
-/// Runs a round to its verdict. Failures of the harness itself are in the report too.
+/// Runs a round and returns its report. Errors of the harness itself are also recorded in the report.
 pub async fn run(spec: &RoundSpec) -> RoundReport {
     let mut report = RoundReport { number: spec.plan.number, ..RoundReport::default() };
     let length: Duration = spec.plan.steps.iter().map(|step| step.calm + step.lasts).sum();
@@ -100,7 +102,7 @@ async fn play(spec: &RoundSpec, report: &mut RoundReport) -> Result<()> {
     let mut stage = Stage { plan: &spec.plan, fabric, recorder, topic_probe, nemesis, alone: Vec::new() };
     let played = stage.play(report).await;
     report.findings.append(&mut stage.nemesis.findings);
-    // Keep the brokers' logs in any case: they are the first thing to look at.
+    // Always save the brokers' logs, because they are the first thing to inspect after a failure.
     let logs = spec.logs();
     std::fs::create_dir_all(&logs).with_context(|| format!("failed to create {}", logs.display()))?;
     stage.fabric.keep_logs(&logs)?;
@@ -109,7 +111,7 @@ async fn play(spec: &RoundSpec, report: &mut RoundReport) -> Result<()> {
     judge(spec, &stage.alone, report)
 }
 
-/// A cluster with everything that a round needs.
+/// The cluster and the other state of a round in progress.
 struct Stage<'a> {
     plan: &'a RoundPlan,
     fabric: Fabric,
@@ -119,7 +121,8 @@ struct Stage<'a> {
     alone: Vec<MinorityWrites>,
 }
 
-/// A client as whom brokers know that ask for logins; the others do not mind.
+/// Returns a client configuration with the admin credentials. Brokers that do not require authentication
+/// ignore them.
 fn logged_in(fabric: &Fabric, reaches: impl Fn(&u32) -> bool) -> ClientConfig {
     fabric.client(reaches).login(Login::password("admin", PASSWORD))
 }
@@ -147,7 +150,7 @@ impl Stage<'_> {
         opened.context("failed to create the queue")
     }
 
-    /// Forms the cluster, applies the faults under load, heals everything, and reads every replica.
+    /// Starts the cluster, injects the faults under load, heals the cluster, and reads every replica.
     async fn play(&mut self, report: &mut RoundReport) -> Result<()> {
         self.form().await?;
         let client = logged_in(&self.fabric, |_| true);
@@ -197,9 +200,10 @@ impl Stage<'_> {
         Ok(())
     }
 
-    /// Applies one fault and reverts it.
+    /// Injects one fault, keeps it active for the duration of the step, and reverts it.
     async fn step(&mut self, step: &Step) -> Result<FaultReport> {
-        // A cluster in trouble may not know its leaders; brokers named by id can still be hit.
+        // A degraded cluster may be unable to report its leaders. Faults that need no layout can still be
+        // injected.
         let layout = self.topic_probe.look().await.unwrap_or_default();
         let from_ns = self.recorder.now();
         let mut strike = self.nemesis.strike(&mut self.fabric, &layout, &step.fault).await;
@@ -263,7 +267,8 @@ impl Stage<'_> {
     }
 }
 
-/// Judges a finished round, with what clients wrote on the lonely sides of cuts.
+/// Checks the history of a finished round, including the writes attempted on the minority side of network
+/// partitions, and adds the findings to the report.
 fn judge(spec: &RoundSpec, alone: &[MinorityWrites], report: &mut RoundReport) -> Result<()> {
     let history = History::read(&[spec.history()]).context("failed to read the history")?;
     let verdict = check(&history, &history.expectations.unwrap_or_default());

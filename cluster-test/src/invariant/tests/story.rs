@@ -1,5 +1,5 @@
-//! Short stories of events for the tests of single invariants: group 1, replica N on broker N unless stated
-//! otherwise.
+//! Test helpers that feed a scripted sequence of events to a single invariant. Unless a test states
+//! otherwise, events belong to Raft group 1, and replica N is on broker N.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use raft_store::{CheckpointMark, GroupReplica, LeaderId, LogPosition, RecoveredE
 use super::logs::Logs;
 use super::{Invariant, Sighting};
 
-/// One invariant with the logs that it needs.
+/// A test fixture that holds one invariant and the log model that it checks against.
 pub(super) struct Story {
     logs: Logs,
     invariant: Box<dyn Invariant>,
@@ -18,7 +18,8 @@ pub(super) struct Story {
     sound: bool,
 }
 
-/// A replica with its applied and its purged position, each as term and index.
+/// One replica's entry in a checkpoint: its ID, applied position and purged position. Positions are
+/// `(term, index)`.
 type Mark = (u64, (u64, u64), Option<(u64, u64)>);
 
 pub(super) fn at((term, index): (u64, u64)) -> LogPosition {
@@ -29,7 +30,7 @@ pub(super) fn vote(term: u64, voted_for: u64, committed: bool) -> Vote {
     Vote { leader_id: LeaderId { term, voted_for }, committed }
 }
 
-/// A restart that finds these entries: term, index and digest.
+/// Builds the event for a recovery that finds these entries, each given as `(term, index, digest)`.
 pub(super) fn recovered(replica: u64, vote: Option<Vote>, entries: &[(u64, u64, u32)]) -> ProbeEvent {
     let found = |(term, index, digest): &(u64, u64, u32)| RecoveredEntry {
         position: at((*term, *index)),
@@ -84,7 +85,7 @@ impl Story {
         ProbeEvent::Applied { of: Self::replica(replica), position: at(position), end }
     }
 
-    /// A checkpoint with these marks.
+    /// Builds the event for a checkpoint with these per-replica positions.
     pub(super) fn checkpoint(marks: &[Mark]) -> ProbeEvent {
         let mark = |(replica, applied, purged): &Mark| CheckpointMark {
             of: Self::replica(*replica),

@@ -1,4 +1,4 @@
-//! Aimed faults: traps that strike the first broker that reaches a chosen moment of its work.
+//! Targeted faults: traps that fire on the first broker to reach a chosen trigger point.
 
 use super::super::machine::Phase;
 use super::super::moment::Moment;
@@ -9,18 +9,20 @@ use super::network::both_ways;
 use super::{Answer, Nemesis, StrikeResult, Undo};
 use crate::sim::FaultKind;
 
-/// The possible strikes; power cuts are twice as likely as the others.
+/// The actions that a trap can take. Power loss is listed twice to make it twice as likely.
 const STRIKES: &[Strike] = &[Strike::Kill, Strike::Power, Strike::Power, Strike::Cut, Strike::CutWithClients];
 
-/// Maximum number of waiting traps; limited by number, not by kind, because some moments never come.
+/// Maximum number of armed traps. The limit applies to the total rather than per kind, because some trigger
+/// points are never reached.
 const TRAPS_MAX: usize = 6;
-/// Maximum number of moments that a trap lets pass, for the rarer kinds; the others occur some hundred times
-/// per second.
+/// Upper bounds on the number of occurrences that a trap skips: one for rare trigger points, and one for
+/// per-entry trigger points, which occur hundreds of times per second.
 const PASSES_MAX: u64 = 4;
 const PASSES_OF_ENTRIES_MAX: u64 = 120;
 
 impl Nemesis {
-    /// Sets a trap for one of the moments of a kind.
+    /// Arms a trap for one of the trigger points of `kind`. Always returns `Err`, because the fault is only
+    /// recorded as injected when the trap fires.
     pub(super) fn aim(&mut self, world: &World, kind: FaultKind) -> StrikeResult {
         if world.watch.traps() >= TRAPS_MAX {
             return Err("too many traps are already armed".to_owned());
@@ -44,8 +46,9 @@ impl Nemesis {
         Err(format!("trap armed at {moment:?}, skipping {passes} occurrences, action {strike:?}"))
     }
 
-    /// Cuts a broker off together with all clients, and sets a trap for the moment when it removes what it
-    /// wrote alone. Nobody writes to the other brokers, so its log is then shorter than before.
+    /// Partitions one broker and all clients from the other brokers, and arms a trap for when that broker
+    /// truncates the entries it wrote during the partition. No client writes to the other brokers meanwhile,
+    /// so its log ends up shorter than before.
     pub(super) fn strand(&mut self, world: &World) -> StrikeResult {
         self.free_network()?;
         if world.watch.traps() >= TRAPS_MAX {
@@ -60,7 +63,7 @@ impl Nemesis {
         Ok(Answer::installed(&machine.name, format!("isolated with the clients {detail}, then {strike:?}")))
     }
 
-    /// Completes the strikes that traps have begun.
+    /// Applies the faults of all traps that have fired since the last call.
     pub(super) fn finish_strikes(&mut self, world: &mut World) {
         for TriggeredTrap { broker, trap, event } in world.watch.take_triggered() {
             let machine = world.machine(broker);
@@ -83,7 +86,7 @@ impl Nemesis {
         }
     }
 
-    /// Cuts a broker off from the others for a while.
+    /// Temporarily partitions a broker from the other brokers after it triggered a trap.
     fn cut_off(&mut self, world: &World, name: &str, trap: &Trap, event: &str) -> Answer {
         if let Err(why) = self.free_network() {
             return Answer::skipped(why);

@@ -1,9 +1,12 @@
-//! Old copies: a broker starts with an earlier state of its disk, as after restoring a backup or resetting a
-//! machine to a snapshot. It has forgotten later votes and entries, so it must notice, set the copy aside and
+//! Faults based on disk copies.
+//!
+//! In a disk rollback, a broker starts from an earlier state of its disk, as after restoring a backup or a VM
+//! snapshot. It has lost later votes and entries, so it must detect the rollback, quarantine the old data and
 //! start with an empty disk.
 //!
-//! A copy of all disks is another matter. It may be put up beside the cluster, for a trial or after a disaster, and neither of
-//! the two may take anything from the other: the seeds tell which one a broker belongs to.
+//! In a cluster clone, copies of all disks are started as a second cluster on the same network, as in a test
+//! or a disaster recovery. Neither cluster may accept data from the other. The seed addresses determine which
+//! cluster a broker belongs to.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -16,30 +19,30 @@ use super::super::world::{Crash, World};
 use super::storage::{ROOT, empty};
 use super::{Answer, Nemesis, Undo};
 
-/// Time after which a start is registered once the brokers hear each other.
+/// Time within which a broker's new incarnation is registered once all brokers can reach each other.
 const REGISTERED_WITHIN: Duration = Duration::from_secs(3);
 
-/// Content of a disk. A file with two names becomes two files, as with most copying tools.
+/// A copy of a disk's contents. Hard links become separate files, as with most copying tools.
 #[derive(Debug, Default)]
 pub(super) struct Copy {
     directories: Vec<PathBuf>,
     files: Vec<(PathBuf, Vec<u8>)>,
 }
 
-/// State of the victim's copy.
+/// The state of the saved copy of the victim's disk.
 #[derive(Debug, Default)]
 pub(super) enum Copied {
-    /// There is none.
+    /// No copy exists.
     #[default]
     Not,
-    /// It is kept for later.
+    /// A copy has been saved for a later rollback.
     Kept(Copy),
-    /// The broker uses it, or will.
+    /// The copy has been restored, and the broker is running on it or about to.
     InUse,
 }
 
 impl Nemesis {
-    /// Copies the victim's disk while it is down, and schedules its return.
+    /// Stops the victim, copies its disk, and schedules a later rollback to that copy.
     pub(super) fn old_copy(&mut self, world: &mut World) -> Result<Answer, String> {
         if self.rotten || !matches!(self.copied, Copied::Not) {
             return Err("the victim's disk is corrupted or already copied".to_owned());
@@ -52,8 +55,9 @@ impl Nemesis {
         Ok(Answer::installed(&machine.name, format!("disk copied, copy held {detail}")))
     }
 
-    /// Replaces the content of the disk with the copy, if all brokers run by then and hear each other: a copy is recognised by a
-    /// later start that was registered, which takes a majority of the metadata group.
+    /// Replaces the disk's contents with the saved copy, provided that all brokers are running and connected.
+    /// A rollback is only detectable if a later incarnation has been registered, which requires a majority of
+    /// the metadata group.
     pub(super) fn put_back(&mut self, world: &mut World, machine: &Machine) {
         let Copied::Kept(copy) = std::mem::take(&mut self.copied) else { return };
         if !self.know_starts(world) || self.rotten {
@@ -72,14 +76,14 @@ impl Nemesis {
         self.later(world, 50..1_000, Undo::Start(machine.id));
     }
 
-    /// True if every broker knows the last start of every other.
+    /// Returns true if every broker can be assumed to know the latest incarnation of every other broker.
     fn know_starts(&self, world: &World) -> bool {
         !self.network_busy
             && world.elapsed() >= self.whole_since + REGISTERED_WITHIN
             && world.machines.iter().all(|machine| machine.phase() == Phase::Running)
     }
 
-    /// Copies all disks while their brokers are down, and schedules what happens to the copies.
+    /// Stops all brokers, copies their disks, and schedules the start of a cloned cluster from the copies.
     pub(super) fn copy_beside(&mut self, world: &mut World) -> Result<Answer, String> {
         if !world.copies.is_empty() || !self.beside.is_empty() {
             return Err("the cluster has already been copied".to_owned());
@@ -96,7 +100,8 @@ impl Nemesis {
         Ok(Answer::installed("all", format!("disks copied, copies held {detail}")))
     }
 
-    /// Puts up a copy of the cluster beside it. As for a single broker, a copy is recognised by later starts.
+    /// Starts a cloned cluster next to the original. As with a single broker's rollback, the copies are
+    /// detected through later incarnations.
     pub(super) fn put_beside(&mut self, world: &mut World) {
         let mut copies = std::mem::take(&mut self.beside).into_iter();
         if copies.len() == 0 || !self.know_starts(world) {
@@ -113,7 +118,8 @@ impl Nemesis {
         self.violations.extend(refused);
     }
 
-    /// A broker of the copy has no reason to end.
+    /// Reports a violation for every broker of the cloned cluster that has exited, because none has a reason
+    /// to.
     pub(super) fn watch_copies(&mut self, world: &mut World) {
         for machine in world.copies.clone() {
             if let Phase::Ended(exit) = machine.phase() {
@@ -123,7 +129,8 @@ impl Nemesis {
         }
     }
 
-    /// True if a broker ended because it runs on an old copy. Its next start uses an empty disk.
+    /// Returns true if a broker exited because it detected a disk rollback. If so, records that its next
+    /// start uses an empty disk.
     pub(super) fn gave_copy_up(&mut self, world: &World, machine: &Machine, exit: &Exit) -> bool {
         let gave_up = machine.id == self.plan.victim
             && matches!(self.copied, Copied::InUse)
@@ -169,7 +176,7 @@ impl Copy {
             file.write_at(bytes, 0)?;
             file.sync_data()?;
         }
-        // From the innermost outwards, so that each name is durable before the one above it.
+        // Sync the innermost directories first, so that each directory entry is durable before its parent's.
         self.directories.iter().rev().try_for_each(|directory| disk.sync_dir(directory))?;
         disk.sync_dir(Path::new("/"))
     }

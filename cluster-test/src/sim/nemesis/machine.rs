@@ -1,4 +1,4 @@
-//! Faults of processes and machines: crashes, power cuts, orderly stops, clocks.
+//! Process and machine faults: crashes, power failures, graceful restarts and clock jumps.
 
 use std::sync::Arc;
 
@@ -6,10 +6,11 @@ use super::super::machine::{Machine, Phase};
 use super::super::world::{Crash, World};
 use super::{Answer, Nemesis, StrikeResult, Undo};
 
-/// Jumps of a wall clock, up to eight days, which is longer than any retention. Unit: ms.
+/// Possible wall-clock jumps in milliseconds. The largest is eight days, which exceeds any retention period.
 const JUMPS_MS: [i64; 8] = [-691_200_000, -3_600_000, -60_000, -1_000, 1_000, 60_000, 3_600_000, 691_200_000];
-/// Delayed records follow the median of the brokers' clocks, so their timing is only defined while most clocks
-/// are about right. In runs that check it, only the victim's clock jumps by more than this many milliseconds.
+/// Delayed records use the median of the brokers' clocks, so their timing is only defined while most clocks
+/// are roughly correct. In runs with delayed records, only the victim's clock may jump by more than this many
+/// milliseconds.
 const SMALL_JUMP_MS: i64 = 1_000;
 
 impl Nemesis {

@@ -1,8 +1,9 @@
-//! Injects faults drawn from the seed: they begin between two ticks and are reverted when their time is over.
+//! The nemesis, which injects random faults derived from the seed. A fault starts between two ticks and is
+//! reverted when its duration has elapsed.
 //!
-//! The outcome of every fault is recorded in the history. **Rules:** durable bytes are destroyed only on one
-//! broker, the plan's victim; other faults may hit any number. [`Nemesis::heal`] reverts everything,
-//! latencies and planned disk errors included, and starts every broker.
+//! The outcome of every fault is recorded in the history. **Rules:** durable data is destroyed on only one
+//! broker, the plan's victim; other faults may affect any number of brokers. [`Nemesis::heal`] reverts
+//! everything, including added latency and scheduled disk errors, and starts every broker.
 
 mod aimed;
 mod copies;
@@ -26,7 +27,8 @@ use super::orders::Wish;
 use super::plan::{FaultPlan, pick};
 use super::world::{Crash, LATENCY_MAX, World};
 
-/// Faults during the founding of a cluster, and their frequency: founding takes some tens of milliseconds.
+/// The faults injected during cluster bootstrap. Their mean interval is short, because bootstrap takes only
+/// tens of milliseconds.
 const FOUNDERS: &[FaultKind] = &[
     FaultKind::Kill,
     FaultKind::PowerOne,
@@ -38,7 +40,7 @@ const FOUNDERS: &[FaultKind] = &[
 ];
 const FOUNDERS_GAP: Duration = Duration::from_millis(100);
 
-/// Outcome of a fault.
+/// The outcome of an attempt to inject a fault, as recorded in the history.
 #[derive(Debug)]
 struct Answer {
     outcome: FaultOutcome,
@@ -46,7 +48,7 @@ struct Answer {
     detail: String,
 }
 
-/// The error says why a fault was skipped.
+/// The result of injecting a fault. The error is the reason why the fault was skipped.
 type StrikeResult = Result<Answer, String>;
 
 impl Answer {
@@ -59,27 +61,27 @@ impl Answer {
     }
 }
 
-/// How to revert a fault.
+/// A scheduled action that reverts a fault or continues it with its next step.
 #[derive(Debug)]
 enum Undo {
     /// Starts a broker that is down.
     Start(u32),
-    /// Repairs directed links.
+    /// Restores these directed links.
     Mend(Vec<(String, String)>),
-    /// Delivers the packets that were held on links.
+    /// Delivers the packets that were held on these links.
     Release(Vec<(String, String)>),
-    /// Restores the normal latency of links.
+    /// Restores the normal latency of these links.
     Quicken(Vec<(String, String)>),
-    /// Restores the normal speed of a disk.
+    /// Restores the normal latency of a broker's disk.
     FastDisk(u32),
-    /// Frees space on a disk.
+    /// Frees space on a broker's disk.
     FreeDisk(u32),
-    /// Cuts the power of a machine whose disk was to lose it at some operation, whether that operation was
-    /// reached or not.
+    /// Cuts the power of a machine that had a disk fault scheduled for a future operation, whether or not
+    /// that operation was reached.
     PowerCycle(u32),
-    /// Puts the kept copy of a disk back.
+    /// Replaces a broker's disk with its saved copy.
     PutBack(u32),
-    /// Puts up the kept copy of all disks.
+    /// Starts a cloned cluster from the saved copies of all disks.
     PutBeside,
 }
 
@@ -93,27 +95,27 @@ pub(super) struct Nemesis {
     next: Duration,
     undo: BTreeMap<(Duration, u64), Undo>,
     undos: u64,
-    /// True while links are cut or held: only one such fault at a time.
+    /// True while links are cut or held. Only one such fault is active at a time.
     network_busy: bool,
-    /// When the last such fault ended.
+    /// When the last fault that cut or held links ended.
     whole_since: Duration,
     /// True while links are slow.
     links_slow: bool,
-    /// Brokers with a scheduled start.
+    /// Brokers whose restart is already scheduled.
     starting: BTreeSet<u32>,
-    /// True once bits of the victim were flipped: it may need an empty disk to start again.
+    /// True once the victim's disk has been corrupted. The victim may then need an empty disk to start again.
     rotten: bool,
-    /// The copy of the victim's disk.
+    /// The state of the saved copy of the victim's disk.
     copied: Copied,
-    /// Copies of all disks, by the brokers' numbers.
+    /// Saved copies of all disks for a cloned cluster, ordered by broker ID.
     beside: Vec<Copy>,
     installed: u64,
-    /// Brokers that ended although their disks were sound.
+    /// Violations found by the nemesis, such as a broker that exited although its disk was intact.
     pub(super) violations: Vec<String>,
 }
 
 impl Nemesis {
-    /// Uses the plan of the world's seed.
+    /// Creates a nemesis that follows the fault plan of `world`.
     pub(super) fn new(world: &World, recorder: Recorder, operator: Arc<Operator>) -> Self {
         Self {
             random: Random::from_seed(world.plan.derive(0xBAD, 0)),
@@ -135,18 +137,19 @@ impl Nemesis {
         }
     }
 
-    /// Number of faults that took effect so far.
+    /// Returns the number of faults that have taken effect so far.
     pub(super) fn installed(&self) -> u64 {
         self.installed + self.operator.installed.load(Ordering::Relaxed)
     }
 
-    /// Does what is due: reverts faults, restarts brokers that ended, injects the next fault.
+    /// Performs all work that is due: reverts expired faults, restarts brokers that exited, and injects the
+    /// next fault.
     pub(super) fn poll(&mut self, world: &mut World) {
         let mean_gap = self.plan.mean_gap;
         self.strike(world, mean_gap, Self::choose);
     }
 
-    /// As [`Nemesis::poll`] while a cluster is founded, with faults that founding must survive.
+    /// Like [`Nemesis::poll`], but for the bootstrap phase. Injects only faults that bootstrap must survive.
     pub(super) fn trouble_founders(&mut self, world: &mut World) {
         self.strike(world, FOUNDERS_GAP, |nemesis| Some(pick(&nemesis.random, FOUNDERS)));
     }
@@ -163,7 +166,7 @@ impl Nemesis {
         self.record(world, kind.name(), answer);
     }
 
-    /// As [`Nemesis::poll`] without new faults.
+    /// Like [`Nemesis::poll`], but does not inject new faults.
     pub(super) fn tend(&mut self, world: &mut World) {
         self.finish_strikes(world);
         while let Some(entry) = self.undo.first_entry() {
@@ -276,7 +279,8 @@ impl Nemesis {
         self.recorder.fault(kind, target, outcome, detail);
     }
 
-    /// Schedules the end of a fault after `from..to` milliseconds; returns the time as text.
+    /// Schedules `action` after a random delay from the range `delay_ms`. Returns the delay formatted for the
+    /// fault's description.
     fn later(&mut self, world: &World, ms: std::ops::Range<u64>, undo: Undo) -> String {
         let after = Duration::from_millis(self.random.range(ms));
         if let Undo::Start(id) = undo {
@@ -330,7 +334,8 @@ impl Nemesis {
         }
     }
 
-    /// Handles a broker that ended by itself: checks the reason, and schedules its restart.
+    /// Handles a broker that exited without being killed: reports a violation if the exit was unexpected, and
+    /// schedules a restart.
     fn bury(&mut self, world: &mut World, machine: &Arc<Machine>, exit: &Exit) {
         let removed = self.was_removed(exit);
         let expected = removed
@@ -345,14 +350,14 @@ impl Nemesis {
             }
             _ => {}
         }
-        // The machine may fail together with its broker, which loses the page cache.
+        // Sometimes the machine also loses power, which discards the page cache.
         let how = if self.random.range(0..3) == 0 { Crash::Power } else { Crash::Kill };
         world.crash(machine, how);
         if removed {
             storage::empty(world, machine);
             world.trace.note(format_args!("{} was removed and rejoins as a new broker", machine.name));
         } else if matches!(exit, Exit::Refused(_)) && self.rotten && machine.id == self.plan.victim {
-            // Replaces the disk of a broker that cannot start with its files, as an operator would.
+            // Replace the disk of a broker that cannot start from its files, as an operator would.
             storage::empty(world, machine);
             world.trace.note(format_args!("{} had its disk replaced with an empty one", machine.name));
         }
@@ -361,13 +366,13 @@ impl Nemesis {
         }
     }
 
-    /// True if a broker ended because an operator removed it from the cluster.
+    /// Returns true if a broker exited because the operator removed it from the cluster.
     fn was_removed(&self, exit: &Exit) -> bool {
         self.plan.kinds.contains_key(&FaultKind::Orders)
             && matches!(exit, Exit::Fatal(why) | Exit::Refused(why) if why.contains("was removed from the cluster"))
     }
 
-    /// One of the running brokers.
+    /// Picks a random running broker. Fails if none is running.
     fn any(&self, world: &World) -> Result<Arc<Machine>, String> {
         let running: Vec<&Arc<Machine>> =
             world.machines.iter().filter(|machine| machine.phase() == Phase::Running).collect();

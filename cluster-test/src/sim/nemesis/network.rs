@@ -1,4 +1,4 @@
-//! Faults of links: cut, held, slow.
+//! Network faults: partitions, held packets and high latency.
 
 use std::time::Duration;
 
@@ -7,11 +7,11 @@ use super::{Answer, Nemesis, StrikeResult, Undo};
 
 type Links = Vec<(String, String)>;
 
-/// Duration of a cut. Unit: ms.
+/// Range of durations of a network partition, in milliseconds.
 const CUT_MS: std::ops::Range<u64> = 200..8_000;
 
 impl Nemesis {
-    /// All other machines, with or without those of clients.
+    /// Returns the host names of all machines except `name`, optionally including the client machines.
     pub(super) fn others(world: &World, name: &str, clients: bool) -> Vec<String> {
         let brokers = world.machines.iter().map(|machine| machine.name.clone());
         let clients = world.clients.iter().filter(|_| clients).cloned();
@@ -54,7 +54,7 @@ impl Nemesis {
             return Err("all brokers were assigned to the same side".to_owned());
         }
         for client in &world.clients {
-            // In a third of the cases clients can reach both sides.
+            // In a third of the cases, a client can reach both sides.
             match self.random.range(0..3) {
                 0 => {}
                 1 => sides[0].push(client.clone()),
@@ -107,7 +107,8 @@ impl Nemesis {
         self.slow(world, 30..500, Self::coin)
     }
 
-    /// Clients reach the broker as fast as before, and it goes by what it hears of the others.
+    /// Delays traffic between one broker and its peers by seconds. Clients still reach the broker at normal
+    /// speed, so it serves them based on outdated information from its peers.
     pub(super) fn late_beats(&mut self, world: &World) -> StrikeResult {
         self.slow(world, 500..4_000, |_| false)
     }
@@ -134,7 +135,7 @@ impl Nemesis {
     }
 }
 
-/// Every link between two groups, in both directions.
+/// Returns every directed link between two groups of hosts, in both directions.
 pub(super) fn both_ways(left: &[String], right: &[String]) -> Links {
     let pairs = left.iter().flat_map(|a| right.iter().map(move |b| (a.clone(), b.clone())));
     pairs.flat_map(|(a, b)| [(a.clone(), b.clone()), (b, a)]).collect()

@@ -1,4 +1,4 @@
-//! Faults of disks: slow, failing, full, damaged, empty.
+//! Disk faults: high latency, I/O errors, a full disk, corruption and wiping.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -12,11 +12,11 @@ use super::super::world::{Crash, World};
 use super::copies::Copied;
 use super::{Answer, Nemesis, StrikeResult, Undo};
 
-/// Size of a disk that is not full.
+/// Capacity in bytes of a disk that is not full.
 const CAPACITY: u64 = 1 << 40;
-/// Where brokers keep their data.
+/// The data directory of every broker.
 pub(super) const ROOT: &str = "/data";
-/// Bytes before the first frame of a file of the write-ahead log.
+/// Size of the header that precedes the first frame in a WAL file, in bytes.
 const WAL_HEAD: u64 = 4_096;
 
 impl Nemesis {
@@ -28,8 +28,9 @@ impl Nemesis {
         Ok(Answer::installed(&machine.name, format!("{latency:?} {detail}")))
     }
 
-    /// Makes an fsync fail, of any file or of the write-ahead log. In the latter case the machine soon loses
-    /// power: then anything that the failed fsync should have written is gone, even if a later one succeeded.
+    /// Makes a future fsync fail, either on any file or only on the WAL. In the WAL case, the machine loses
+    /// power soon afterwards, so data that the failed fsync should have persisted is lost even if a later
+    /// fsync succeeded.
     pub(super) fn fsync_error(&mut self, world: &World) -> StrikeResult {
         let machine = self.any(world)?;
         machine.life().broken = true;
@@ -57,7 +58,8 @@ impl Nemesis {
 
     pub(super) fn disk_full(&mut self, world: &World) -> StrikeResult {
         let machine = self.any(world)?;
-        // Sometimes leaves some space, so that the broker notices in time and refuses writes instead.
+        // Sometimes leave some free space, so that the broker notices in time and rejects writes instead of
+        // failing.
         let room = self.random.range(0..4) * (4 << 20);
         machine.set_full(true);
         machine.disk.set_capacity(machine.disk.bytes_used() + room);
@@ -72,7 +74,8 @@ impl Nemesis {
         Ok(self.flip(world, &machine, &files))
     }
 
-    /// As [`Nemesis::bit_rot`], but where it matters most: in recent parts of the write-ahead log.
+    /// Like [`Nemesis::bit_rot`], but targets the most critical data: the written part of the newest WAL
+    /// file.
     pub(super) fn wal_rot(&mut self, world: &mut World) -> StrikeResult {
         let machine = world.machine(self.plan.victim);
         let newest = world.watch.wal_file(machine.id).ok_or("the victim has not written anything yet")?;
@@ -85,7 +88,8 @@ impl Nemesis {
         Ok(self.flip(world, &machine, &[(path, written)]))
     }
 
-    /// Flips some bits in files, given with their lengths, of a broker that is down.
+    /// Flips a few random bits on the disk of a stopped broker. `files` lists the candidate paths with their
+    /// lengths.
     fn flip(&mut self, world: &World, machine: &Machine, files: &[(PathBuf, u64)]) -> Answer {
         let mut struck = Vec::new();
         for _ in 0..self.random.range(1..4) {
@@ -105,7 +109,7 @@ impl Nemesis {
 
     pub(super) fn wipe(&mut self, world: &mut World) -> StrikeResult {
         let machine = world.machine(self.plan.victim);
-        // A partition that nobody else has heard of is gone with the disk.
+        // Wiping the disk would destroy a partition that exists only on this broker.
         if world.watch.is_alone(machine.id) {
             return Err("the victim has the only replica of a partition".to_owned());
         }
@@ -116,7 +120,7 @@ impl Nemesis {
         Ok(Answer::installed(&machine.name, ""))
     }
 
-    /// Stops the victim if all other brokers are healthy: its data may be needed for a quorum.
+    /// Kills the victim, but only if all brokers are running. Otherwise its data may be needed for a quorum.
     pub(super) fn take_down(&self, world: &mut World, victim: &Machine) -> Result<(), String> {
         if world.machines.iter().any(|machine| machine.phase() != Phase::Running) {
             return Err("not all brokers are running".to_owned());
@@ -126,9 +130,9 @@ impl Nemesis {
     }
 }
 
-/// Cancels every planned error of a disk.
+/// Clears all active and scheduled faults of a disk.
 pub(super) fn mend(machine: &Machine) {
-    // An operation with this number never happens.
+    // Operation number `u64::MAX` is never reached.
     machine.disk.fail_sync(u64::MAX);
     machine.disk.fail_write(u64::MAX);
     machine.disk.power_off_at(u64::MAX);
@@ -136,13 +140,13 @@ pub(super) fn mend(machine: &Machine) {
     free(machine);
 }
 
-/// Frees space on a disk.
+/// Restores the full capacity of a disk.
 pub(super) fn free(machine: &Machine) {
     machine.disk.set_capacity(CAPACITY);
     machine.set_full(false);
 }
 
-/// Removes everything from a disk.
+/// Deletes all data from a machine's disk.
 pub(super) fn empty(world: &World, machine: &Machine) {
     // The disk is healthy and not in use, so this cannot fail.
     let _ = forget_names(&machine.disk, Path::new(ROOT));
@@ -152,7 +156,7 @@ pub(super) fn empty(world: &World, machine: &Machine) {
     world.watch.wiped(machine.id);
 }
 
-/// Removes the files below a directory durably: a wiped disk must still be empty after a power cut.
+/// Durably removes all files below a directory. A wiped disk must stay empty after a power failure.
 fn forget_names(disk: &FaultyDisk, dir: &Path) -> Result<(), DiskError> {
     for entry in disk.list(dir)? {
         let path = dir.join(&entry.name);
@@ -161,7 +165,7 @@ fn forget_names(disk: &FaultyDisk, dir: &Path) -> Result<(), DiskError> {
     disk.sync_dir(dir)
 }
 
-/// Length of the written part of a file that was created with zeros.
+/// Returns the length of the written part of a file that was preallocated with zeros.
 fn written(machine: &Machine, path: &Path) -> Option<u64> {
     let file = machine.disk.open(path, OpenOptions::default()).ok()?;
     let mut bytes = vec![0; usize::try_from(file.len().ok()?).ok()?];
@@ -170,7 +174,7 @@ fn written(machine: &Machine, path: &Path) -> Option<u64> {
     u64::try_from(last + 1).ok()
 }
 
-/// Files that are not empty, with their lengths, sorted by name.
+/// Recursively lists the non-empty files below a directory, with their lengths, sorted by name.
 fn files_below(machine: &Machine, directory: &Path) -> Vec<(PathBuf, u64)> {
     let mut files = Vec::new();
     for entry in machine.disk.list(directory).unwrap_or_default() {

@@ -1,4 +1,5 @@
-//! Consumer groups of the model: members that join, leave and fail, and share partitions correctly.
+//! The model's consumer group, whose members join, leave and crash, and whose partitions are always
+//! reassigned correctly.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -36,7 +37,7 @@ impl World {
         }
     }
 
-    /// A partition moves to a member, after the present owner has released it.
+    /// Assigns a partition to a member after its current owner has released it.
     fn hand_over(&mut self, group: &mut Group, at: usize, to: usize) {
         let (topic, part) = self.names[at].clone();
         let name = group.name.clone();
@@ -110,7 +111,8 @@ impl World {
         }
     }
 
-    /// A member fails; another one replaces it when its session has ended.
+    /// Crashes a member and replaces it with a new one, then reassigns its partitions as if its session had
+    /// expired.
     fn group_death(&mut self, group: &mut Group) {
         let dead = self.rng.index(group.members.len());
         self.next_producer += 1;
@@ -123,7 +125,7 @@ impl World {
         }
     }
 
-    /// A last member reads and commits everything.
+    /// A final member consumes and commits all remaining records.
     pub(super) fn drain_group(&mut self, group: &mut Group) {
         self.nap();
         let (worker, topics) = (group.members[0].worker, self.topics());

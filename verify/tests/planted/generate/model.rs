@@ -1,28 +1,28 @@
-//! What the model knows of queues and of records that appear later.
+//! The model's state for queues and delayed records.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use verify::history::{CallId, Letter};
 
-/// Index of a partition, and an offset.
+/// A partition index and an offset.
 pub(super) type At = (usize, u64);
 
-/// One queue over everything.
+/// A queue that consumes all partitions.
 pub(super) struct Queue {
     pub(super) name: Arc<str>,
     pub(super) keyed: bool,
-    /// Everything below is done, by partition.
+    /// For each partition, the offset below which all records are settled.
     pub(super) floors: BTreeMap<usize, u64>,
-    /// What is done above.
+    /// Settled records at or above the floor.
     pub(super) done: BTreeSet<At>,
     pub(super) attempts: BTreeMap<At, u32>,
-    /// Records with workers.
+    /// Records currently leased to workers.
     pub(super) leased: Vec<At>,
     pub(super) letters: Vec<Letter>,
 }
 
-/// A record that waits for its time.
+/// A delayed record that has not been delivered yet.
 pub(super) struct Delayed {
     pub(super) call: CallId,
     pub(super) at: usize,
@@ -31,7 +31,7 @@ pub(super) struct Delayed {
     pub(super) told: bool,
 }
 
-/// Everything that waits for its time.
+/// All pending delayed records.
 #[derive(Default)]
 pub(super) struct Schedule {
     pub(super) waiting: Vec<Delayed>,

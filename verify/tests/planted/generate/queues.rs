@@ -1,5 +1,5 @@
-//! Queues of the model, one of each mode, whose workers die, fail and get lost answers; and records that appear
-//! later.
+//! The model's queues (one keyed, one unordered) and delayed records. Workers crash, nack records and lose
+//! responses.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -10,15 +10,15 @@ use verify::history::*;
 use super::model::{At, Delayed, Queue, Schedule};
 use super::{Stored, World, place};
 
-/// A record that failed this often is given up.
+/// Number of attempts after which a failed record is dead-lettered.
 const ATTEMPTS_MAX: u32 = 3;
 /// Number of keys.
 const KEYS: u64 = 4;
-/// A queue looks at this many records of a partition.
+/// Number of records past the floor that a queue considers for delivery in each partition.
 const AHEAD: u64 = 40;
 
 impl Queue {
-    /// The first record that is not done.
+    /// Advances the partition's floor and returns it: the offset of the first unsettled record.
     fn floor(&mut self, at: usize, start: u64) -> u64 {
         let floor = self.floors.entry(at).or_default();
         *floor = start.max(*floor);
@@ -52,7 +52,7 @@ impl World {
         match self.rng.below(10) {
             0..4 => self.receive(queue, 5),
             4..9 => self.settle_one(queue),
-            // The lease of somebody runs out.
+            // A random lease expires.
             _ => {
                 if !queue.leased.is_empty() {
                     queue.leased.remove(self.rng.index(queue.leased.len()));
@@ -61,7 +61,7 @@ impl World {
         }
     }
 
-    /// A worker gets records that nobody has.
+    /// A worker receives records that are not leased.
     fn receive(&mut self, queue: &mut Queue, most: usize) {
         let worker = 61 + u32::try_from(self.rng.below(3)).unwrap();
         let recorder = self.recorder(worker).clone();
@@ -96,7 +96,7 @@ impl World {
         }
     }
 
-    /// A worker says what became of a record.
+    /// A worker settles one leased record.
     fn settle_one(&mut self, queue: &mut Queue) {
         if queue.leased.is_empty() {
             return;
@@ -138,7 +138,7 @@ impl World {
         queue.letters.push(Letter { topic, part, off, val, reason: reason.into() });
     }
 
-    /// Everything that is left is done, and the dead letters are read.
+    /// Settles all remaining records, then reads the dead letters.
     pub(super) fn empty_queue(&mut self, queue: &mut Queue) {
         let recorder = self.recorder(70).clone();
         for (at, (topic, part)) in self.names.clone().into_iter().enumerate() {
@@ -160,7 +160,7 @@ impl World {
         recorder.ok(call, Answer::Letters(LettersAnswer { letters: queue.letters.clone() }));
     }
 
-    /// A record is sent that is to appear later.
+    /// Sends a delayed record.
     pub(super) fn delay(&mut self, schedule: &mut Schedule) {
         let at = self.rng.index(self.partitions.len());
         let (topic, part) = self.names[at].clone();
@@ -174,7 +174,7 @@ impl World {
         schedule.waiting.push(Delayed { call, at, value, due, told: false });
     }
 
-    /// A delayed record is accepted, or appears if its time has come.
+    /// Completes the send of a random delayed record, or delivers the record if it is due.
     pub(super) fn schedule_step(&mut self, schedule: &mut Schedule) {
         if schedule.waiting.is_empty() {
             return;
@@ -199,7 +199,7 @@ impl World {
         }
     }
 
-    /// All delayed records appear.
+    /// Delivers all delayed records.
     pub(super) fn arrive(&mut self, schedule: &mut Schedule) {
         while !schedule.waiting.is_empty() {
             self.now.fetch_add(1_000_000, Ordering::Relaxed);

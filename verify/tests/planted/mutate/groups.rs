@@ -1,10 +1,10 @@
-//! Breaks the behaviour of consumer groups.
+//! Mutators that inject consumer group anomalies.
 
 use verify::history::*;
 
 use super::plant::{At, Plant};
 
-/// A member got a partition: its call, the partition, and the reported offset.
+/// The assignment of a partition to a member: the call, the partition and the reported start offset.
 struct Given {
     call: usize,
     at: At,
@@ -28,7 +28,7 @@ impl Plant<'_> {
         given.collect()
     }
 
-    /// Pairs of members that owned a partition one after the other.
+    /// Returns pairs of assignments in which two different members owned a partition in succession.
     fn successions(&self) -> Vec<(Given, Given)> {
         let mut pairs = Vec::new();
         for later in self.given() {
@@ -46,7 +46,8 @@ impl Plant<'_> {
         pairs
     }
 
-    /// Acknowledged commits of one partition: call, index in it, offset, consumer.
+    /// Returns the acknowledged commits of a partition, as (call index, index within the commit, offset,
+    /// consumer).
     fn commits(&self, at: &At) -> Vec<(usize, usize, u64, u64)> {
         let mut found = Vec::new();
         for (call, made) in self.history.calls.iter().enumerate() {
@@ -66,7 +67,8 @@ impl Plant<'_> {
         }
     }
 
-    /// Polls of a consumer that returned records of a partition and began after a call was answered.
+    /// Returns a consumer's polls that returned records from the partition and started after `call`
+    /// completed.
     fn polls_after(&self, consumer: u64, at: &At, call: usize) -> Vec<usize> {
         let Some(from) = self.history.calls[call].completed else { return Vec::new() };
         let polls = self.history.calls.iter().enumerate().filter(|(_, made)| {
@@ -148,7 +150,7 @@ pub(super) fn read_after_release(plant: &mut Plant<'_>) -> bool {
 pub(super) fn late_reader(plant: &mut Plant<'_>) -> bool {
     let mut places = Vec::new();
     for (former, owner) in plant.successions() {
-        // As if the former owner did not know that it lost the partition.
+        // Act as if the former owner never learned that it lost the partition.
         let polls = plant.polls_after(owner.consumer, &owner.at, owner.call);
         places.extend(polls.into_iter().map(|poll| (poll, former.consumer, former.at.clone())));
     }
@@ -243,7 +245,7 @@ pub(super) fn forgets_offset(plant: &mut Plant<'_>) -> bool {
     true
 }
 
-/// Partitions with the group's committed offsets and their final log starts.
+/// Returns each partition with its final log start offset and the group's highest committed offset.
 fn ends(plant: &mut Plant<'_>) -> Vec<(At, u64, u64)> {
     let mut places: Vec<At> = plant.given().into_iter().map(|given| given.at).collect();
     places.sort();

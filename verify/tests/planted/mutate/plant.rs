@@ -1,4 +1,4 @@
-//! A history that is to be broken, and the places that are suitable for it.
+//! The history being mutated, with helpers that find suitable calls and records to modify.
 
 use std::collections::BTreeMap;
 
@@ -6,17 +6,17 @@ use verify::history::*;
 
 use super::super::generate::Rng;
 
-/// A history that is to be broken.
+/// A history into which an anomaly is being injected.
 pub(in super::super) struct Plant<'a> {
     pub(in super::super) history: &'a mut History,
     pub(in super::super) expectations: Expectations,
     pub(in super::super) rng: &'a mut Rng,
 }
 
-/// A partition.
+/// A topic name and a partition number.
 pub(super) type At = (std::sync::Arc<str>, u32);
 
-/// Final reads of each partition, as indexes in the history.
+/// The final reads of each partition, as call indexes in the history.
 pub(super) type Finals = BTreeMap<At, Vec<usize>>;
 
 impl Plant<'_> {
@@ -41,15 +41,16 @@ impl Plant<'_> {
         }
     }
 
-    /// The final reads of a random partition whose log has at least `least` records on every replica.
+    /// Returns the final reads of a random partition that has at least `min_records` records on every
+    /// replica.
     pub(super) fn logs(&mut self, least: usize) -> Option<Vec<usize>> {
         let mut fitting: Vec<Vec<usize>> = self.finals().into_values().collect();
         fitting.retain(|reads| reads.iter().all(|index| self.read(*index).recs.len() >= least));
         self.pick(&fitting)
     }
 
-    /// Sends that were acknowledged with offsets that every replica still has: (call, partition, offset,
-    /// value).
+    /// Returns the acknowledged sends whose offsets every replica still retains, as (call index, partition,
+    /// offset, value).
     pub(super) fn acked(&mut self) -> Vec<(usize, At, u64, u64)> {
         let mut kept: BTreeMap<At, u64> = BTreeMap::new();
         for (at, reads) in self.finals() {
@@ -70,7 +71,7 @@ impl Plant<'_> {
         found
     }
 
-    /// Every polled record: (call, part of the answer, record).
+    /// Returns every polled record, as (call index, partition index in the response, record index).
     pub(super) fn polled(&self) -> Vec<(usize, usize, usize)> {
         let mut found = Vec::new();
         for (index, call) in self.history.calls.iter().enumerate() {
@@ -90,13 +91,14 @@ impl Plant<'_> {
         }
     }
 
-    /// The highest log start of all replicas: polled records from there on are in all final reads.
+    /// Returns the highest log start offset of all replicas. Polled records from that offset on are in every
+    /// final read.
     pub(super) fn kept_from(&mut self, at: &At) -> u64 {
         let reads = self.finals().remove(at).unwrap_or_default();
         reads.iter().map(|index| self.read(*index).start).max().unwrap_or(0)
     }
 
-    /// The highest log start that a client was told when it asked.
+    /// Returns the highest log start offset that a list-offsets request returned.
     pub(super) fn told_start(&self, at: &At) -> u64 {
         let told = self.history.calls.iter().filter_map(|call| match (&call.op, &call.outcome) {
             (Op::ListOffsets(ask), Outcome::Ok(Answer::ListOffsets(answer)))
@@ -116,7 +118,7 @@ impl Plant<'_> {
         }
     }
 
-    /// Exchanges two values everywhere, including the receipts of their sends.
+    /// Swaps two values in all polls and final reads, and swaps the acknowledgements of their sends.
     pub(super) fn swap(&mut self, one: (usize, u64), other: (usize, u64)) {
         let exchange = |value: &mut u64| {
             if *value == one.1 {
@@ -145,7 +147,8 @@ impl Plant<'_> {
             std::mem::replace(&mut self.history.calls[other.0].outcome, receipt);
     }
 
-    /// Pairs of single-value sends to one partition, both acknowledged, for which `fits` is true.
+    /// Picks a random pair of acknowledged single-value sends to the same partition that satisfies
+    /// `predicate`.
     pub(super) fn pair(
         &mut self,
         fits: impl Fn(&Call, &Call) -> bool,

@@ -1,4 +1,4 @@
-//! Breaks the behaviour of queues and of delayed records.
+//! Mutators that inject anomalies into queues and delayed records.
 
 use std::sync::Arc;
 
@@ -6,7 +6,7 @@ use verify::history::*;
 
 use super::plant::{At, Plant};
 
-/// A record that a worker got: the call, its queue, the partition, and the record.
+/// The delivery of a record to a worker: the call, the queue, the partition and the record.
 struct Got {
     call: usize,
     queue: Arc<str>,
@@ -34,7 +34,7 @@ impl Plant<'_> {
         found
     }
 
-    /// Gives a record to the worker of another call.
+    /// Adds a record to the response of another receive call.
     fn give(&mut self, call: usize, at: &At, record: Received) {
         if let Outcome::Ok(Answer::Receive(answer)) = &mut self.history.calls[call].outcome {
             let (topic, part) = at.clone();
@@ -42,7 +42,7 @@ impl Plant<'_> {
         }
     }
 
-    /// Calls that ended a record, or may have.
+    /// Returns the calls that acknowledged or rejected a record, or may have done so.
     fn ends(&self, queue: &str, at: &At, off: u64) -> Vec<usize> {
         let ends = self.history.calls.iter().enumerate().filter(|(_, made)| {
             let is_its = matches!(&made.op, Op::Settle(settle)
@@ -61,7 +61,7 @@ impl Plant<'_> {
         letters.collect()
     }
 
-    /// Delayed records that were accepted and are on every replica: the call and the value.
+    /// Returns the delayed records that were accepted and appear in a final read, as (call index, value).
     fn delayed(&mut self) -> Vec<(usize, u64)> {
         let stored: Vec<u64> = self
             .finals()
@@ -110,7 +110,7 @@ pub(super) fn key_overtaken(plant: &mut Plant<'_>) -> bool {
             (&other.at, other.record.off, other.call < earlier.call)
                 != (&earlier.at, earlier.record.off, true)
         };
-        // Somebody may have ended it before: then the next one may come with it.
+        // If the record may already have been settled, the next one may legitimately be delivered with it.
         let came = plant.history.calls[earlier.call].completed;
         let may_be_over =
             |end: &usize| came.is_none_or(|came| !came.before(plant.history.calls[*end].invoked));
@@ -145,7 +145,7 @@ pub(super) fn key_overtaken(plant: &mut Plant<'_>) -> bool {
 
 pub(super) fn dropped(plant: &mut Plant<'_>) -> bool {
     let calls = &plant.history.calls;
-    // What only the last worker saw may have been written after the queue was empty.
+    // A record seen only by the draining worker may have been written after the queue became empty.
     let is_early = |got: &Got| {
         calls.iter().any(|call| {
             matches!(&call.op, Op::Empty(empty) if empty.queue == got.queue)

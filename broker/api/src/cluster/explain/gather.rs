@@ -1,4 +1,5 @@
-//! Asks around for what the rules need, for a moment at most. Who does not answer leaves facts unknown, and the answer says so.
+//! Gathers the facts that the diagnostic rules need from all brokers, with short timeouts. If a broker does
+//! not respond, the diagnosis lists the missing facts as unknown.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,17 +18,17 @@ use crate::cluster::broker_status::StatusAnswer;
 use crate::cluster::hour::{HourOf, sum};
 use crate::{Api, DescribeGroupsRequest, GroupDescription, QueueDescription, RequestContext};
 
-/// Time for each round of questions.
+/// Timeout for each round of requests.
 const ROUND: Duration = Duration::from_secs(1);
-/// Groups that one question describes, and queues that are looked at when somebody asks about the whole cluster.
+/// Maximum number of groups described in one request.
 const GROUPS_AT_ONCE: usize = 1_000;
 const QUEUES_MAX: usize = 200;
 const QUEUES_AT_ONCE: usize = 16;
-/// A group whose oldest record is younger is not looked into. Unit: ms.
+/// A group is examined in detail only if its oldest unread record is at least this old, in milliseconds.
 const LATE_MS: u64 = 5_000;
-/// Records that a queue lost before that are no news. Unit: ms.
+/// Records that a queue lost longer ago than this are not reported, in milliseconds.
 const LOST_LATELY_MS: i64 = 3_600_000;
-/// Partitions of which more is asked.
+/// Maximum number of partitions for which detailed facts are requested.
 const LOOKED_INTO_MAX: usize = 500;
 
 impl Api {
@@ -70,7 +71,7 @@ impl Api {
         })
     }
 
-    /// Every broker that answers, about itself and the partitions that it leads.
+    /// Requests facts from every reachable broker about itself and the partitions that it leads.
     async fn ask_facts(
         &self,
         image: &MetadataImage,
@@ -96,7 +97,8 @@ impl Api {
         join_all(asked).await
     }
 
-    /// Since when a broker is silent that the metadata still takes for alive.
+    /// For each broker that is down, fills in when its replicas will be replaced and, if the metadata has not
+    /// fenced it yet, since when it has been unreachable.
     fn add_silences(&self, facts: &mut Facts) {
         let health = self.parts().groups.peers().health();
         let replaced_after = i64::try_from(self.parts().config.cluster.replace_after).ok();
@@ -137,7 +139,7 @@ impl Api {
             group.moves = moves
                 .map(|event| Move { time_ms: event.time_ms, client: event.client, text: event.text })
                 .collect();
-            // Half of the counts would tell of a trend that there is not.
+            // Skip the time series once the deadline has passed: partial counts would suggest a false trend.
             let has_time = Instant::now() < deadline;
             if has_time && group.partitions.values().any(|reading| reading.lag_ms >= LATE_MS) {
                 let of = HourOf::Group(name.clone());
@@ -192,7 +194,7 @@ impl Api {
             async move {
                 let facts = match asked.await {
                     Ok(described) => self::queue(described, self.now_ms()),
-                    // The brokers' own queues are not described.
+                    // Internal queues cannot be described, so skip them.
                     Err(error) if !error.retriable() => return None,
                     Err(error) => Queue { error: Some(error.message.clone()), ..Queue::default() },
                 };
@@ -203,7 +205,7 @@ impl Api {
     }
 }
 
-/// Partitions that a question is about.
+/// Returns the partitions that the subject consists of, if it is a topic or a partition.
 fn named(image: &MetadataImage, subject: &Subject) -> Vec<TopicPartition> {
     match subject.kind {
         Kind::Topic => ground::partitions(image, [subject.name.as_str()]),
@@ -216,8 +218,9 @@ fn named(image: &MetadataImage, subject: &Subject) -> Vec<TopicPartition> {
     }
 }
 
-/// Partitions that a transaction may block: any of a queue that is asked about, or those of old transactions for the cluster. A
-/// group needs none, because its lag includes blocked records and its late partitions are examined anyway.
+/// Returns the partitions that a transaction may be blocking: for a queue, those of its topics that are in
+/// any unfinished transaction; for the cluster, those in old transactions. A group needs none, because its
+/// lag includes blocked records and its lagging partitions are examined anyway.
 fn in_transactions(
     image: &MetadataImage,
     subject: &Subject,
@@ -244,7 +247,8 @@ fn is_late(reading: &Reading) -> bool {
     reading.lag_ms >= LATE_MS || reading.error.is_some()
 }
 
-/// What is asked of the leaders: of late partitions, which keys the unread records have.
+/// Builds the query for the partition leaders. For lagging partitions, it asks for the most frequent keys
+/// among the unread records.
 fn wanted(groups: &BTreeMap<String, Group>, named: Vec<TopicPartition>, busiest: bool) -> Wanted {
     let late =
         groups.values().flat_map(|group| &group.partitions).filter(|(_, reading)| reading.lag_ms >= LATE_MS);
@@ -255,7 +259,7 @@ fn wanted(groups: &BTreeMap<String, Group>, named: Vec<TopicPartition>, busiest:
         Some((of, reading.committed.or(Some(0))))
     });
     let mut partitions: Vec<_> = named.into_iter().map(|of| (of, None)).chain(late).collect();
-    // Of two entries for one partition, the one with a group's offset is kept.
+    // If a partition is listed twice, keep the entry that has a group's offset.
     partitions.sort_by(|a, b| (&a.0, a.1.is_none(), a.1).cmp(&(&b.0, b.1.is_none(), b.1)));
     partitions.dedup_by(|b, a| a.0 == b.0);
     partitions.truncate(LOOKED_INTO_MAX);
@@ -331,7 +335,7 @@ fn queue(described: QueueDescription, now_ms: i64) -> Queue {
                 .open_since_ms
                 .or(report.silent_since_ms)
                 .or_else(|| first.map(|attempt| attempt.time_ms)),
-            // What went wrong before the last success is over.
+            // Errors from before the last successful attempt are no longer relevant.
             error: report.attempts.first().map_or_else(|| fault.clone(), |newest| told(&newest.error)),
             fault,
             delivered: report.delivered,

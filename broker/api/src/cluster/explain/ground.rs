@@ -1,4 +1,4 @@
-//! What the metadata and the brokers' reports say, as facts.
+//! Derives diagnostic facts from the metadata image and the brokers' status reports.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,13 +10,15 @@ use crate::cluster::broker_status::StatusAnswer;
 use crate::cluster::status::standing;
 use crate::routes::brokers;
 
-/// Partitions that are not whole and are named; the counts tell the rest.
+/// Maximum number of unhealthy partitions that are listed individually. The counts by status cover all of
+/// them.
 const NAMED_MAX: usize = 1_000;
 
-/// What the brokers say of themselves.
+/// Each broker's response to the status request.
 pub(super) type Words = BTreeMap<BrokerId, StatusAnswer>;
 
-/// Facts about all brokers, and about partitions that are not whole or wanted.
+/// Builds the facts about all brokers, and about the partitions that are unhealthy or selected by
+/// `is_wanted`.
 pub(super) fn facts(
     image: &MetadataImage,
     words: &Words,
@@ -72,7 +74,7 @@ fn is_silent(words: &Words, broker: BrokerId) -> bool {
     words.get(&broker).is_none_or(|word| *word == StatusAnswer::Silent)
 }
 
-/// Whether a partition would take no writes if this broker failed now.
+/// Returns true if the partition would reject writes should `broker` fail now.
 fn stops_without(partition: &Partition, broker: BrokerId, words: &Words, least: u32) -> bool {
     let stays = |replica: &&engine::metadata::image::Replica| {
         replica.broker != broker && !is_silent(words, replica.broker) && partition.isr.contains(&replica.id)
@@ -110,14 +112,14 @@ fn broker(image: &MetadataImage, words: &Words, id: BrokerId) -> Broker {
         since_ms: image.broker(id).filter(|broker| broker.fenced == is_down).map(|broker| broker.since_ms),
         refuses,
         leaders: u64::try_from(leaders).ok(),
-        // Told only where it is asked: of who is gone, and of what else may go.
+        // `replaceable` applies only to a broker that is down, and `carries_alone` only to one that is up.
         replaceable: is_down.then(|| carried.all(|partition| has_spare(partition))),
         carries_alone: (!is_down).then_some(0),
         ..Broker::default()
     }
 }
 
-/// Names of all partitions of topics.
+/// Returns all partitions of the given topics.
 pub(super) fn partitions<'a>(
     image: &'a MetadataImage,
     topics: impl IntoIterator<Item = &'a str>,

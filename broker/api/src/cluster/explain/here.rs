@@ -1,4 +1,4 @@
-//! What one broker knows of itself, and of the partitions that it leads.
+//! Collects diagnostic facts about this broker and the partitions that it leads.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,32 +19,33 @@ use wire::record::decode_records;
 use crate::Api;
 use crate::routes::{brokers, route};
 
-/// Partitions that are told of without being asked for: those that get the most.
+/// Number of busiest partitions that are reported in addition to the requested ones.
 const BUSIEST: usize = 50;
-/// Bytes of records whose keys are counted, and what they may inflate to.
+/// Maximum number of bytes fetched from a partition to sample its keys.
 const LOOKED_AT: usize = 256 << 10;
 const INFLATED_MAX: usize = 4 << 20;
-/// Fewer records say nothing of their keys.
+/// Minimum number of records for a meaningful key sample.
 const COUNTED_MIN: u64 = 50;
-/// Keys that are told.
+/// Number of most frequent keys that are reported.
 const KEYS: usize = 3;
-/// Longest part of a key that is told. Unit: characters.
+/// Reported keys are truncated to this many characters.
 const KEY_MAX: usize = 100;
-/// Topics that are named as having the disk.
+/// Number of largest topics that are listed in the disk usage.
 const TOPICS: usize = 20;
-/// A way is as long as the quickest of so many answers.
+/// Number of pings per broker. The fastest one is taken as the round-trip time.
 const PINGS: usize = 3;
-/// Partitions whose keys are read beside each other, and the time for all.
+/// Maximum number of partitions whose keys are sampled concurrently. All samples share one
+/// `KEY_SAMPLE_TIMEOUT`.
 const AT_ONCE: usize = 8;
 const KEYS_WITHIN: Duration = Duration::from_millis(500);
 const PING_WITHIN: Duration = Duration::from_millis(500);
 
-/// What a broker is asked.
+/// Selects the partitions for which a broker should report facts.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Wanted {
-    /// Partitions, each with the offset from which on keys are counted; `None` = of the newest records.
+    /// The partitions, each with the offset at which key sampling starts. `None` samples the newest records.
     pub(crate) partitions: Vec<(TopicPartition, Option<u64>)>,
-    /// The busiest partitions, too.
+    /// If true, the broker also reports its busiest partitions.
     pub(crate) busiest: bool,
 }
 
@@ -80,7 +81,8 @@ impl Api {
         facts
     }
 
-    /// How far clocks are from the others', as this broker hears them. Unit: ms.
+    /// Returns the clock skew of each broker whose clock deviates from the others, as observed by this
+    /// broker, in milliseconds.
     fn clocks_apart(&self) -> BTreeMap<BrokerId, i64> {
         let time = self.parts().groups.peers().time();
         let own = match time.for_removal() {
@@ -138,7 +140,7 @@ impl Api {
         })
     }
 
-    /// How long the way to each other broker is and back. Unit: µs.
+    /// Measures the round-trip time to every other broker, in microseconds.
     async fn ping_all(&self) -> BTreeMap<u32, u64> {
         let image = self.parts().metadata.image();
         let others: Vec<BrokerId> = image.brokers.keys().copied().filter(|id| *id != self.me).collect();
@@ -212,7 +214,7 @@ fn reader(reader: &Reader, (now_ms, now): (i64, Instant)) -> why::Reader {
     }
 }
 
-/// The most frequent keys of some records.
+/// Samples records starting at `from` (by default the newest ones) and returns their most frequent keys.
 async fn keys(replica: &Replica, from: Option<u64>) -> Vec<Key> {
     let (start, end) = (replica.log_start(), replica.high_watermark());
     let newest = Offset(end.0.saturating_sub(1_000));

@@ -1,4 +1,5 @@
-//! Says why: facts are gathered here, and the rules of the crate `why` make causes out of them.
+//! The `explain` API: gathers facts about the cluster and passes them to the rules of the `diagnostics`
+//! crate, which derive the causes of a problem.
 
 mod gather;
 mod ground;
@@ -26,17 +27,17 @@ use crate::{Api, Operation, RequestContext};
 pub(crate) use here::Wanted;
 pub(crate) use told::{Snapshot, Told};
 
-/// Everybody who asks about the whole cluster within this time gets the same facts: consoles ask again and again.
+/// How long cluster-wide facts are cached and shared between callers. Consoles poll frequently.
 const FRESH: Duration = Duration::from_secs(2);
-/// Longest time for facts about the whole cluster.
+/// Timeout for gathering cluster-wide facts.
 const GATHERED_WITHIN: Duration = Duration::from_secs(10);
 
-/// An answer with what it rests on.
+/// A diagnosis together with the facts that it is based on.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Explained {
-    /// Causes in order.
+    /// The diagnosis, with its causes ranked.
     pub answer: Answer,
-    /// What is known, for those who may look into brokers; for others nothing. Without keys.
+    /// The facts, with record keys removed. Empty unless the caller has permission to inspect brokers.
     pub facts: Facts,
 }
 
@@ -47,7 +48,7 @@ impl Api {
     /// There is no such thing.
     ///
     /// # Cancel safety
-    /// Looking changes nothing.
+    /// Cancel safe: this method is read-only.
     pub fn explain(
         &self,
         context: &RequestContext,
@@ -76,7 +77,8 @@ impl Api {
     /// The things of a kind with which something is wrong, each with its worst cause, and when that was so.
     ///
     /// # Errors
-    /// `Denied` if it is about brokers, and the one who asks may not look at the cluster.
+    /// `Denied` if `kind` is the cluster or a broker and the caller is not authorized to view the cluster
+    /// status.
     pub fn explain_all(
         &self,
         context: &RequestContext,
@@ -102,7 +104,8 @@ impl Api {
                 return facts.clone();
             }
             let whole = Subject { kind: Kind::Cluster, name: String::new() };
-            // Others get these facts, too: they are whole, however little time this one has.
+            // Other callers share these facts, so gather them with the full timeout even if this caller's
+            // deadline is sooner.
             let facts = Arc::new(self.gather(&whole, Instant::now() + GATHERED_WITHIN).await);
             *last = Some((Instant::now(), facts.clone()));
             facts
@@ -112,7 +115,7 @@ impl Api {
         })
     }
 
-    /// Fails if there is no such thing, or if it is not for the one who asks.
+    /// Checks that the subject exists and that the caller is authorized to describe it.
     fn check_subject(
         &self,
         context: &RequestContext,
@@ -153,7 +156,7 @@ impl Api {
         }
     }
 
-    /// Leaves out what the one who asks may not know.
+    /// Removes the facts that the caller is not authorized to see.
     fn visible(&self, context: &RequestContext, mut facts: Facts) -> Facts {
         if !self.is_secured() {
             return facts;
@@ -178,7 +181,8 @@ impl Api {
         facts.queues.retain(|name, _| sees(ResourceKind::Group, name));
         for (name, queue) in &mut facts.queues {
             queue.topics.retain(|topic| sees(ResourceKind::Topic, topic));
-            // What an endpoint answers is for those who may see it; others hear of what kind it was.
+            // An endpoint's error text requires permission on the subscription. Other callers see only the
+            // kind of error.
             let endpoint = queue.endpoint.as_mut().filter(|_| !sees(ResourceKind::Subscription, name));
             endpoint.into_iter().for_each(|endpoint| endpoint.error = endpoint.fault.clone());
         }
@@ -205,7 +209,7 @@ impl Api {
     }
 }
 
-/// The same with the one name that answers and facts have for it: `orders/3`, not `orders/03`.
+/// Normalizes the subject's name to the form used in facts and diagnoses: `orders/3`, not `orders/03`.
 fn plain(Subject { kind, name }: Subject) -> Subject {
     let number = |text: &str| text.parse::<u32>().ok();
     let known = match kind {

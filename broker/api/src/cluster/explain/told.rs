@@ -1,4 +1,4 @@
-//! What was told lately, so that those who ask again hear the same.
+//! Caches of recent facts and top causes, so that repeated `explain` requests return stable results.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError};
@@ -8,21 +8,23 @@ use tokio::sync::Mutex;
 use tokio::time::Instant;
 use why::{Answer, Facts, Subject};
 
-/// For so long another cause has to lead before it comes first.
+/// How long a previous top cause stays first after another cause has overtaken it.
 const STEADY_FOR: Duration = Duration::from_secs(60);
-/// Answers of which the first cause is remembered.
+/// Maximum number of subjects whose top cause is cached.
 const REMEMBERED_MAX: usize = 1_000;
 
-/// The last facts about the whole cluster.
+/// The most recently gathered cluster-wide facts, and when they were gathered.
 #[derive(Default)]
 pub(crate) struct Snapshot(pub(super) Mutex<Option<(Instant, Arc<Facts>)>>);
 
-/// The first cause that was told of each thing, and when it was first last.
+/// The top cause last reported for each subject, and when it last ranked first. Keeps `explain` from
+/// flapping.
 #[derive(Default)]
 pub(crate) struct Told(std::sync::Mutex<BTreeMap<Subject, (String, Instant)>>);
 
 impl Told {
-    /// Lets an answer begin as the last one did, unless something else leads for a while.
+    /// Keeps the previously reported top cause first until another cause has outranked it for
+    /// [`TOP_CAUSE_HOLD_TIME`].
     pub(super) fn steady(&self, subject: &Subject, answer: &mut Answer) {
         let mut told = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(leads) = answer.causes.first().map(|cause| cause.code.clone()) else {

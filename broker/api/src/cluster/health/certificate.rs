@@ -1,14 +1,14 @@
-//! Whether the broker's certificate holds, and for how long.
+//! Health check for the expiry of the broker's TLS certificate.
 
 use serde_json::json;
 
 use crate::cluster::health::component::{ComponentHealth, Health, timestamp};
 
 const DAY_MS: i64 = 86_400_000;
-/// An end that is nearer than this is told: people need some days to get another certificate.
+/// Warn this many days before expiry, because obtaining a new certificate can take several days.
 const TOLD_BEFORE_DAYS: i64 = 30;
 
-/// What is wrong with a certificate: that it ends soon, or has ended; `None` if it holds for long.
+/// Returns a health status and a message if the certificate has expired or expires soon; otherwise `None`.
 #[must_use]
 pub fn certificate_trouble(ends_ms: i64, now_ms: i64) -> Option<(Health, String)> {
     let left_ms = ends_ms.saturating_sub(now_ms);

@@ -1,22 +1,22 @@
-//! How well one part of a broker works.
+//! The health status of a single broker component.
 
 use std::time::{Duration, SystemTime};
 
 use serde_json::json;
 
-/// How well something works.
+/// The health status of a component, a broker or the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Health {
-    /// All is well.
+    /// Working normally.
     Healthy,
-    /// It works, and someone should look.
+    /// Working, but needs an operator's attention.
     Degraded,
-    /// It does not work.
+    /// Not working.
     Unhealthy,
 }
 
 impl Health {
-    /// The word that users see.
+    /// Returns the name shown to users.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -35,20 +35,20 @@ impl Health {
     }
 }
 
-/// One component's state with its numbers.
+/// The health status and measurements of one component.
 #[derive(Debug, Clone)]
 pub struct ComponentHealth {
-    /// How well it works.
+    /// The health status.
     pub health: Health,
-    /// Why it is not healthy; empty if it is.
+    /// Why the component is not healthy; empty if it is.
     pub message: String,
-    /// Its numbers.
+    /// The component's current measurements.
     pub details: serde_json::Value,
-    /// What went through it during the last minute.
+    /// The component's rates during the last minute.
     pub rates: serde_json::Value,
-    /// The limits of these numbers, by their names: beyond them it is not healthy.
+    /// The thresholds beyond which the component is not healthy, keyed by measurement name.
     pub thresholds: serde_json::Value,
-    /// Its last verdicts with the present one, oldest first.
+    /// The most recent status changes, oldest first. The last entry is the current status.
     pub history: Vec<HealthChange>,
 }
 
@@ -67,7 +67,7 @@ impl ComponentHealth {
         Self { thresholds, ..self }
     }
 
-    /// Keeps the worst verdict and its reason.
+    /// Sets the status and its message if `condition` holds and `health` is worse than the current status.
     pub(crate) fn worse(mut self, is_so: bool, health: Health, message: impl FnOnce() -> String) -> Self {
         if is_so && health > self.health {
             self.health = health;
@@ -77,14 +77,14 @@ impl ComponentHealth {
     }
 }
 
-/// A component's verdict from some time on.
+/// A change in the health status of a component.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HealthChange {
-    /// When it was first seen. Unit: ms since 1970.
+    /// When the new status was first observed, as Unix time in milliseconds.
     pub time_ms: i64,
-    /// The verdict.
+    /// The new status.
     pub health: Health,
-    /// Its reason; empty if the component was healthy.
+    /// The reason for the new status; empty if it is healthy.
     pub message: String,
 }
 

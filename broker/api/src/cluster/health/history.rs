@@ -1,21 +1,22 @@
-//! When a part of the broker stopped working or recovered, and why. For people who look after the fact.
+//! The history of health changes: when each component failed or recovered, and why. Lets operators
+//! investigate after an incident.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Mutex, PoisonError};
 
 use crate::cluster::health::component::{ComponentHealth, HealthChange};
 
-/// Changes kept for each component.
+/// Number of changes retained per component.
 const KEPT: usize = 16;
-/// Characters kept of each reason.
+/// Stored reasons are truncated to this many characters.
 const REASON_MAX: usize = 300;
 
-/// The last changes of every component, oldest first.
+/// The most recent health changes of each component, oldest first.
 #[derive(Debug, Default)]
 pub(crate) struct History(Mutex<BTreeMap<&'static str, VecDeque<HealthChange>>>);
 
 impl History {
-    /// Records the present verdicts, and adds to each component what is known of its past.
+    /// Records any status changes, then fills in the `history` of each component.
     pub(super) fn note(&self, time_ms: i64, components: &mut BTreeMap<&'static str, ComponentHealth>) {
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         for (name, component) in components {

@@ -1,4 +1,4 @@
-//! What of this broker works, as one document and as three short answers for probes.
+//! The broker's health: the `/health` report, the checks behind the health probes, and the `/metrics` output.
 
 mod certificate;
 mod component;
@@ -32,13 +32,13 @@ pub use component::{ComponentHealth, Health, HealthChange};
 pub(crate) use history::History;
 pub(crate) use recent::Recent;
 
-/// Percentage of the write-ahead log's bound above which producers are being slowed down.
+/// Producers are throttled once the write-ahead log exceeds this percentage of its size limit.
 const WAL_PRESSED_PERCENT: u64 = 90;
 
-/// Percentage of its replica limit from which a broker is degraded.
+/// A broker is degraded once it hosts this percentage of its replica limit.
 const REPLICA_LIMIT_WARNING_PERCENT: u64 = 90;
 
-/// The whole document of `/health`.
+/// The response body of `/health`.
 #[derive(Debug, Clone)]
 pub struct HealthReport {
     components: BTreeMap<&'static str, ComponentHealth>,
@@ -50,12 +50,12 @@ pub struct HealthReport {
 }
 
 impl HealthReport {
-    /// The worst component's verdict.
+    /// Returns the health of the least healthy component.
     pub fn overall(&self) -> Health {
         self.components.values().map(|component| component.health).max().unwrap_or(Health::Healthy)
     }
 
-    /// True if the broker cannot do its work.
+    /// Returns true if any component is unhealthy.
     pub fn is_unhealthy(&self) -> bool {
         self.overall() == Health::Unhealthy
     }
@@ -77,7 +77,7 @@ impl HealthReport {
         })
     }
 
-    /// The document.
+    /// Serializes the report as JSON.
     pub fn to_json(&self) -> serde_json::Value {
         let count = |wanted| self.components.values().filter(|component| component.health == wanted).count();
         let components: serde_json::Map<_, _> = self
@@ -120,7 +120,7 @@ impl Api {
     /// State of every component.
     ///
     /// # Cancel safety
-    /// Looking changes nothing.
+    /// Cancel safe: this method has no effects that cancellation could leave incomplete.
     pub fn health(&self) -> BoxFuture<'_, HealthReport> {
         Box::pin(self.examine())
     }
@@ -128,7 +128,7 @@ impl Api {
     /// The document of `/health` of any broker.
     ///
     /// # Errors
-    /// `UnknownBroker`, or that the broker does not answer.
+    /// `UnknownBroker`, or an error if the broker does not respond.
     pub fn broker_health(
         &self,
         context: &RequestContext,
@@ -179,20 +179,22 @@ impl Api {
     /// Whether clients should be sent here: `Err` says why not.
     ///
     /// # Errors
-    /// The reason in words.
+    /// A human-readable reason why the broker is not ready.
     pub fn readiness(&self) -> Result<(), String> {
         self.check_service()?;
         if self.is_leaving() {
             return Err("the broker is about to stop".to_owned());
         }
         match self.parts().metadata.quorum().trouble() {
-            // Topics cannot change now, but records go on: without any ready broker they would stop as well.
+            // Without a metadata quorum, topics cannot change but produce and fetch still work. They would
+            // stop as well if every broker reported that it is not ready.
             Some(trouble) if !self.hosts_a_working_partition() => Err(trouble),
             _ => Ok(()),
         }
     }
 
-    /// Whether a partition with a replica here has a leader and a majority of its replicas, as far as this broker hears.
+    /// Returns true if, as seen from this broker, at least one local partition has a reachable leader and a
+    /// reachable majority of its voters.
     fn hosts_a_working_partition(&self) -> bool {
         let groups = &self.parts().groups;
         let is_heard = |broker| broker == self.me || groups.peers().verdict(broker) != Verdict::Dead;
@@ -205,7 +207,7 @@ impl Api {
         })
     }
 
-    /// Whether this broker itself does its work, whatever the others do.
+    /// Checks whether this broker itself can serve requests, regardless of the state of other brokers.
     pub(crate) fn check_service(&self) -> Result<(), String> {
         if self.is_stopping() {
             return Err("the broker is stopping".to_owned());
@@ -231,7 +233,7 @@ impl Api {
     /// Whether the start is over: storage recovered, cluster joined.
     ///
     /// # Errors
-    /// The reason in words.
+    /// A human-readable reason why startup is not complete.
     pub fn startup(&self) -> Result<(), String> {
         if self.parts().metadata.image().is_formed() {
             Ok(())
@@ -240,7 +242,7 @@ impl Api {
         }
     }
 
-    /// All metrics in the OpenMetrics text format.
+    /// Returns all metrics in the OpenMetrics text format.
     pub fn metrics_text(&self) -> BoxFuture<'_, String> {
         Box::pin(self.measure())
     }
@@ -278,7 +280,8 @@ impl Api {
         text
     }
 
-    /// The replicas that this broker hosts and its limit, if it is near that limit or above it.
+    /// Returns the number of replicas that this broker hosts and its replica limit, if it is near or above
+    /// that limit.
     pub(super) fn replicas_near_limit(&self) -> Option<(u64, u64)> {
         let hosted = self.parts().metadata.image().local_replicas(self.me).len() as u64;
         let limit = u64::from(self.parts().metadata.replica_limit());
@@ -388,7 +391,8 @@ impl Api {
 
     fn clock_health(&self) -> ComponentHealth {
         let time = self.parts().groups.peers().time();
-        // A start after a long stop is no fault to report, but whoever misses free room finds the reason here.
+        // Pausing retention after a long downtime is not a fault, but report it so that an operator can see
+        // why disk space is not being freed.
         let kept_for = match time.for_removal() {
             Err(Doubt::New(left)) => left.as_secs(),
             _ => 0,
@@ -398,7 +402,7 @@ impl Api {
         ComponentHealth::new(details).worse(!wrong.is_empty(), Health::Degraded, || wrong.join("; "))
     }
 
-    /// What is wrong with the brokers' clocks, one reason each.
+    /// Returns one message for each clock skew problem in the cluster.
     pub(crate) fn wrong_clocks(&self) -> Vec<String> {
         let time = self.parts().groups.peers().time();
         let mut apart = time.apart();
@@ -452,7 +456,8 @@ impl Api {
     }
 }
 
-/// What is said of this broker while those of another cluster look for one of theirs here.
+/// Returns the warning shown when brokers of another cluster connect to this address, expecting one of their
+/// own.
 fn misplaced(strangers: &BTreeSet<BrokerId>) -> String {
     let ids: Vec<String> = strangers.iter().map(BrokerId::to_string).collect();
     let ids = ids.join(", ");
@@ -462,7 +467,7 @@ fn misplaced(strangers: &BTreeSet<BrokerId>) -> String {
     )
 }
 
-/// What is said of a broker that is on its way into the cluster.
+/// Returns the message for a broker that is still joining the cluster.
 pub(crate) fn not_joined(broker: BrokerId) -> String {
     format!("broker {broker} has not joined yet")
 }

@@ -1,4 +1,4 @@
-//! What went through the broker during the last minute, and how much of it failed.
+//! Health checks based on the broker's throughput and failure counts during the last minute.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, PoisonError};
@@ -10,32 +10,33 @@ use tokio::time::Instant;
 use crate::PushStanding;
 use crate::cluster::health::component::{ComponentHealth, Health};
 
-/// Interval between two readings of the counters.
+/// Interval between two snapshots of the counters.
 pub(super) const EVERY: Duration = Duration::from_secs(5);
-/// Number of readings kept: one minute.
+/// Number of snapshots retained (one minute).
 const KEPT: usize = 12;
-/// The broker is degraded if it stores a smaller part of the records than this.
+/// The broker is degraded if its write success rate falls below this fraction.
 const SUCCESS_MIN: f64 = 0.95;
-/// The success rate of fewer records than this is not judged.
+/// The success rate is evaluated only if at least this many records were attempted.
 const JUDGED_MIN: u64 = 20;
-/// The broker is degraded if more than this percentage of the allowed connections is open.
+/// The broker is degraded if its open connections exceed this percentage of the connection limit.
 const OPEN_PERCENT: u64 = 90;
 
-/// So many endpoints may fail whatever part of all they are.
+/// Number of failing webhook endpoints that is always tolerated, however few endpoints there are in total.
 const FAILING_MIN: u64 = 2;
 
-/// What the caches of a broker hold.
+/// The current usage of the broker's caches.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct CacheUse {
-    /// The newest records of all partitions, and their limit.
+    /// Size in bytes of the tail cache, which holds the newest records of all partitions. The next field is
+    /// its limit.
     pub(super) newest_bytes: u64,
     pub(super) newest_bytes_max: u64,
-    /// Entries of the write-ahead log.
+    /// Size in bytes of the cached write-ahead log entries.
     pub(super) log_bytes: u64,
     pub(super) open_segments: u64,
 }
 
-/// Counters since the broker's start.
+/// Cumulative counters since the broker started.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Counts {
     pub(super) wal_writes: u64,
@@ -43,7 +44,7 @@ pub(super) struct Counts {
     pub(super) records: u64,
     pub(super) bytes: u64,
     pub(super) stored: u64,
-    /// Records that were not stored although the client did nothing wrong.
+    /// Records that were not stored for reasons other than a client error.
     pub(super) failed: u64,
     pub(super) connections: u64,
     pub(super) connection_errors: u64,
@@ -72,7 +73,7 @@ impl Counts {
     }
 }
 
-/// The readings of the last minute, oldest first.
+/// The counter snapshots of the last minute, oldest first.
 #[derive(Debug, Default)]
 pub(crate) struct Recent(Mutex<VecDeque<(Instant, Counts)>>);
 
@@ -90,7 +91,7 @@ impl Recent {
     }
 }
 
-/// What was counted during the last minute, or since the broker's start.
+/// The increase of the counters during the last minute, or since startup if that is shorter.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Lately {
     pub(super) counts: Counts,
@@ -98,7 +99,7 @@ pub(super) struct Lately {
 }
 
 impl Lately {
-    /// A rate with one decimal.
+    /// Converts a count to a per-second rate, rounded to one decimal place.
     #[expect(
         clippy::cast_precision_loss,
         reason = "a displayed rate does not need more than 52 bits of precision"
@@ -114,7 +115,7 @@ impl Lately {
         })
     }
 
-    /// How well records are stored. `operations`: records received since the start.
+    /// Evaluates the write success rate. `operations` is the number of records received since startup.
     pub(super) fn writes(self, operations: u64) -> ComponentHealth {
         let Counts { records, bytes, stored, failed, .. } = self.counts;
         let tried = stored + failed;
@@ -134,7 +135,8 @@ impl Lately {
             })
     }
 
-    /// How the endpoints of queues do. One that fails is its owner's matter; if most do, it may be this broker that reaches nobody.
+    /// Evaluates webhook delivery. A single failing endpoint is not the broker's fault, but if most of them
+    /// fail, the broker's own connectivity may be the cause.
     pub(super) fn push(self, now: PushStanding) -> ComponentHealth {
         let Counts { push_requests: requests, push_done: done, .. } = self.counts;
         let many = (now.endpoints / 2).max(FAILING_MIN);
@@ -155,7 +157,7 @@ impl Lately {
         })
     }
 
-    /// How much of what consumers read was in memory.
+    /// Evaluates the memory usage of the caches and reports their hit and miss rates.
     pub(super) fn caches(self, now: CacheUse) -> ComponentHealth {
         let CacheUse { newest_bytes, newest_bytes_max, log_bytes, open_segments } = now;
         let most = newest_bytes_max.saturating_add(newest_bytes_max / 8);
@@ -175,7 +177,7 @@ impl Lately {
             })
     }
 
-    /// How many connections are open, of those allowed.
+    /// Evaluates the number of open connections against the limit.
     pub(super) fn connections(self, open: u64, max: u64) -> ComponentHealth {
         let many = max.saturating_mul(OPEN_PERCENT) / 100;
         ComponentHealth::new(json!({ "open": open, "max": max }))

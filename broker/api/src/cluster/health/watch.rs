@@ -1,4 +1,5 @@
-//! Looks at the broker every few seconds, so that `/health` knows the recent past.
+//! Periodically snapshots the counters and runs the health checks, so that `/health` can report recent rates
+//! and status changes.
 
 use engine::runtime::Tasks;
 
@@ -7,7 +8,8 @@ use crate::cluster::health::component::ComponentHealth;
 use crate::cluster::health::recent::{CacheUse, Counts, EVERY, Lately};
 
 impl Api {
-    /// Examines the broker every few seconds until the scope ends, so that `/health` knows the recent past.
+    /// Spawns the task that snapshots the counters and runs the health checks every few seconds, until
+    /// `tasks` shuts down.
     pub fn watch_health(&self, tasks: &Tasks) {
         let (api, stop) = (self.clone(), tasks.token());
         tasks.spawn("health", 0, async move {

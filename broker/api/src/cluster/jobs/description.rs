@@ -1,49 +1,49 @@
-//! Orders as people see them.
+//! The user-facing types that describe reassignment jobs.
 
 use std::time::Duration;
 
 use wire::ids::{BrokerId, TopicPartition};
 
-/// What shall come about.
+/// The action that a job should perform.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum JobOrder {
-    /// A broker carries nothing any more.
+    /// Moves all replicas off a broker.
     Drain(BrokerId),
-    /// A broker carries nothing any more, and leaves the cluster.
+    /// Moves all replicas off a broker and removes it from the cluster (decommission).
     Remove(BrokerId),
-    /// A partition has its replicas on these brokers; the first one leads it.
+    /// Reassigns a partition's replicas to the given brokers. The first one becomes the leader.
     Move {
         /// The partition.
         of: TopicPartition,
-        /// The brokers.
+        /// The target brokers.
         to: Vec<BrokerId>,
     },
-    /// Each partition of a topic has so many replicas.
+    /// Changes the replication factor of a topic.
     Replicas {
         /// The topic.
         topic: String,
-        /// How many.
+        /// The new replication factor.
         factor: u32,
     },
-    /// Replicas and leaderships are spread as evenly as they can be.
+    /// Spreads replicas and leaders as evenly as possible across the brokers.
     Rebalance,
 }
 
-/// How a job stands.
+/// The state of a job.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum JobState {
-    /// The brokers work on it.
+    /// The job is in progress.
     Running,
-    /// It is as it was ordered.
+    /// The job completed successfully.
     Done,
-    /// Somebody took the order back.
+    /// A user cancelled the job.
     Cancelled,
-    /// It cannot be.
+    /// The job failed for the given reason.
     Failed(String),
 }
 
 impl JobState {
-    /// The word that users see.
+    /// Returns the name shown to users.
     #[must_use]
     pub fn name(&self) -> &'static str {
         match self {
@@ -55,55 +55,55 @@ impl JobState {
     }
 }
 
-/// A job, or what the cluster does by itself.
+/// Describes a job, or the reassignments that the cluster started automatically.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct JobDescription {
-    /// Its number; 0 = nobody ordered it.
+    /// The job number; 0 for automatic reassignments.
     pub number: u64,
-    /// What was ordered, in words.
+    /// A human-readable summary of the job.
     pub what: String,
-    /// The partition that it moves, and the brokers that shall have it then; `None` if it is about something else.
+    /// For a job that moves one partition, that partition and its target brokers; otherwise `None`.
     pub moves: Option<(TopicPartition, Vec<BrokerId>)>,
-    /// How it stands.
+    /// The state of the job.
     pub state: JobState,
-    /// Who ordered it; empty if nobody had to log in.
+    /// The user who started the job; empty if the request was not authenticated.
     pub by: String,
-    /// When it began. Unit: ms since 1970.
+    /// When the job started, as Unix time in milliseconds.
     pub since_ms: i64,
-    /// When it ended. Unit: ms since 1970.
+    /// When the job ended, as Unix time in milliseconds.
     pub ended_ms: Option<i64>,
-    /// Replicas that have yet to come, go or move.
+    /// Number of replicas that remain to be added, removed or moved.
     pub left: u64,
-    /// Bytes that have yet to be copied.
+    /// Number of bytes that remain to be copied.
     pub left_bytes: u64,
-    /// What it waits for; empty if it goes on.
+    /// What the job is blocked on; empty if it is making progress.
     pub waits_for: String,
 }
 
-/// What an order will do.
+/// The estimated effect of a job.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Foreseen {
-    /// Replicas that come, go or move, in this order.
+    /// The replicas that will be added, removed or moved, in order.
     pub steps: Vec<ForeseenStep>,
-    /// Leaderships that move among replicas that are there.
+    /// Number of leadership transfers between existing replicas.
     pub leaders: u64,
-    /// Bytes that are copied.
+    /// Total number of bytes to copy.
     pub bytes: u64,
-    /// About how long it takes.
+    /// The approximate duration of the job.
     pub takes: Duration,
-    /// What somebody should know before.
+    /// Warnings that the operator should read before starting the job.
     pub warnings: Vec<String>,
 }
 
-/// A replica that comes, goes or moves.
+/// One replica that a job will add, remove or move.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ForeseenStep {
-    /// Its partition.
+    /// The partition that the replica belongs to.
     pub of: TopicPartition,
-    /// The broker that loses it.
+    /// The broker that loses the replica; `None` if a replica is only added.
     pub from: Option<BrokerId>,
-    /// The broker that gets it.
+    /// The broker that receives the replica; `None` if a replica is only removed.
     pub to: Option<BrokerId>,
-    /// Bytes that are copied.
+    /// Number of bytes to copy.
     pub bytes: u64,
 }

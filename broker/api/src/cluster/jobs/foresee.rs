@@ -1,4 +1,5 @@
-//! What an order will do, whether it can be done, and how far it is.
+//! Dry runs and progress reports for jobs: whether a job is feasible, what it will do, and how much of it
+//! remains.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,20 +17,21 @@ use crate::Api;
 use crate::cluster::jobs::description::{Foreseen, ForeseenStep, JobDescription, JobState};
 use crate::routes::brokers::name_of;
 
-/// Time that a replica takes beside the copying: it is opened, catches up and begins to vote.
+/// Estimated time per replica in addition to copying its data: the replica is opened, catches up and is
+/// promoted to voter.
 const SETTLES_IN: Duration = Duration::from_secs(1);
-/// Replicas that arrive at a broker at the same time.
+/// Number of replicas that a broker is assumed to receive concurrently.
 const AT_ONCE: u32 = 16;
-/// Time after which what moves may have arrived.
+/// Retry delay suggested to the client while other reassignments are in progress, in milliseconds.
 const SOON_MS: u32 = 1_000;
-/// Partitions named in one text.
+/// Maximum number of partitions listed in one message.
 const NAMED_MAX: usize = 5;
 
 impl Api {
     /// What an order will do.
     ///
     /// # Errors
-    /// If it could not be done, or only with danger for a partition.
+    /// Fails if the job cannot be carried out, or would put a partition at risk.
     pub(super) async fn foresee(
         &self,
         image: &Arc<MetadataImage>,
@@ -53,7 +55,7 @@ impl Api {
             .map(|broker| broker.id)
             .collect();
         let full = self.parts().metadata.full();
-        // Of a large cluster this takes a while.
+        // The simulation is slow for a large cluster, so run it off the async runtime.
         let (before, ordered) = (image.clone(), order.clone());
         let computed = move || {
             let found = forecast(&before, &loads, &full, &gone, Some(&ordered));
@@ -94,7 +96,7 @@ impl Api {
     }
 }
 
-/// Why an order cannot be carried out.
+/// Builds the error that explains why a job cannot be carried out.
 fn in_the_way(image: &MetadataImage, full: &BTreeSet<BrokerId>, found: &Forecast, order: &Order) -> ApiError {
     let left: Vec<(&Topic, &Partition)> = unsettled(&found.after, order).collect();
     if left.is_empty() {
@@ -163,7 +165,7 @@ fn has(count: usize) -> &'static str {
     if count == 1 { "has" } else { "have" }
 }
 
-/// Partitions that are not as an order wants them.
+/// Returns the partitions that the job still has to change.
 fn unsettled<'a>(
     image: &'a MetadataImage,
     order: &'a Order,
@@ -217,7 +219,8 @@ fn warnings(before: &MetadataImage, after: &MetadataImage, order: &Order) -> Vec
     warnings
 }
 
-/// A job and how far it is. `full` are the brokers that accept no replicas for lack of disk space.
+/// Describes a job and its progress. `full_brokers` are the brokers that accept no replicas for lack of disk
+/// space.
 pub(super) fn describe(
     image: &MetadataImage,
     loads: &Loads,
@@ -258,7 +261,8 @@ pub(super) fn describe(
     }
 }
 
-/// The brokers that could receive the next replica of a partition that a job has yet to move; none if it needs no new replica.
+/// Returns the brokers that could receive the next replica of a partition that a job has yet to move; none if
+/// it needs no new replica.
 fn targets(image: &MetadataImage, partition: &Partition, order: &Order) -> Vec<BrokerId> {
     let mut targets: Vec<BrokerId> = match order {
         Order::Move { to, .. } => to.clone(),
@@ -269,7 +273,8 @@ fn targets(image: &MetadataImage, partition: &Partition, order: &Order) -> Vec<B
     targets
 }
 
-/// The disk that holds up a partition: that of the broker which is copying it, or that of the first target if none has space.
+/// Describes the full disk that blocks a partition's move, if any: that of the broker that is copying the
+/// replica, or that of the first target if no target has space.
 fn full_disk(
     loads: &Loads,
     full: &BTreeSet<BrokerId>,
@@ -288,14 +293,15 @@ fn full_disk(
     broker.map(|broker| format!("free space on the disk of broker {broker}"))
 }
 
-/// The partition that an order moves, and where to.
+/// For a job that moves one partition, returns that partition and its target brokers.
 fn moves(image: &MetadataImage, order: &Order) -> Option<(TopicPartition, Vec<BrokerId>)> {
     let Order::Move { group, to } = order else { return None };
     let (topic, partition) = image.group(*group)?;
     Some((name_of(topic, partition), to.clone()))
 }
 
-/// A broker that shall get a replica and cannot have one now; empty if all can. `full` ones have no room.
+/// Describes the first broker in `to` that needs a new replica but cannot accept one now; empty if there is
+/// none. `full_brokers` are out of disk space.
 fn unfit(image: &MetadataImage, full: &BTreeSet<BrokerId>, partition: &Partition, to: &[BrokerId]) -> String {
     let missing = to.iter().filter(|broker| partition.replica_on(**broker).is_none());
     let mut unfit = missing.filter_map(|id| {
@@ -340,7 +346,7 @@ fn what(image: &MetadataImage, order: &Order) -> String {
     }
 }
 
-/// Replicas on their way that belong to no job: the cluster takes care of itself.
+/// Describes the automatic reassignments, which belong to no job, as a job with the number 0.
 pub(super) fn unordered(
     image: &MetadataImage,
     loads: &Loads,

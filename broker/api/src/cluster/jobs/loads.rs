@@ -1,4 +1,4 @@
-//! What brokers and partitions carry, asked from all of them.
+//! Collects the disk usage and partition load of all brokers for the controller.
 
 use std::time::Duration;
 
@@ -10,22 +10,24 @@ use wire::ids::BrokerId;
 
 use crate::Api;
 
-/// How often whoever leads the metadata group asks.
+/// How often the controller collects the load of all brokers.
 const ASK_EVERY: Duration = Duration::from_secs(30);
-/// How often a broker looks whether it leads the metadata group: whoever begins to asks at once, and moves nothing before.
+/// How often a broker checks whether it has become the controller. A new controller collects the load
+/// immediately and moves no replicas until it has.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
-/// Time for all answers.
+/// Timeout for collecting the load of all brokers.
 const ANSWER_WITHIN: Duration = Duration::from_secs(2);
 
 impl Api {
-    /// Keeps the metadata group informed of what the brokers carry, while this one leads it.
+    /// Spawns the task that supplies the controller with the brokers' load while this broker leads the
+    /// metadata group.
     pub fn serve_loads(&self, tasks: &Tasks) {
         let (api, stop) = (self.clone(), tasks.token());
         tasks.spawn("loads", 0, async move {
             let (metadata, mut asked) = (&api.parts().metadata, None::<Instant>);
             loop {
                 if !metadata.leads() {
-                    // It will be old when this one leads again.
+                    // Discard the load data, which would be stale by the time this broker leads again.
                     if asked.take().is_some() {
                         metadata.set_loads(Loads::default());
                     }
@@ -42,7 +44,7 @@ impl Api {
         });
     }
 
-    /// What all brokers that answer carry.
+    /// Collects the load of this broker and of every other broker that responds.
     pub(super) async fn ask_loads(&self, deadline: Instant) -> Loads {
         let image = self.parts().metadata.image();
         let others = image.brokers.values().filter(|broker| !broker.fenced && broker.id != self.me);
@@ -58,7 +60,8 @@ impl Api {
         all
     }
 
-    /// What this broker carries: its disk, and the partitions that it leads.
+    /// Returns this broker's load: its disk size and free space, and the size and rate of the partitions that
+    /// it leads.
     pub(crate) fn load_here(&self) -> Loads {
         let mut loads = Loads::default();
         let partitions = &self.parts().partitions;

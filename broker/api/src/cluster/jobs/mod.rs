@@ -1,6 +1,8 @@
-//! Orders that take a while: brokers that are emptied or leave, partitions that move, other numbers of replicas, an even load.
+//! Long-running reassignment jobs: draining or removing a broker, moving a partition, changing a replication
+//! factor, and rebalancing.
 //!
-//! An order stands in the metadata, and its leader brings it about. Here it is checked, foreseen and told of.
+//! Jobs are stored in the metadata and carried out by the controller. This module validates them, estimates
+//! their effect and reports their progress.
 
 mod description;
 mod foresee;
@@ -28,21 +30,21 @@ use crate::{Api, Operation, RequestContext, invalid};
 
 pub use description::{Foreseen, ForeseenStep, JobDescription, JobOrder, JobState};
 
-/// An order.
+/// A request to start a job.
 #[derive(Debug, Clone)]
 pub struct StartJobRequest {
-    /// What shall come about.
+    /// The job to run.
     pub order: JobOrder,
-    /// Say what would happen, and change nothing.
+    /// Return the estimate without changing anything.
     pub dry_run: bool,
 }
 
-/// A job that was started, and what it will do.
+/// A started job and the estimate of its effect.
 #[derive(Debug, Clone)]
 pub struct StartedJob {
-    /// Its number; `None` after a dry run.
+    /// The job number; `None` for a dry run.
     pub number: Option<u64>,
-    /// What will happen, or would.
+    /// The estimated effect of the job.
     pub foreseen: Foreseen,
 }
 
@@ -50,8 +52,8 @@ impl Api {
     /// Takes an order. The brokers carry it out by themselves.
     ///
     /// # Errors
-    /// `UnknownBroker`, `UnknownTopic` or `UnknownPartition`; `NotEnoughBrokers` or `Conflict` if it could not be carried out
-    /// without danger for a partition.
+    /// `UnknownBroker`, `UnknownTopic` or `UnknownPartition`; `NotEnoughBrokers` or `Conflict` if the job
+    /// cannot be carried out without putting a partition at risk.
     pub fn start_job(
         &self,
         context: &RequestContext,
@@ -83,7 +85,7 @@ impl Api {
     /// All jobs that run, those that ended lately, and what the cluster does by itself. The newest come first.
     ///
     /// # Errors
-    /// Those of every request.
+    /// Only the errors common to all requests.
     pub fn list_jobs(
         &self,
         context: &RequestContext,
@@ -104,7 +106,7 @@ impl Api {
     /// Takes an order back. Replicas that are on their way still arrive; a broker that was to be emptied is in service again.
     ///
     /// # Errors
-    /// `UnknownJob`, or `Conflict` if it has ended or cannot be taken back.
+    /// `UnknownJob`, or `Conflict` if the job has already ended or cannot be cancelled.
     pub fn cancel_job(
         &self,
         context: &RequestContext,
@@ -117,7 +119,7 @@ impl Api {
             let unknown = || ApiError::new(ErrorCode::UnknownJob, format!("job {number} does not exist"));
             let job = image.jobs.get(&number).ok_or_else(unknown)?;
             if job.end.as_ref().is_some_and(|end| end.outcome == Outcome::Cancelled) {
-                // A retry finds what it did itself.
+                // The job is already cancelled. Succeed, so that retries are idempotent.
                 return Ok(foresee::describe(&image, &Loads::default(), &BTreeSet::new(), job));
             }
             may_be_taken_back(&image, job)?;
@@ -133,7 +135,7 @@ impl Api {
     /// Takes a drained broker back into service: it is given replicas again. Jobs that were to empty it end.
     ///
     /// # Errors
-    /// `UnknownBroker`, or `Conflict` if it is in service.
+    /// `UnknownBroker`, or `Conflict` if the broker is not drained.
     pub fn undrain_broker(
         &self,
         context: &RequestContext,
@@ -158,16 +160,17 @@ impl Api {
 }
 
 impl Api {
-    /// The state with all that was acknowledged before, at whichever broker; without a majority what this one has.
+    /// Returns a metadata image that includes every change acknowledged by any broker so far. Without a
+    /// quorum, returns the local image.
     async fn newest_image(&self, deadline: Instant) -> Arc<MetadataImage> {
         let metadata = &self.parts().metadata;
-        // An older state is better than none.
+        // A stale image is better than none, so ignore the error.
         let _: Result<(), ApiError> = metadata.refresh(deadline.min(Instant::now() + NEWS_WITHIN)).await;
         metadata.image()
     }
 }
 
-/// The order by what it is about, which names alone do not tell for ever.
+/// Validates a requested job and resolves its topic and partition names to ids, because names can be reused.
 fn order_of(image: &MetadataImage, order: &JobOrder) -> Result<Order, ApiError> {
     let known = |broker: BrokerId| match image.broker(broker) {
         Some(_) => Ok(broker),

@@ -1,8 +1,8 @@
 //! Estimates how many existing records a change of topic settings deletes.
 //!
-//! The estimate is returned as a warning that starts with [`PREFIX`]. The CLI and the console look for that prefix in the response to a
-//! dry run and ask for confirmation. Each partition leader counts its own records, because retention uses the append time, which only
-//! replicas know.
+//! The estimate is returned as a warning that starts with [`WARNING_PREFIX`]. The CLI and the console look
+//! for that prefix in the response to a dry run and ask for confirmation. Each partition leader counts its
+//! own records, because retention uses the append time, which only replicas know.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Deleted topics, which can come back as long as their data is there.
+//! Lists and undeletes deleted topics. A topic can be undeleted until its data is purged.
 
 use engine::metadata::command::Command;
 use engine::metadata::image::MetadataImage;
@@ -14,37 +14,37 @@ use crate::records::Records;
 use crate::records::topics::{TopicDescription, check_is_users, lagging};
 use crate::{Operation, RequestContext};
 
-/// A deleted topic whose data is still there.
+/// A deleted topic whose data has not been purged yet.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DeletedTopicDescription {
-    /// The topic as it was.
+    /// The topic as it was when it was deleted.
     pub topic: TopicDescription,
-    /// When it was deleted. Unit: ms since 1970.
+    /// When the topic was deleted, in Unix milliseconds.
     pub deleted_ms: i64,
-    /// When its data goes, unless a disk runs short of room before. Unit: ms since 1970.
+    /// When the data will be purged, in Unix milliseconds. It is purged earlier if a disk runs low on space.
     pub removed_ms: i64,
-    /// How long that is from now. Unit: ms.
+    /// The time remaining until the purge.
     pub left_ms: u64,
 }
 
-/// A topic that is to come back.
+/// A request to undelete a topic.
 #[derive(Debug, Clone, Default)]
 pub struct UndeleteTopicRequest {
-    /// Its name.
+    /// The name of the deleted topic.
     pub name: String,
-    /// Which of those that had the name; `None` = the one that was deleted last.
+    /// Selects among deleted topics with the same name. `None` selects the most recently deleted one.
     pub id: Option<TopicId>,
-    /// Its name from now on; `None` = the one that it had.
+    /// A new name for the topic. `None` keeps the original name.
     pub new_name: Option<String>,
-    /// Check everything, change nothing.
+    /// Validate the request without undeleting the topic.
     pub dry_run: bool,
 }
 
 impl Records {
-    /// Deleted topics that can come back, the one that was deleted last first.
+    /// Lists the topics that can be undeleted, most recently deleted first.
     ///
     /// # Errors
-    /// Those of every request.
+    /// Only the errors common to all requests.
     pub fn deleted_topics(&self, context: &RequestContext) -> Result<Vec<DeletedTopicDescription>, ApiError> {
         self.admit(context, Operation::ListDeletedTopics, &[])?;
         let mut all = self.deleted();
@@ -66,11 +66,13 @@ impl Records {
         all
     }
 
-    /// Brings a deleted topic back, with its records and the offsets that groups committed, under its name or another one.
+    /// Undeletes a topic with its records and committed offsets, under its original name or a new one.
+    /// Renaming requires permission to read the topic, because different users may be allowed to read the new
+    /// name.
     ///
     /// # Errors
-    /// `UnknownTopic` if no topic of the name can come back, `TopicExists` if another one has the name by now. To give it another
-    /// name one has to be allowed to read it: others may read what has the new name.
+    /// `UnknownTopic` if no topic with that name can be undeleted; `TopicExists` if another topic has the
+    /// target name.
     pub fn undelete_topic(
         &self,
         context: &RequestContext,
@@ -89,7 +91,8 @@ impl Records {
                 self.may_be_called(new_name, deadline).await?;
                 self.may(&context, Operation::Fetch, &name)?;
             }
-            // The topic, or the one that has its name, may have been deleted a moment ago at another broker.
+            // This topic, or the one that holds the target name, may have just been deleted through another
+            // broker.
             self.parts().metadata.refresh(deadline).await?;
             let (needed, lacks) = if new_name.is_some() {
                 (level::MOVES, "the cluster does not support undeleting a topic under a new name yet")
@@ -123,7 +126,8 @@ impl Records {
         })
     }
 
-    /// The deleted topic that is meant: that of an id, else the one that was deleted last.
+    /// Finds the deleted topic with this name and id or, without an id, the most recently deleted topic with
+    /// this name.
     fn find_deleted(
         &self,
         image: &MetadataImage,

@@ -1,4 +1,4 @@
-//! Topics as clients see them.
+//! Describes topics and their partitions to clients.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,64 +19,66 @@ use crate::{Operation, RequestContext};
 /// A topic with its settings and partitions.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct TopicDescription {
-    /// Its name.
+    /// The topic name.
     pub name: String,
-    /// Its identity: a later topic of the same name has another one. `None` = it is only planned.
+    /// The topic id. A topic that is recreated under the same name gets a new id. `None` in the result of a
+    /// dry run.
     pub id: Option<TopicId>,
-    /// Replicas of each partition.
+    /// The number of replicas per partition.
     pub replication_factor: u32,
-    /// Its partitions, by number.
+    /// The partitions, ordered by index.
     pub partitions: Vec<PartitionDescription>,
-    /// The value in force of every setting, as text.
+    /// The effective value of every setting, as text.
     pub config: BTreeMap<String, String>,
-    /// Names of the settings that were set for this topic; the others are defaults.
+    /// The names of the settings that were set for this topic. The others have their default values.
     pub overridden: Vec<String>,
-    /// What people say of it, by name.
+    /// The user-defined labels.
     pub labels: BTreeMap<String, String>,
-    /// It can neither be deleted nor told to keep less.
+    /// True if the topic cannot be deleted and its retention cannot be reduced.
     pub protected: bool,
 }
 
-/// A partition and who has it.
+/// A partition with its leader and replicas.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct PartitionDescription {
-    /// Its number.
+    /// The partition index.
     pub index: PartitionIndex,
-    /// The broker that leads it; `None` = there is none now.
+    /// The leader, or `None` if the partition currently has none.
     pub leader: Option<BrokerId>,
     /// Epoch of the last known leader.
     pub leader_epoch: LeaderEpoch,
-    /// The broker that should lead when all is well.
+    /// The preferred leader.
     pub preferred_leader: Option<BrokerId>,
-    /// Brokers that have a replica.
+    /// The brokers that host a replica.
     pub replicas: Vec<BrokerId>,
-    /// Those of them that are in sync.
+    /// The brokers whose replicas are in sync.
     pub isr: Vec<BrokerId>,
-    /// Its Raft group.
+    /// The partition's Raft group.
     pub raft_group: RaftGroupId,
 }
 
-/// What there is under a name that was asked for.
+/// The result of describing one topic name.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NamedTopic {
-    /// The name.
+    /// The requested topic name.
     pub name: String,
-    /// The topic, or why there is none.
+    /// The topic's description, or the error if the topic cannot be described.
     pub result: Result<TopicDescription, ApiError>,
 }
 
-/// Changes of topics, partitions and leaders, as this broker hears of them.
+/// Watches the local metadata image for changes to topics, partitions and leaders.
 #[derive(Debug, Clone)]
 pub struct TopicChanges(watch::Receiver<Arc<MetadataImage>>);
 
 impl TopicChanges {
-    /// Waits for a change that was not told yet. One may stand for several, and for changes of something else.
+    /// Waits for a change that has not been reported yet. One wakeup can cover several changes, or be caused
+    /// by an unrelated change.
     ///
     /// # Cancel safety
-    /// Safe.
+    /// This method is cancel safe.
     pub async fn next(&mut self) {
         if self.0.changed().await.is_err() {
-            // Nothing changes any more.
+            // The sender was dropped, so there will be no more changes.
             std::future::pending().await
         }
     }
@@ -114,15 +116,15 @@ impl From<&Partition> for PartitionDescription {
 }
 
 impl Records {
-    /// What changes from now on.
+    /// Returns a watcher for topic changes from this point on.
     pub fn topic_changes(&self) -> TopicChanges {
         TopicChanges(self.parts().metadata.watch_topology())
     }
 
-    /// Describes topics, all of them if none is named.
+    /// Describes the given topics, or all topics if `names` is empty.
     ///
     /// # Errors
-    /// Those of every request.
+    /// Only the errors common to all requests.
     pub fn describe_topics(
         &self,
         context: &RequestContext,
@@ -132,13 +134,15 @@ impl Records {
         Ok(self.visible_topics(context, &self.parts().metadata.image(), names))
     }
 
-    /// When a topic was made, if this broker knows it. Unit: ms since 1970.
+    /// Returns a topic's creation time in Unix milliseconds, or `None` if this broker does not know the
+    /// topic.
     #[must_use]
     pub fn topic_created_ms(&self, name: &str) -> Option<i64> {
         self.parts().metadata.image().topic(name).map(|topic| topic.created_ms)
     }
 
-    /// The same of those that the one who asks may see.
+    /// Describes topics subject to the caller's permissions. A listing omits topics that the caller may not
+    /// see; a topic requested by name gets an authorization error.
     pub(crate) fn visible_topics(
         &self,
         context: &RequestContext,
@@ -157,16 +161,16 @@ impl Records {
         topics
     }
 
-    /// Topics by name, all that users made if none is named.
+    /// Describes topics by name, or all user topics if `names` is empty. Does not check permissions.
     pub(crate) fn named_topics(&self, image: &MetadataImage, names: &[String]) -> Vec<NamedTopic> {
         if names.is_empty() {
-            // The brokers' own topics are named to those who ask for them.
+            // Internal topics are returned only when they are requested by name.
             let all = image.live_topics().filter(|topic| !topic_name::is_own(&topic.name));
             return all
                 .map(|topic| NamedTopic { name: topic.name.clone(), result: Ok((&**topic).into()) })
                 .collect();
         }
-        // Asked once: a request may name very many topics that do not exist.
+        // Check for stale metadata only once, because a request may name many topics that do not exist.
         let doubt = self.doubt();
         let describe = |name: &String| {
             let result = topic(image, name).map_err(|error| told(error, doubt.as_ref()));

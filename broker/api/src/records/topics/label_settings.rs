@@ -85,8 +85,8 @@ pub(super) fn check_lags(
     Err(ApiError::new(ErrorCode::InvalidConfig, message).hint("lower the minimum, or raise the maximum"))
 }
 
-/// As [`check_lags`], for a change. Older brokers accepted such lags, so a topic that has them can still be changed in other ways, and
-/// restored from a backup.
+/// Like [`check_compaction_lags`], for an update. Older brokers accepted inconsistent lags, so a topic that
+/// has them can still be changed in other ways, and restored from a backup.
 pub(super) fn check_changed_lags(topic: &Topic, change: &ChangeTopic) -> Result<(), ApiError> {
     let (_, overridden, marks) = altered(topic, change)?;
     let is_unchanged = Cleanup::of(&overridden).compaction_lag_ms == topic.cleanup().compaction_lag_ms

@@ -1,4 +1,5 @@
-//! Labels and protection of topics: what is asked for, checked and made a command.
+//! Topic attributes (labels and deletion protection): validates them and builds the metadata commands that
+//! set them.
 
 use std::collections::BTreeMap;
 
@@ -9,10 +10,10 @@ use wire::api_error::ApiError;
 use wire::error_code::ErrorCode;
 use wire::topic_label;
 
-/// What is missing where the brokers do not know marks.
+/// The error message if the feature level does not support topic attributes.
 pub(super) const LACKS: &str = "the cluster does not support topic labels and topic protection yet";
 
-/// The marks of a new topic.
+/// Validates and builds the attributes of a new topic.
 pub(super) fn of_new_topic(
     name: &str,
     (labels, protected): (BTreeMap<String, String>, bool),
@@ -25,7 +26,8 @@ pub(super) fn of_new_topic(
     Ok(marks)
 }
 
-/// The command that creates a topic with its marks. One without any is created as older brokers understand it.
+/// Builds the command that creates a topic with its attributes. Without attributes, uses the command that
+/// older brokers understand.
 pub(super) fn create(topic: CreateTopic, marks: &Marks) -> Result<Command, ApiError> {
     if marks.is_empty() {
         return Ok(Command::CreateTopic(topic));
@@ -34,7 +36,7 @@ pub(super) fn create(topic: CreateTopic, marks: &Marks) -> Result<Command, ApiEr
     Ok(Command::CreateMarkedTopic { topic, gained })
 }
 
-/// Checks what does not depend on the topic.
+/// Validates the label keys and values of a change. These checks do not depend on the topic's current state.
 pub(super) fn check(change: &ChangeTopic) -> Result<(), ApiError> {
     for (key, value) in &change.marks.labels {
         check_label(key, value.as_deref())?;
@@ -42,7 +44,7 @@ pub(super) fn check(change: &ChangeTopic) -> Result<(), ApiError> {
     Ok(())
 }
 
-/// The command that makes a change; `None` if there is nothing to change.
+/// Builds the command that applies a change. Returns `None` if there is nothing to change.
 pub(super) fn command(change: ChangeTopic) -> Option<Command> {
     let ChangeTopic { id, set, reset, marks } = change;
     if !marks.is_empty() {

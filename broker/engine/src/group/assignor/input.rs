@@ -1,17 +1,17 @@
-//! Input of all assignors.
+//! The input shared by all assignors.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use wire::ids::{MemberId, PartitionIndex, TopicId, TopicIdPartition};
 
-/// What an assignment is computed from.
+/// The members, topics and current owners from which an assignment is computed.
 #[derive(Debug)]
 pub(in crate::group) struct Input<'a> {
-    /// Members in the order in which they joined, with the topics that each reads.
+    /// The members in join order, each with its subscribed topics.
     pub(in crate::group) members: &'a [(MemberId, BTreeSet<TopicId>)],
-    /// Number of partitions of every topic that has a reader.
+    /// The partition count of every topic that has a subscriber.
     pub(in crate::group) topics: &'a BTreeMap<TopicId, u32>,
-    /// Present owner of each partition.
+    /// The current owner of each partition.
     pub(in crate::group) holders: &'a BTreeMap<TopicIdPartition, MemberId>,
 }
 

@@ -1,4 +1,4 @@
-//! Range: splits each topic into one run of consecutive partitions per reader.
+//! The range assignor: splits each topic into one range of consecutive partitions per subscriber.
 
 use std::collections::BTreeMap;
 

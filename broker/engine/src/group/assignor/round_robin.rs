@@ -1,4 +1,4 @@
-//! Round robin: every partition in turn goes to the next member that reads its topic.
+//! The round-robin assignor: assigns each partition to the next member that subscribes to its topic.
 
 use std::collections::BTreeMap;
 

@@ -1,11 +1,13 @@
-//! Sticky: members keep their partitions, and free partitions go to the least loaded reader. Then single
-//! partitions move as long as a member has at least two more than another that could take one.
+//! The sticky assignor. Members keep their partitions, and unassigned partitions go to the least loaded
+//! subscriber. Partitions then move one at a time, as long as a member has at least two more than another
+//! member that could take one.
 //!
-//! If all members read the same topics, the result is balanced (loads differ by at most one) with the fewest
-//! possible moves: a member that gives was above the final level, and one that receives never gives.
+//! If all members subscribe to the same topics, the result is balanced (loads differ by at most one) with the
+//! fewest possible moves: a member that loses a partition was above its final load, and a member that gains
+//! one never loses one.
 //!
-//! **Invariant:** the same members, topics and holders give the same targets in every build, because each
-//! broker computes the assignment itself. The tests compare against a straightforward implementation.
+//! **Invariant:** the same members, topics and owners produce the same targets in every build, because each
+//! broker computes the assignment itself. The tests compare this code with a naive reference implementation.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,7 +20,7 @@ pub(super) fn assign(input: &Input<'_>) -> BTreeMap<TopicIdPartition, MemberId> 
     share_out(input).targets()
 }
 
-/// Runs until no move is worthwhile.
+/// Assigns all partitions, then moves partitions until no move improves the balance.
 pub(super) fn share_out<'a>(input: &Input<'a>) -> Shares<'a> {
     let mut shares = Shares::new(input);
     let mut free = Vec::new();
@@ -45,9 +47,9 @@ pub(super) fn share_out<'a>(input: &Input<'a>) -> Shares<'a> {
     shares
 }
 
-/// Members by load, kept so that the cost of a move does not grow with the number of partitions. Members with
-/// the same topics form a class, so that finding the least loaded reader of a topic looks at a few classes
-/// instead of all members.
+/// The working state of the sticky assignor. Members are indexed by load, so the cost of a move does not grow
+/// with the number of partitions. Members with the same subscription form a class, so finding a topic's least
+/// loaded subscriber examines a few classes instead of all members.
 pub(super) struct Shares<'a> {
     members: &'a [(MemberId, BTreeSet<TopicId>)],
     holders: &'a BTreeMap<TopicIdPartition, MemberId>,
@@ -58,29 +60,29 @@ pub(super) struct Shares<'a> {
     classes: Vec<BTreeSet<(usize, usize)>>,
     classes_of: BTreeMap<TopicId, Vec<usize>>,
     all: BTreeSet<(usize, usize)>,
-    /// Members that may have a partition to give: all except the `stuck` ones.
+    /// Members that may have a partition to give up, as `(load, index)`: all members except the `stuck` ones.
     givers: BTreeSet<(usize, usize)>,
-    /// Members whose partitions nobody could take. This remains true until the lowest load of some class
-    /// falls.
+    /// Members that have no partition that another member could take. This remains true until the minimum
+    /// load of some class decreases.
     stuck: Vec<usize>,
     /// Number of topics examined while looking for moves.
     pub(super) looks: Cell<usize>,
 }
 
-/// A member's partitions.
+/// The partitions assigned to one member.
 #[derive(Clone, Default)]
 struct Held {
     topics: BTreeMap<TopicId, OfTopic>,
-    /// Its topics, ordered by how many partitions of them it has.
+    /// The member's topics, ordered by the number of partitions that it has of each.
     by_count: BTreeSet<(usize, TopicId)>,
 }
 
 /// A member's partitions of one topic.
 #[derive(Clone, Default)]
 struct OfTopic {
-    /// Those that it had before.
+    /// Partitions that the member owned before this rebalance.
     kept: BTreeSet<PartitionIndex>,
-    /// Those that it is only now getting; nobody reads them yet.
+    /// Partitions that are newly assigned in this rebalance, which the member is not reading yet.
     fresh: BTreeSet<PartitionIndex>,
 }
 
@@ -143,7 +145,8 @@ impl<'a> Shares<'a> {
         self.members[place].1.contains(&topic)
     }
 
-    /// The least loaded reader of a topic; among equals the one that joined first.
+    /// Returns the load and index of a topic's least loaded subscriber. Ties go to the member that joined
+    /// first.
     fn least_reader(&self, topic: TopicId) -> Option<(usize, usize)> {
         let classes = self.classes_of.get(&topic)?;
         classes.iter().filter_map(|class| self.classes[*class].first().copied()).min()
@@ -181,7 +184,7 @@ impl<'a> Shares<'a> {
         }
     }
 
-    /// A move from the most loaded member that can give to a reader with at least two fewer.
+    /// Finds a move from the most loaded possible donor to a subscriber with at least two fewer partitions.
     fn worthwhile_move(&mut self) -> Option<(usize, usize, TopicIdPartition)> {
         let (least, _) = *self.all.first()?;
         loop {
@@ -197,8 +200,9 @@ impl<'a> Shares<'a> {
         }
     }
 
-    /// What a member can give, and to whom. It gives from the topic of which it has most, so that every topic
-    /// is spread, and prefers partitions that nobody reads yet.
+    /// Picks a partition to move away from member `from`, and its recipient. Starts with the topic of which
+    /// the member has the most partitions, so that every topic is spread out, and prefers newly assigned
+    /// partitions.
     fn gift(&self, from: usize, load: usize) -> Option<(usize, TopicIdPartition)> {
         for (_, topic) in self.held[from].by_count.iter().rev() {
             self.looks.set(self.looks.get() + 1);

@@ -1,5 +1,5 @@
-//! Goal: every partition of a topic with readers gets exactly one of them, the load is balanced, and sticky
-//! moves the minimum.
+//! Goal: every partition of a subscribed topic is assigned to exactly one subscriber, the load is balanced,
+//! and the sticky assignor moves as few partitions as possible.
 
 use std::collections::BTreeSet;
 
@@ -98,7 +98,7 @@ fn unknown_assignors_have_a_named_error() {
     }
 }
 
-/// The fewest partitions that must change their owner for a balanced result, by a simple formula.
+/// Computes the minimum number of partitions that must change owner to reach a balanced assignment.
 fn fewest_moves(held: &[usize], partitions: usize) -> usize {
     let (each, more) = (partitions / held.len(), partitions % held.len());
     let mut sorted = held.to_vec();
@@ -107,7 +107,7 @@ fn fewest_moves(held: &[usize], partitions: usize) -> usize {
 }
 
 fn any_holders(members: u128, partitions: u32) -> impl Strategy<Value = Targets> {
-    // Some partitions are free, and some belong to a member that left.
+    // Some partitions are unassigned, and some belong to a member that has left.
     proptest::collection::vec(0..=members + 1, partitions as usize).prop_map(move |holders| {
         let held = (0..).zip(holders).filter(|(_, holder)| *holder > 0);
         held.map(|(n, holder)| (at(1, n), member(holder))).collect()
@@ -116,8 +116,8 @@ fn any_holders(members: u128, partitions: u32) -> impl Strategy<Value = Targets>
 
 #[test]
 fn a_move_costs_the_same_however_much_there_is() {
-    // One member has everything, then others join: some with the same topics, some with an additional topic
-    // of their own, and one that reads only a topic of its own.
+    // One member owns all partitions, and then others join: some with the same topics, and some with an
+    // additional topic of their own.
     for (partitions, others) in [(200, 9), (2_000, 9), (2_000, 99)] {
         let mut members = readers(others + 1, &[1, 2]);
         for (n, (_, topics)) in (10..).zip(&mut members).skip(1).step_by(9) {
@@ -135,11 +135,12 @@ fn a_move_costs_the_same_however_much_there_is() {
     }
 }
 
-/// The topics of each member, the partitions of each topic, and who holds which: topic, partition, member.
+/// The subscription of each member, the partition count of each topic, and the current owners as
+/// `(topic, partition, member)`.
 type AnyGroup = (Vec<BTreeSet<u128>>, Vec<u32>, Vec<(u128, u32, u128)>);
 
-/// Members that each read some of four topics, partition counts, and owners that may have left or changed
-/// their topics.
+/// Generates members that each subscribe to a subset of four topics, partition counts, and owners that may
+/// have left or changed their subscriptions.
 fn any_group() -> impl Strategy<Value = AnyGroup> {
     (
         proptest::collection::vec(proptest::collection::btree_set(0..4_u128, 0..5), 0..9),

@@ -1,9 +1,11 @@
-//! What consumers say to each other by the classic protocol, as far as people want to see it: version 0 of Kafka's
-//! `ConsumerProtocolSubscription` and `ConsumerProtocolAssignment`, with which all later ones begin.
+//! Decodes the consumer protocol embedded in classic group messages, as far as needed to describe a group. It
+//! reads version 0 of Kafka's `ConsumerProtocolSubscription` and `ConsumerProtocolAssignment`, which is a
+//! prefix of all later versions.
 
 use wire::ids::PartitionIndex;
 
-/// The topics that a consumer subscribes to; `None` if the bytes are something else.
+/// Decodes the topics that a consumer subscribes to. Returns `None` if the bytes are not a consumer
+/// subscription.
 #[must_use]
 pub fn member_topics(metadata: &[u8]) -> Option<Vec<String>> {
     let mut reader = Reader(metadata);
@@ -11,7 +13,8 @@ pub fn member_topics(metadata: &[u8]) -> Option<Vec<String>> {
     (0..reader.count()?).map(|_| reader.text()).collect()
 }
 
-/// The partitions that a consumer was given, by topic; `None` if the bytes are something else.
+/// Decodes the partitions assigned to a consumer, by topic. Returns `None` if the bytes are not a consumer
+/// assignment.
 #[must_use]
 pub fn assigned_partitions(assignment: &[u8]) -> Option<Vec<(String, Vec<PartitionIndex>)>> {
     if assignment.is_empty() {
@@ -44,7 +47,8 @@ impl Reader<'_> {
         self.take().map(i32::from_be_bytes)
     }
 
-    /// Each element takes two bytes at least, so a wrong count ends soon.
+    /// Reads an array length. Lengths above the number of remaining bytes are rejected, so invalid input
+    /// fails quickly.
     fn count(&mut self) -> Option<usize> {
         self.number().and_then(|count| usize::try_from(count).ok()).filter(|count| *count <= self.0.len())
     }
@@ -63,7 +67,7 @@ mod tests {
 
     #[test]
     fn what_java_writes_is_read_and_anything_else_is_nothing() {
-        // Version 3, topics [a, b], then what later versions add.
+        // Version 3, topics [a, b], followed by fields that later versions add.
         let subscription = b"\0\x03\0\0\0\x02\0\x01a\0\x01b\xff\xff\xff\xff\0\0\0\0";
         assert_eq!(member_topics(subscription), Some(vec!["a".into(), "b".into()]));
         let assignment = b"\0\x01\0\0\0\x01\0\x02ab\0\0\0\x02\0\0\0\0\0\0\0\x07\xff\xff\xff\xff";

@@ -1,4 +1,4 @@
-//! One group as its coordinator sees it.
+//! The coordinator's in-memory state machine for one classic-protocol group.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -14,62 +14,66 @@ use crate::group::error::GroupError;
 use crate::group::one::limit;
 use crate::group::{GROUP_BYTES_MAX, MEMBERS_MAX};
 
-/// The first members of an empty group wait this long for others, so that many that start together meet once: as Kafka's
-/// `group.initial.rebalance.delay.ms`.
+/// How long the first members of an empty group wait for others, so that consumers that start together cause
+/// only one rebalance. Equivalent to Kafka's `group.initial.rebalance.delay.ms`.
 const FIRST_DELAY: Duration = Duration::from_secs(3);
 
-/// Somebody wants to be a member, or comes to the next meeting.
+/// A `JoinGroup` request from a new or rejoining member.
 #[derive(Debug, Clone)]
 pub struct JoinCall {
-    /// Its id, if it has one.
+    /// The client's member ID, if it already has one.
     pub member: Option<MemberId>,
-    /// The id that it gets otherwise.
+    /// The member ID to assign if the client has none.
     pub fresh: MemberId,
-    /// It can be given an id before it is a member, so that a retry finds itself (KIP-394).
+    /// True if the client can be given a member ID before it joins, so that a retry does not add a second
+    /// member (KIP-394).
     pub takes_id_first: bool,
-    /// A leader that comes back understands that it has nothing to share out (KIP-814).
+    /// True if the client supports `skip_assignment`, which tells a rejoining static leader not to compute an
+    /// assignment (KIP-814).
     pub takes_skip: bool,
-    /// What the members of the group have in common.
+    /// The protocol type, such as `consumer`. All members of a group must use the same one.
     pub protocol_type: String,
-    /// What it says of itself; without an assignment.
+    /// The member's settings and supported protocols. The assignment is empty.
     pub details: ClassicMember,
 }
 
-/// A member asks what to do; the leader says it to all.
+/// A `SyncGroup` request. A member sends it to get its assignment, and the leader's request carries the
+/// assignments of all members.
 #[derive(Debug, Clone)]
 pub struct SyncCall {
-    /// The member.
+    /// The member ID.
     pub member: MemberId,
-    /// Its `group.instance.id`.
+    /// The `group.instance.id` of a static member.
     pub instance: Option<String>,
-    /// The generation that it was told.
+    /// The generation that the member received when it joined.
     pub generation: i32,
-    /// The group's protocol type, if it is said.
+    /// The group's protocol type, if the client sent it.
     pub protocol_type: Option<String>,
-    /// The chosen protocol, if it is said.
+    /// The selected protocol, if the client sent it.
     pub protocol: Option<String>,
-    /// What each member shall do; empty unless the leader asks.
+    /// The assignment of each member. Empty unless the request is from the leader.
     pub assignments: Vec<(MemberId, Vec<u8>)>,
 }
 
-/// A member that leaves, or is taken out by its instance id.
+/// One member in a `LeaveGroup` request, identified by member ID or by instance ID.
 #[derive(Debug, Clone, Default)]
 pub struct LeaveCall {
-    /// Its id, if it is known.
+    /// The member ID, if known.
     pub member: Option<MemberId>,
-    /// Its `group.instance.id`.
+    /// The `group.instance.id` of a static member.
     pub instance: Option<String>,
 }
 
 #[derive(Debug, Clone, Copy)]
 enum Phase {
     Empty,
-    /// Members have to come until then.
+    /// The join phase: members must join before `deadline`.
     Preparing {
         until: Duration,
         first: Option<FirstMeeting>,
     },
-    /// The leader decides; `storing` is the number of the order that has its decision.
+    /// Waiting for the leader's assignment. `storing` is the sequence number of the write that persists it,
+    /// once it has arrived.
     Completing {
         sync_until: Duration,
         storing: Option<u64>,
@@ -79,25 +83,26 @@ enum Phase {
     },
 }
 
-/// A client that was given an id.
+/// A client that has been given a member ID but has not joined with it yet.
 #[derive(Debug, Clone, Copy)]
 struct Expected {
-    /// A meeting waits for it until then.
+    /// The join phase waits for this client until this time.
     awaited_until: Duration,
-    /// It may join with the id until then.
+    /// The member ID can be used to join until this time.
     until: Duration,
 }
 
-/// The meeting of an empty group is put off while more members come.
+/// Delays the first rebalance of an empty group while members keep joining.
 #[derive(Debug, Clone, Copy)]
 struct FirstMeeting {
-    /// By how much it may be put off.
+    /// How much longer the rebalance may be delayed.
     left: Duration,
-    /// Somebody came since the last look.
+    /// True if a member has joined during the current delay.
     more: bool,
 }
 
-/// One group. Each call is told the time of the coordinator's clock, which never goes back.
+/// The in-memory state machine of one classic-protocol group. The caller supplies the time from the
+/// coordinator's monotonic clock.
 #[derive(Debug)]
 pub struct LiveGroup {
     phase: Phase,
@@ -107,17 +112,17 @@ pub struct LiveGroup {
     protocol: String,
     leader: Option<MemberId>,
     members: BTreeMap<MemberId, LiveMember>,
-    /// Ids that were given to clients which have not joined with them yet.
+    /// Member IDs that were given to clients that have not joined with them yet.
     expected: BTreeMap<MemberId, Expected>,
-    /// Number of the last order.
+    /// The sequence number of the most recent write.
     ordered: u64,
-    /// Orders that are on their way, with the answers that wait for them.
+    /// In-flight writes by sequence number, each with the responses to send once it completes.
     on_way: BTreeMap<u64, Vec<(Ticket, Answer)>>,
     step: Step,
 }
 
 impl LiveGroup {
-    /// A group as it was stored: all of its members have a full session ahead.
+    /// Restores a group from its stored state. Every member starts with a full session timeout.
     #[must_use]
     pub fn restored(stored: &ClassicGroup, now: Duration) -> Self {
         let live = |details: &ClassicMember| LiveMember {
@@ -150,36 +155,36 @@ impl LiveGroup {
         group
     }
 
-    /// Sets the clock.
+    /// Advances the group's clock to `now`. An earlier time is ignored.
     pub fn at(&mut self, now: Duration) -> &mut Self {
         self.now = now.max(self.now);
         self
     }
 
-    /// What followed since the last call of this.
+    /// Takes the responses and writes produced since the previous call.
     pub fn take_step(&mut self) -> Step {
         std::mem::take(&mut self.step)
     }
 
-    /// True if nothing would be lost with it that is not stored.
+    /// Returns true if the group has no state besides what is stored, so that it can be dropped from memory.
     #[must_use]
     pub fn is_idle(&self) -> bool {
         matches!(self.phase, Phase::Empty) && self.expected.is_empty() && self.on_way.is_empty()
     }
 
-    /// What its members have in common.
+    /// Returns the protocol type shared by the group's members.
     #[must_use]
     pub fn protocol_type(&self) -> &str {
         &self.protocol_type
     }
 
-    /// Upper bound of its size, in bytes.
+    /// Returns an upper bound of the group's size, in bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.members.values().map(|member| member.details.bytes()).sum::<usize>() + 16 * self.expected.len()
     }
 
-    /// Where it stands.
+    /// Returns the group's state in Kafka's terms.
     #[must_use]
     pub fn phase(&self) -> ClassicPhase {
         match self.phase {
@@ -190,7 +195,7 @@ impl LiveGroup {
         }
     }
 
-    /// The group as it would be stored now.
+    /// Returns the group's current state in its stored form.
     #[must_use]
     pub fn picture(&self) -> ClassicGroup {
         let members = self.members.iter().map(|(id, member)| (*id, member.details.clone()));
@@ -204,7 +209,7 @@ impl LiveGroup {
         }
     }
 
-    /// Somebody joins. The answer comes once all members are there.
+    /// Handles a `JoinGroup` request. The response is normally produced when the join phase completes.
     pub fn join(&mut self, ticket: Ticket, call: JoinCall) {
         if let Err(error) = self.try_join(ticket, call) {
             self.answer(ticket, Answer::Refused(error.into()));
@@ -238,7 +243,8 @@ impl LiveGroup {
         Ok(())
     }
 
-    /// Whoever joins must know a protocol that all others know.
+    /// Checks that the joining client has the group's protocol type and supports a protocol that all other
+    /// members support.
     fn check_protocols(&self, call: &JoinCall) -> Result<(), GroupError> {
         let instance = call.details.instance.as_deref();
         let is_itself = |id: &MemberId, member: &LiveMember| {
@@ -259,7 +265,7 @@ impl LiveGroup {
         Err(GroupError::OtherProtocol { spoken: self.protocol_type.clone() })
     }
 
-    /// A member that was not there before.
+    /// Adds a new member and starts a rebalance.
     fn add(&mut self, ticket: Ticket, id: MemberId, call: JoinCall) -> Result<(), GroupError> {
         if self.members.len() >= MEMBERS_MAX {
             return Err(limit("members per group", MEMBERS_MAX));
@@ -287,7 +293,8 @@ impl LiveGroup {
         Ok(())
     }
 
-    /// A member joins again: because it was told to, because it knows something new, or because it missed the answer.
+    /// Handles a join from an existing member, which rejoins because of a rebalance, because its metadata
+    /// changed, or because it missed the previous response.
     fn come_again(&mut self, ticket: Ticket, id: MemberId, call: JoinCall) {
         let (leader, now) = (self.leader == Some(id), self.now);
         let Some(member) = self.members.get_mut(&id) else { return };
@@ -295,7 +302,8 @@ impl LiveGroup {
         let is_same = member.details.protocols == call.details.protocols;
         let knows_generation = match self.phase {
             Phase::Completing { .. } => is_same,
-            // A leader joins again also if it is only the topics that changed.
+            // The leader also rejoins when only the topics have changed, so its join always triggers a
+            // rebalance.
             Phase::Stable { .. } => is_same && !leader,
             Phase::Empty | Phase::Preparing { .. } => false,
         };
@@ -309,7 +317,8 @@ impl LiveGroup {
         self.meet();
     }
 
-    /// A static member comes back without its id: it takes the place that it had.
+    /// Handles a static member that rejoins without its member ID. It replaces the previous member with the
+    /// same instance ID.
     fn come_back(&mut self, ticket: Ticket, old: MemberId, call: JoinCall) {
         let Some(mut member) = self.members.remove(&old) else { return };
         let fenced =
@@ -338,7 +347,8 @@ impl LiveGroup {
             self.meet();
             return;
         }
-        // Nothing changes for the others. A leader that does not know that it may have nothing to do is told of another one.
+        // Nothing changes for the other members. If the leader does not support `skip_assignment`, report its
+        // old ID as the leader, so that it does not compute an assignment.
         let mut joined = self.joined(id);
         if was_leader && call.takes_skip {
             joined.skip_assignment = true;
@@ -349,7 +359,7 @@ impl LiveGroup {
         self.keep(vec![(ticket, Answer::Joined(joined))]);
     }
 
-    /// A member asks what to do.
+    /// Handles a `SyncGroup` request, in which a member asks for its assignment.
     pub fn sync(&mut self, ticket: Ticket, call: SyncCall) {
         if let Err(error) = self.try_sync(ticket, call) {
             self.answer(ticket, Answer::Refused(error.into()));
@@ -359,7 +369,8 @@ impl LiveGroup {
     fn try_sync(&mut self, ticket: Ticket, call: SyncCall) -> Result<(), GroupError> {
         let id = call.member;
         self.identify(id, call.instance.as_deref())?;
-        // First: who knows a later meeting than the one that was stored has to join again, and may speak of another protocol.
+        // Check the generation first: a member whose generation is newer than the stored one must rejoin, and
+        // may name a different protocol.
         self.check_generation(call.generation)?;
         let differs = |said: &Option<String>, known: &str| said.as_deref().is_some_and(|said| said != known);
         if differs(&call.protocol_type, &self.protocol_type) || differs(&call.protocol, &self.protocol) {
@@ -392,10 +403,10 @@ impl LiveGroup {
         Ok(())
     }
 
-    /// A sign of life.
+    /// Handles a heartbeat and renews the member's session.
     ///
     /// # Errors
-    /// What the member has to do instead of going on.
+    /// Returns an error if the member is unknown or fenced, or must rejoin.
     pub fn heartbeat(
         &mut self,
         id: MemberId,
@@ -408,10 +419,11 @@ impl LiveGroup {
         if matches!(self.phase, Phase::Preparing { .. }) { Err(GroupError::Rebalancing) } else { Ok(()) }
     }
 
-    /// May this member commit offsets? `None` = somebody who is no member.
+    /// Checks whether a client may commit offsets. `committer` is the member ID and generation, or `None` for
+    /// a non-member.
     ///
     /// # Errors
-    /// Why not.
+    /// Returns the reason if the commit is not allowed.
     pub fn may_commit(
         &mut self,
         by: Option<(MemberId, i32)>,
@@ -424,11 +436,12 @@ impl LiveGroup {
         self.identify(id, instance)?;
         self.check_generation(generation)?;
         self.heard(id);
-        // Before that the old owners may still say how far they came.
+        // Commits are still allowed during the join phase, so that the previous owners can save their
+        // progress.
         if matches!(self.phase, Phase::Completing { .. }) { Err(GroupError::Rebalancing) } else { Ok(()) }
     }
 
-    /// Members leave. The answer comes once that is stored.
+    /// Handles a `LeaveGroup` request. The response is produced once the removal is stored.
     pub fn leave(&mut self, ticket: Ticket, calls: &[LeaveCall]) {
         let mut gone = BTreeSet::new();
         let mut results: Vec<Result<(), ApiError>> = Vec::with_capacity(calls.len());
@@ -445,7 +458,8 @@ impl LiveGroup {
         self.go_on_without(&gone);
     }
 
-    /// The member that leaves; `None` if it was not one yet.
+    /// Resolves the member that a leave request refers to. Returns `None` for a pending member, which is
+    /// discarded.
     fn leaver(&mut self, call: &LeaveCall) -> Result<Option<MemberId>, GroupError> {
         let instance = call.instance.as_deref();
         let Some(id) = call.member else {
@@ -460,7 +474,7 @@ impl LiveGroup {
         self.identify(id, instance).map(|()| Some(id))
     }
 
-    /// Nobody waits for the answer to this call any more: its connection is gone.
+    /// Cancels a pending request whose connection has closed.
     pub fn abandon(&mut self, ticket: Ticket) {
         for member in self.members.values_mut() {
             let before = member.joining.len() + member.syncing.len();
@@ -473,7 +487,7 @@ impl LiveGroup {
         }
     }
 
-    /// An order was carried out, or could not be.
+    /// Handles the result of the write with the given sequence number.
     pub fn stored(&mut self, number: u64, result: Result<(), ApiError>) {
         for (ticket, answer) in self.on_way.remove(&number).unwrap_or_default() {
             let answer = result.clone().map_or_else(Answer::Refused, |()| answer);
@@ -500,7 +514,8 @@ impl LiveGroup {
         }
     }
 
-    /// Looks at the clock: who is silent for too long, and which wait is over.
+    /// Processes timeouts: removes members whose session or sync deadline has expired, and completes the join
+    /// phase when it is due.
     pub fn pass(&mut self) {
         let now = self.now;
         let expected = self.expected.len();
@@ -531,7 +546,7 @@ impl LiveGroup {
         }
     }
 
-    /// The members meet now, or the meeting that is on may be complete.
+    /// Starts a rebalance or, if the join phase is already in progress, checks whether it can complete.
     fn meet(&mut self) {
         if matches!(self.phase, Phase::Preparing { .. }) {
             self.complete_if_all_came()
@@ -540,7 +555,7 @@ impl LiveGroup {
         }
     }
 
-    /// Asks everybody to join again.
+    /// Starts the join phase, in which all members must rejoin.
     fn prepare(&mut self) {
         self.end_syncs(&Answer::Refused(GroupError::Rebalancing.into()));
         let timeout = self.rebalance_timeout();
@@ -565,8 +580,8 @@ impl LiveGroup {
         }
     }
 
-    /// Ends the meeting: whoever is there is of the new generation. Static members that restart keep their place until their session
-    /// ends.
+    /// Completes the join phase: the members that joined form the new generation. Static members that have
+    /// not rejoined keep their membership until their session expires.
     fn complete(&mut self) {
         let late = |member: &LiveMember| member.joining.is_empty() && member.details.instance.is_none();
         let late = self.members.iter().filter(|(_, member)| late(member)).map(|(id, _)| *id).collect();
@@ -600,7 +615,8 @@ impl LiveGroup {
         }
     }
 
-    /// Takes members out; whoever waits in their name learns it. Returns the number of the order that says so to the store.
+    /// Removes members and fails their pending requests. Returns the sequence number of the write that
+    /// persists the removal, if one is needed.
     fn remove(&mut self, gone: &BTreeSet<MemberId>) -> Option<u64> {
         let mut stored = Vec::new();
         for id in gone {
@@ -618,7 +634,8 @@ impl LiveGroup {
         (!stored.is_empty()).then(|| self.order(StoredChange::Remove(stored), Vec::new()))
     }
 
-    /// Some are not there any more: the others share out the work anew, or need not wait for them.
+    /// Continues after members were removed: starts a rebalance or, during the join phase, stops waiting for
+    /// them.
     fn go_on_without(&mut self, gone: &BTreeSet<MemberId>) {
         if matches!(self.phase, Phase::Preparing { .. }) {
             self.complete_if_all_came();
@@ -629,7 +646,8 @@ impl LiveGroup {
         }
     }
 
-    /// Has the group stored as it is now, and the answers wait for that.
+    /// Requests a write of the group's current state. The `waiting` responses are sent when the write
+    /// completes.
     fn keep(&mut self, waiting: Vec<(Ticket, Answer)>) -> u64 {
         self.members.values_mut().for_each(|member| member.is_stored = true);
         let picture = self.picture();
@@ -686,7 +704,7 @@ impl LiveGroup {
         }
     }
 
-    /// Is this who it says?
+    /// Checks that the member exists and that its instance ID has not been taken over by another member.
     fn identify(&self, id: MemberId, instance: Option<&str>) -> Result<(), GroupError> {
         if let Some(instance) = instance
             && self.holder(instance).is_some_and(|holder| holder != id)
@@ -717,7 +735,8 @@ impl LiveGroup {
         Duration::from_millis(u64::from(longest.unwrap_or(0)))
     }
 
-    /// The protocol that most members prefer of those that all know; in a tie the one that the leader prefers.
+    /// Selects the protocol that most members prefer among those that all members support. Ties follow the
+    /// leader's preference.
     fn elect_protocol(&self) -> String {
         let known_by_all = |name: &str| self.members.values().all(|member| knows(&member.details, name));
         let leader = self.leader.and_then(|leader| self.members.get(&leader));
@@ -731,13 +750,13 @@ impl LiveGroup {
         };
         let votes: Vec<String> = self.members.values().filter_map(vote).collect();
         let count = |name: &str| votes.iter().filter(|vote| *vote == name).count();
-        // Of equal ones `max_by_key` takes the last.
+        // Reversed, because `max_by_key` returns the last of equal elements.
         common.into_iter().rev().max_by_key(|name| count(name)).unwrap_or_default().to_owned()
     }
 }
 
 impl LiveMember {
-    /// Takes over what the member says of itself now. Its work and the time of its coming stay.
+    /// Updates the member's details from a join request, keeping its assignment and join time.
     fn update(&mut self, said: ClassicMember) {
         let assignment = std::mem::take(&mut self.details.assignment);
         self.details = ClassicMember { assignment, joined_ms: self.details.joined_ms, ..said };

@@ -1,4 +1,4 @@
-//! What goes in and out of a live group.
+//! The responses, write requests and per-member state of the classic group state machine.
 
 use std::time::Duration;
 
@@ -7,24 +7,24 @@ use wire::ids::MemberId;
 
 use super::stored::{ClassicGroup, ClassicMember};
 
-/// Names a call that waits for its answer.
+/// Identifies a request that is waiting for its response.
 pub type Ticket = u64;
 
-/// Where a group stands, in Kafka's words.
+/// The state of a classic group, with Kafka's state names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ClassicPhase {
-    /// It has no members.
+    /// The group has no members.
     Empty,
-    /// Members are expected to join again.
+    /// The join phase: members must rejoin.
     PreparingRebalance,
-    /// The leader shares out the work.
+    /// The group is waiting for the leader's assignment.
     CompletingRebalance,
-    /// Everybody knows what to do.
+    /// The assignment is complete.
     Stable,
 }
 
 impl ClassicPhase {
-    /// The name as Kafka's tools know it.
+    /// Returns the state name that Kafka's tools expect.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -36,114 +36,118 @@ impl ClassicPhase {
     }
 }
 
-/// What a member is told when the group has met.
+/// The result of a successful `JoinGroup` request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Joined {
-    /// The generation.
+    /// The group's generation.
     pub generation: i32,
     /// The group's protocol type.
     pub protocol_type: String,
-    /// The protocol that most members prefer of those that all know.
+    /// The selected protocol: the one that most members prefer among those that all support.
     pub protocol: String,
-    /// The member that shares out the work.
+    /// The group leader, which computes the assignment.
     pub leader: MemberId,
-    /// The one that is told.
+    /// The member that receives this result.
     pub member: MemberId,
-    /// The leader keeps the assignment that there is: nothing changed but its id.
+    /// True if the leader should keep the existing assignment, because only its member ID changed.
     pub skip_assignment: bool,
-    /// Everybody, if the one that is told is the leader.
+    /// All members if the recipient is the leader, otherwise empty.
     pub members: Vec<JoinedMember>,
 }
 
-/// A member as the leader sees it.
+/// A member as reported to the leader in a join result.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct JoinedMember {
-    /// Its id.
+    /// The member ID.
     pub id: MemberId,
     /// `group.instance.id` of a static member.
     pub instance: Option<String>,
-    /// What it says under the name of the chosen protocol.
+    /// The member's metadata for the selected protocol.
     pub metadata: Vec<u8>,
 }
 
-/// The answer to a call that waited.
+/// The response to a `JoinGroup`, `SyncGroup` or `LeaveGroup` request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Answer {
-    /// The member is in the group.
+    /// The member has joined the group.
     Joined(Joined),
-    /// It has an id now, with which it has to join again.
+    /// The client was given a member ID and must join again with it.
     IdRequired(MemberId),
-    /// What it shall do.
+    /// The member's assignment.
     Synced {
         /// The group's protocol type.
         protocol_type: String,
-        /// The chosen protocol.
+        /// The selected protocol.
         protocol: String,
-        /// The leader's bytes for it.
+        /// The opaque assignment that the leader computed for this member.
         assignment: Vec<u8>,
     },
-    /// For each member that leaves: whether it was one.
+    /// One result for each member in the leave request.
     Left(Vec<Result<(), ApiError>>),
-    /// Why not.
+    /// The request was rejected.
     Refused(ApiError),
 }
 
-/// A change of what is stored.
+/// A change to a classic group's stored state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum StoredChange {
-    /// The group stands as this from now on.
+    /// Replaces the stored group.
     Keep(ClassicGroup),
-    /// These members are gone.
+    /// Removes these members from the stored group.
     Remove(Vec<MemberId>),
 }
 
-/// A change to be stored, in the order of the numbers; [`super::LiveGroup::stored`] wants to know how it went.
+/// A request to persist a change. Writes must be applied in sequence order, and each result reported to
+/// [`super::ClassicGroupMachine::on_write_complete`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Order {
-    /// Its number in the group.
+    /// The sequence number of the write within its group.
     pub number: u64,
-    /// The change.
+    /// The change to persist.
     pub change: StoredChange,
 }
 
-/// What follows from a call or from the time.
+/// The responses and writes that the state machine produced while handling requests and timeouts.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Step {
-    /// Calls that wait no longer.
+    /// Responses that are ready to be sent.
     pub answers: Vec<(Ticket, Answer)>,
-    /// What has to be stored.
+    /// Changes that must be persisted.
     pub orders: Vec<Order>,
 }
 
-/// A member as the coordinator knows it.
+/// The coordinator's in-memory state for one member.
 #[derive(Debug, Default)]
 pub(super) struct LiveMember {
-    /// What is stored of it, or will be.
+    /// The part of the member's state that is persisted.
     pub(super) details: ClassicMember,
-    /// When it was heard of last.
+    /// When the member was last active. Its session timeout runs from this time.
     pub(super) heard: Duration,
-    /// Its calls that wait until all have joined.
+    /// The member's `JoinGroup` requests that are waiting for the join phase to complete.
     pub(super) joining: Vec<Ticket>,
-    /// Its calls that wait for the leader.
+    /// The member's `SyncGroup` requests that are waiting for the leader's assignment.
     pub(super) syncing: Vec<Ticket>,
-    /// When its connection ended while it waited for the others; `None` = it was heard of since.
+    /// When the member's connection closed while it had a pending request. `None` if it has been active
+    /// since.
     pub(super) hung_up: Option<Duration>,
-    /// It was told of the generation and has not asked what to do yet.
+    /// True if the member has received the current generation but has not sent `SyncGroup` yet.
     pub(super) owes_sync: bool,
-    /// It was never told that it is a member.
+    /// True if the member has not received a successful join response yet.
     pub(super) is_new: bool,
-    /// It may stand in what is stored.
+    /// True if the member may be part of the stored state.
     pub(super) is_stored: bool,
 }
 
 impl LiveMember {
-    /// True if the others need not wait for it any longer.
+    /// Returns true if the join phase need not wait for this member, because it has joined or has been
+    /// disconnected for too long.
     pub(super) fn has_come(&self, now: Duration) -> bool {
         let is_gone = |hung_up: Duration| now.saturating_sub(hung_up) >= COMES_AT_ONCE;
         !self.joining.is_empty() || self.hung_up.is_some_and(is_gone)
     }
 
-    /// True if nothing was heard of it for too long. Who waits for an answer cannot say anything.
+    /// Returns true if the member's session has expired. A member with a pending request cannot send
+    /// heartbeats, so it does not expire, except that a new member is limited by `NEW_MEMBER_JOIN_TIMEOUT`.
     pub(super) fn is_silent(&self, now: Duration) -> bool {
         let silence = now.saturating_sub(self.heard);
         if !self.joining.is_empty() && self.is_new {
@@ -154,8 +158,10 @@ impl LiveMember {
     }
 }
 
-/// Whoever is on its way is waited for this long: a client that lives comes at once.
+/// How long the join phase waits for a client that has disconnected or has just been given a member ID. A
+/// live client rejoins immediately.
 pub(super) const COMES_AT_ONCE: Duration = Duration::from_secs(2);
 
-/// A client that gave up its first call does not know its own member: without a bound each attempt would leave one behind.
+/// How long a new member may wait in its first join. A client that abandons that request does not know its
+/// member ID, so without this limit each retry would leak a member.
 const NEW_MEMBER_WAITS: Duration = Duration::from_mins(5);

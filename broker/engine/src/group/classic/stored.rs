@@ -1,48 +1,48 @@
-//! A group of the classic protocol as it is stored. Field order is part of the stored format.
+//! The stored form of a classic-protocol group. Field order is part of the stored format.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use wire::ids::MemberId;
 
-/// One way in which a member can share out work, with what it says to whoever does.
+/// An assignment protocol that a member supports, with the member's metadata for it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClassicProtocol {
-    /// Its name, such as `range`.
+    /// The protocol name, such as `range`.
     pub name: String,
-    /// The member's own bytes.
+    /// Opaque metadata that is passed on to the group leader.
     pub metadata: Vec<u8>,
 }
 
-/// A member.
+/// A member of a classic-protocol group.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct ClassicMember {
     /// `group.instance.id` of a static member.
     pub instance: Option<String>,
-    /// The client's own name for itself.
+    /// The client ID that the client reported.
     pub client_id: String,
-    /// Address that it connects from.
+    /// The client's address.
     pub host: String,
-    /// Session timeout. Unit: ms.
+    /// Session timeout, in milliseconds.
     pub session_timeout_ms: u32,
-    /// How long the others wait for it when the group forms anew. Unit: ms.
+    /// How long the group waits for this member to rejoin during a rebalance, in milliseconds.
     pub rebalance_timeout_ms: u32,
-    /// When it joined, as agreed by the brokers. Unit: ms since 1970.
+    /// The cluster time at which the member joined, as Unix time in milliseconds.
     pub joined_ms: i64,
-    /// What it can do, the best first.
+    /// The protocols that the member supports, in order of preference.
     pub protocols: Vec<ClassicProtocol>,
-    /// What the leader gave it to do.
+    /// The opaque assignment that the leader computed for this member.
     pub assignment: Vec<u8>,
 }
 
 impl ClassicMember {
-    /// What it says under the name of a protocol.
+    /// Returns the member's metadata for a protocol, or an empty slice if it does not support the protocol.
     pub fn metadata(&self, protocol: &str) -> &[u8] {
         let found = self.protocols.iter().find(|offered| offered.name == protocol);
         found.map_or(&[], |offered| &offered.metadata)
     }
 
-    /// Upper bound of its stored size, in bytes.
+    /// Returns an upper bound of the member's stored size, in bytes.
     pub(in crate::group) fn bytes(&self) -> usize {
         let texts = self.instance.as_ref().map_or(0, String::len) + self.client_id.len() + self.host.len();
         let protocols: usize =
@@ -51,31 +51,32 @@ impl ClassicMember {
     }
 }
 
-/// A group in its last generation that has an assignment.
+/// A classic-protocol group as of the latest generation that has an assignment.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct ClassicGroup {
-    /// Counts the times that the members met.
+    /// The generation, which increases with every completed join phase.
     pub generation: i32,
-    /// True if everybody is still there: otherwise the members have to meet again.
+    /// False if a member has been removed since this generation was stored, in which case the group must
+    /// rebalance.
     pub settled: bool,
-    /// What the members have in common, such as `consumer` or `connect`.
+    /// The protocol type shared by all members, such as `consumer` or `connect`.
     pub protocol_type: String,
-    /// The protocol by which the work was shared out.
+    /// The assignment protocol selected for this generation.
     pub protocol: String,
-    /// The member that shared it out.
+    /// The group leader, which computed the assignment.
     pub leader: Option<MemberId>,
-    /// Members.
+    /// The group's members, by ID.
     pub members: BTreeMap<MemberId, ClassicMember>,
 }
 
 impl ClassicGroup {
-    /// Upper bound of its stored size, in bytes.
+    /// Returns an upper bound of the group's stored size, in bytes.
     pub fn bytes(&self) -> usize {
         let members: usize = self.members.values().map(|member| 16 + member.bytes()).sum();
         64 + self.protocol_type.len() + self.protocol.len() + members
     }
 
-    /// Takes members out. True if one of them was there.
+    /// Removes members. Returns true if at least one of them was in the group.
     pub(in crate::group) fn remove(&mut self, members: &[MemberId]) -> bool {
         let before = self.members.len();
         self.members.retain(|id, _| !members.contains(id));

@@ -1,4 +1,5 @@
-//! Goal: the rules of the classic protocol, one by one, and then all together with clients that come, go, restart and die.
+//! Goal: test each rule of the classic protocol on its own, and then all together with clients that join,
+//! leave, restart and crash.
 
 use std::time::Duration;
 
@@ -29,12 +30,12 @@ pub(super) fn details(name: &str, instance: Option<&str>, protocols: &[(&str, &s
     }
 }
 
-/// A group with its clock; calls get the numbers 1, 2, 3 …
+/// A group with a manual clock. Requests get the tickets 1, 2, 3 and so on.
 struct Table {
     group: LiveGroup,
     now: Duration,
     ticket: Ticket,
-    /// What was stored last.
+    /// The most recently stored state.
     kept: ClassicGroup,
 }
 
@@ -46,7 +47,7 @@ impl Table {
         Self { group, now: Duration::ZERO, ticket: 0, kept: ClassicGroup::default() }
     }
 
-    /// What comes of a call or of the time; what is ordered is stored at once.
+    /// Collects the pending responses. Requested writes are applied immediately.
     fn answers(&mut self) -> Vec<(Ticket, Answer)> {
         let mut answers = Vec::new();
         loop {
@@ -103,7 +104,7 @@ impl Table {
         self.answers()
     }
 
-    /// Members 1 to `count` in generation 1; member n has the work "n".
+    /// Builds a stable group with members 1 to `count` in generation 1. Member n has the assignment "n".
     fn settled(count: u128) -> Self {
         let mut table = Self::new();
         (1..=count).for_each(|n| assert_eq!(table.join(n, false, details("c", None, RANGE)), []));
@@ -192,7 +193,7 @@ fn only_who_has_something_in_common_with_all_others_gets_in() {
     let other = details("b", None, &[("sticky", "")]);
     assert_eq!(refused(&table.join(2, false, other)), [(3, ErrorCode::OtherGroupProtocol)]);
     assert_eq!(refused(&table.join(2, false, details("b", None, &[]))), [(4, ErrorCode::OtherGroupProtocol)]);
-    // Alone it may change to anything.
+    // The only member of a group can switch to any protocol.
     assert_eq!(joined(&table.join(1, true, details("a", None, &[("sticky", "")]))).len(), 1);
 }
 
@@ -226,7 +227,7 @@ fn whoever_is_silent_or_does_not_join_again_is_out() {
     assert_eq!(table.beat(3, 1), Err(ErrorCode::UnknownMember));
     assert_eq!((table.kept.members.len(), table.kept.settled), (2, false));
     assert_eq!(table.join(1, true, details("c", None, RANGE)), []);
-    // The other says that it lives, and never comes.
+    // Member 2 keeps sending heartbeats but never rejoins.
     for _ in 0..14 {
         assert_eq!(table.beat(2, 1), Err(ErrorCode::RebalanceInProgress));
         assert_eq!(table.pass(4), []);
@@ -305,7 +306,7 @@ fn a_static_member_comes_back_to_its_work_and_fences_the_earlier_one() {
     assert_eq!(table.kept.members.keys().copied().collect::<Vec<_>>(), [id(1), id(12)]);
     let leader = table.join(11, false, details("a", Some("i1"), RANGE));
     assert!(joined(&leader)[0].skip_assignment && joined(&leader)[0].members.len() == 2);
-    // It may know more than before, as long as the same protocol is chosen.
+    // The member may add protocols without a rebalance, as long as the same protocol is selected.
     let more = table.join(22, false, details("b", Some("i2"), &[("sticky", ""), ("range", "r")]));
     assert_eq!((joined(&more).len(), table.group.phase()), (1, ClassicPhase::Stable));
     let alone = |name| [(name, "")];
@@ -345,7 +346,7 @@ fn the_next_coordinator_goes_on_as_if_nothing_had_been() {
     assert!(
         matches!(&table.sync(2, 1, &[])[..], [(_, Answer::Synced { assignment, .. })] if assignment == b"2")
     );
-    // A member left, and its coordinator died before the others had met.
+    // A member leaves, and the coordinator crashes before the group has rebalanced.
     table.group.leave(90, &[LeaveCall { member: Some(id(2)), instance: None }]);
     table.answers();
     table.group = LiveGroup::restored(&table.kept, table.now);

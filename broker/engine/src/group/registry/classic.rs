@@ -1,4 +1,5 @@
-//! Members of Kafka's classic protocol in the registry: what their coordinator has stored, and who may do what beside them.
+//! Classic-protocol support in the group registry: stores the state that the coordinator persists, and
+//! restricts other commands while classic members are present.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -13,7 +14,7 @@ use crate::group::one::{Group, limit};
 use crate::group::{GROUP_BYTES_MAX, TopicCatalog};
 
 impl GroupEntry {
-    /// The entry with its members of the classic protocol, as they were stored.
+    /// Attaches classic-protocol state loaded from storage.
     #[must_use]
     pub fn with_classic(mut self, classic: Option<ClassicGroup>) -> Self {
         self.weight.0 += classic.as_ref().map_or(0, ClassicGroup::bytes);
@@ -29,7 +30,8 @@ impl GroupEntry {
         }
     }
 
-    /// Fails if a member of the classic protocol reads one of these partitions, or if nobody but the members knows what they read.
+    /// Fails if a classic member subscribes to the topic of one of these partitions, or if the members'
+    /// subscriptions cannot be decoded.
     pub(super) fn check_unread(
         &self,
         partitions: &[TopicIdPartition],
@@ -54,7 +56,8 @@ impl GroupEntry {
 }
 
 impl Groups {
-    /// Fails if a member of the classic protocol is there and the command is for others.
+    /// Fails if the group has classic members and the command applies only to groups with broker-side
+    /// assignment.
     pub(super) fn check_own_protocol(&self, id: &GroupId, command: &GroupCommand) -> Result<(), GroupError> {
         let classic = self.get(id).and_then(|entry| entry.classic.as_ref());
         let Some(classic) = classic.filter(|classic| !classic.members.is_empty()) else { return Ok(()) };
@@ -81,13 +84,14 @@ impl Groups {
                 let classic = entry.and_then(|entry| entry.classic.as_ref());
                 let classic = classic.filter(|classic| classic.members.contains_key(&member));
                 let known = classic.ok_or(GroupError::UnknownMember { member })?.generation;
-                // The coordinator knows whether it is the present one: what its members agreed on last may not be stored yet.
+                // A newer generation is accepted because the latest one may not be stored yet. The
+                // coordinator checks that it is current.
                 if given >= known { Ok(()) } else { Err(GroupError::IllegalGeneration { given, known }) }
             }
         }
     }
 
-    /// The members of the classic protocol stand as this from now on.
+    /// Replaces the group's classic-protocol state.
     pub(super) fn keep_classic(
         &mut self,
         id: &GroupId,
@@ -112,7 +116,7 @@ impl Groups {
         Ok(GroupReply::Done)
     }
 
-    /// Members of the classic protocol are gone.
+    /// Removes members from the group's classic-protocol state.
     pub(super) fn remove_classic(&mut self, id: &GroupId, members: &[MemberId], time_ms: i64) -> GroupReply {
         let known = self
             .get(id)

@@ -1,5 +1,7 @@
-//! Evens out what brokers carry and lead. Each step takes from whoever has much and gives to whoever has little, and only if the
-//! receiver then still has less than the giver had: so it ends.
+//! Balances replica load and leader load across brokers.
+//!
+//! Each step moves load from a more loaded broker to a less loaded one, and only if the destination remains
+//! below the source's previous load. This guarantees termination.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +12,7 @@ use super::weights::leads;
 use crate::metadata::command::Command;
 use crate::metadata::image::{Partition, Replica, Topic};
 
-/// How much more than another one a broker may have. Unit: percent of what the average broker has.
+/// The tolerated load difference between two brokers, in percent of the mean broker load.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Tolerance {
     replicas: u64,
@@ -18,13 +20,14 @@ pub(super) struct Tolerance {
 }
 
 impl Tolerance {
-    /// Each move costs more than a little unevenness does, and traffic changes all the time.
+    /// The tolerance for automatic rebalancing. A move costs more than a small imbalance does, and traffic
+    /// changes constantly.
     pub(super) const USUAL: Self = Self { replicas: 10, leaders: 25 };
-    /// As even as can be.
+    /// Balances as evenly as possible.
     pub(super) const NONE: Self = Self { replicas: 0, leaders: 0 };
 }
 
-/// Moves replicas.
+/// Plans replica moves that balance the replica load.
 pub(super) fn replicas(planner: &mut Planner<'_>, tolerance: Tolerance) {
     let mut planned = BTreeSet::new();
     loop {
@@ -45,7 +48,7 @@ pub(super) fn replicas(planner: &mut Planner<'_>, tolerance: Tolerance) {
     }
 }
 
-/// Moves leaderships among replicas that are in sync.
+/// Plans preferred leader changes among in-sync replicas that balance the leader load.
 pub(super) fn leaders(planner: &mut Planner<'_>, tolerance: Tolerance) {
     let mut planned = BTreeSet::new();
     loop {
@@ -60,7 +63,7 @@ pub(super) fn leaders(planner: &mut Planner<'_>, tolerance: Tolerance) {
     }
 }
 
-/// Brokers that take part, the one with the least first.
+/// Returns the eligible brokers with their loads, least loaded first.
 fn by_load(planner: &Planner<'_>, load: impl Fn(&Planner<'_>, BrokerId) -> u64) -> Vec<(u64, BrokerId)> {
     let brokers = planner.ground.image.brokers.values().filter(|broker| broker.is_eligible());
     let mut brokers: Vec<(u64, BrokerId)> =
@@ -74,7 +77,8 @@ fn margin(brokers: &[(u64, BrokerId)], percent: u64) -> u64 {
     (all / (brokers.len() as u64).max(1)).saturating_mul(percent) / 100
 }
 
-/// Who could give to whom, the most uneven first.
+/// Returns the (source, destination) pairs whose loads differ by more than `margin`, starting with the most
+/// loaded source and the least loaded destination.
 fn pairs(brokers: &[(u64, BrokerId)], spare: u64) -> impl Iterator<Item = (BrokerId, BrokerId)> + '_ {
     brokers.iter().rev().flat_map(move |(much, from)| {
         let poorer = brokers.iter().take_while(move |(little, _)| little.saturating_add(spare) < *much);
@@ -82,7 +86,8 @@ fn pairs(brokers: &[(u64, BrokerId)], spare: u64) -> impl Iterator<Item = (Broke
     })
 }
 
-/// The replica whose move evens out the most: of the topic that is the most uneven between the two.
+/// Selects a replica to move from `from` to `to`, preferring the topic whose replica counts differ most
+/// between the two brokers.
 fn best_replica(
     planner: &Planner<'_>,
     planned: &BTreeSet<RaftGroupId>,

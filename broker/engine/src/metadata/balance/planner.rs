@@ -1,4 +1,5 @@
-//! Plans moves one after the other, each with those before it in mind.
+//! The move planner. It plans one move at a time and takes the moves that it has already planned into
+//! account.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,25 +11,26 @@ use crate::metadata::image::{MetadataImage, Partition, Replica, Topic};
 use crate::metadata::job::{JobEnd, Order, Outcome};
 use crate::metadata::loads::Loads;
 
-/// Replicas on their way at the same time, in the whole cluster and to one broker. Each pulls a whole partition; how fast, the receiver
-/// says for all together, so small ones need not wait for each other.
+/// Maximum number of concurrent replica moves in the cluster, and to a single broker. Each move copies a
+/// whole partition. The destination throttles all of its copies together, so small partitions need not wait
+/// for each other.
 pub(super) const MOVING_MAX: usize = 64;
 const ARRIVING_MAX: usize = 16;
 
-/// What the plan rests on.
+/// The cluster state and options from which a plan is computed.
 #[derive(Debug, Clone)]
 pub(crate) struct Ground<'a> {
     pub(crate) image: &'a MetadataImage,
     pub(crate) loads: &'a Loads,
-    /// Brokers whose disks lack room: they get nothing.
+    /// Brokers that are low on disk space or reject writes. They receive no new replicas.
     pub(crate) full: &'a BTreeSet<BrokerId>,
     /// Brokers that have been dead for longer than `cluster.replace_after`.
     pub(crate) gone: &'a BTreeSet<BrokerId>,
-    /// Load is evened out without an order.
+    /// Whether to balance the load even if no rebalance job is running.
     pub(crate) evens: bool,
-    /// Only so much moves at the same time; without it everything is planned at once.
+    /// Whether to limit the number of concurrent moves. If false, all moves are planned at once.
     pub(crate) bounded: bool,
-    /// The time that commands carry.
+    /// The timestamp for the planned commands, as Unix time in milliseconds.
     pub(crate) now_ms: i64,
 }
 
@@ -40,13 +42,13 @@ pub(super) fn brokers_of(partition: &Partition) -> BTreeSet<BrokerId> {
     partition.replicas.iter().map(|replica| replica.broker).collect()
 }
 
-/// What is planned so far.
+/// Accumulates the planned commands and the broker loads that result from them.
 pub(super) struct Planner<'a> {
     pub(super) ground: &'a Ground<'a>,
     pub(super) weights: Weights<'a>,
-    /// Where operators want partitions to be.
+    /// The target brokers of each partition that has a running reassignment job.
     pub(super) ordered: BTreeMap<RaftGroupId, &'a [BrokerId]>,
-    /// Replicas that are on their way, those planned here too.
+    /// Number of moves in flight, including those that this planner has added.
     pub(super) moving: usize,
     pub(super) commands: Vec<Command>,
 }
@@ -62,19 +64,22 @@ impl<'a> Planner<'a> {
         Self { ground, weights, ordered: orders.collect(), moving, commands: Vec::new() }
     }
 
-    /// Looks what one partition needs, and plans it.
+    /// Plans the most urgent move for a partition, if it needs one.
     pub(super) fn look(&mut self, topic: &Topic, partition: &Partition) {
-        // What cannot arrive any more is called off by the partition's leader, who knows whether it votes.
+        // A move that can no longer complete is cancelled by the partition leader, which knows whether the
+        // new replica is already a voter.
         if partition.is_moving() {
             return;
         }
-        // The broker is back without its disk: it is given the replica anew, unless it is to have none.
+        // If a broker has returned with an empty disk, its replica is rebuilt there, unless the broker is
+        // draining.
         let returns = |replica: &Replica| {
             let back = self.ground.image.broker(replica.broker).is_some_and(|broker| broker.is_eligible());
             back && self.ground.image.is_lost(*replica)
         };
         if let Some(lost) = partition.replicas.iter().find(|replica| returns(replica)) {
-            // The first few are begun whatever their size. If those wait for room, smaller ones go past them.
+            // The controller starts the first few rebuilds regardless of size. While those wait for disk
+            // space, smaller replicas that fit are started here.
             let (group, to) = (partition.group, lost.broker);
             if self.ground.bounded && self.takes(to) && self.weights.has_room(group, to) {
                 self.push(group, Command::ReplaceReplica { group, old: lost.id, to }, Some(to));
@@ -87,7 +92,7 @@ impl<'a> Planner<'a> {
                 || self.shall_be_empty(replica.broker) && self.ground.image.is_lost(*replica)
         };
         let gone = partition.replicas.iter().find(|replica| never_returns(replica));
-        // Without a leader nobody can change the members of the group.
+        // The membership of a Raft group cannot be changed without a leader.
         if partition.leader.is_none() {
             return;
         }
@@ -105,7 +110,7 @@ impl<'a> Planner<'a> {
             }
             return;
         }
-        // What comes now can wait until all are in sync.
+        // The remaining moves are not urgent, so they wait until all replicas are in sync.
         if partition.is_under_replicated() {
             return;
         }
@@ -128,7 +133,7 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// One step of a partition towards the brokers that an operator named.
+    /// Plans the next step of a reassignment to the brokers in `to`.
     fn follow(&mut self, partition: &Partition, to: &[BrokerId]) {
         let group = partition.group;
         let have = brokers_of(partition);
@@ -158,7 +163,7 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// Plans a move, if not too many are under way.
+    /// Adds a move to the plan, unless the limit on concurrent moves has been reached.
     pub(super) fn push(&mut self, group: RaftGroupId, command: Command, to: Option<BrokerId>) {
         if self.ground.bounded && self.moving >= MOVING_MAX {
             return;
@@ -170,7 +175,8 @@ impl<'a> Planner<'a> {
         self.commands.push(command);
     }
 
-    /// The best broker for another replica of a partition, in the place of one that goes.
+    /// Selects the best broker for a new replica of a partition. `replaced` is the replica that the new one
+    /// replaces, if any.
     pub(super) fn place_for(
         &self,
         topic: &Topic,
@@ -180,12 +186,14 @@ impl<'a> Planner<'a> {
         let stay: Vec<BrokerId> =
             partition.replicas.iter().filter(|r| Some(r.id) != goes).map(|r| r.broker).collect();
         let candidates = self.ground.image.brokers.values().filter(|broker| {
-            // One that goes is still there until the new one has caught up.
+            // The replaced replica stays until the new one has caught up, so its broker is not a candidate
+            // either.
             partition.replica_on(broker.id).is_none()
                 && self.fits(broker.id)
                 && self.weights.can_add(partition.group, broker.id)
         });
-        // The best one is waited for: what goes to another now would have to move again.
+        // If the best broker is busy, wait for it. A replica placed on another broker would have to move
+        // again later.
         let best = candidates
             .min_by_key(|broker| {
                 let cramped = self.same_rack(broker.id, &stay);
@@ -195,29 +203,30 @@ impl<'a> Planner<'a> {
         best.filter(|broker| self.takes(*broker))
     }
 
-    /// True if a broker may be given a replica now.
+    /// Returns true if `broker` can receive another replica right now.
     pub(super) fn takes(&self, broker: BrokerId) -> bool {
         self.fits(broker) && !(self.ground.bounded && self.weights.arriving(broker) >= ARRIVING_MAX)
     }
 
-    /// True if a broker may be given replicas at all.
+    /// Returns true if `broker` is eligible for new replicas and is not full.
     fn fits(&self, broker: BrokerId) -> bool {
         let entry = self.ground.image.broker(broker);
         entry.is_some_and(|entry| entry.is_eligible()) && !self.ground.full.contains(&broker)
     }
 
-    /// True if nobody waits for a broker: it has been dead for long, or it is dead and was to be emptied.
+    /// Returns true if `broker` is not expected to return: it has been dead for too long, it is dead and
+    /// draining, or it is not registered.
     pub(super) fn is_gone(&self, broker: BrokerId) -> bool {
         let entry = self.ground.image.broker(broker);
         self.ground.gone.contains(&broker) || entry.is_none_or(|entry| entry.fenced && entry.draining)
     }
 
-    /// True if an operator wants nothing to be left on a broker.
+    /// Returns true if an operator has requested that all replicas move off `broker`.
     pub(super) fn shall_be_empty(&self, broker: BrokerId) -> bool {
         self.ground.image.broker(broker).is_some_and(|entry| entry.draining)
     }
 
-    /// How many of these brokers stand in the rack of another one.
+    /// Counts the brokers in `others` that are in the same rack as `broker`.
     pub(super) fn same_rack(&self, broker: BrokerId, others: &[BrokerId]) -> usize {
         let rack = |id: BrokerId| {
             self.ground.image.broker(id).map(|entry| &entry.rack).filter(|rack| !rack.is_empty())
@@ -226,7 +235,8 @@ impl<'a> Planner<'a> {
         others.iter().filter(|other| own.is_some() && rack(**other) == own).count()
     }
 
-    /// A replica that shares its rack with another one of the partition while a broker of a free rack could take it.
+    /// Finds a replica that shares a rack with another replica of the partition and could move to a broker in
+    /// an unused rack.
     fn cramped(&self, partition: &Partition) -> Option<Replica> {
         let all: Vec<BrokerId> = partition.replicas.iter().map(|replica| replica.broker).collect();
         let others = |own: BrokerId| all.iter().copied().filter(|other| *other != own).collect::<Vec<_>>();
@@ -244,7 +254,8 @@ impl<'a> Planner<'a> {
         better.then_some(*cramped)
     }
 
-    /// The replica that a partition with too many misses least.
+    /// Selects the replica to remove from a partition that has too many. It prefers replicas that share a
+    /// rack, then followers, then replicas on more loaded brokers.
     fn most_dispensable(&self, partition: &Partition) -> Option<ReplicaId> {
         let all: Vec<BrokerId> = partition.replicas.iter().map(|replica| replica.broker).collect();
         let worth = |replica: &&Replica| {

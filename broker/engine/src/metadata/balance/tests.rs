@@ -1,5 +1,8 @@
-//! Goal: whatever the cluster looks like, the plan comes to its end, with every partition where it should be and never in danger.
-//! Method: the planner's commands on the real state machine, with the moves that the partitions' leaders would make.
+//! Tests that planning terminates for any cluster, places every partition correctly and never puts a
+//! partition at risk.
+//!
+//! The planner's commands are applied to the real state machine, and the tests simulate the partition leaders
+//! that carry out the moves.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,7 +19,7 @@ use crate::metadata::level;
 use crate::metadata::loads::{Loads, PartitionLoad};
 use crate::metadata::state::tests::{Cluster, create, registration};
 
-/// Rounds after which a plan that still changes something never ends.
+/// A plan that still produces commands after this many rounds is considered not to terminate.
 const ROUNDS_MAX: usize = 2_000;
 
 struct World {
@@ -55,7 +58,8 @@ impl World {
         self.image().jobs[&job].end.as_ref().map(|end| end.outcome.clone())
     }
 
-    /// Each partition is led by a replica of a living broker, the preferred one if possible, and all living ones are in sync.
+    /// Reports a leader on a live broker for each partition (the preferred replica if possible), and reports
+    /// all live replicas as in sync.
     fn lead(&mut self) {
         let image = self.image().clone();
         for partition in image.live_topics().flat_map(|topic| &topic.partitions) {
@@ -75,7 +79,8 @@ impl World {
         }
     }
 
-    /// What the leaders of the partitions do about replicas on their way: they call off those whose receiver is dead.
+    /// Simulates the partition leaders: completes the moves in flight, and cancels those whose destination is
+    /// dead.
     fn settle_moves(&mut self) {
         let image = self.image().clone();
         for partition in image.live_topics().flat_map(|topic| &topic.partitions) {
@@ -98,7 +103,7 @@ impl World {
         }
     }
 
-    /// Lets the controller work until nothing is left to do.
+    /// Runs the planner until it produces no more commands.
     fn settle(&mut self) {
         for _ in 0..ROUNDS_MAX {
             let full = BTreeSet::new();
@@ -144,7 +149,7 @@ impl World {
         counts
     }
 
-    /// Every partition has so many replicas, on as many brokers.
+    /// Asserts that every partition has `factor` replicas on distinct brokers and no move in flight.
     fn assert_whole(&self, factor: usize) {
         for partition in self.image().live_topics().flat_map(|topic| &topic.partitions) {
             assert!(!partition.is_moving(), "{partition:?}");
@@ -495,7 +500,8 @@ fn what_was_to_go_to_a_broker_that_is_emptied_is_called_off() {
 fn deleted_topics_come_back_without_a_broker_that_was_removed_meanwhile() {
     let mut world = World::of(3);
     let id = |number: u128| TopicId(Uuid::from_u128(number));
-    // Two replicas, one of which leaves; and one whose replacement was on its way to the same broker.
+    // The first topic has two replicas, one of them on the broker that is removed. The second has a single
+    // replica that was moving to that broker.
     world.topic(1, 1, 2);
     let [stays, leaves] = world.image().topic("t1").unwrap().partitions[0].replicas[..] else { panic!() };
     let elsewhere = |number: &u128| {

@@ -1,4 +1,5 @@
-//! What each broker carries, while moves are planned.
+//! The planner's load model: the weighted replica load and leader load of each broker, updated as moves are
+//! planned.
 
 use std::collections::BTreeMap;
 
@@ -8,27 +9,31 @@ use crate::metadata::image::{MetadataImage, Partition};
 use crate::metadata::loads::Loads;
 use crate::metadata::replica_limit::ReplicaCounts;
 
-/// Weight of a replica without any records: partitions cost memory and time, however small they are.
+/// Base weight of a replica. Even an empty partition costs memory and CPU time.
 const UNIT: u64 = 1_000;
-/// Weight of the records of an average partition: disks fill up with records, not with partitions.
+/// Additional weight for the data of an average-sized partition. It exceeds the base weight because disk
+/// usage depends on data, not on the partition count.
 const RECORDS: u64 = 4_000;
-/// Partitions below this size weigh nearly the same.
+/// Lower bound for the mean partition size, so that partitions much smaller than this have almost the same
+/// weight.
 const BYTES_LEAST: u64 = 64 << 20;
-/// Partitions with less traffic a second are led at nearly the same cost.
+/// Lower bound for the mean partition throughput in bytes per second, so that leaders with much less traffic
+/// have almost the same weight.
 const RATE_LEAST: u64 = 1 << 20;
 
-/// Weights of brokers and partitions.
+/// Computes partition weights and tracks the resulting load of each broker.
 pub(super) struct Weights<'a> {
     loads: &'a Loads,
     replica_counts: ReplicaCounts<'a>,
-    /// Size and traffic of the average partition.
+    /// Mean partition size and mean partition throughput.
     mean: (u64, u64),
-    /// Size of the average disk.
+    /// Mean disk size, in bytes.
     disk: u64,
     carried: BTreeMap<BrokerId, u64>,
     led: BTreeMap<BrokerId, u64>,
     topics: BTreeMap<(TopicId, BrokerId), u32>,
-    /// Replicas on their way, and the bytes of those planned here: the room of the others is taken already.
+    /// For each broker, the number of incoming replicas and the bytes of those added by this plan. The space
+    /// for earlier moves is already reserved.
     arriving: BTreeMap<BrokerId, (usize, u64)>,
 }
 
@@ -57,7 +62,8 @@ impl<'a> Weights<'a> {
                     weights.add(partition.group, replica.broker);
                     *weights.topics.entry((topic.id, replica.broker)).or_default() += 1;
                 }
-                // One that is larger than what is left waits for room, or takes the last of it: smaller ones go past it.
+                // A replica that exceeds the reported free space is either waiting for space or using the
+                // last of it. It is not counted, so that smaller replicas can overtake it.
                 if let Some(adding) = partition.adding
                     && weights.has_room(partition.group, adding.broker)
                 {
@@ -71,7 +77,7 @@ impl<'a> Weights<'a> {
         weights
     }
 
-    /// What a replica costs a broker; a larger disk bears more.
+    /// Returns the weight of a replica on `broker`. The weight is lower on a larger disk.
     pub(super) fn on(&self, group: RaftGroupId, broker: BrokerId) -> u64 {
         let weight = UNIT + scaled_by(RECORDS, self.loads.of(group).bytes, self.mean.0);
         match self.loads.disks.get(&broker) {
@@ -80,32 +86,33 @@ impl<'a> Weights<'a> {
         }
     }
 
-    /// What leading a partition costs.
+    /// Returns the weight of leading a partition.
     pub(super) fn of_leader(&self, group: RaftGroupId) -> u64 {
         UNIT + scaled_by(UNIT, self.loads.of(group).rate, self.mean.1)
     }
 
-    /// What a broker carries.
+    /// Returns the total weight of the replicas on `broker`.
     pub(super) fn load(&self, broker: BrokerId) -> u64 {
         self.carried.get(&broker).copied().unwrap_or(0)
     }
 
-    /// What a broker leads when all is well.
+    /// Returns the total weight of the partitions whose preferred leader is on `broker`.
     pub(super) fn led(&self, broker: BrokerId) -> u64 {
         self.led.get(&broker).copied().unwrap_or(0)
     }
 
-    /// Replicas of a topic on a broker.
+    /// Returns the number of replicas of `topic` on `broker`.
     pub(super) fn of_topic(&self, topic: TopicId, broker: BrokerId) -> u32 {
         self.topics.get(&(topic, broker)).copied().unwrap_or(0)
     }
 
-    /// Replicas on their way to a broker that do not wait for room.
+    /// Returns the number of replicas moving to `broker` that are not waiting for disk space.
     pub(super) fn arriving(&self, broker: BrokerId) -> usize {
         self.arriving.get(&broker).map_or(0, |(count, _)| *count)
     }
 
-    /// True if a broker has room for a replica beside those planned here.
+    /// Returns true if `broker` has disk space for a replica of `group`, in addition to the replicas already
+    /// planned.
     pub(super) fn has_room(&self, group: RaftGroupId, broker: BrokerId) -> bool {
         let arriving = self.arriving.get(&broker).map_or(0, |(_, bytes)| *bytes);
         let needed = arriving.saturating_add(self.loads.of(group).bytes);
@@ -122,7 +129,7 @@ impl<'a> Weights<'a> {
         self.has_room(group, broker) && self.is_below_replica_limit(broker)
     }
 
-    /// A replica will go to a broker.
+    /// Records a planned addition of a replica to broker `to`.
     pub(super) fn arrives(&mut self, (topic, group): (TopicId, RaftGroupId), to: BrokerId) {
         self.add(group, to);
         self.replica_counts.add(to);
@@ -132,7 +139,7 @@ impl<'a> Weights<'a> {
         *bytes = bytes.saturating_add(self.loads.of(group).bytes);
     }
 
-    /// A replica will leave a broker.
+    /// Records a planned removal of a replica from broker `from`.
     pub(super) fn leaves(&mut self, (topic, group): (TopicId, RaftGroupId), from: BrokerId) {
         let weight = self.on(group, from);
         let carried = self.carried.entry(from).or_default();
@@ -141,7 +148,7 @@ impl<'a> Weights<'a> {
         *of_topic = of_topic.saturating_sub(1);
     }
 
-    /// A leadership will move.
+    /// Records a planned change of the preferred leader.
     pub(super) fn hands_over(&mut self, group: RaftGroupId, from: BrokerId, to: BrokerId) {
         let weight = self.of_leader(group);
         let led = self.led.entry(from).or_default();
@@ -155,7 +162,7 @@ impl<'a> Weights<'a> {
     }
 }
 
-/// The broker that leads a partition when all is well.
+/// Returns the broker that hosts the partition's preferred leader.
 pub(super) fn leads(partition: &Partition) -> Option<BrokerId> {
     partition.replica(partition.preferred).map(|replica| replica.broker)
 }

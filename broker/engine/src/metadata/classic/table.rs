@@ -1,4 +1,5 @@
-//! The live groups of Kafka's classic protocol, and who waits for them.
+//! The coordinator's in-memory table of classic protocol groups, with their pending requests and unpersisted
+//! changes.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Mutex;
@@ -11,45 +12,48 @@ use crate::group::classic::{Answer, LiveGroup, Order, StoredChange, Ticket};
 use crate::group::{GROUPS_BYTES_MAX, GROUPS_MAX, GroupError};
 use crate::metadata::image::MetadataImage;
 
-/// A change that waits to be stored.
+/// A group change that is waiting to be persisted.
 #[derive(Debug, Clone)]
 pub(crate) struct Queued {
     pub(crate) group: GroupId,
-    /// The orders that it carries out.
+    /// Sequence numbers of the group's write requests that this change satisfies.
     pub(crate) numbers: Vec<u64>,
     pub(crate) change: StoredChange,
 }
 
-/// All live groups, and the way to wake whoever has their orders stored.
+/// The table of classic protocol groups, and the notification that wakes the task that persists their
+/// changes.
 #[derive(Debug, Default)]
 pub(crate) struct ClassicGroups {
     pub(crate) table: Mutex<Table>,
     pub(crate) ordered: Notify,
 }
 
-/// The live groups of one term.
+/// The classic protocol groups that this broker coordinates during one Raft term.
 #[derive(Debug, Default)]
 pub(crate) struct Table {
-    /// Term of the metadata leader that they are of; 0 = this broker does not lead.
+    /// The Raft term in which this broker leads the metadata group, or 0 if it is not the leader.
     pub(crate) term: u64,
     pub(crate) now: Duration,
     pub(crate) groups: BTreeMap<GroupId, LiveGroup>,
     pub(crate) calls: BTreeMap<Ticket, oneshot::Sender<Answer>>,
-    /// Of each group at most one picture behind the other, so there are no more than groups and members that are gone.
+    /// Changes waiting to be persisted. Consecutive snapshots of a group are merged, so the length is bounded
+    /// by the number of groups and departed members.
     pub(crate) orders: VecDeque<Queued>,
-    /// Size of all groups at the last look, in bytes.
+    /// Total size of all groups at the last tick, in bytes.
     bytes: usize,
-    /// Never begins anew: a call of an earlier term may still be about to end.
+    /// Never reset, because a request from an earlier term may still be finishing.
     last_ticket: Ticket,
 }
 
 impl Table {
-    /// Forgets all groups. Whoever waits for one is told to look for the coordinator.
+    /// Discards all groups. Their pending requests fail, which makes the clients look up the coordinator
+    /// again.
     pub(crate) fn end(&mut self) {
         *self = Self { last_ticket: self.last_ticket, ..Self::default() };
     }
 
-    /// Takes up the groups as earlier coordinators left them.
+    /// Starts a new term and restores the groups that earlier coordinators persisted.
     pub(crate) fn begin(&mut self, term: u64, now: Duration, image: &MetadataImage) {
         self.end();
         let classic = image.consumer_groups.all().iter().filter(|(_, entry)| entry.classic_members() > 0);
@@ -59,7 +63,7 @@ impl Table {
         (self.term, self.now, self.groups) = (term, now, live.collect());
     }
 
-    /// A new call, and where its answer will come.
+    /// Registers a pending request, and returns its ticket and the receiver for its response.
     pub(crate) fn wait(&mut self) -> (Ticket, oneshot::Receiver<Answer>) {
         self.last_ticket += 1;
         let (sender, answer) = oneshot::channel();
@@ -76,7 +80,7 @@ impl Table {
         self.groups.entry(id.clone()).or_insert_with(restored).at(now)
     }
 
-    /// Hands out answers and gathers orders; a group of which nothing is left is dropped.
+    /// Sends the group's ready responses and queues its writes. Removes the group if it is idle.
     pub(crate) fn settle(&mut self, id: &GroupId) {
         let Some(group) = self.groups.get_mut(id) else { return };
         let step = group.take_step();
@@ -85,14 +89,14 @@ impl Table {
         }
         for (ticket, answer) in step.answers {
             if let Some(call) = self.calls.remove(&ticket) {
-                // Whoever is gone by now does not need it.
+                // The send fails only if the caller no longer waits for the response.
                 let _ = call.send(answer);
             }
         }
         step.orders.into_iter().for_each(|order| self.queue(id, order));
     }
 
-    /// A later picture of a group takes the place of one that still waits.
+    /// Queues a write. A group snapshot replaces the group's last queued write if that is also a snapshot.
     fn queue(&mut self, id: &GroupId, order: Order) {
         let last = self.orders.iter_mut().rev().find(|queued| queued.group == *id);
         match (last, &order.change) {
@@ -118,7 +122,8 @@ impl Table {
         self.bytes = self.groups.values().map(LiveGroup::bytes).sum();
     }
 
-    /// May one more join? What is not stored yet is bounded as what is.
+    /// Checks the group count and size limits before a member joins. Unpersisted groups are subject to the
+    /// same limits as persisted ones.
     pub(crate) fn check_room(&self, id: &GroupId) -> Result<(), GroupError> {
         if !self.groups.contains_key(id) && self.groups.len() >= GROUPS_MAX {
             return Err(GroupError::limit("consumer groups per cluster", GROUPS_MAX));

@@ -1,4 +1,5 @@
-//! Calls of members that speak Kafka's classic protocol. Only the coordinator answers them.
+//! [`Metadata`] methods for requests of Kafka's classic group protocol. Only the group coordinator serves
+//! them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,19 +20,20 @@ use crate::metadata::error::MetaError;
 use crate::metadata::heartbeats::no_coordinator;
 use crate::metadata::image::MetadataImage;
 
-/// Longest wait for a new coordinator.
+/// Maximum time to wait for a new coordinator to finish loading.
 const BEGUN_WITHIN: Duration = Duration::from_secs(5);
-/// Pause before another attempt.
+/// Interval between two checks of whether the coordinator has finished loading.
 const PAUSE: Duration = Duration::from_millis(50);
 
 impl Metadata {
-    /// Gives a call to a group of Kafka's classic protocol and waits for the answer, which may take as long as the other members do.
+    /// Passes a request to a classic protocol group and waits for the response, which may depend on the other
+    /// members.
     ///
     /// # Errors
-    /// The group's refusal; `NotCoordinator` or `CoordinatorLoading`; `Timeout`.
+    /// The group's rejection, `NotCoordinator`, `CoordinatorLoading` or `Timeout`.
     ///
     /// # Cancel safety
-    /// Dropping the future takes the call back, not what it did already.
+    /// Dropping the future withdraws the request, but does not undo the effects that it has already had.
     pub async fn call_classic(
         &self,
         group: GroupId,
@@ -40,7 +42,8 @@ impl Metadata {
     ) -> Result<Answer, ApiError> {
         let (ticket, answer) = {
             let mut table = enter(&self.core)?;
-            // Not before: a group of which nothing is left is read from here again.
+            // Read the image only after locking the table, because a group that was removed from the table is
+            // restored from this image.
             let image = self.core.image();
             if matches!(call, ClassicCall::Join(_)) {
                 check_kind(&image, &group)?;
@@ -68,10 +71,11 @@ impl Metadata {
         }
     }
 
-    /// Waits, for some seconds at most, while this broker has become the coordinator and is not ready yet.
+    /// Waits while this broker is a new coordinator that is still loading, for at most
+    /// `COORDINATOR_LOAD_TIMEOUT`.
     ///
     /// # Cancel safety
-    /// Safe.
+    /// This method is cancel safe.
     pub async fn coordinator_begun(&self) {
         let until = Instant::now() + BEGUN_WITHIN;
         while enter(&self.core).is_err_and(|error| error.code == ErrorCode::CoordinatorLoading)
@@ -81,10 +85,11 @@ impl Metadata {
         }
     }
 
-    /// A member of the classic protocol says that it is there.
+    /// Handles a heartbeat from a member of a classic protocol group.
     ///
     /// # Errors
-    /// What it has to do instead of going on; `NotCoordinator` or `CoordinatorLoading`.
+    /// A group error that tells the member how to proceed (for example, to rejoin), `NotCoordinator` or
+    /// `CoordinatorLoading`.
     pub fn hear_classic(&self, group: &GroupId, member: &ClassicIdentity) -> Result<(), ApiError> {
         let mut table = enter(&self.core)?;
         let now = table.now;
@@ -93,10 +98,11 @@ impl Metadata {
         Ok(live.heartbeat(member.member, member.instance.as_deref(), member.generation)?)
     }
 
-    /// May this member of the classic protocol commit now? `None` = somebody who is no member.
+    /// Checks whether a member of a classic protocol group may commit offsets now. `member` is `None` for a
+    /// client that is not a group member.
     ///
     /// # Errors
-    /// Why not; `NotCoordinator` or `CoordinatorLoading`.
+    /// The reason why the commit is not allowed, `NotCoordinator` or `CoordinatorLoading`.
     pub fn may_commit(&self, group: &GroupId, member: Option<&ClassicIdentity>) -> Result<(), ApiError> {
         let mut table = enter(&self.core)?;
         let now = table.now;
@@ -112,7 +118,7 @@ impl Metadata {
         }
     }
 
-    /// Groups of the classic protocol as they are now; one without members is not among them.
+    /// Returns the current state of the given classic protocol groups. Groups without members are omitted.
     ///
     /// # Errors
     /// `NotCoordinator` or `CoordinatorLoading`.
@@ -125,7 +131,7 @@ impl Metadata {
         Ok(found.map(|(id, group)| (id, (group.phase(), group.picture()))).collect())
     }
 
-    /// Where all groups of the classic protocol stand that are alive, and what their members have in common.
+    /// Returns the phase and protocol type of every active classic protocol group.
     ///
     /// # Errors
     /// `NotCoordinator` or `CoordinatorLoading`.
@@ -138,7 +144,7 @@ impl Metadata {
     }
 }
 
-/// Fails if the group's members do not speak the classic protocol.
+/// Fails if the group is a queue or has members that use a different protocol.
 fn check_kind(image: &MetadataImage, id: &GroupId) -> Result<(), MetaError> {
     if let Some(queue) = image.queues.get(id) {
         return Err(MetaError::GroupExists { name: id.clone(), kind: queue.settings.mode.name().to_owned() });
@@ -147,7 +153,7 @@ fn check_kind(image: &MetadataImage, id: &GroupId) -> Result<(), MetaError> {
     if others { Err(MetaError::Group(GroupError::OtherProtocol { spoken: String::new() })) } else { Ok(()) }
 }
 
-/// A call whose client still waits.
+/// Withdraws a pending request when dropped, unless it has already been completed.
 struct Waiting {
     core: Arc<Core>,
     id: GroupId,

@@ -1,4 +1,5 @@
-//! What consumer groups need of the metadata beside changes: sessions, commits in numbers, waiting, and fresh reads.
+//! [`Metadata`] methods for consumer groups: heartbeats, batched offset commits, change notifications and
+//! linearizable reads.
 
 use std::time::Duration;
 
@@ -23,30 +24,30 @@ use crate::metadata::message::{Answer, Request};
 use crate::metadata::pending::{Heartbeat, MemberLease, no_quorum};
 use crate::raft::Verdict;
 
-/// Bytes that a committed offset takes on its way, beside its text.
+/// Estimated size of one offset in a pending commit, excluding its metadata string.
 const OFFSET_BYTES: usize = 64;
-/// One attempt to ask the metadata leader how far it is.
+/// Timeout for one read index request to the metadata leader.
 const ATTEMPT: Duration = Duration::from_secs(2);
-/// Longest wait for other brokers to show a change.
+/// Maximum time to wait for other brokers to apply a change.
 const SHOWN_WITHIN: Duration = Duration::from_secs(1);
-/// Pause between two such attempts.
+/// Backoff before retrying a read index request.
 const PAUSE: Duration = Duration::from_millis(50);
 
 impl Metadata {
-    /// Tells the coordinator that a member was heard of.
+    /// Forwards a member's heartbeat to the coordinator and returns the member's lease.
     ///
     /// # Errors
-    /// `NotCoordinator` if none answered in time.
+    /// `NotCoordinator` if no coordinator responded in time.
     ///
     /// # Cancel safety
-    /// Safe.
+    /// This method is cancel safe.
     pub async fn touch(
         &self,
         group: GroupId,
         member: MemberId,
         deadline: Instant,
     ) -> Result<MemberLease, ApiError> {
-        // Here it costs no way through a queue.
+        // Fast path: if this broker is the coordinator, bypass the queue.
         let key = [(group, member)];
         if let Some(heard) = leases::hear(&self.core, &key)
             && let Some(lease) = heard.leases.first()
@@ -63,24 +64,24 @@ impl Metadata {
         }
     }
 
-    /// The broker that coordinates consumer groups, as far as this one knows; `None` also if it may be outdated.
+    /// Returns the broker that coordinates consumer groups, or `None` if it is unknown or may be out of date.
     #[must_use]
     pub fn coordinator(&self) -> Option<BrokerId> {
         leases::known(&self.core)
     }
 
-    /// Sees every change of a group from now on.
+    /// Returns a watcher for all future changes to `group`.
     pub fn group_changes(&self, group: GroupId) -> GroupChanges {
         GroupChanges::new(self.core.watched_groups.clone(), &self.core.image, group)
     }
 
-    /// Commits offsets, many members' together. Returns those that were refused.
+    /// Commits offsets, batched with the commits of other members. Returns the offsets that were rejected.
     ///
     /// # Errors
-    /// The refusal of the whole (definite), `NoQuorum`, or `OutcomeUnknown`; repeating it does no harm.
+    /// A rejection of the whole commit (definite), `NoQuorum` or `OutcomeUnknown`. Retrying is safe.
     ///
     /// # Cancel safety
-    /// Dropping the future does not take the commit back.
+    /// Dropping the future does not withdraw the commit.
     pub async fn commit(
         &self,
         id: GroupId,
@@ -103,7 +104,7 @@ impl Metadata {
         let command = Command::Group { id, command };
         let made = self.send(&self.core.commits, command, deadline, Some(room));
         if mutant::on(Mutant::CommitNotAwaited) {
-            // Its way into the queue is enough.
+            // This mutant only waits until the commit is queued.
             let _ = made.now_or_never();
             return Ok(Vec::new());
         }
@@ -113,10 +114,11 @@ impl Metadata {
         }
     }
 
-    /// Waits until this broker's image has the entry of this index; false at the deadline.
+    /// Waits until the local image includes the log entry at `index`. Returns false if the deadline passes
+    /// first.
     ///
     /// # Cancel safety
-    /// Safe.
+    /// This method is cancel safe.
     pub async fn shows(&self, index: u64, deadline: Instant) -> bool {
         if self.image().version >= index {
             return true;
@@ -126,14 +128,14 @@ impl Metadata {
         matches!(tokio::time::timeout_at(deadline, seen).await, Ok(Ok(_)))
     }
 
-    /// Waits until this broker's image has everything that was acknowledged before the call, by the word of a metadata
-    /// leader that a quorum follows.
+    /// Waits until the local image includes everything that was acknowledged before the call, as confirmed by
+    /// a metadata leader that has a quorum.
     ///
     /// # Errors
-    /// `NotCoordinator` if none answered in time.
+    /// `NotCoordinator` if no leader responded in time.
     ///
     /// # Cancel safety
-    /// Safe.
+    /// This method is cancel safe.
     pub async fn refresh(&self, deadline: Instant) -> Result<(), ApiError> {
         loop {
             let left = deadline.saturating_duration_since(Instant::now()).min(ATTEMPT);
@@ -147,11 +149,11 @@ impl Metadata {
         }
     }
 
-    /// Waits until the images of all brokers that live have what this one's has, so that whoever asked for a change finds it wherever
-    /// they ask next. A broker that does not answer in time learns of it later.
+    /// Waits until all live brokers have caught up with the local image, so that a client sees its change on
+    /// whichever broker it contacts next. A broker that does not respond in time applies the change later.
     ///
     /// # Cancel safety
-    /// Safe.
+    /// This method is cancel safe.
     pub async fn shown_by_all(&self) {
         let (core, image) = (&self.core, self.image());
         let Ok(body) = Request::Show(image.version).encode() else { return };

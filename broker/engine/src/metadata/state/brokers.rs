@@ -1,4 +1,5 @@
-//! Commands about the cluster and its brokers.
+//! Applies the commands that form the cluster, raise its feature level, and register, fence and drain
+//! brokers.
 
 use std::sync::Arc;
 
@@ -32,7 +33,8 @@ impl MetadataState {
     }
 
     pub(super) fn raise_level(&mut self, level: u32) -> Result<CommandReply, MetaError> {
-        // Brokers register what they know from a level on at which all of them refuse by it.
+        // Brokers only register their maximum supported level once the cluster is at a level where every
+        // broker performs this check.
         let brokers = self.image.brokers.values();
         let mut known = brokers.filter_map(|broker| Some((broker.id, broker.gained.get::<u32>(LEVEL)?)));
         if let Some((broker, known)) = known.find(|(_, known)| *known < level) {
@@ -61,7 +63,7 @@ impl MetadataState {
             return Err(MetaError::DuplicateBroker { broker: broker.id, peer: known.peer.clone() });
         }
         let lost_below = match known {
-            // A disk that is gone takes all replicas with it that were placed on it.
+            // When a broker's disk is replaced, all replicas that were placed on the old disk are lost.
             Some(_) if !same_disk => self.image.next_replica,
             Some(known) => known.lost_below,
             None => ReplicaId(0),
@@ -151,8 +153,8 @@ impl MetadataState {
         Ok(CommandReply::Done)
     }
 
-    /// A dead broker's replicas leave the ISR and lead nothing; the last one of an ISR stays, so that people see who
-    /// has the data.
+    /// Removes a fenced broker's replicas from their ISRs and clears their leadership. The last member of an
+    /// ISR is kept, so that operators can see which replica has the data.
     fn retire_replicas_on(&mut self, broker: BrokerId) {
         let partitions = self.image.topics.values().flat_map(|topic| &topic.partitions);
         let touched = partitions.filter(|one| one.replicas.iter().any(|replica| replica.broker == broker));

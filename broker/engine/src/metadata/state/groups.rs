@@ -1,4 +1,4 @@
-//! Commands about consumer groups, and what topics do to groups.
+//! Applies consumer group commands, and updates the groups when topics change.
 
 mod losses;
 
@@ -31,7 +31,8 @@ impl MetadataState {
             self.record_loss(id, *at, *log_start, *time_ms);
             return Ok(CommandReply::Group(GroupReply::Done));
         }
-        // The topics that a group reads are in the same image: it is taken out for the call.
+        // Move the groups out of the image during the call, because they need to borrow the image to look up
+        // topics.
         let mut groups = std::mem::take(&mut self.image.consumer_groups);
         let together = self.image.feature_level >= level::SECOND;
         let sharing = if together { Sharing::Together } else { Sharing::Now };
@@ -59,7 +60,8 @@ impl MetadataState {
         Ok(CommandReply::Group(reply))
     }
 
-    /// Notes with a new group which partitions were there before it, and forgets that with the group.
+    /// Gives a new group a creation marker (the next Raft group id), which shows which partitions were
+    /// created after the group. Removes the marker of a deleted group.
     pub(super) fn date_group(&mut self, id: &GroupId) {
         let is_there = self.image.consumer_groups.get(id).is_some();
         let is_dated = self.image.group_fields.contains_key(id);
@@ -74,14 +76,14 @@ impl MetadataState {
         }
     }
 
-    /// Groups that began before anybody noted when count as begun now.
+    /// Adds creation markers to groups that predate the feature. These groups count as created now.
     pub(super) fn date_groups(&mut self) {
         let ids: Vec<GroupId> = self.image.consumer_groups.all().keys().cloned().collect();
         ids.iter().for_each(|id| self.date_group(id));
     }
 
-    /// Shares out the partitions of groups whose members changed in this entry, once for all of its changes, and brings the
-    /// replies up to it.
+    /// Rebalances each group whose membership changed in this entry, once for all changes, and updates the
+    /// join replies with the result.
     pub(super) fn share_out(
         &mut self,
         commands: &[Command],
@@ -108,7 +110,7 @@ impl MetadataState {
         self.image.consumer_groups = groups;
     }
 
-    /// A topic is there, grew, or is deleted.
+    /// Updates the consumer groups after a topic was created, expanded or deleted.
     pub(super) fn topic_changed(&mut self, id: TopicId, time_ms: Option<i64>) {
         let Some(name) = self.image.topic_by_id(id).map(|topic| topic.name.clone()) else { return };
         let mut groups = std::mem::take(&mut self.image.consumer_groups);
@@ -119,7 +121,8 @@ impl MetadataState {
 
 #[cfg(test)]
 mod tests {
-    //! Goal: whoever comes together costs one rebalance, and ends where those who come one by one do.
+    //! Goal: members that join in the same entry cause a single rebalance, with the same result as joining
+    //! one by one.
 
     use std::collections::BTreeMap;
 
@@ -231,7 +234,7 @@ mod tests {
         assert!(!later(&cluster, 2, 0), "the group's creation was not recorded at the time");
         cluster.fine(Command::AddPartitions { id: TopicId(Uuid::from_u128(1)), total: 2 });
         assert_eq!([0, 1].map(|partition| later(&cluster, 1, partition)), [false, true]);
-        // The next group of this name begins anew.
+        // A new group with the same name gets a new creation marker.
         cluster.fine(of(GroupCommand::Leave { member: member(1), keep_place: false, time_ms: 9 }));
         cluster.fine(of(GroupCommand::Delete));
         assert!(cluster.state.image().group_fields.is_empty());

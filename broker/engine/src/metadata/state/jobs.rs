@@ -1,4 +1,4 @@
-//! Commands about the orders of operators.
+//! Applies the commands that start and end jobs, such as reassignments and broker drains.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,9 +14,9 @@ use crate::metadata::level;
 use crate::metadata::replica_limit::ReplicaCounts;
 use crate::metadata::topic_config::REPLICATION_FACTOR_MAX;
 
-/// Jobs that have ended and are kept to be looked at.
+/// Maximum number of finished jobs that are kept as history.
 const ENDED_MAX: usize = 100;
-/// Jobs that run at the same time.
+/// Maximum number of jobs that run concurrently.
 const RUNNING_MAX: usize = 10_000;
 
 impl MetadataState {
@@ -80,12 +80,12 @@ impl MetadataState {
         Ok(CommandReply::Done)
     }
 
-    /// Ends the jobs that empty a broker: somebody takes it back into service.
+    /// Cancels the jobs that drain or remove a broker, because the broker is being returned to service.
     pub(super) fn undrained(&mut self, broker: BrokerId, time_ms: i64) {
         self.emptied(broker, &JobEnd { time_ms, outcome: Outcome::Cancelled });
     }
 
-    /// Ends the jobs that empty a broker.
+    /// Ends the jobs that drain or remove a broker.
     pub(super) fn emptied(&mut self, broker: BrokerId, end: &JobEnd) {
         let of_it = self.image.running_jobs().filter(|job| job.start.order.empties() == Some(broker));
         for number in of_it.map(|job| job.number).collect::<Vec<_>>() {
@@ -99,7 +99,7 @@ impl MetadataState {
             assert!(job.end.is_none(), "a job must end only once");
             Arc::make_mut(job).end = Some(end.clone());
         }
-        // The last one stays, so that no number is given twice.
+        // The newest job is always kept, so that job numbers are never reused.
         let ended: Vec<u64> = jobs.values().filter(|job| job.end.is_some()).map(|job| job.number).collect();
         let newest = jobs.last_key_value().map(|(number, _)| *number);
         for old in
@@ -165,7 +165,7 @@ impl MetadataState {
     }
 }
 
-/// True if an order makes an earlier one pointless.
+/// Returns true if the job `new` makes the earlier job `old` obsolete.
 fn overtakes(new: &Order, old: &Order) -> bool {
     match (new, old) {
         (Order::Move { group, .. }, Order::Move { group: before, .. }) => group == before,

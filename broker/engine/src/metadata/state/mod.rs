@@ -1,8 +1,9 @@
-//! The metadata group's state machine: `apply` of one command on the state, and nothing else.
+//! The metadata group's state machine, which applies commands to the metadata image.
 //!
-//! Pure: no clock, no randomness, no I/O (I8). A refused command changes nothing.
+//! It is deterministic: it uses no clock, randomness or I/O (I8). A rejected command changes nothing.
 //!
-//! What must hold is asserted where it is changed: a replica that differs from the others has to stop before it spreads that.
+//! Invariants are asserted where the state is modified, so that a replica that diverges from the others stops
+//! before it spreads the error.
 
 mod brokers;
 mod groups;
@@ -27,13 +28,13 @@ use super::image::{MetadataImage, MetadataMember, Partition, Topic};
 use super::marks::{Marks, MarksChange};
 use crate::group::{Owed, TopicCatalog as _};
 
-/// Most producer ids handed out at once.
+/// Maximum number of producer ids that one command can allocate.
 pub const PRODUCER_IDS_MAX: u32 = 10_000;
 
-/// Numbers that are handed out once.
+/// Counters for ids that are never reused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Counters {
-    /// Next Raft group; 0 is the metadata group.
+    /// The next Raft group id. Id 0 is the metadata group.
     pub next_group: u64,
     /// Next replica id.
     pub next_replica: u64,
@@ -41,12 +42,13 @@ pub struct Counters {
     pub next_producer: u64,
 }
 
-/// The state: an image in the making, and the numbers to hand out next.
+/// The state machine's state: the mutable metadata image and the id counters.
 #[derive(Debug, Clone)]
 pub struct MetadataState {
     image: MetadataImage,
     next_group: u64,
-    /// Consumer groups whose members changed in the entry that is being applied; empty between entries.
+    /// Consumer groups that need a rebalance because their membership changed in the entry being applied.
+    /// Empty between entries.
     owed: BTreeMap<GroupId, Owed>,
 }
 
@@ -59,7 +61,7 @@ impl Default for MetadataState {
 }
 
 impl MetadataState {
-    /// A state read back from storage.
+    /// Creates the state from an image and counters that were read from a snapshot.
     pub fn restored(image: MetadataImage, counters: Counters) -> Self {
         let mut state = Self { image, next_group: counters.next_group, ..Self::default() };
         state.image.next_replica = ReplicaId(counters.next_replica);
@@ -67,12 +69,12 @@ impl MetadataState {
         state
     }
 
-    /// The state as readers see it.
+    /// Returns the current metadata image.
     pub fn image(&self) -> &MetadataImage {
         &self.image
     }
 
-    /// The numbers to hand out next.
+    /// Returns the next ids to be allocated.
     pub fn counters(&self) -> Counters {
         Counters {
             next_group: self.next_group,
@@ -81,28 +83,28 @@ impl MetadataState {
         }
     }
 
-    /// Notes that the log is applied up to `index`, whatever the entry was.
+    /// Records that the log has been applied up to `index`, regardless of the entry's type.
     pub fn advance(&mut self, index: u64) {
         self.image.version = self.image.version.max(index);
     }
 
-    /// Takes over a membership of the metadata group.
+    /// Stores the metadata group's Raft membership in the image.
     pub fn set_membership(&mut self, voters: Vec<MetadataMember>, learners: Vec<MetadataMember>) {
         self.image.metadata_voters = voters;
         self.image.metadata_learners = learners;
     }
 
-    /// Applies an entry of one command.
+    /// Applies an entry that contains a single command.
     ///
     /// # Errors
-    /// The reason for which nothing was changed.
+    /// The reason why the command was rejected. Nothing was changed.
     pub fn apply(&mut self, index: u64, command: &Command) -> Result<CommandReply, MetaError> {
         let reply = self.apply_all(index, std::slice::from_ref(command)).pop();
         reply.unwrap_or_else(|| unreachable!("every command has a reply"))
     }
 
-    /// Applies the commands of the entry at `index`, in their order. For each: its reply, or the reason for which it changed
-    /// nothing.
+    /// Applies the commands of the entry at `index` in order. Returns each command's reply, or the reason why
+    /// it was rejected.
     pub fn apply_all(&mut self, index: u64, commands: &[Command]) -> Vec<Result<CommandReply, MetaError>> {
         assert!(self.owed.is_empty(), "the previous entry must have completed its pending rebalances");
         self.advance(index);
@@ -176,7 +178,7 @@ impl MetadataState {
         }
     }
 
-    /// Commands after which consumer groups may have other partitions to share out.
+    /// Applies a topic command that may change the partitions that consumer groups have to assign.
     fn change_topic(&mut self, index: u64, command: &Command) -> Result<CommandReply, MetaError> {
         match command {
             Command::CreateTopic(topic) => self.share_after(topic.id, Some(topic.time_ms), |state| {
@@ -204,7 +206,7 @@ impl MetadataState {
         }
     }
 
-    /// Changes a topic. Consumer groups hear of it if it came, grew or went.
+    /// Changes a topic, and notifies the consumer groups if the topic was created, expanded or deleted.
     fn share_after(
         &mut self,
         id: TopicId,
@@ -257,7 +259,8 @@ impl MetadataState {
         Ok(Arc::make_mut(topic))
     }
 
-    /// Changes the partition of a group; its topic is shared with older images no longer.
+    /// Modifies the partition of a Raft group. The topic is copied on write, so older images are not
+    /// affected.
     fn change_partition<T>(
         &mut self,
         group: RaftGroupId,
@@ -286,7 +289,8 @@ impl MetadataState {
     }
 }
 
-/// What holds for each partition after each command. (Its leader and the replicas in sync are what was reported last, and may have gone.)
+/// Asserts the invariants that hold for a partition after every command. The leader and the ISR are only the
+/// last reported values, and may name replicas that no longer exist.
 fn assert_sound(partition: &Partition) {
     let Partition { replicas, adding, removing, preferred, isr, .. } = partition;
     let votes = |id: ReplicaId| replicas.iter().any(|replica| replica.id == id);

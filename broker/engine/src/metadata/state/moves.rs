@@ -1,4 +1,5 @@
-//! Commands by which partitions gain and lose replicas, and brokers leave.
+//! Applies the commands that add and remove replicas of a partition, and that remove brokers from the
+//! cluster.
 
 use std::sync::Arc;
 
@@ -42,7 +43,8 @@ impl MetadataState {
         Ok(CommandReply::Replacing { new })
     }
 
-    /// Sends a replica that is on its way in, and replaces none, to another broker under another id.
+    /// Moves a replica that is being added, and is not replacing another one, to a different broker under a
+    /// new replica id.
     pub(super) fn redirect(
         &mut self,
         group: RaftGroupId,
@@ -64,7 +66,8 @@ impl MetadataState {
         Err(MetaError::ReplaceConflict { group, rule })
     }
 
-    /// Only whoever leads now knows that the replica does not vote.
+    /// Cancels the addition of a replica. `epoch` must be the current leader epoch, because only the current
+    /// leader knows that the replica is not a voter yet.
     pub(super) fn cancel_arrival(
         &mut self,
         group: RaftGroupId,
@@ -100,7 +103,8 @@ impl MetadataState {
         }
         self.change_partition(group, |partition| {
             partition.removing = Some(replica);
-            // Whoever leads gives way to another one before the group lets it go.
+            // Choose another preferred leader, so that leadership moves away before the replica leaves the
+            // Raft group.
             if partition.preferred == replica {
                 partition.preferred = successor(partition, replica);
             }
@@ -167,13 +171,13 @@ impl MetadataState {
         );
         Arc::make_mut(&mut self.image.starts).remove(&broker);
         Arc::make_mut(&mut self.image.removed).insert(incarnation, broker);
-        // At once: a new broker may get the same number.
+        // End the jobs immediately, because a new broker may reuse the same id.
         self.emptied(broker, &JobEnd { time_ms, outcome: Outcome::Done });
         Ok(CommandReply::Done)
     }
 
-    /// Takes a broker out of deleted topics. Those that come back find their other replicas; a topic that has no other one of some
-    /// partition goes for good.
+    /// Removes a broker's replicas from deleted topics. A topic that is undeleted later uses its other
+    /// replicas. A topic is purged if one of its partitions has no other replica.
     fn leave_deleted(&mut self, broker: BrokerId) {
         let deleted = self.image.topics.values().filter(|topic| topic.deleted_ms.is_some());
         let (mut lost, mut touched) = (Vec::new(), Vec::new());
@@ -186,7 +190,7 @@ impl MetadataState {
         }
         let index = self.image.version;
         for id in lost {
-            // It is there and deleted, which is all that it takes.
+            // This cannot fail, because the topic exists and is deleted.
             let _: Result<CommandReply, MetaError> = self.purge_topic(index, id);
         }
         for group in touched {
@@ -203,15 +207,15 @@ impl MetadataState {
                 Some((successor(partition, here), known))
             });
             if let Ok(Some((survivor, known))) = left {
-                // The rest has no majority of the group, and would never elect a leader. The survivor is one of them, and they were
-                // just read.
+                // The remaining replicas are not a majority of the group and could never elect a leader. This
+                // cannot fail, because the survivor is one of the replicas that were just read.
                 let _: Result<CommandReply, MetaError> = self.recover_replica(group, survivor, &known);
             }
         }
     }
 }
 
-/// Takes a replica out of a partition that has others.
+/// Removes a replica from a partition that has other replicas.
 fn forget(partition: &mut Partition, replica: ReplicaId) {
     let next = successor(partition, replica);
     partition.replicas.retain(|known| known.id != replica);
@@ -219,7 +223,7 @@ fn forget(partition: &mut Partition, replica: ReplicaId) {
     partition.removing = partition.removing.filter(|removing| *removing != replica);
 }
 
-/// The replica that takes the part of one that goes: one in sync, if there is any.
+/// Chooses the replica that takes over the roles of a removed replica, preferring one in the ISR.
 fn successor(partition: &Partition, gone: ReplicaId) -> ReplicaId {
     let others = || partition.replicas.iter().map(|replica| replica.id).filter(|id| *id != gone);
     others().find(|id| partition.isr.contains(id)).or_else(|| others().next()).unwrap_or(gone)

@@ -1,4 +1,4 @@
-//! Commands about queues.
+//! Applies the commands that create, update and delete queues.
 
 use std::sync::Arc;
 
@@ -11,14 +11,14 @@ use crate::metadata::level;
 use crate::queue::{QUEUES_MAX, QueueId, SETTINGS_BYTES_MAX, find_cycle, has_same_edges};
 
 impl MetadataState {
-    /// Creates a queue with version 1, or gives one its next version.
+    /// Creates a queue (version 1), or updates it to its next version.
     pub(super) fn put_queue(&mut self, stored: &StoredQueue) -> Result<CommandReply, MetaError> {
         let name = &stored.name;
         let known = self.image.queues.get(name);
         let is_there = known.is_some_and(|known| known.id == stored.id && known.version >= stored.version);
         let is_same = known.is_some_and(|known| stored.read().is_ok_and(|queue| queue == **known));
         match known {
-            // The same command, proposed again.
+            // This is a retry of a command that was already applied.
             _ if is_there && (stored.version == 1 || is_same) => return Ok(CommandReply::Done),
             Some(known) if stored.version == 1 || known.id != stored.id => {
                 return Err(MetaError::GroupExists {
@@ -73,7 +73,7 @@ impl MetadataState {
         Ok(CommandReply::Done)
     }
 
-    /// Deletes a queue, if it is still this one.
+    /// Deletes the queue with this name, if it still has this id.
     pub(super) fn drop_queue(&mut self, name: &GroupId, id: QueueId) -> CommandReply {
         if self.image.queues.get(name).is_some_and(|queue| queue.id == id) {
             Arc::make_mut(&mut self.image.queues).remove(name);

@@ -1,4 +1,4 @@
-//! Commands about replicas, their leaders and who is in sync.
+//! Applies leader reports, ISR reports, and the commands that replace and recover replicas.
 
 use std::sync::Arc;
 
@@ -15,7 +15,8 @@ impl MetadataState {
         reported(reports, |report| self.report_leader(report))
     }
 
-    /// Raft decides who leads; a report only tells it. One of an older epoch comes late and changes nothing.
+    /// Records a partition leader that Raft elected. A report with an older leader epoch is stale and is
+    /// ignored. Returns true if the report was accepted.
     fn report_leader(&mut self, report: &LeaderReport) -> bool {
         let Ok((_, partition)) = self.partition(report.group) else { return false };
         let newer = report.epoch > partition.leader_epoch;
@@ -66,7 +67,7 @@ impl MetadataState {
             return Err(MetaError::UnknownBroker { broker: to });
         }
         let (_, partition) = self.partition(group)?;
-        // One that is on its way in may itself be lost or damaged: another one takes its part.
+        // The replica being added may itself be lost or corrupt. In that case a new replica takes its place.
         let in_the_way = partition.adding.filter(|adding| adding.id != old && !self.image.is_lost(*adding));
         if let (Some(adding), Some(removing)) = (in_the_way, partition.removing) {
             if removing == old && adding.broker == to {
@@ -154,7 +155,8 @@ impl MetadataState {
         Ok(CommandReply::Done)
     }
 
-    /// One place decides with which replica a partition goes on: a second decision is refused.
+    /// Makes `survivor` the only replica of a partition, for an unclean recovery. The metadata group
+    /// serializes this decision, so a second recovery with another survivor is rejected.
     pub(super) fn recover_replica(
         &mut self,
         group: RaftGroupId,
@@ -177,7 +179,7 @@ impl MetadataState {
         Arc::make_mut(&mut self.image.barred).insert(group, barred);
         self.change_partition(group, |partition| {
             (partition.adding, partition.removing, partition.leader) = (None, None, None);
-            // A group that nobody led yet begins with what is left of it.
+            // A Raft group that never had a leader is initialized with the survivor as its only member.
             (partition.replicas, partition.initial_members) = (vec![stays], vec![stays]);
             (partition.preferred, partition.initializer) = (survivor, survivor);
             partition.isr = vec![survivor];
@@ -185,7 +187,7 @@ impl MetadataState {
         Ok(CommandReply::Done)
     }
 
-    /// The replica that is on its way in, if it is this one.
+    /// Returns the replica that is being added, if its id is `new`.
     fn arriving(&self, group: RaftGroupId, new: ReplicaId) -> Result<Replica, MetaError> {
         let (_, partition) = self.partition(group)?;
         let adding = partition.adding.filter(|adding| adding.id == new);
@@ -194,7 +196,7 @@ impl MetadataState {
 }
 
 impl Partition {
-    /// Another replica takes the parts of one that went.
+    /// Transfers the roles of a removed replica to `next`.
     pub(super) fn succeed(&mut self, gone: ReplicaId, next: ReplicaId) {
         self.isr.retain(|id| *id != gone);
         if self.isr.is_empty() {

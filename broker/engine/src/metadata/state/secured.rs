@@ -1,4 +1,5 @@
-//! What the cluster keeps for its security: texts that the metadata group stores and does not read.
+//! Applies changes to the security entries (users, ACLs and API tokens), which the metadata group stores as
+//! opaque strings.
 
 use std::sync::Arc;
 
@@ -6,20 +7,20 @@ use super::MetadataState;
 use crate::metadata::command::{CommandReply, Expected, SecuredText};
 use crate::metadata::error::MetaError;
 
-/// Most texts, and the longest one. Unit: bytes.
+/// Maximum number of security entries, and the maximum size of one entry in bytes.
 const TEXTS_MAX: usize = 100_000;
 const TEXT_BYTES_MAX: usize = 64 << 10;
 
 impl MetadataState {
-    /// Changes all of the texts, or none.
+    /// Applies all changes atomically, or none if a precondition fails or a limit is exceeded.
     pub(super) fn secure(&mut self, changes: &[SecuredText]) -> Result<CommandReply, MetaError> {
         for change in changes {
             let known = self.image.secured.get(&change.at);
             let is_fine = match (&change.expected, known) {
                 (Expected::Anything, _) | (Expected::Nothing, None) | (Expected::Something, Some(_)) => true,
-                // The same command, proposed again.
+                // Accept a retry of a command that was already applied.
                 (Expected::Nothing, known) => known == change.text.as_ref(),
-                // The same, or the same command proposed again.
+                // The entry has the expected value, or this is a retry of a command that was already applied.
                 (Expected::Is(text), known) => {
                     known == Some(text) || known.is_some() && known == change.text.as_ref()
                 }

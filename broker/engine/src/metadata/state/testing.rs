@@ -1,4 +1,4 @@
-//! A cluster's metadata for tests of whoever reads them.
+//! Test helpers that build cluster metadata for the code that reads it.
 
 #![expect(clippy::unwrap_used, clippy::expect_used, reason = "test helpers panic on unexpected results")]
 
@@ -13,7 +13,7 @@ use crate::metadata::error::MetaError;
 use crate::metadata::topic_config::TopicConfig;
 use crate::raft::{GRPC, HTTP};
 
-/// A broker with this id and this disk.
+/// Returns the registration of broker `id`, with `disk` as the incarnation of its data directory.
 pub fn registration(id: u32, disk: u128) -> BrokerRegistration {
     BrokerRegistration {
         id: BrokerId(id),
@@ -26,7 +26,7 @@ pub fn registration(id: u32, disk: u128) -> BrokerRegistration {
     }
 }
 
-/// A topic that is to be made.
+/// Returns a request to create a topic.
 pub fn create(id: u128, name: &str, partitions: u32, factor: u32) -> CreateTopic {
     CreateTopic {
         id: TopicId(Uuid::from_u128(id)),
@@ -39,15 +39,15 @@ pub fn create(id: u128, name: &str, partitions: u32, factor: u32) -> CreateTopic
     }
 }
 
-/// A formed cluster of `n` brokers, and the index of the next entry.
+/// The metadata state of a formed test cluster, and the index of its last applied entry.
 pub struct Cluster {
-    /// Its state.
+    /// The state machine.
     pub state: MetadataState,
     index: u64,
 }
 
 impl Cluster {
-    /// A cluster of `n` brokers.
+    /// Creates a cluster of `n` brokers.
     pub fn of(n: u32) -> Self {
         let mut cluster = Self { state: MetadataState::default(), index: 0 };
         let form = Command::FormCluster { cluster_id: Uuid::from_u128(77), name: "altair".into() };
@@ -66,7 +66,7 @@ impl Cluster {
         applied
     }
 
-    /// What holds for the whole state after each command.
+    /// Asserts the invariants that hold for the entire state after every command.
     fn check(&self) {
         let (image, counters) = (self.state.image(), self.state.counters());
         for (group, (topic, index)) in &*image.groups {
@@ -84,7 +84,7 @@ impl Cluster {
         assert_eq!(named, *image.names, "every live topic must have a unique name");
     }
 
-    /// Applies a command that is taken.
+    /// Applies a command, and panics if it is rejected.
     pub fn fine(&mut self, command: Command) -> CommandReply {
         self.apply(command).unwrap()
     }

@@ -1,5 +1,6 @@
-//! Goal: every command does what its doc says and refuses what it must, and a refusal changes nothing.
-//! Method: tables on a cluster of a few brokers, and random sequences against a naive model.
+//! Goal: every command behaves as documented, invalid commands are rejected, and a rejected command changes
+//! nothing. Method: example-based tests on a small cluster, and random command sequences compared with a
+//! simple model.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,7 +24,7 @@ use crate::metadata::topic_config::{TopicConfig, TopicSetting};
 pub(crate) use super::testing::{Cluster, create, registration};
 
 impl Cluster {
-    /// Applies a command that must be refused, and checks that nothing but the version moved.
+    /// Applies a command that must be rejected, and checks that only the image version changed.
     pub(crate) fn refused(&mut self, command: Command) -> MetaError {
         let before = (self.state.image().clone(), self.state.counters());
         let error = self.apply(command).unwrap_err();
@@ -103,7 +104,7 @@ fn each_topic_is_spread_over_all_brokers_once_the_cluster_has_the_level_for_it()
         }
         names.iter().map(|name| unused(cluster, name)).sum::<usize>()
     };
-    // Brokers of earlier builds place by the ring, and all must come to the same.
+    // Older brokers use hash ring placement, and all brokers must compute the same result.
     assert!(create_all(&mut Cluster::of(5)) > 0);
     let mut cluster = Cluster::of(5);
     cluster.fine(Command::RaiseLevel { level: level::SECOND });
@@ -167,7 +168,7 @@ fn too_few_brokers_names_who_is_missing() {
 fn a_topic_made_while_a_broker_is_away_has_all_its_replicas() {
     let mut cluster = Cluster::of(3);
     cluster.fine(fence(2, 2));
-    // Brokers of earlier builds refuse it, and all must come to the same.
+    // Older brokers reject this command, and all brokers must compute the same result.
     cluster.refused(Command::CreateTopic(create(1, "t", 3, 3)));
     cluster.fine(Command::RaiseLevel { level: level::SECOND });
     cluster.fine(Command::CreateTopic(create(1, "t", 3, 3)));
@@ -455,7 +456,7 @@ fn start_of_a_broker_is_registered_only_on_the_directory_that_had_the_one_before
         assert!(matches!(cluster.refused(old), MetaError::StaleIncarnation { .. }));
     }
     assert_eq!(last(&cluster), Start { number: 3, token: 12 });
-    // An empty disk begins to count anew.
+    // Start numbers restart at 1 on an empty disk.
     let (broker, incarnation) = (BrokerId(2), Uuid::from_u128(2));
     cluster.fine(Command::FenceBroker { broker, incarnation, time_ms: 1 });
     cluster.fine(register(registration(2, 22)));
@@ -506,7 +507,7 @@ fn protected_topic_is_neither_deleted_nor_told_to_keep_less() {
     for less in [TopicSetting::RetentionMs(Some(day)), TopicSetting::RetentionBytes(Some(1 << 40))] {
         let (set, reset) = (vec![less.clone()], vec![]);
         assert_eq!(cluster.refused(Command::AlterTopic { id, set, reset }), refused(true), "{less:?}");
-        // A default may be less as well.
+        // Resetting to a default can lower the retention too.
         let (set, reset) = (vec![], vec![less]);
         assert_eq!(cluster.refused(Command::AlterTopic { id, set, reset }), refused(true));
     }
@@ -516,7 +517,7 @@ fn protected_topic_is_neither_deleted_nor_told_to_keep_less() {
     }
     cluster.fine(Command::AddPartitions { id, total: 3 });
 
-    // In one command with the end of the protection it is meant.
+    // Lowering the retention is allowed in the same command that removes the protection.
     let set = vec![TopicSetting::RetentionMs(Some(day))];
     cluster.fine(Command::ChangeTopic(ChangeTopic { set, ..marked(1, &[], Some(false)) }));
     cluster.fine(Command::DeleteTopic { id, time_ms: 9 });
@@ -581,7 +582,7 @@ fn deleted_topic_comes_back_under_a_name_that_is_free_with_what_it_had() {
     assert_eq!(offsets[&id(1)][&PartitionIndex(1)].offset, Offset(7));
 }
 
-/// What a naive reader expects of topics: a map of names and a map of ids.
+/// A simple reference model of the topics, indexed by name and by id.
 #[derive(Default)]
 struct Model {
     named: BTreeMap<String, u128>,
@@ -612,7 +613,7 @@ fn step() -> impl Strategy<Value = Step> {
 }
 
 impl Model {
-    /// Whether the step is accepted.
+    /// Applies a step to the model and returns whether it is accepted.
     fn take(&mut self, step: &Step) -> bool {
         match step {
             Step::Create(id, name, n) => {
@@ -688,7 +689,7 @@ fn command(step: &Step) -> Command {
     }
 }
 
-/// Raft groups whose partition or topic differs, by comparing all of them.
+/// Returns the Raft groups whose partition or topic differs between two images, by comparing every group.
 fn differing(before: &MetadataImage, now: &MetadataImage) -> BTreeSet<RaftGroupId> {
     let groups = before.groups.keys().chain(now.groups.keys()).copied();
     let what = |image: &MetadataImage, group| {

@@ -1,4 +1,4 @@
-//! Commands about topics.
+//! Applies the commands that create, alter, delete, undelete and purge topics.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,12 +19,12 @@ use crate::metadata::replica_limit::ReplicaCounts;
 use crate::metadata::spread::{self, Share};
 use crate::metadata::topic_config::{REPLICATION_FACTOR_MAX, TopicConfig};
 
-/// Most partitions of one topic.
+/// Maximum number of partitions in a topic.
 pub const PARTITIONS_MAX: u32 = 10_000;
-/// Longest topic name, in bytes.
+/// Maximum length of a topic name, in bytes.
 pub const NAME_BYTES_MAX: usize = 249;
-/// Tombstones of purged topics that are kept; the oldest go first, and what a long absent broker still carries of such
-/// a topic then stays on its disk.
+/// Maximum number of tombstones kept for purged topics. The oldest is dropped first. A broker that returns
+/// after the tombstone was dropped keeps that topic's data on its disk.
 const PURGED_KEPT: usize = 100_000;
 
 impl MetadataState {
@@ -34,7 +34,7 @@ impl MetadataState {
         marks: Marks,
     ) -> Result<CommandReply, MetaError> {
         if let Some(known) = self.image.topics.get(&topic.id) {
-            // The proposer's own retry: the first attempt was applied.
+            // This is the proposer's retry, and its first attempt was already applied.
             if known.name == topic.name && known.deleted_ms.is_none() {
                 return Ok(CommandReply::TopicCreated { id: topic.id, warnings: Vec::new() });
             }
@@ -111,7 +111,7 @@ impl MetadataState {
         Ok(CommandReply::Done)
     }
 
-    /// Brings a topic back, under another name if one is given.
+    /// Restores a deleted topic, optionally under a new name.
     pub(super) fn undelete_topic(
         &mut self,
         id: TopicId,
@@ -120,7 +120,7 @@ impl MetadataState {
         let topic = self.image.topics.get(&id).ok_or(MetaError::UnknownTopic { id })?;
         let name = name.unwrap_or(&topic.name).to_owned();
         if topic.deleted_ms.is_none() {
-            // The proposer's own retry, unless somebody else brought it back under another name.
+            // This is the proposer's retry, unless another request restored the topic under a different name.
             let is_so = topic.name == name;
             let rule = || MetaError::TopicState {
                 name: topic.name.clone(),
@@ -195,7 +195,7 @@ impl MetadataState {
         Ok(topic)
     }
 
-    /// Brokers that can take replicas, with their load.
+    /// Returns the brokers that can host new replicas, with their current load.
     fn candidates(&self, topic: &str, factor: u32) -> Result<Vec<Candidate>, MetaError> {
         let chosen = carriers(&self.image, factor);
         let count = u32::try_from(chosen.len()).unwrap_or(u32::MAX);
@@ -221,7 +221,7 @@ impl MetadataState {
         Ok(chosen.into_iter().map(candidate).collect())
     }
 
-    /// Fills a topic up to `total` partitions.
+    /// Adds partitions to a topic until it has `total`.
     fn place_partitions(
         &mut self,
         topic: &mut Topic,
@@ -286,10 +286,10 @@ impl MetadataState {
     }
 }
 
-/// Checks a topic's name.
+/// Validates a topic name.
 ///
 /// # Errors
-/// [`MetaError::InvalidTopicName`] with the broken rule.
+/// [`MetaError::InvalidTopicName`], with the rule that the name violates.
 pub fn check_name(name: &str) -> Result<(), MetaError> {
     let fine = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-');
     let rule = if name.is_empty() {
@@ -306,7 +306,7 @@ pub fn check_name(name: &str) -> Result<(), MetaError> {
     Err(MetaError::InvalidTopicName { name: name.chars().take(60).collect(), rule })
 }
 
-/// Refuses to demand more replicas in sync than there are.
+/// Rejects a configuration whose `min_insync_replicas` exceeds the replication factor.
 pub fn check_config(config: &TopicConfig, factor: u32) -> Result<(), MetaError> {
     if config.min_insync_replicas <= factor {
         return Ok(());
@@ -321,7 +321,8 @@ pub fn check_config(config: &TopicConfig, factor: u32) -> Result<(), MetaError> 
     })
 }
 
-/// What a topic has after a change: its settings, the names of those that were set for it, and its marks.
+/// Computes the result of a topic change: the new configuration, the keys that the topic overrides, and its
+/// attributes.
 ///
 /// # Errors
 /// [`MetaError::InvalidConfig`], [`MetaError::TopicProtected`].
@@ -341,8 +342,8 @@ pub fn altered(
     check_config(&config, topic.replication_factor)?;
     let marks = topic.marks.changed(&change.marks);
     check_labels(&topic.name, &marks)?;
-    // Records that went by retention never come back, while a deleted topic does for a time. Whoever lifts the protection in the
-    // same command means it.
+    // Records removed by retention cannot be restored, whereas a deleted topic can be for a while. Lowering
+    // the retention is therefore only allowed if the same command removes the protection.
     let keeps_less =
         config.keeps_less_than(&topic.config) || Cleanup::of(&overridden).removes_more_than(&topic.cleanup());
     if topic.marks.protected && marks.protected && keeps_less {
@@ -351,7 +352,7 @@ pub fn altered(
     Ok((config, overridden, marks))
 }
 
-/// Checks the number of a topic's labels.
+/// Checks that a topic does not have too many labels.
 ///
 /// # Errors
 /// [`MetaError::InvalidConfig`].

@@ -1,4 +1,4 @@
-//! Commands about transactions, and what they commit for consumer groups.
+//! Applies transaction commands, including the consumer group offsets that transactions commit.
 
 use wire::ids::{GroupId, ProducerId, TopicIdPartition};
 
@@ -41,7 +41,7 @@ impl MetadataState {
         Ok(CommandReply::Transaction(reply))
     }
 
-    /// Offsets of the command that do not count.
+    /// Validates a transaction command, and returns those of its offsets that are rejected.
     fn refused_in_transaction(
         &self,
         id: &str,
@@ -50,7 +50,7 @@ impl MetadataState {
         let (image, groups) = (&self.image, &self.image.consumer_groups);
         match command {
             TransactionCommand::Join { partitions, .. } => {
-                // Nobody would ever say how a transaction ended in a partition that is gone.
+                // A transaction marker could never be written to a partition that no longer exists.
                 let gone = partitions.iter().find(|at| image.partition(at.topic, at.partition).is_none());
                 gone.map_or(Ok(Vec::new()), |at| {
                     Err(MetaError::Group(GroupError::UnknownPartition { at: *at }))
@@ -82,7 +82,8 @@ impl MetadataState {
         CommandReply::Done
     }
 
-    /// What somebody commits, moves or removes while a transaction holds it counts, whatever becomes of the transaction.
+    /// Discards a group's pending transactional offsets for partitions whose offsets were committed, reset or
+    /// deleted outside the transaction. The direct change wins, regardless of the transaction's outcome.
     pub(super) fn overrule_transactions(&mut self, id: &GroupId, command: &GroupCommand, reply: &GroupReply) {
         if self.image.transactions.open().next().is_none() {
             return;
@@ -96,7 +97,7 @@ impl MetadataState {
             GroupCommand::CommitAsKafka(commit) => taken(&commit.offsets),
             GroupCommand::Reset { offsets, .. } => offsets.iter().map(|(at, _)| *at).collect(),
             GroupCommand::DeleteOffsets { partitions } => partitions.clone(),
-            // All of them.
+            // An empty list means all partitions.
             GroupCommand::Delete => return self.image.transactions.give_up(id, &[]),
             _ => return,
         };

@@ -1,4 +1,5 @@
-//! Consumer groups as they stand in a snapshot: in envelopes behind the first one, offsets in blocks. Field order is the format.
+//! The snapshot format of consumer groups. Groups are stored in envelopes after the first one, with their
+//! offsets split into blocks. The field order of the structs is part of the format.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,13 +12,14 @@ use crate::group::classic::ClassicGroup;
 use crate::group::{Committed, Group, GroupEntry, Groups, TopicOffsets};
 use crate::metadata::codec::{self, DecodeError};
 
-/// A part of a snapshot ends before the piece that would make it longer than this; a larger piece has a part of its own.
+/// Target size of a snapshot part, in bytes. A part is closed before an item would exceed this size. A larger
+/// item gets its own part.
 const PART_BYTES: usize = 4 << 20;
 
-/// Offsets of so many partitions of a topic stand together.
+/// Number of consecutive partitions whose offsets are stored in one block.
 const BLOCK_PARTITIONS: u32 = 256;
 
-/// Offsets of a group for some partitions of a topic.
+/// A group's committed offsets for one block of a topic's partitions.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct StoredOffsets {
     group: GroupId,
@@ -25,17 +27,17 @@ struct StoredOffsets {
     offsets: Vec<(PartitionIndex, Committed)>,
 }
 
-/// A part of a snapshot.
+/// A snapshot part that holds consumer groups and their offsets.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 struct StoredPart {
     groups: Vec<(GroupId, Group)>,
     offsets: Vec<StoredOffsets>,
 }
 
-/// Appends the groups to a snapshot; nothing if there are none.
+/// Appends the consumer groups to a snapshot. Appends nothing if there are no groups.
 ///
 /// # Errors
-/// If a single group is larger than an envelope may be.
+/// If a single group exceeds the maximum envelope size.
 pub(super) fn append(groups: &Groups, snapshot: &mut Vec<u8>) -> Result<(), CodecError> {
     let mut parts = PartWriter { part: StoredPart::default(), bytes: 0, snapshot };
     for (id, entry) in groups.all() {
@@ -56,10 +58,10 @@ pub(super) fn append(groups: &Groups, snapshot: &mut Vec<u8>) -> Result<(), Code
     parts.flush()
 }
 
-/// Appends the members that speak Kafka's classic protocol, some groups in each part.
+/// Appends the members that use Kafka's classic group protocol, with several groups per part.
 ///
 /// # Errors
-/// If a single group is larger than an envelope may be.
+/// If a single group exceeds the maximum envelope size.
 pub(super) fn append_classic(groups: &Groups, snapshot: &mut Vec<u8>) -> Result<(), CodecError> {
     let mut part: Vec<(&GroupId, &ClassicGroup)> = Vec::new();
     let mut bytes = 0;
@@ -80,7 +82,7 @@ pub(super) fn append_classic(groups: &Groups, snapshot: &mut Vec<u8>) -> Result<
     Ok(())
 }
 
-/// Gathers pieces into parts.
+/// Packs groups and offset blocks into snapshot parts.
 struct PartWriter<'a> {
     part: StoredPart,
     bytes: usize,
@@ -88,7 +90,7 @@ struct PartWriter<'a> {
 }
 
 impl PartWriter<'_> {
-    /// Ends the part if the next piece would make it too long.
+    /// Accounts for the next item, and flushes the current part first if the item would not fit.
     fn make_room(&mut self, piece: usize) -> Result<(), CodecError> {
         if self.bytes + piece > PART_BYTES {
             self.flush()?;
@@ -107,7 +109,7 @@ impl PartWriter<'_> {
     }
 }
 
-/// Stored pieces of groups on their way to a state.
+/// Accumulates the consumer group parts of a snapshot during decoding.
 #[derive(Default)]
 pub(super) struct GroupParts {
     groups: BTreeMap<GroupId, Group>,
@@ -116,7 +118,7 @@ pub(super) struct GroupParts {
 }
 
 impl GroupParts {
-    /// Takes one envelope of a snapshot.
+    /// Decodes one envelope of groups and offsets.
     pub(super) fn part(&mut self, envelope: &[u8]) -> Result<(), DecodeError> {
         let part: StoredPart = codec::decode(codec::GROUPS, envelope)?;
         for (id, group) in part.groups {
@@ -135,13 +137,13 @@ impl GroupParts {
         Ok(())
     }
 
-    /// Takes one envelope of a snapshot with members of the classic protocol.
+    /// Decodes one envelope of members that use the classic group protocol.
     pub(super) fn classic_part(&mut self, envelope: &[u8]) -> Result<(), DecodeError> {
         self.classic.extend(codec::decode::<Vec<(GroupId, ClassicGroup)>>(codec::CLASSIC, envelope)?);
         Ok(())
     }
 
-    /// Puts the groups together.
+    /// Builds the groups from the decoded parts.
     pub(super) fn assemble(mut self) -> Result<Groups, DecodeError> {
         let mut entries = BTreeMap::new();
         for (id, group) in self.groups {

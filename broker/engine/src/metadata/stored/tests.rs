@@ -1,4 +1,4 @@
-//! Goal: what is stored reads back, is the same on every replica, and garbage is refused.
+//! Goal: stored state round-trips, is byte-identical on every replica, and invalid input is rejected.
 
 use proptest::prelude::*;
 use uuid::Uuid;
@@ -104,7 +104,7 @@ fn snapshot_has_these_bytes() {
     assert_eq!(hex(&empty), GOLDEN_EMPTY_SNAPSHOT);
 }
 
-/// Order of the variants is the format: each number stands for its name for ever.
+/// The order of the variants is part of the format, so a variant's index must never change.
 #[test]
 fn every_command_keeps_its_number() {
     let id = TopicId(Uuid::nil());
@@ -165,7 +165,7 @@ fn every_command_keeps_its_number() {
     ];
     for (number, command) in all.iter().enumerate() {
         let bytes = encode_commands(std::slice::from_ref(command)).unwrap();
-        // Envelope of 12 bytes, count 1, then the variant.
+        // The variant index follows the 12-byte envelope header and the command count (1).
         assert_eq!(usize::from(bytes[13]), number, "{command:?}");
         assert_eq!(decode_commands(&bytes).unwrap(), std::slice::from_ref(command));
     }
@@ -183,7 +183,7 @@ fn registered_starts_stand_in_a_part_of_their_own_and_read_back() {
     applied.state.apply(900, &register).unwrap();
     applied.last = Some(LogPosition { term: 4, index: 900 });
     let bytes = applied.encode_snapshot().unwrap();
-    // The first part differs in its last index alone, which takes two bytes more.
+    // The first part differs only in its last index, which takes two more bytes.
     let part = &bytes[without.len() + 2..];
     assert_eq!(hex(&part[12..]), "01021000000000000000000000000000000002080b");
     same(&Applied::decode_snapshot(&bytes).unwrap(), &applied);
@@ -207,7 +207,7 @@ fn replicas_that_were_given_up_stand_in_a_part_of_their_own_and_read_back() {
     let (_, part) = raft_store::codec::split_first(&bytes).unwrap();
     assert_eq!(hex(&part[12..]), format!("0101{:02x}02", next.0));
     same(&Applied::decode_snapshot(&bytes).unwrap(), &applied);
-    // With the topic they are forgotten.
+    // Purging the topic removes its fenced replicas.
     let id = TopicId(Uuid::from_u128(1));
     applied.state.apply(index, &Command::DeleteTopic { id, time_ms: 1 }).unwrap();
     applied.state.apply(index, &Command::PurgeTopic { id }).unwrap();
@@ -244,7 +244,7 @@ fn what_a_registration_gained_stands_apart_and_a_field_of_a_later_version_stays(
     same(&read, &applied);
     assert_eq!(read.encode_snapshot().unwrap(), bytes);
 
-    // Registered anew as before, it has lost them.
+    // Registering again without tagged fields removes them.
     let again = Command::RegisterBroker { broker: registration(2, 2), time_ms: 1 };
     applied.state.apply(index, &again).unwrap();
     assert_eq!(applied.encode_snapshot().unwrap(), without);
@@ -307,7 +307,8 @@ proptest! {
 
     #[test]
     fn garbage_payload_in_a_good_envelope_never_panics(bytes: Vec<u8>) {
-        // The payload of an envelope around raw bytes is a length and the bytes: wrong types of every kind.
+        // The payload is encoded as a length followed by raw bytes, which is the wrong type for every
+        // envelope kind.
         for kind in [codec::COMMANDS, codec::SNAPSHOT, codec::GROUPS, codec::STARTS, codec::GAINED, codec::BARRED] {
             let wrapped = codec::encode(kind, &bytes).unwrap();
             let _ = Applied::decode_snapshot(&wrapped);

@@ -1,4 +1,5 @@
-//! Goal: a group of Kafka's classic protocol outlives its coordinator: nobody has to join again, and who waits learns where to go.
+//! Goal: a group that uses Kafka's classic protocol survives a coordinator change. Members do not have to
+//! rejoin, and waiting members are told to find the new coordinator.
 
 use wire::api_error::ApiError;
 use wire::ids::{GroupId, MemberId};
@@ -58,7 +59,7 @@ fn work(answer: Result<Answer, ApiError>) -> Vec<u8> {
     }
 }
 
-/// The broker that coordinates, once there is one.
+/// Waits until a broker is the coordinator, and returns its index.
 async fn coordinator(brokers: &[Broker]) -> usize {
     let leads = |broker: &Broker| hear(broker, 99, 1) == Err(ErrorCode::UnknownMember);
     until("a broker is the coordinator", || brokers.iter().any(leads)).await;
@@ -91,7 +92,7 @@ async fn a_group_goes_on_where_its_dead_coordinator_left_it() {
         (leader.to_string().into_bytes(), (3 - leader).to_string().into_bytes())
     );
 
-    // A third one waits for the others when the coordinator goes.
+    // A third member is waiting for the others to rejoin when the coordinator steps down.
     let joins = call(&brokers[first], join(3, false));
     let deposed = async {
         until("the other members are told to rejoin", || {

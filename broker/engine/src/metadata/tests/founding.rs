@@ -1,9 +1,10 @@
-//! Goal: there is one cluster, whatever the order of starts, and nobody takes the place of a living broker.
-//! Method: as for the other tests here; brokers are started, killed and copied at the moments that matter.
+//! Goal: brokers form exactly one cluster in any start order, and no broker can take over the identity of a
+//! live broker. Method: as in the parent module, with brokers that are started, killed and copied at critical
+//! moments.
 
 use super::*;
 
-/// Longer than a broker takes that founds a cluster alone.
+/// Longer than a single broker needs to bootstrap a cluster on its own.
 const ALONE: Duration = Duration::from_secs(4);
 
 async fn waits(broker: &Broker) -> bool {
@@ -76,7 +77,8 @@ async fn broker_that_expects_itself_only_waits_for_its_seed() {
     are_one_cluster(&[one, two, three]).await;
 }
 
-/// It asks nobody but itself, and one broker is enough to begin a cluster.
+/// The seed must rejoin its cluster, although it only lists itself as a seed and could bootstrap a new
+/// cluster alone.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_only_seed_finds_its_cluster_again_with_an_empty_disk() {
     let (_dir, roots) = roots(4);
@@ -125,7 +127,8 @@ async fn founder_that_dies_with_its_promise_is_waited_for() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn promise_to_a_lost_founder_binds_to_no_cluster() {
     let (_dir, roots) = roots(2);
-    // It promised itself to a cluster that never came to be, and then finds another one.
+    // The broker accepted a bootstrap proposal for a cluster that was never formed, and then discovers a
+    // different cluster.
     let mut promises = crate::metadata::founding::Promises::default();
     let founders = vec![crate::metadata::state::tests::registration(7, 7)];
     let lost = crate::metadata::founding::Birth { cluster_id: Uuid::from_u128(7), founders };
@@ -142,20 +145,20 @@ async fn living_broker_keeps_its_number_its_address_and_its_place() {
     let (mut brokers, seeds) = three(&roots).await;
     let image = brokers[0].metadata.image();
     let holder = image.broker(BrokerId(3)).unwrap().clone();
-    // Two brokers that could be fooled, and not the holder itself, are asked.
+    // The duplicate contacts only the other two brokers, not the real holder of the id.
     let twin = start(&roots[3], Plan::new(3, &seeds[..2], 3)).await;
     let reason = stops(&twin).await;
     assert!(reason.contains("node.id 3") && reason.contains(&seeds[2]), "{reason}");
     twin.kill().await;
 
-    // The same data directory, copied, and started while the broker lives.
+    // Start a copy of the data directory while the original broker is running.
     let addr = brokers.remove(2).kill().await;
     copy(&roots[2], &roots[4]);
     brokers.push(start(&roots[2], Plan { addr, ..Plan::new(3, &seeds, 3) }).await);
     brokers[2].joined().await;
     let copied = start(&roots[4], Plan::new(3, &seeds[..2], 3)).await;
     let reason = stops(&copied).await;
-    // Whoever holds the living one for dead for a moment proves to the copy what it is.
+    // A peer that briefly considers the original dead rejects the copy as an old copy instead.
     let is_taken = reason.contains("node.id 3") && reason.contains(&seeds[2]);
     assert!(is_taken || reason.contains("old copy"), "{reason}");
     copied.kill().await;
@@ -221,7 +224,7 @@ async fn member_that_nobody_wants_any_more_ends() {
     let two = start(&roots[1], Plan::new(2, std::slice::from_ref(&one.addr), 2)).await;
     one.joined().await;
     two.joined().await;
-    // Where its only companion was there is another cluster now.
+    // A broker of another cluster now listens at the address of its only peer.
     let addr = one.kill().await;
     let stranger = start(&roots[2], Plan { addr, ..Plan::new(1, &[], 1) }).await;
     stranger.joined().await;

@@ -1,5 +1,6 @@
-//! Goal: a cluster uses what is new once everybody understands it and its owner says so; who does not understand it is refused.
-//! Method: brokers that pass for ones of an earlier build.
+//! Goal: a cluster uses new features only after every broker supports them and the operator raises the
+//! feature level. A broker that does not support the cluster's level is rejected. Method: brokers that report
+//! the feature level of an older build.
 
 use super::*;
 use crate::metadata::level::{FIRST, NEWEST};

@@ -1,5 +1,6 @@
-//! Goal: starts are counted where there is room for it, and a shortage ends nobody.
-//! Method: a broker on a disk that refuses what the test says; the hour between two starts is over when the test says so.
+//! Goal: a new broker start is recorded when the disk allows it, and running out of disk space or file
+//! descriptors does not stop the broker. Method: a broker on a fault-injecting disk, where the test triggers
+//! the hourly renewal directly.
 
 use disk::faulty::{FaultyDisk, Verdict};
 

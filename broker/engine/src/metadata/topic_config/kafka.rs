@@ -1,7 +1,8 @@
-//! Kafka's topic settings that are stored in labels of the topic, so that tools find again what they set.
+//! Kafka topic settings that are stored as topic labels, so that Kafka tools can read back the values they
+//! set.
 //!
-//! Only [`MAX_COMPACTION_LAG`] has an effect. Every released broker stores it in its label, so it needs no feature level, and topics that
-//! already have it get their deadline.
+//! Only [`MAX_COMPACTION_LAG`] has an effect. Every released broker stores it in its label, so it needs no
+//! feature level, and its compaction deadline also applies to topics that already have the label.
 
 use std::collections::BTreeMap;
 
@@ -10,12 +11,13 @@ use wire::error_code::ErrorCode;
 
 /// Prefix of the labels that store these settings.
 pub const LABEL: &str = "kafka/";
-/// Kafka's name of [`crate::metadata::cleanup::MAX_COMPACTION_LAG_MS`].
+/// Kafka's name for [`crate::metadata::cleanup::MAX_COMPACTION_LAG_MS`].
 pub const MAX_COMPACTION_LAG: &str = "max.compaction.lag.ms";
-/// Kafka's value of [`MAX_COMPACTION_LAG`] that sets no deadline.
+/// The value of [`MAX_COMPACTION_LAG`] that means no deadline in Kafka.
 pub const UNLIMITED_LAG_MS: u64 = i64::MAX.unsigned_abs();
 
-/// Accepted but not stored: tools set these lists of any length while they move partitions, and remove them afterwards.
+/// Settings that are accepted but not stored. Tools set these lists, which can have any length, during a
+/// reassignment and remove them afterwards.
 const TRANSIENT: [&str; 2] =
     ["follower.replication.throttled.replicas", "leader.replication.throttled.replicas"];
 
@@ -31,7 +33,7 @@ enum ValueType {
     /// A list of `partition:broker` pairs, or `*`.
     Replicas,
     OneOf(&'static [&'static str]),
-    /// Only `false`, for this reason.
+    /// Only `false` is accepted. The string explains why.
     False(&'static str),
 }
 
@@ -103,7 +105,8 @@ fn is_replica(text: &str) -> bool {
     text.trim().split_once(':').is_some_and(|(partition, broker)| is_number(partition) && is_number(broker))
 }
 
-/// Kafka's spelling of a setting that is stored in a label; `key` may have underscores or hyphens in place of the dots.
+/// Returns the Kafka name of a setting that is stored in a label. `key` may use underscores or hyphens
+/// instead of dots.
 pub fn canonical_name(key: &str) -> Option<&'static str> {
     let dotted = key.trim().to_ascii_lowercase().replace(['_', '-'], ".");
     SETTINGS.iter().map(|(name, _)| *name).find(|name| *name == dotted)

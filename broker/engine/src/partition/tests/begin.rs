@@ -1,4 +1,4 @@
-//! A partition that begins at an offset above 0.
+//! Tests for partitions whose initial offset is above 0.
 
 use super::*;
 
@@ -14,7 +14,7 @@ async fn an_empty_partition_begins_where_it_is_told_and_one_with_records_does_no
     drop(replica);
     broker.kill().await;
 
-    // Once from the write-ahead log, and once from a state file without any record.
+    // Restart twice: first replaying the WAL, then flushing a state file that has no records.
     for flushes in [false, true] {
         let broker = single(&disk).await;
         until("the partition has a leader again", || broker.leads()).await;

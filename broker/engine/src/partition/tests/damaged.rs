@@ -1,4 +1,4 @@
-//! Damaged files of a replica: detected by a read, repaired from the other replicas, and never at the cost of
+//! Tests that corrupt replica files are detected on read and repaired from other replicas without losing
 //! acknowledged records.
 
 use std::path::{Path, PathBuf};
@@ -18,7 +18,7 @@ use crate::metadata::topic_config::TopicConfig;
 use crate::partition::install::install;
 use crate::partition::{Acks, Replica};
 
-/// Three brokers, each with a simulated disk whose files the test can damage.
+/// Returns specs for three brokers, each with a simulated disk that the test can corrupt.
 async fn three() -> (Vec<Plan>, Vec<Arc<FaultyDisk>>) {
     let mut plans = plans(|| Arc::new(FaultyDisk::quiet())).await;
     let disks: Vec<Arc<FaultyDisk>> = plans.iter().map(|_| Arc::new(FaultyDisk::quiet())).collect();
@@ -57,7 +57,7 @@ async fn a_leader_whose_records_rot_gives_way_to_a_fresh_replica_that_has_them_a
     let (old_id, logs) = (old.id(), files_in(&plans[rotten], &dir_of(&plans[rotten], &old), ".log"));
     drop(old);
     brokers.remove(rotten).stop().await;
-    // The middle of the only segment. No open replica has it in its cache now.
+    // Flip a bit in the middle of the only segment. The broker is stopped, so the data is not cached.
     let (log, disk) = (&logs[0], &disks[rotten]);
     let middle = disk.open(log, OpenOptions::default()).unwrap().len().unwrap() / 2;
     assert!(disk.flip_bit(log, middle, 3));
@@ -111,7 +111,7 @@ async fn a_damaged_leader_that_cannot_be_given_up_yet_lets_a_sound_one_lead() {
     let (old_id, logs) = (old.id(), files_in(&plans[rotten], &dir_of(&plans[rotten], &old), ".log"));
     drop(old);
 
-    // With one broker away, only the damaged replica and one other are in sync, so neither may be given up.
+    // With one broker offline, only the corrupt replica and one other are in sync, so neither may be retired.
     brokers.remove(at(&brokers, absent_id)).stop().await;
     until("two replicas are in sync", || {
         let image = brokers[0].metadata.image();
@@ -152,7 +152,7 @@ async fn a_damaged_leader_that_cannot_be_given_up_yet_lets_a_sound_one_lead() {
     }
 }
 
-/// Reads the records before the damage; the read that reaches it must fail.
+/// Reads the records before the corruption, and asserts that the next read fails.
 async fn read_until_damage(replica: &Replica) -> Vec<wire::record::OwnedRecord> {
     let fetched = replica.fetch(Offset(0), 1 << 20).await.unwrap();
     let decoded: Vec<_> = fetched

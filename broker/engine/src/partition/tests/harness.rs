@@ -1,5 +1,5 @@
-//! Several brokers in one process, connected by real sockets, each with its own disk and WAL: everything
-//! except the API.
+//! Test harness that runs several brokers in one process, without the API layer. They are connected by real
+//! sockets, and each has its own disk and WAL.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -217,7 +217,7 @@ impl Broker {
     }
 }
 
-/// The broker that leads partition 0.
+/// Waits for partition 0 to have a leader and returns that broker.
 pub(super) async fn leader(brokers: &[Broker]) -> &Broker {
     until("the partition has a leader", || brokers.iter().any(Broker::leads)).await;
     brokers.iter().find(|broker| broker.leads()).unwrap()
@@ -281,7 +281,7 @@ pub(super) async fn produce(
     replica.produce(ProduceBatches { batches: vec![batch], acks, deadline: soon() }).await
 }
 
-/// Sends the batch to whichever broker leads until it is acknowledged; only for batches of idempotent
+/// Retries the batch on all brokers until the leader acknowledges it. Use only for batches from idempotent
 /// producers.
 pub(super) async fn produce_somewhere(brokers: &[&Broker], batch: (BatchHeader, Bytes)) -> Receipt {
     let deadline = soon();

@@ -1,4 +1,4 @@
-//! A broker that lost its whole data directory returns with the same id and is rebuilt without help.
+//! Tests that a broker that lost its data directory can rejoin with the same id and is rebuilt automatically.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -29,8 +29,8 @@ fn replica_on(partition: &Partition, broker: BrokerId) -> Option<ReplicaId> {
     partition.replicas.iter().find(|replica| replica.broker == broker).map(|replica| replica.id)
 }
 
-/// True if the image and the partition's group both have exactly its replicas as members, all of them in
-/// sync.
+/// Returns true if the ISR and the Raft membership both consist of exactly the partition's replicas, with no
+/// change in progress.
 pub(super) fn is_whole(brokers: &[Broker], partition: &Partition) -> bool {
     let listed: BTreeSet<ReplicaId> = partition.replicas.iter().map(|replica| replica.id).collect();
     let in_sync: BTreeSet<ReplicaId> = partition.isr.iter().copied().collect();
@@ -57,7 +57,7 @@ async fn a_broker_that_lost_its_disk_is_rebuilt_under_fresh_ids_and_then_carries
     let mut brokers = start_all(&plans).await;
     brokers[0].create(PARTITIONS, 3, TopicConfig::default()).await;
     produce_all(&brokers, 0..20).await;
-    // The worst broker to lose: it leads the partition with the records.
+    // Worst case: the broker that loses its disk leads the partition that has the records.
     leader(&brokers).await;
     let away = brokers.iter().position(Broker::leads).unwrap();
     let id = brokers[away].metadata.me();
@@ -116,7 +116,7 @@ async fn a_broker_that_lost_its_disk_is_rebuilt_under_fresh_ids_and_then_carries
     }
 }
 
-/// A disk on which no new replica can be created until `open` is set.
+/// Returns a disk on which creating a replica fails until `allow` is set.
 fn disk_that_refuses_replicas(open: &Arc<AtomicBool>) -> Arc<FaultyDisk> {
     let (disk, open) = (FaultyDisk::quiet(), open.clone());
     disk.set_hook(move |op| {
@@ -159,7 +159,8 @@ async fn a_copy_that_takes_longer_than_a_lease_is_taken_in_though_nobody_writes(
     .await;
 }
 
-/// Nobody had asked for a replica on that broker before, so nothing else makes it anew.
+/// The broker had no replica of this partition before, so the rebuild of lost replicas does not cover this
+/// case.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_move_ends_though_its_receiver_loses_the_disk() {
     let mut plans = plans(|| Arc::new(FaultyDisk::quiet())).await;

@@ -1,11 +1,11 @@
-//! A leader that is being written to loses the majority of its group.
+//! Tests for a leader that loses its majority while it is receiving writes.
 
 use wire::api_error::ApiError;
 
 use super::shortage::large;
 use super::*;
 
-/// A leader that hears nobody may also notice that it leads no more.
+/// Returns true for a definite rejection. `NoLeader` is included because an isolated leader may step down.
 fn is_refusal(error: &ApiError) -> bool {
     matches!(error.code, ErrorCode::NotEnoughReplicas | ErrorCode::NoLeader) && error.definite()
 }
@@ -21,7 +21,7 @@ async fn without_a_majority_every_level_of_acks_is_refused_and_no_request_keeps_
     for follower in brokers {
         follower.kill().await;
     }
-    // Until the loss is noticed, entries are taken that cannot be committed.
+    // Until the leader detects the loss, it accepts entries that cannot be committed.
     let hasty = ProduceBatches {
         batches: vec![large(1)],
         acks: Acks::All,
@@ -33,7 +33,7 @@ async fn without_a_majority_every_level_of_acks_is_refused_and_no_request_keeps_
         match produce(&replica, large(2), acks).await {
             Ok(_) => written += 1,
             Err(error) if is_refusal(&error) => break,
-            // What was on its way when the leader gave up may have been written.
+            // Requests that were in flight when the leader detected the loss may have been written.
             Err(error) => {
                 assert!([ErrorCode::Overloaded, ErrorCode::OutcomeUnknown].contains(&error.code), "{error}")
             }

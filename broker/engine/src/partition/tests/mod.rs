@@ -1,5 +1,5 @@
-//! Replicas on a real WAL, Raft, metadata group and sockets. Only the disk is simulated, so that it can
-//! crash.
+//! Integration tests of replicas with a real WAL, Raft, metadata group and sockets. Only the disk is
+//! simulated, so that tests can crash it.
 
 mod begin;
 mod damaged;
@@ -212,7 +212,7 @@ async fn a_purged_topic_leaves_no_files() {
     let replica = broker.replica().unwrap();
     let dir = replica.core().log.seams.identity.dir.clone();
     produce(&replica, batch(0, 1, None), Acks::All).await.unwrap();
-    // The controller would purge a topic that was deleted long ago.
+    // Use the current time, because the controller would purge a topic that was deleted long ago.
     let time_ms = replica.core().now_ms();
     broker
         .metadata

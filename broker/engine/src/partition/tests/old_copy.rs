@@ -1,5 +1,5 @@
-//! A broker is started on an old copy of its data directory, which lacks votes and records that it has
-//! acknowledged. Copies of all directories may be put up as a cluster of their own.
+//! Tests for a broker started from an old copy of its data directory, which lacks votes and records that the
+//! broker has acknowledged. Copies of all directories can be started as a separate cluster.
 
 use std::path::Path;
 use std::process::Command;
@@ -43,7 +43,7 @@ async fn an_old_copy_of_a_data_directory_never_votes_and_its_broker_begins_anew(
     })
     .await;
 
-    // Acknowledged by the second and third broker; after this only the third has the records.
+    // Brokers 2 and 3 acknowledge these records. Once broker 2 is rolled back, only broker 3 has them.
     brokers.remove(0).stop().await;
     for n in 0..20 {
         produce_somewhere(&brokers.iter().collect::<Vec<_>>(), batch(u64::from(n), 1, Some((7, n)))).await;
@@ -82,7 +82,7 @@ async fn an_old_copy_of_a_data_directory_never_votes_and_its_broker_begins_anew(
     assert_eq!(kept.len(), 1, "the stale data should be quarantined, not deleted");
 }
 
-/// Two of three machines are lost, and the copies that were made of all of them are put up elsewhere.
+/// Two of three machines are lost, and backups of all three are started elsewhere.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn copies_of_all_directories_are_a_cluster_beside_what_is_left_of_the_first() {
     let dir = tempfile::tempdir().unwrap();
@@ -108,7 +108,7 @@ async fn copies_of_all_directories_are_a_cluster_beside_what_is_left_of_the_firs
     for lost in brokers {
         lost.kill().await;
     }
-    // The first copy is alone with the old broker for a while.
+    // For a while, the surviving original broker is the only peer of the first copy.
     let second = start(&new[1]).await;
     tokio::time::timeout(Duration::from_secs(1), second.fatal.stopped()).await.unwrap_err();
     let copies = [second, start(&new[2]).await, start(&new[0]).await];

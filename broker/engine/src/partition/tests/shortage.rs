@@ -1,4 +1,5 @@
-//! Brokers with full disks or without free descriptors keep running, report it, and recover by themselves.
+//! Tests that brokers that run out of disk space or file descriptors keep running, report the problem and
+//! recover automatically.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -70,7 +71,8 @@ async fn a_follower_without_room_keeps_its_reserve_and_catches_up_once_there_is_
     }
 }
 
-/// A leader's disk falls below its reserve while followers have room: records are taken again as soon as one of them leads.
+/// The leader's free space falls below its reserve while the followers have space. Writes resume as soon as a
+/// follower takes over.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_that_refuses_records_gives_way_to_one_that_takes_them() {
     let (mut plans, disks) = plans_with_disks().await;
@@ -84,7 +86,8 @@ async fn a_leader_that_refuses_records_gives_way_to_one_that_takes_them() {
     let full = brokers.iter().position(Broker::leads).unwrap();
     let disk = disks[full].clone();
     until("another broker is the leader", || {
-        // Whatever the broker gives back: it refuses records, and still has room to follow others.
+        // Keep the free space constant even if the broker frees some: too little to accept produce requests,
+        // but enough to follow.
         disk.set_capacity(disk.bytes_used() + 12 * MIB);
         !brokers[full].leads()
             && brokers.iter().any(|broker| broker.leads() && !broker.partitions.gate().refuses())
@@ -128,7 +131,7 @@ async fn a_follower_without_room_gives_up_what_its_leader_has() {
     }
 }
 
-/// An entry with two batches is interrupted by shortages at different points.
+/// Resource exhaustion interrupts an entry with two batches at different points.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_entry_that_a_shortage_stopped_half_way_is_applied_once() {
     for (verdict, passed) in [(Verdict::Full, 0), (Verdict::Full, 1), (Verdict::TooManyOpen, 0)] {
@@ -236,7 +239,7 @@ async fn pulled_segments_wait_for_the_room_to_take_their_places() {
     }
 }
 
-/// The only replica of a partition is to move to a broker whose disk is full: that one could never lead.
+/// A partition's only replica is reassigned to a broker with a full disk, which could never become leader.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_move_to_a_broker_without_room_is_taken_back() {
     let (mut plans, disks) = plans_with_disks().await;
@@ -246,7 +249,7 @@ async fn a_move_to_a_broker_without_room_is_taken_back() {
     let leads = leader(&brokers).await;
     let small = brokers.iter().position(|broker| !broker.leads()).unwrap();
     let disk = disks[small].clone();
-    // Half of the disk is the reserve, if that is less.
+    // The reserve is capped at half of the disk.
     disk.set_capacity(disk.bytes_used() / 4 * 5);
     let to = brokers[small].metadata.me();
     let hello = || leads.groups.peers().hello(to);
@@ -267,7 +270,7 @@ async fn a_move_to_a_broker_without_room_is_taken_back() {
     }
 }
 
-/// The receiver takes records all the time, and has room for others, but not for this replica.
+/// The target broker accepts records throughout and has space for smaller replicas, but not for this one.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_move_to_a_broker_that_is_too_small_for_it_is_taken_back() {
     let (plans, disks) = plans_with_disks().await;
@@ -297,7 +300,7 @@ async fn a_move_to_a_broker_that_is_too_small_for_it_is_taken_back() {
     }
 }
 
-/// A broker that lost its disk comes back with one that holds some of its replicas, but not all together.
+/// A broker that lost its disk rejoins with a smaller one that fits only some of its replicas.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replicas_that_exceed_a_disk_together_wait_for_room_and_are_copied_once() {
     const RESERVE: u64 = 24 * MIB;

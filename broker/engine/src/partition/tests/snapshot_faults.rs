@@ -1,4 +1,5 @@
-//! Snapshot transfers that meet a power cut or a corrupt source, and failed syncs outside the write path.
+//! Tests for snapshot transfers with a power failure or a corrupt source, and for failed syncs outside the
+//! write path.
 
 use std::sync::atomic::AtomicU64;
 

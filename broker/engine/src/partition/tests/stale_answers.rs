@@ -1,4 +1,4 @@
-//! A leader that was cut off receives old answers of its followers, which do not prove that it still leads.
+//! Tests that delayed responses from followers do not confirm the leadership of a partitioned leader.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -20,15 +20,15 @@ use crate::partition::Acks;
 use crate::raft::GroupStatus;
 use crate::runtime::{BoxStream, Listener, Net, TcpNet};
 
-/// One broker's network, in which answers can be held back and delivered later, and requests can be dropped.
+/// One broker's network, which can delay incoming responses and drop outgoing requests.
 #[derive(Clone, Default)]
 struct DelayingNet(Arc<Mutex<State>>);
 
 #[derive(Default)]
 struct State {
-    /// Addresses whose data is held back for now.
+    /// Addresses whose incoming data is currently held back.
     held: BTreeSet<String>,
-    /// True if nothing is sent any more.
+    /// True if all outgoing data is dropped.
     mute: bool,
     waiting: Vec<Waker>,
 }
@@ -119,7 +119,7 @@ async fn answers_to_what_was_sent_before_a_read_do_not_prove_it() {
     })
     .await;
 
-    // Both followers have one more entry and confirm it, but their answers are held back.
+    // Both followers append and acknowledge one more entry, but their responses are held back.
     let net = plans.iter().zip(&nets).find(|(plan, _)| plan.id == id).unwrap().1;
     let others: Vec<&String> = plans.iter().filter(|plan| plan.id != id).map(|plan| &plan.addr).collect();
     others.iter().for_each(|addr| net.hold(addr));

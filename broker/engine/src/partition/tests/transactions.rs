@@ -1,4 +1,5 @@
-//! Goal: whatever is late, repeated or lost, a transaction is in all of its partitions or in none, and nobody writes who was fenced.
+//! Model check of transactions: despite delayed, duplicated or lost requests, a transaction is visible in all
+//! of its partitions or in none, and fenced producers cannot write.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
@@ -15,7 +16,7 @@ fn at(partition: u32) -> TopicIdPartition {
     TopicIdPartition { topic: TopicId(Uuid::from_u128(1)), partition: PartitionIndex(partition) }
 }
 
-/// One producer's life: its place in the program, and who it is.
+/// The next step in a model producer's script.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 enum Doing {
     Begins,
@@ -30,10 +31,10 @@ struct Producer {
     identity: Option<Identity>,
 }
 
-/// A request on its way: it may come late, or twice.
+/// An in-flight request, which may be delivered late or more than once.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Sent {
-    /// To the metadata group; the producer has its answer.
+    /// An end-transaction request to the metadata group, for which the producer already has a response.
     End {
         by: Identity,
         after: u64,
@@ -61,7 +62,7 @@ enum Sent {
 #[derive(Debug, Clone)]
 struct Partition {
     transactions: InPartition,
-    /// Who wrote each record, and the transaction that it was meant for; markers are `None`.
+    /// For each record, its producer and the transaction that it belongs to. Markers are `None`.
     log: Vec<Option<(Identity, (u8, u8))>>,
 }
 
@@ -72,10 +73,10 @@ struct World {
     partitions: [Partition; 2],
     producers: [Producer; 2],
     sent: BTreeSet<Sent>,
-    /// The answer that each producer got for a transaction.
+    /// The outcome that each producer was given for each of its transactions.
     told: BTreeMap<(u8, u8), Outcome>,
     timed_out: bool,
-    /// Each transaction has an epoch of its own.
+    /// True if the producer epoch is bumped after every transaction.
     renews: bool,
 }
 
@@ -99,12 +100,12 @@ impl World {
         self.registry.apply(ID, command, &[], &mut self.next).map(|(reply, _)| reply)
     }
 
-    /// The transaction that a request of this moment follows.
+    /// Returns the number of the last ended transaction, which a new request refers to.
     fn ended(&self) -> u64 {
         self.registry.get(ID).map_or(0, |one| one.ended)
     }
 
-    /// All worlds that are one step away.
+    /// Returns all states that are reachable in one step.
     fn steps(&self) -> Vec<Self> {
         let mut next = Vec::new();
         for who in 0..2 {
@@ -114,7 +115,7 @@ impl World {
             next.extend(self.dies(who));
         }
         for sent in &self.sent {
-            // It stays on its way: whatever was sent may come once more.
+            // The request stays in flight, because any request may be delivered again.
             next.extend(self.arrives(*sent));
         }
         if let Some(one) = self.registry.get(ID) {
@@ -143,7 +144,7 @@ impl World {
         let Producer { doing, identity } = self.producers[who].clone();
         let number = u8::try_from(who).unwrap();
         let after = match (doing, identity) {
-            // The second one takes over whenever it likes.
+            // The second producer can take over at any time.
             (Doing::Begins, _) => {
                 let begin =
                     TransactionCommand::Begin { known: None, timeout_ms: 1, time_ms: 0, request: None };
@@ -167,7 +168,7 @@ impl World {
                         world.sent.insert(Sent::Open { partition, by, number: opened });
                         let write = Sent::Write { partition, by, record: (number, transaction) };
                         world.sent.insert(write);
-                        // It goes on only when its record is there.
+                        // The producer continues only once its record is stored.
                         world.take(Sent::Open { partition, by, number: opened });
                         if !world.take(write) {
                             Doing::Over
@@ -182,7 +183,7 @@ impl World {
                 }
             }
             (Doing::Ends { transaction }, Some(by)) => {
-                // The first is committed, the second one aborted.
+                // The first transaction commits and the second one aborts.
                 let outcome = if transaction == 0 { Outcome::Commit } else { Outcome::Abort };
                 let (after, renews) = (world.ended(), self.renews);
                 match world.apply(&TransactionCommand::End { by, after, outcome, renews, time_ms: 0 }) {
@@ -191,7 +192,7 @@ impl World {
                         if let TransactionReply::Begun(next) = reply {
                             world.producers[who].identity = Some(next);
                         }
-                        // Whoever sent it may repeat it, however late.
+                        // The request may be retried at any later time.
                         world.sent.insert(Sent::End { by, after, outcome, renews });
                         world.told.insert((number, transaction), outcome);
                         if transaction == 0 && who == 0 {
@@ -209,7 +210,7 @@ impl World {
         Some(world)
     }
 
-    /// A producer is gone before its record comes to the partition, which it does later or never.
+    /// Crashes a producer before its record reaches the partition. The record arrives later or never.
     fn dies(&self, who: usize) -> Option<Self> {
         let (Doing::Writes { transaction, partition }, Some(by)) =
             (self.producers[who].doing, self.producers[who].identity)
@@ -238,7 +239,7 @@ impl World {
         Some(world)
     }
 
-    /// A partition takes what was sent to it; false if it refuses a record.
+    /// Delivers a request to its destination. Returns false if it is rejected.
     fn take(&mut self, sent: Sent) -> bool {
         match sent {
             Sent::End { by, after, outcome, renews } => {
@@ -250,7 +251,7 @@ impl World {
             Sent::Write { partition, by, record } => {
                 let here = &mut self.partitions[usize::from(partition)];
                 if here.log.contains(&Some((by, record))) {
-                    // Its number in the sequence says that it is a repetition.
+                    // The sequence number identifies the record as a duplicate.
                     return true;
                 }
                 let stamp = ProducerStamp { id: by.id, epoch: by.epoch, first_sequence: 0, last_sequence: 0 };
@@ -273,7 +274,7 @@ impl World {
         }
     }
 
-    /// The records that readers of a partition see.
+    /// Returns the records that `read_committed` consumers of a partition see.
     fn committed(&self, partition: usize) -> BTreeSet<(u8, u8)> {
         let here = &self.partitions[partition];
         let end = here.transactions.stable(Offset(here.log.len() as u64)).0;
@@ -335,7 +336,8 @@ fn search(renews: bool) {
     assert!(seen.len() > 1_500, "explored only {} states", seen.len());
 }
 
-/// Enough for all orders of what one producer does, and for many with its successor; some seconds without optimisation.
+/// Enough to cover all event orders for one producer and many with its successor. Takes a few seconds in a
+/// debug build.
 const STATES_MAX: usize = 60_000;
 
 fn crc_of(text: &str) -> (u32, u32) {
@@ -422,7 +424,7 @@ fn a_producer_with_an_epoch_for_each_transaction_may_ask_again_how_it_ended() {
     assert_eq!(apply(end(0, number, commit)), is_now(1), "a retry gets the same response");
     assert_eq!(apply(end(0, number, abort)), Err(TransactionError::Fenced));
     assert_eq!(apply(end(1, number, commit)), Err(TransactionError::NotOpen));
-    // Whoever aborts need not know whether anything was written.
+    // An abort succeeds even if nothing was written.
     assert_eq!(apply(end(1, number, abort)), is_now(2));
     assert_eq!(apply(end(1, number, abort)), is_now(2), "a retry gets the same response");
 }

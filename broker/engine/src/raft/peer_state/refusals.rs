@@ -1,5 +1,5 @@
-//! Peers whose greeting was refused. They come again for as long as they run: the log names each once in a while, and a broker that is
-//! called by another cluster can tell.
+//! Tracks peers whose handshake was rejected. Such peers keep reconnecting, so this module rate-limits the
+//! log messages about them. It also detects when brokers of another cluster are connecting to this broker.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
@@ -12,14 +12,15 @@ use wire::ids::BrokerId;
 
 use crate::raft::identity::Hello;
 
-/// The same refusal is logged again after this long.
+/// Minimum interval between log messages about the same rejection.
 const TOLD_EVERY: Duration = Duration::from_secs(600);
-/// Whoever has not come again for this long has given up: links try at least once a second.
+/// A peer that has not reconnected for this long is assumed to have stopped trying. Links retry about once
+/// per second or faster.
 const COMES_WITHIN: Duration = Duration::from_secs(10);
-/// Refused peers that are remembered.
+/// Maximum number of rejected peers that are tracked.
 const KNOWN_MAX: usize = 1_000;
 
-/// The refused peers, by their data directories.
+/// The rejected peers, by data directory ID.
 #[derive(Debug, Default)]
 pub(super) struct Refusals(Mutex<BTreeMap<Uuid, Refused>>);
 
@@ -33,7 +34,7 @@ struct Refused {
 }
 
 impl Refusals {
-    /// Notes a refusal. True if it is to be logged.
+    /// Records a rejection. Returns true if it should be logged.
     pub(super) fn note(&self, theirs: &Hello, why: &str) -> bool {
         let now = Instant::now();
         let mut known = locked(&self.0);
@@ -53,7 +54,7 @@ impl Refusals {
         true
     }
 
-    /// Members of other clusters than this one that keep calling.
+    /// Returns the brokers of other clusters that tried to connect recently.
     pub(super) fn strangers(&self, own: Uuid) -> BTreeSet<BrokerId> {
         let known = locked(&self.0);
         let calls = known.values().filter(|refused| refused.came.elapsed() < COMES_WITHIN);

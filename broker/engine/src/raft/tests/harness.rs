@@ -1,4 +1,4 @@
-//! Several brokers in one process, connected by real sockets, each with its own WAL.
+//! Test harness: several brokers in one process, connected by real sockets, each with its own WAL.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -60,7 +60,7 @@ pub(super) fn identity(id: u32, peer: &str) -> LocalIdentity {
     }
 }
 
-/// Access to the outside world for a broker whose disk is in memory.
+/// Builds the injected dependencies of a broker with an in-memory disk.
 pub(in crate::raft) fn seams(net: Arc<dyn Net>, clock: Clock) -> Seams {
     let fatal = Fatal::new();
     Seams {
@@ -89,7 +89,7 @@ impl Broker {
         Self::start_in((net, Clock::system()), id, addr, wal).await
     }
 
-    /// Starts with the given access to the outside world.
+    /// Starts a broker with the given network and clock.
     pub(super) async fn start_in(
         (net, clock): (Arc<dyn Net>, Clock),
         id: u32,
@@ -137,7 +137,7 @@ impl Broker {
         self.tasks.kill();
     }
 
-    /// Starts again at the same address with the data on its disk.
+    /// Restarts the broker at the same address, keeping the data on its disk.
     pub(super) async fn restart(self) -> Self {
         let Self { id, addr, wal, machines, groups, tasks, .. } = self;
         tasks.shutdown(Duration::from_secs(5)).await;
@@ -152,7 +152,7 @@ impl Broker {
     }
 }
 
-/// Id of a broker's replica in a group of the harness.
+/// Returns the replica ID that the harness assigns to a broker in a group.
 pub(super) fn replica(group: u64, broker: u32) -> u64 {
     group * 10 + u64::from(broker)
 }
@@ -172,14 +172,14 @@ pub(super) fn introduce(brokers: &[&Broker]) {
     brokers.iter().for_each(|broker| broker.groups.peers().set_directory(directory.clone()));
 }
 
-/// Three brokers that are connected to each other.
+/// Starts three brokers that are connected to each other.
 pub(super) async fn three() -> Vec<Broker> {
     let brokers = vec![Broker::start(1).await, Broker::start(2).await, Broker::start(3).await];
     introduce(&brokers.iter().collect::<Vec<_>>());
     brokers
 }
 
-/// Opens a group on all brokers and initialises it on the first.
+/// Opens a group on all brokers and initializes it on the first.
 pub(super) async fn form(brokers: &mut [Broker], group: u64, profile: Profile) {
     for broker in brokers.iter_mut() {
         broker.open(group, replica(group, broker.id), profile).await;
@@ -188,13 +188,14 @@ pub(super) async fn form(brokers: &mut [Broker], group: u64, profile: Profile) {
     brokers[0].raft(group).initialize(all).await.unwrap();
 }
 
-/// The broker that leads a group.
+/// Waits until the group has a leader and returns that broker.
 pub(super) async fn leader(brokers: &[Broker], group: u64) -> &Broker {
     until(&format!("group {group} has a leader"), || brokers.iter().any(|broker| broker.leads(group))).await;
     brokers.iter().find(|broker| broker.leads(group)).unwrap()
 }
 
-/// Retries a write, renewing the lease first, on whichever broker leads, until it succeeds.
+/// Writes a value through the current leader, renewing its lease first, and retries until the write succeeds.
+/// Returns the elapsed time.
 pub(super) async fn write_somewhere(brokers: &[&Broker], group: u64, value: &str) -> Duration {
     let begun = Instant::now();
     loop {

@@ -1,4 +1,5 @@
-//! Groups over real sockets: elections, replication, failover, hand-over, snapshots, and unwanted peers.
+//! Tests of Raft groups over real sockets: elections, replication, failover, leadership transfer, snapshots
+//! and peer rejection.
 
 pub(super) mod harness;
 mod silence;
@@ -68,7 +69,7 @@ async fn only_entries_that_contradict_a_snapshot_go_before_it_is_installed() {
     until("the conflicting entries are truncated", || last() != Some(5)).await;
     assert_eq!(last(), Some(3));
 
-    // The following entries have a later term than the end of the next snapshot, so all of them contradict
+    // These entries have a later term than the last entry of the next snapshot, so all of them conflict with
     // it.
     let entries = (4..9).map(|index| Entry { log_id: at(5, index), payload: EntryPayload::Blank }).collect();
     let append =
@@ -226,7 +227,7 @@ async fn a_leader_whose_successor_never_stands_does_not_refuse_writes_for_ever()
     let first = leader(&brokers, 7).await;
     let all: Vec<_> = brokers.iter().collect();
     write_somewhere(&all, 7, "before").await;
-    // Simulates a successor whose disk was wiped while it was being asked; nobody else is told to stand.
+    // Simulate a successor whose disk was wiped during the transfer. No other voter is asked to take over.
     first.groups.port(GROUP).unwrap().hand_over(ReplicaId(999)).await;
     write_somewhere(&all, 7, "after").await;
     until("all replicas have both values", || {

@@ -1,5 +1,4 @@
-//! Connections that stay open but no longer deliver data, as after a network failure that dropped all packets
-//! in one direction.
+//! Tests of connections that stay open but stop delivering data, as in a one-way network partition.
 
 use std::io;
 use std::net::SocketAddr;
@@ -18,7 +17,7 @@ use super::wal::TestWal;
 use crate::raft::Profile;
 use crate::runtime::{BoxStream, Listener, Net, TcpNet};
 
-/// A network that can silence the connections that a broker has made so far.
+/// A network that can drop all incoming data on the connections that a broker has opened so far.
 #[derive(Clone, Default)]
 struct SilenceableNet {
     made: Arc<AtomicU64>,
@@ -99,7 +98,8 @@ async fn a_leader_that_is_heard_but_hears_nothing_connects_anew() {
     let all: Vec<&Broker> = brokers.iter().collect();
     write_somewhere(&all, 7, "before").await;
 
-    // The leader's appends and beats arrive, so nobody stands for election, but it gets no answers.
+    // The leader's appends and heartbeats still arrive, so no election starts, but the leader receives no
+    // responses.
     nets.iter().zip(1..).filter(|(_, id)| *id == lead).for_each(|(net, _)| net.silence());
     write_somewhere(&all, 7, "after").await;
     until("all replicas have both values", || all.iter().all(|broker| broker.values(7).len() >= 2)).await;

@@ -1,4 +1,4 @@
-//! How a peer port treats connections that it should not accept.
+//! Tests of peer RPCs and handshakes, including connections that the peer listener must reject.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -142,7 +142,8 @@ async fn what_changes_while_a_link_is_made_is_told() {
     let two = Arc::new(PeerState::new(seams.clone(), told, PeerConfig::default()));
     let peer = PeerAddress { addr: one.addr.clone(), incarnation: Uuid::from_u128(1) };
     two.set_addresses([(BrokerId(1), peer)].into());
-    // It joins another cluster after it has greeted, and before its link has begun to watch for changes.
+    // The broker joins another cluster after the handshake, but before its link starts watching for identity
+    // changes.
     let joins = move |_: &Hello| {
         tell.send_replace(Arc::new(LocalIdentity {
             cluster_id: Some(Uuid::from_u128(0xBAD)),
@@ -163,7 +164,7 @@ async fn garbage_at_the_peer_port_closes_its_own_connection_and_nothing_else() {
         let mut stream = TcpNet.connect(&brokers[0].addr, WAIT).await.unwrap();
         let mut noise: Vec<u8> = (0..64).flat_map(|_| random.u64().to_le_bytes()).collect();
         if round % 2 == 0 {
-            // Noise after a valid header, so that the greeting itself has to be refused.
+            // Put a valid header before the noise, so that the handshake body itself must be rejected.
             noise.splice(0..0, *b"ALTPEER\x01\x01\0\0\0\x80\0\0\0");
         }
         let _ = stream.write_all(&noise).await;

@@ -1,4 +1,4 @@
-//! A request is answered only by the replica that it is meant for, not by another one of the same group on
+//! Tests that a request is handled only by its target replica, never by another replica of the same group on
 //! the same broker.
 
 use std::time::Duration;
@@ -16,7 +16,7 @@ use crate::raft::{PeerError, Profile};
 
 const WAIT: Duration = Duration::from_secs(5);
 
-/// One request of each kind that a leader or candidate sends to a replica, in a high term.
+/// Builds one request of each kind that a leader or candidate sends to a replica, all with a high term.
 fn requests(group: u64, to: u64) -> Vec<Frame> {
     let (vote, leads) = (Vote::new(99, 1), Vote::new_committed(99, 1));
     let ask = || vec![VoteAsk { vote, last: None, transfer: true }.encode()];
@@ -77,8 +77,8 @@ async fn a_fresh_replica_in_the_place_of_a_voter_neither_counts_for_it_nor_waits
     let status = |at: usize| brokers[at].groups.status(group).unwrap();
     brokers[silent].groups.close(group).await;
     let at = brokers.iter().position(|broker| broker.id == lead).unwrap();
-    // The leader can reach only the new replica: if that counted as the old one, the entry would be
-    // committed.
+    // The leader can reach only the new replica. If that replica were counted as the old one, the entry would
+    // be committed.
     let alone = tokio::time::timeout(Duration::from_secs(2), brokers[at].write(7, "alone")).await;
     assert!(!matches!(alone, Ok(Ok(_))), "a non-member replica was counted towards the quorum");
     assert_eq!((status(fresh).term, status(fresh).last_index), (0, None));

@@ -1,4 +1,4 @@
-//! How brokers judge each other's clocks.
+//! Tests of the clock exchange between brokers.
 
 use std::sync::Arc;
 
@@ -19,7 +19,7 @@ const DAY_MS: i64 = 24 * 3600 * 1000;
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_broker_that_greets_itself_has_one_clock() {
     let one = Broker::start(1).await;
-    // It was restarted, and its clock has been ahead since.
+    // Broker 2 was restarted, and its clock has been ahead since then.
     let ahead = Clock::simulated(|| Clock::system().now_ms() + 8 * DAY_MS);
     let two = Broker::start_in((Arc::new(TcpNet), ahead), 2, "127.0.0.1:0", TestWal::new()).await;
     let peers = two.groups.peers();
@@ -29,7 +29,8 @@ async fn a_broker_that_greets_itself_has_one_clock() {
     let knows_itself_wrong = || matches!(peers.time().for_removal(), Err(Doubt::Apart(_)));
     until("broker 2 detects its clock skew", knows_itself_wrong).await;
 
-    // A link to itself, with a beat followed by a call: the answer shows that the beat was processed.
+    // Connect broker 2 to itself and send a heartbeat followed by an RPC. The response shows that the
+    // heartbeat was processed.
     let stream = TcpNet.connect(&two.addr, PATIENCE).await.unwrap();
     let channel = Arc::new(Channel::opened());
     let greeted = dial(stream, TrafficClass::Control, &peers.own_hello(), channel.clone(), &two.tasks).await;

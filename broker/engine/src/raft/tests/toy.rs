@@ -1,4 +1,4 @@
-//! A state machine that stores the values it is given and transfers its snapshots in small ranges.
+//! A test state machine that stores the applied values and transfers its snapshots in small ranges.
 
 use std::io;
 use std::sync::{Arc, Mutex};

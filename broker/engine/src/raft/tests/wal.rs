@@ -1,4 +1,4 @@
-//! A real WAL on a disk in memory.
+//! A real WAL on an in-memory disk, for tests.
 
 use std::path::Path;
 use std::sync::Arc;

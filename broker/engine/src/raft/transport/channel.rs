@@ -1,8 +1,9 @@
-//! Frames in one direction: priority lanes for sending, and the calls that wait for replies.
+//! The sending side of a connection: priority queues of outgoing frames, and the calls that are waiting for
+//! replies.
 //!
-//! The order of the lanes is votes, then beats and calls, then appends (shared fairly between groups), so
-//! that data never delays an election. Nothing here touches a socket; the connection takes its bytes from
-//! [`Channel::next_chunk`].
+//! Votes are sent first, then heartbeats and RPCs, then appends (round-robin between groups), so that data
+//! never delays an election. This module does no I/O; the connection takes its bytes from
+//! [`Channel::poll_next_chunk`].
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Mutex;
@@ -16,11 +17,11 @@ use super::super::error::PeerError;
 use super::chunk::Chunk;
 use super::frame::{Frame, Kind, REPLY};
 
-/// Frames are combined up to this size for one system call. It is small because more urgent frames cannot
-/// overtake them any more.
+/// Frames are batched up to this size for one system call. The size is small because higher-priority frames
+/// cannot overtake frames that are already in a chunk.
 const CHUNK_TARGET: usize = 256 << 10;
-/// Maximum number of frames waiting in one channel. The most that a well-behaved broker has in flight is a
-/// full append window (32 MiB in pieces of at least 1 KiB); votes of 10,000 groups fit in addition.
+/// Maximum number of frames queued in one channel. A well-behaved broker has at most a full append window in
+/// flight (32 MiB in units of at least 1 KiB), which leaves capacity for the votes of 10,000 groups.
 const QUEUE_FRAMES_MAX: usize = 64 << 10;
 
 /// Outcome of a call.
@@ -33,7 +34,7 @@ pub(crate) struct Channel(Mutex<State>);
 #[derive(Default)]
 struct State {
     open: bool,
-    /// The peer's greeting was accepted, so frames may be sent.
+    /// The peer's handshake was accepted, so frames may be sent.
     greeted: bool,
     connections: u64,
     next_call: u64,
@@ -41,17 +42,17 @@ struct State {
     votes: VecDeque<Frame>,
     urgent: VecDeque<Frame>,
     appends: BTreeMap<u64, VecDeque<Frame>>,
-    /// By group: an append that only reports the commit index. It waits for the next beat and is dropped if a
-    /// later append of the group reports it as well.
+    /// Per group, a deferred append that only carries the commit index. It is sent with the next heartbeat,
+    /// or dropped if a later append of the group supersedes it.
     commits: BTreeMap<u64, Frame>,
-    /// Groups with waiting appends, in the order in which they are served.
+    /// Groups with queued appends, in round-robin order.
     turns: VecDeque<u64>,
     frames: usize,
     connection: Option<Waker>,
 }
 
 impl Channel {
-    /// A channel that is open from the start, for the side that only replies.
+    /// Creates a channel that is already open, for the side of a connection that only replies.
     pub(crate) fn opened() -> Self {
         let channel = Self::default();
         channel.open();
@@ -59,8 +60,9 @@ impl Channel {
         channel
     }
 
-    /// Accepts calls from now on. The connection passes the returned number to [`Channel::next_chunk`], so
-    /// that an older connection that is still ending cannot take frames from a newer one.
+    /// Starts accepting calls and returns the ID of the new connection. The connection passes this ID to
+    /// [`Channel::poll_next_chunk`], so that an older connection that is still closing cannot take a newer
+    /// one's frames.
     pub(crate) fn open(&self) -> u64 {
         let mut state = locked(&self.0);
         state.open = true;
@@ -69,7 +71,7 @@ impl Channel {
         state.connections
     }
 
-    /// The peer was accepted: frames queued since [`Channel::open`] may be sent.
+    /// Marks the handshake as complete, which allows the frames queued since [`Channel::open`] to be sent.
     pub(crate) fn greeted(&self) {
         let mut state = locked(&self.0);
         state.greeted = true;
@@ -78,12 +80,13 @@ impl Channel {
         connection.inspect(Waker::wake_by_ref);
     }
 
-    /// Number of the present connection.
+    /// Returns the ID of the current connection.
     pub(crate) fn connection(&self) -> u64 {
         locked(&self.0).connections
     }
 
-    /// The connection ended. Calls that were not sent yet fail as definite, the others as unknown.
+    /// Closes the channel after its connection has ended. Unsent calls fail with `Unreachable` (definitely
+    /// not processed), and sent calls with `Timeout` (outcome unknown).
     pub(crate) fn close(&self) {
         let mut state = locked(&self.0);
         state.open = false;
@@ -129,10 +132,11 @@ impl Channel {
         Ok(())
     }
 
-    /// Queues an append that only reports the commit index and needs no answer. It is sent with the next
-    /// beat, unless a later append of the group makes it redundant. In a partition that gets a record now and
-    /// then this saves every second request; followers show the record up to a beat later than the leader. If
-    /// the link breaks meanwhile, they hear of it from the heartbeat with which the next one begins.
+    /// Queues an append that only carries the commit index and needs no response. It is sent with the next
+    /// heartbeat, unless a later append of the group supersedes it. On a low-traffic partition this halves
+    /// the number of requests, at the cost of followers exposing a record up to one heartbeat interval later
+    /// than the leader. If the link breaks first, followers get the commit index from the Raft heartbeat that
+    /// is sent on reconnection.
     pub(crate) fn tell_later(&self, commit: Frame) -> Result<(), PeerError> {
         let mut state = locked(&self.0);
         state.admit()?;
@@ -140,7 +144,7 @@ impl Channel {
         Ok(())
     }
 
-    /// Passes a reply to the call that waits for it. Replies to abandoned calls are dropped.
+    /// Delivers a reply to the waiting caller. Replies to abandoned calls are dropped.
     pub(crate) fn answer(&self, call: u64, reply: Reply) {
         let caller = locked(&self.0).waiting.remove(&call);
         if let Some(caller) = caller {
@@ -148,12 +152,12 @@ impl Channel {
         }
     }
 
-    /// Removes calls that nobody waits for any more.
+    /// Removes the pending calls for which `is_stale` returns true.
     pub(crate) fn forget(&self, is_stale: impl Fn(&oneshot::Sender<Reply>) -> bool) {
         locked(&self.0).waiting.retain(|_, caller| !is_stale(caller));
     }
 
-    /// Ready once [`Channel::next_chunk`] is.
+    /// Returns `Ready` once [`Channel::poll_next_chunk`] would, without taking any frames.
     pub(crate) fn has_work(&self, connection: u64, cx: &mut Context<'_>) -> Poll<()> {
         let mut state = locked(&self.0);
         let ended = !state.open || state.connections != connection;
@@ -164,7 +168,7 @@ impl Channel {
         Poll::Pending
     }
 
-    /// The next bytes for a connection, from the most urgent lanes. `None` if the channel is closed or
+    /// Takes the next bytes to write, highest priority first. Yields `None` if the channel is closed or
     /// belongs to another connection.
     pub(crate) fn next_chunk(
         &self,
@@ -227,7 +231,8 @@ impl State {
         lane.push_back(frame);
     }
 
-    /// The next frame, if it fits into `room`. With `first`, it is returned whatever its size.
+    /// Pops the next frame if it fits into `space` bytes. If `first` is set, the frame is returned regardless
+    /// of its size.
     fn pop(&mut self, room: usize, first: bool) -> Option<Frame> {
         let fits = |frame: &Frame| first || frame.len() <= room;
         if let Some(next) = self.votes.front() {
@@ -247,7 +252,8 @@ impl State {
         frame
     }
 
-    /// One frame of the group whose turn it is; the group then goes to the end of the line.
+    /// Pops one frame of the group at the front of the round-robin queue, and moves the group to the back if
+    /// it has more.
     fn pop_append(&mut self, group: u64) -> Option<Frame> {
         self.turns.pop_front();
         let lane = self.appends.get_mut(&group)?;

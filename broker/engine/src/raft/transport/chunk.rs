@@ -8,14 +8,15 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use super::frame::Frame;
 
-/// Shorter pieces are copied into a common buffer, which is cheaper than a separate one in the system call.
+/// Buffers shorter than this are copied into a shared buffer, which is cheaper than a separate slice in the
+/// vectored write.
 const COPIED_BELOW: usize = 4 << 10;
 
-/// Some frames, written from front to back.
+/// A batch of frames to be written in order.
 #[derive(Debug, Default)]
 pub(crate) struct Chunk {
     pieces: VecDeque<Bytes>,
-    /// Copied bytes that are not a piece of their own yet.
+    /// Copied bytes that have not been moved to `buffers` yet.
     tail: BytesMut,
     len: usize,
 }
@@ -43,7 +44,7 @@ impl Chunk {
         }
     }
 
-    /// All frames, ready to be written.
+    /// Returns all frames as one `Buf`, ready to be written.
     pub(crate) fn finish(mut self) -> impl Buf + Send {
         self.seal();
         Pieces { pieces: self.pieces, len: self.len }
@@ -56,7 +57,7 @@ impl Chunk {
     }
 }
 
-/// Buffers that form one sequence of bytes; none of them is empty.
+/// Non-empty buffers that together form one byte sequence.
 struct Pieces {
     pieces: VecDeque<Bytes>,
     len: usize,
@@ -99,7 +100,7 @@ mod tests {
     use super::*;
 
     proptest! {
-        /// However the socket splits the writes, the bytes are the same as from one buffer.
+        /// However the socket splits the writes, the output equals the concatenated frames.
         #[test]
         fn frames_are_written_whole_and_in_order(
             bodies in proptest::collection::vec(proptest::collection::vec(0_usize..9_000, 0..4), 0..6),

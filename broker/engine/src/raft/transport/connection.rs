@@ -1,19 +1,19 @@
-//! The connections for frames: two TCP connections per directed pair of brokers. Each begins with a greeting
-//! in both directions; after that there are only frames.
+//! Peer connections. Each broker opens two TCP connections to each peer. A connection starts with a handshake
+//! in both directions and then carries only frames.
 //!
-//! Connections run as tasks of the broker and use its network seam.
+//! Connections run as tasks of the broker and use its injected network.
 //!
-//! A greeting, and its answer, are:
+//! The handshake request and response have this layout:
 //!
 //! | offset | bytes | field                                                                    |
 //! |-------:|------:|--------------------------------------------------------------------------|
 //! |      0 |     8 | `ALTPEER` and the version of this layout, 1                              |
-//! |      8 |     1 | greeting: 1 control, 2 bulk; answer: 3 welcome, 4 refused                |
+//! |      8 |     1 | request: 1 control, 2 bulk; response: 3 accepted, 4 rejected             |
 //! |      9 |     3 | reserved, 0                                                              |
-//! |     12 |     4 | length of what follows                                                   |
-//! |     16 |     … | a [`Hello`]; in a refusal why, as text                                   |
+//! |     12 |     4 | length of the body                                                       |
+//! |     16 |     … | body: a [`Hello`], or the reason for a rejection as text                 |
 //!
-//! Integers are little endian. A connection without a valid greeting is closed before any frame is read.
+//! Integers are little-endian. A connection without a valid handshake is closed before any frame is read.
 
 use std::future::poll_fn;
 use std::io;
@@ -33,20 +33,20 @@ const MAGIC: [u8; 8] = *b"ALTPEER\x01";
 const WELCOME: u8 = 3;
 const REFUSED: u8 = 4;
 const GREETING_LEN: usize = 16;
-/// Maximum length of a greeting after its fixed header.
+/// Maximum length of a handshake body.
 const GREETING_MAX: usize = 64 << 10;
 const GREETING_DEADLINE: Duration = Duration::from_secs(2);
-/// Size of a read buffer. Frames are slices of it, so it lives as long as any of them.
+/// Size of a read buffer. Frames are slices of the buffer, so it stays allocated while any of them is alive.
 const READ_AHEAD: usize = 64 << 10;
 /// With less free space than this, a new buffer is allocated: a smaller read is not worth the system call.
 const READ_AT_LEAST: usize = 16 << 10;
 
-/// Which of the two connections.
+/// Identifies one of the two connections of a link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum TrafficClass {
-    /// Votes, beats, calls, appends.
+    /// Votes, heartbeats, RPCs and appends.
     Control = 1,
-    /// Snapshots and their ranges, and calls that carry records.
+    /// Snapshot offers, snapshot ranges and RPCs that carry records.
     Bulk = 2,
 }
 
@@ -97,10 +97,10 @@ impl Drop for Incoming {
 }
 
 impl Incoming {
-    /// The next bytes: at least one frame, and only whole ones. `None` at the end of the stream.
+    /// Reads one or more complete frames and returns their bytes. Returns `None` at the end of the stream.
     ///
     /// # Cancel safety
-    /// Safe: bytes that were read stay for the next call.
+    /// This method is cancel safe: bytes that were already read are kept for the next call.
     pub(crate) async fn next(&mut self) -> Result<Option<Bytes>, IncomingError> {
         loop {
             let (whole, begun) = frame::whole(&self.buf)?;
@@ -111,7 +111,8 @@ impl Incoming {
             let spare = self.buf.capacity() - self.buf.len();
             let wanted = missing.max(READ_AHEAD);
             if spare < missing.max(READ_AT_LEAST) && !self.buf.try_reclaim(wanted) {
-                // `reserve` would move the frames before these bytes as well, if nobody holds them any more.
+                // Avoid `reserve`, which would also move the already consumed frames once they are no longer
+                // referenced.
                 let mut larger = BytesMut::with_capacity(self.buf.len() + wanted);
                 larger.extend_from_slice(&self.buf);
                 self.buf = larger;
@@ -128,7 +129,7 @@ impl Incoming {
     }
 }
 
-/// Exchanges greetings on a new connection that this broker opened.
+/// Performs the handshake on an outbound connection and spawns its writer task.
 pub(crate) async fn dial(
     mut stream: BoxStream,
     class: TrafficClass,
@@ -151,25 +152,26 @@ pub(crate) async fn dial(
     Ok((theirs, incoming))
 }
 
-/// How a peer is refused.
+/// How a handshake is rejected.
 #[derive(Debug)]
 pub(crate) enum Refusal {
-    /// With a reason.
+    /// The peer receives this reason.
     Reason(String),
-    /// What the peer knows is outdated. It is sent this broker's greeting, which proves it, and then the
-    /// connection ends. With just a reason, the peer would go on with what it has.
+    /// The peer's data is outdated. It receives this broker's [`Hello`] as proof, and then the connection is
+    /// closed. Given only a reason, the peer would keep running on its outdated data.
     Outdated(Box<Hello>),
 }
 
-/// The accepting side: decides about greetings and takes over the accepted connections.
+/// The server side of the handshake: validates peers and takes ownership of accepted connections.
 pub(crate) trait PeerAcceptor: Send + Sync + 'static {
-    /// Returns this broker's own greeting, or how the peer is refused.
+    /// Validates a peer's handshake. Returns this broker's own [`Hello`], or the rejection to send.
     fn greet(&self, theirs: &Hello) -> Result<Hello, Refusal>;
-    /// Takes over an accepted connection: frames arrive through `incoming`, replies leave through `answers`.
+    /// Takes ownership of an accepted connection. Requests arrive on `incoming`, and replies are sent through
+    /// `responses`.
     fn accept(self: Arc<Self>, class: TrafficClass, theirs: Hello, incoming: Incoming, answers: Arc<Channel>);
 }
 
-/// Serves one accepted connection until it ends or the scope is cancelled.
+/// Serves one inbound connection until it closes or the task scope is cancelled.
 pub(crate) async fn serve(mut stream: BoxStream, acceptor: Arc<dyn PeerAcceptor>, tasks: Tasks) {
     let stop = tasks.token();
     let greeted = tokio::select! {
@@ -190,7 +192,7 @@ pub(crate) async fn serve(mut stream: BoxStream, acceptor: Arc<dyn PeerAcceptor>
     answers.close();
 }
 
-/// Reads a greeting and answers it; `None` if it was refused.
+/// Reads a handshake request and responds to it. Returns `None` if it was rejected.
 async fn receive(
     stream: &mut BoxStream,
     acceptor: &dyn PeerAcceptor,

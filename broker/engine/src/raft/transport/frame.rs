@@ -14,25 +14,26 @@ const VERSION: u8 = 1;
 pub(crate) enum Kind {
     /// An updated [`crate::raft::Hello`] of the sender, or the reply to it.
     Hello = 1,
-    /// Sign of life, with the sender's clock: see [`AgreedTime::word`](crate::raft::AgreedTime).
+    /// A link-level heartbeat that carries the sender's clock. See
+    /// [`ClusterTime::heartbeat_payload`](crate::raft::ClusterTime).
     Beat = 2,
     /// RequestVote, or a pre-vote with [`PRE_VOTE`].
     Vote = 3,
     /// AppendEntries.
     Append = 4,
-    /// The leader asks the receiver to stand for election.
+    /// The leader asks the receiver to start an election (TimeoutNow).
     Transfer = 5,
     /// The leader offers a snapshot.
     Snapshot = 6,
     /// Requests a range of a snapshot.
     Range = 7,
-    /// A call to another part of the broker; the group field holds the service number.
+    /// An RPC to a peer service. The group field holds the service number.
     Call = 8,
 }
 
 impl Kind {
-    /// True if a request begins with the id of the replica that it is meant for, 8 bytes little endian. A
-    /// request for one replica must never be answered by another replica of the same group on the same broker
+    /// Returns true if requests of this kind start with the target replica's ID (8 bytes, little-endian). A
+    /// request for one replica must never be handled by another replica of the same group on the same broker
     /// (I4).
     pub(crate) fn names_replica(self) -> bool {
         match self {
@@ -56,16 +57,16 @@ impl Kind {
     }
 }
 
-/// Flag: reply to the call with the same number.
+/// Flag: the frame is the reply to the call with the same ID.
 pub(crate) const REPLY: u8 = 1;
-/// Flag of a reply: the body is an error.
+/// Flag on a reply: the body is an error message.
 pub(crate) const FAILED: u8 = 1 << 1;
-/// Flag of an append: a heartbeat, which does not wait behind entries.
+/// Flag on an append: a Raft heartbeat, which is not queued behind entries.
 pub(crate) const HEARTBEAT: u8 = 1 << 2;
-/// Flag of a vote: pre-vote, which grants nothing yet.
+/// Flag on a vote request: a pre-vote, which does not change the voter's state.
 pub(crate) const PRE_VOTE: u8 = 1 << 3;
 
-/// One frame.
+/// A message between brokers, with this wire layout:
 ///
 /// | offset | bytes | field                                                    |
 /// |-------:|------:|----------------------------------------------------------|
@@ -74,9 +75,9 @@ pub(crate) const PRE_VOTE: u8 = 1 << 3;
 /// |      5 |     1 | kind                                                     |
 /// |      6 |     1 | flags: 1 reply, 2 failed, 4 heartbeat, 8 pre-vote        |
 /// |      7 |     1 | reserved, 0                                              |
-/// |      8 |     8 | Raft group, or service of a call                         |
-/// |     16 |     8 | number of the call, repeated in the reply              |
-/// |     24 |     … | body; a request to a group begins with the target replica |
+/// |      8 |     8 | Raft group ID, or service number of an RPC               |
+/// |     16 |     8 | call ID, echoed in the reply                             |
+/// |     24 |     … | body; a request to a group starts with the target replica ID |
 ///
 /// Integers are little endian.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -89,7 +90,7 @@ pub(crate) struct Frame {
     pub(crate) body: Vec<Bytes>,
 }
 
-/// Why bytes could not be decoded as frames. The connection is closed then.
+/// Why bytes could not be decoded as frames. Any of these errors closes the connection.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum FrameError {
     #[error("truncated frame: got {there} of {wanted} bytes")]
@@ -109,7 +110,7 @@ impl Frame {
         Self { kind, flags: 0, group, call: 0, body }
     }
 
-    /// A request to one replica of a group; the replica's id comes before the body.
+    /// Builds a request to one replica of a group. The replica ID is prepended to the body.
     pub(crate) fn to_replica(kind: Kind, group: u64, replica: u64, mut body: Vec<Bytes>) -> Self {
         debug_assert!(
             kind.names_replica(),
@@ -124,7 +125,7 @@ impl Frame {
         self
     }
 
-    /// The reply to a request, with the same kind, group and number.
+    /// Builds the reply to a request, with the same kind, group and call ID.
     pub(crate) fn reply(kind: Kind, group: u64, call: u64, body: Vec<Bytes>) -> Self {
         Self { kind, flags: REPLY, group, call, body }
     }
@@ -154,7 +155,8 @@ impl Frame {
         header
     }
 
-    /// Removes the next frame from the bytes; `None` if they are empty. The body is a slice of the input.
+    /// Decodes and consumes the next frame from `bytes`, or returns `None` if `bytes` is empty. The body is a
+    /// slice of the input.
     pub(crate) fn decode(bytes: &mut Bytes) -> Result<Option<Self>, FrameError> {
         if bytes.is_empty() {
             return Ok(None);
@@ -187,7 +189,7 @@ impl Frame {
         Ok(Some(Self { kind, flags, group, call, body }))
     }
 
-    /// The body as one buffer; a decoded frame has only one.
+    /// Returns the body as one buffer. This does not copy for a decoded frame, which has only one.
     pub(crate) fn into_body(mut self) -> Bytes {
         match self.body.len() {
             0 => Bytes::new(),
@@ -211,7 +213,7 @@ pub(crate) fn whole(bytes: &[u8]) -> Result<(usize, usize), FrameError> {
     while let Some(declared) = bytes.get(end..).and_then(|rest| rest.first_chunk::<4>()) {
         let len = usize::try_from(u32::from_le_bytes(*declared)).unwrap_or(usize::MAX).saturating_add(4);
         if !(HEADER_LEN..=FRAME_MAX).contains(&len) {
-            // The frames before it are delivered first; then it is the first one.
+            // Deliver the preceding frames first. The next call then reports the error.
             return if end == 0 { Err(FrameError::Length { len }) } else { Ok((end, 0)) };
         }
         if bytes.len() - end < len {

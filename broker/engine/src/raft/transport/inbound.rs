@@ -1,7 +1,9 @@
-//! The receiving side of a link: decodes a peer's frames, passes them to their groups, and sends the answers.
+//! The receiving side of a link: decodes a peer's frames, dispatches them to their groups and sends the
+//! responses.
 //!
-//! The reader waits for nothing except the peer: votes and beats are answered while appends wait for space in
-//! the WAL. The peer's window limits how much it may have in flight; a peer that exceeds it loses its link.
+//! The reader only ever blocks on the socket, so votes and heartbeats are handled while appends wait for WAL
+//! space. The append window limits how much a peer may have in flight, and a peer that exceeds it is
+//! disconnected.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -31,25 +33,26 @@ use super::message::{
     take_addressee,
 };
 
-/// Maximum number of waiting appends of one peer: its window in the smallest pieces, several times over,
-/// because it may have abandoned and restarted streams.
+/// Maximum number of queued appends per peer. This is several times the append window in its smallest units,
+/// because the peer may have abandoned and restarted streams.
 const APPENDS_MAX: usize = 4 * APPEND_WINDOW / WINDOW_UNIT;
-/// Maximum number of calls, votes and ranges of one peer that are served at once; more are refused.
+/// Maximum number of concurrent RPCs, votes and range requests per peer. Further requests are rejected.
 const SERVED_AT_ONCE: usize = 16 << 10;
-/// One beat in three is answered, enough that a sender which hears nothing else does not declare this broker
-/// dead. Answers to all of them would be a third of an idle broker's messages. Without any, two brokers whose
-/// path is cut in one direction only would declare each other dead again and again.
+/// Only every third heartbeat gets a reply, which is enough to keep a sender with no other traffic from
+/// declaring this broker dead. Replying to all of them would make up a third of an idle broker's messages.
+/// With no replies at all, two brokers with a one-way network partition would repeatedly declare each other
+/// dead.
 const ANSWER_BEATS: u32 = 3;
-/// If a follower has not heard from its leader for this long, it accepts a candidate's claim that the leader
-/// is gone.
+/// A follower that has had no contact from its leader for this long accepts a candidate's claim that the
+/// leader is gone.
 const LEADER_SILENT: Duration = Duration::from_secs(1);
-/// Maximum time that an append waits for space in the WAL: longer than a flush that frees some.
+/// Maximum time that an append waits for WAL space. Longer than a flush that frees space takes.
 const ROOM_WITHIN: Duration = Duration::from_secs(3);
 const NO_ROOM: &str = "the follower's write-ahead log is full";
 /// An append stream without traffic is closed after this long to free its memory.
 const IDLE_AFTER: Duration = Duration::from_secs(30);
 
-/// Why a peer's stream is closed.
+/// Why an inbound session ended.
 #[derive(Debug, thiserror::Error)]
 enum StreamEnd {
     #[error("connection closed by peer")]
@@ -70,7 +73,7 @@ enum StreamEnd {
     Stale,
 }
 
-/// One stream of one peer.
+/// The state of one inbound connection from a peer.
 pub(crate) struct Session {
     links: Arc<PeerLinks>,
     from: Arc<Hello>,
@@ -78,11 +81,11 @@ pub(crate) struct Session {
     answers: Arc<Channel>,
     slots: Arc<Semaphore>,
     beats: AtomicU32,
-    /// Version of the known starts when the peer was last checked.
+    /// Version of the known incarnations when the peer was last validated.
     judged: AtomicU64,
 }
 
-/// Serves a stream until it ends.
+/// Serves an inbound connection until it closes.
 pub(crate) async fn serve(
     links: Arc<PeerLinks>,
     class: TrafficClass,
@@ -161,8 +164,9 @@ impl Session {
                 // This broker may have joined a cluster in the meantime.
                 self.links.judge_again(self.from.broker_id).map_err(StreamEnd::Stranger)?;
                 self.links.hear_time(self.from.broker_id, &frame.into_body());
-                // A peer with its own link to this broker already hears this broker's beats. The answer is
-                // for peers that have none yet. Answering every beat would double an idle broker's cost.
+                // A peer that this broker has a link to already receives its heartbeats, so the reply is for
+                // peers without such a link yet. Replying to every heartbeat would double an idle broker's
+                // overhead.
                 if self.beats.fetch_add(1, Ordering::Relaxed).is_multiple_of(ANSWER_BEATS) {
                     self.answer(Frame::reply(Kind::Beat, 0, 0, vec![self.links.time.word()]));
                 }
@@ -185,11 +189,12 @@ impl Session {
     }
 
     fn answer(&self, frame: Frame) {
-        // Call number 0 means that the sender does not wait for an answer.
+        // Call ID 0 means that the sender does not expect a response.
         if frame.kind == Kind::Append && frame.call == 0 {
             return;
         }
-        // The peer is gone or does not read its answers. Either way its calls fail on its side.
+        // Sending fails if the peer has disconnected or is not reading responses. Either way, its calls fail
+        // on its side.
         let _ = self.answers.send(frame);
     }
 
@@ -205,7 +210,7 @@ impl Session {
         Ok(())
     }
 
-    /// Serves a request that may be answered out of order.
+    /// Handles a request in its own task, so that its response may be sent out of order.
     fn serve_apart(self: &Arc<Self>, frame: Frame) {
         let (kind, group, call) = (frame.kind, frame.group, frame.call);
         let Ok(slot) = self.slots.clone().try_acquire_owned() else {
@@ -251,8 +256,9 @@ impl Session {
                 let last = ask.last;
                 let tell = port.vote(ask, pre).await?;
                 if !tell.granted && tell.last > last {
-                    // A candidate whose log is too short cannot win, but this voter may. It does not matter
-                    // that the leader's broker is alive: the leader may have been lost with its disk.
+                    // A candidate whose log is behind cannot win, but this voter might. The leader's broker
+                    // being alive proves nothing, because the leader replica may have been lost with its
+                    // disk.
                     if !summary.leading && port.leader_silence().await >= LEADER_SILENT {
                         self.links.note_lost_leader(group, summary.term);
                     }
@@ -293,11 +299,11 @@ impl Session {
     }
 }
 
-/// An append that waits to be served.
+/// An append that is waiting to be processed.
 struct QueuedAppend {
     group: u64,
     call: u64,
-    /// The replica that it is meant for.
+    /// The target replica.
     to: u64,
     append: Append,
 }
@@ -306,29 +312,30 @@ fn not_me(group: u64, me: u64, to: u64) -> String {
     format!("this broker hosts replica {me} of raft group {group}, not replica {to}")
 }
 
-/// Output of a group's append stream: its answers, and `None` at the end.
+/// An item from a group's append stream: the group ID, the stream ID, and a response (`None` at the end of
+/// the stream).
 type Answer = (u64, u64, Option<Result<Result<(), AppendRefusal>, String>>);
 
 /// A group's stream of appends from this peer.
 struct GroupStream {
     number: u64,
-    /// The replica that answers.
+    /// The local replica that handles the appends.
     me: u64,
     requests: mpsc::Sender<Append>,
-    /// Calls in the order of their answers, with the WAL space reserved for them.
+    /// IDs of the pending calls in response order, each with its WAL reservation.
     calls: VecDeque<(u64, Option<Room>)>,
     used: Instant,
 }
 
-/// Keeps the appends of each group in order, and pipelined.
+/// Dispatches a peer's appends to their groups, keeping each group's appends ordered and pipelined.
 struct AppendLane {
     session: Arc<Session>,
     groups: BTreeMap<u64, GroupStream>,
     answers: SelectAll<BoxStream<'static, Answer>>,
     opened: u64,
-    /// Place in the WAL's queue for an append that timed out while waiting for space. Until its turn comes
-    /// there is no space for later appends either, so they are refused at once. If each waited in turn, they
-    /// would delay the metadata appends behind them.
+    /// The pending WAL reservation of an append that timed out waiting for space. Until it is granted, there
+    /// is no space for later appends either, so they are rejected immediately. If each of them waited in
+    /// turn, they would delay the metadata appends queued behind them.
     starved: Option<BoxFuture<'static, Room>>,
 }
 
@@ -358,15 +365,15 @@ impl AppendLane {
         }
     }
 
-    /// Waits for space in the WAL and meanwhile delivers answers of earlier appends.
+    /// Reserves WAL space for an append. While it waits, it keeps sending the responses to earlier appends.
     ///
     /// # Errors
-    /// Why the append must be refused: the replica has no space for it, or the WAL had none within
-    /// `ROOM_WITHIN`. It cannot wait longer because all groups of a peer share one queue, and the request
-    /// that frees space may be behind it.
+    /// Returns the rejection reason if the replica has no disk space for the append, or if the WAL has no
+    /// space within `WAL_SPACE_TIMEOUT`. The wait is bounded because all groups of a peer share one queue,
+    /// and the request that frees space may be queued behind this one.
     async fn admit(&mut self, asked: &QueuedAppend) -> Result<Option<Room>, String> {
         let bytes = body_bytes(&asked.append);
-        // Metadata entries are small, and may be the ones that delete data.
+        // Metadata entries need no reservation: they are small, and may be the entries that free space.
         if bytes == 0 || asked.group == RaftGroupId::METADATA.0 {
             return Ok(None);
         }
@@ -404,14 +411,15 @@ impl AppendLane {
         stream.used = Instant::now();
         match stream.requests.try_send(append) {
             Ok(()) => stream.calls.push_back((call, room)),
-            // If the queue is full, the leader ignores its window. If it is closed, the stream ended with a
-            // refusal that is already being sent.
+            // A full queue means that the leader ignores its window. A closed queue means that the stream
+            // ended with a rejection that is already being sent.
             Err(_) => self.session.answer(refusal(Kind::Append, group, call, "the append stream ended")),
         }
     }
 
-    /// The append stream of a replica; started if necessary. If the group has a different replica here now,
-    /// the old one's stream ends: nothing else would end it while nobody writes to it.
+    /// Returns the append stream of a replica, opening it if necessary. If the group's local replica has been
+    /// replaced, the old replica's stream is ended here, because nothing else would end it while it receives
+    /// no writes.
     fn stream_to(&mut self, group: u64, to: u64) -> Result<&mut GroupStream, String> {
         if self.groups.get(&group).is_none_or(|stream| stream.me != to) {
             let port = self.session.links.ports.get(group);
@@ -467,23 +475,23 @@ impl AppendLane {
     }
 }
 
-/// True if the candidate is the very replica that this voter follows. Leaders do not stand for election, so
-/// it no longer leads, for example after a power failure of all brokers. Otherwise its followers would wait
-/// for it forever, even if its log has become too short to win.
+/// Returns true if the candidate is the replica that this voter follows. A leader never starts an election,
+/// so that replica has lost its leadership, for example after all brokers lost power. Without this check its
+/// followers would wait for it forever, even if its log is too far behind to win.
 fn leads_no_more(voter: &GroupSummary, candidate: &Vote) -> bool {
     let follows = voter.leader.is_some_and(|(leader, _)| leader.0 == candidate.leader_id.voted_for);
     !voter.leading && follows && candidate.leader_id.term > voter.term
 }
 
-/// Ready when the WAL has space again. The space is released at once, because the append that waited for it
-/// was refused.
+/// Completes when the WAL has space again. The reservation is released immediately, because the append that
+/// requested it was already rejected.
 async fn has_turn(starved: &mut Option<BoxFuture<'static, Room>>) {
     if let Some(room) = starved {
         drop(room.await);
     }
 }
 
-/// Size of an append in the WAL, in bytes.
+/// Returns the total payload size of an append in bytes, which is the WAL space to reserve.
 fn body_bytes(append: &Append) -> usize {
     let body = |payload: &message::Payload| match payload {
         EntryPayload::Normal(data) => data.body.len(),
@@ -504,7 +512,7 @@ mod tests {
     use crate::raft::tests::harness::seams;
     use crate::runtime::{Clock, TcpNet};
 
-    /// An append to a group that does not run here.
+    /// Builds an append for a group that is not running locally.
     fn asked(group: u64) -> QueuedAppend {
         let vote = Vote { leader_id: LeaderId { term: 1, voted_for: 2 }, committed: true };
         let log_id = LogId::new(CommittedLeaderId { term: 1 }, 0);

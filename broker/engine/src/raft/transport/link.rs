@@ -1,4 +1,4 @@
-//! The link to one broker: connects, greets, sends beats, and reconnects.
+//! The outbound link to one broker: connects, performs the handshake, sends heartbeats and reconnects.
 
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -18,8 +18,8 @@ use super::channel::{Channel, Reply};
 use super::connection::{self, DialError, Incoming, TrafficClass};
 use super::frame::{FAILED, Frame, FrameError, Kind, REPLY};
 
-/// Maximum size of unanswered appends to one broker: more than the bandwidth-delay product of a fast network,
-/// but little enough for the receiver to hold in memory.
+/// Maximum total size of in-flight appends to one broker. Larger than the bandwidth-delay product of a fast
+/// network, but small enough for the receiver to hold in memory.
 pub(crate) const APPEND_WINDOW: usize = 32 << 20;
 /// The window is counted in units of this size, so that it also limits the number of appends.
 pub(crate) const WINDOW_UNIT: usize = 1 << 10;
@@ -28,37 +28,38 @@ const BACKOFF_MIN: Duration = Duration::from_millis(20);
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
 /// A link to a seed address is closed if it is unused for this long.
 const SEED_IDLE: Duration = Duration::from_secs(10);
-/// The connection is closed after this many beats without a message from the peer. Every third beat is
-/// answered, so about six answers are missing by then.
+/// The connection is closed after this many heartbeat intervals without a message from the peer. Every third
+/// heartbeat gets a reply, so about six replies are missing by then.
 const SILENT_BEATS: u32 = 20;
 
 /// The destination of a link.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Target {
-    /// A broker of the cluster, whatever its present address.
+    /// A broker of the cluster, at whatever address it currently has.
     Broker(BrokerId),
-    /// Whatever broker answers at this address: a seed.
+    /// A seed: whichever broker is listening at this address.
     Address(String),
 }
 
-/// A link in one direction.
+/// An outbound link to a peer, consisting of a control connection and a bulk connection.
 pub(crate) struct Link {
     target: Target,
-    /// When it was last used; `None` once it is no longer needed.
+    /// When the link was last used, or `None` once it is no longer needed.
     wanted: Mutex<Option<Instant>>,
     control: Arc<Channel>,
     bulk: Arc<Channel>,
     heard: Heard,
-    /// Notified when a call on the bulk connection times out and nothing else arrived there meanwhile.
+    /// Notified when a call on the bulk connection times out and nothing else was received on that connection
+    /// in the meantime.
     bulk_silent: Notify,
     pub(crate) window: Arc<Semaphore>,
-    /// Why the last attempt was refused, by this broker or the peer.
+    /// Why the last handshake was rejected, by this broker or by the peer.
     refusal: Mutex<Option<String>>,
 }
 
-/// Number of messages received on each connection. Liveness alone does not show that this connection works,
-/// because the peer's own link also counts as a sign of life. A network failure may have dropped the packets
-/// of just one direction.
+/// Number of reads that delivered frames, per connection. Peer liveness alone does not show that this
+/// connection works, because traffic on the peer's own link also counts as contact, and a network failure may
+/// affect only one direction.
 #[derive(Default)]
 struct Heard {
     control: AtomicU64,
@@ -124,7 +125,7 @@ impl Link {
         *locked(&self.wanted) = Some(Instant::now());
     }
 
-    /// Ends the link because its broker has left the cluster.
+    /// Closes the link permanently, because its broker has left the cluster.
     pub(crate) fn abandon(&self) {
         *locked(&self.wanted) = None;
     }
@@ -134,7 +135,7 @@ impl Link {
         wanted.is_some_and(|last| self.broker().is_some() || last.elapsed() < SEED_IDLE)
     }
 
-    /// Why the greeting was refused at the last attempt, by either side; `None` if it was accepted.
+    /// Returns why the last handshake was rejected by either side, or `None` if it was not rejected.
     pub(crate) fn refusal(&self) -> Option<String> {
         locked(&self.refusal).clone()
     }
@@ -155,12 +156,12 @@ impl Link {
         self.channel(class).call(frame)
     }
 
-    /// Reports a group's commit index to a follower soon; see [`Channel::tell_later`].
+    /// Sends a group's commit index to a follower with the next heartbeat. See [`Channel::defer_commit`].
     pub(crate) fn tell_later(&self, commit: Frame) -> Result<(), PeerError> {
         self.control.tell_later(commit)
     }
 
-    /// Sends a request and waits for its answer.
+    /// Sends a request and waits for its reply.
     pub(crate) async fn call(&self, class: TrafficClass, frame: Frame, deadline: Duration) -> Reply {
         let heard = self.heard.on(class).load(Ordering::Relaxed);
         let answer = self.begin(class, frame)?;
@@ -177,8 +178,8 @@ impl Link {
         }
     }
 
-    /// Keeps the link open until the scope is cancelled or the link is no longer needed. Calls `met` with
-    /// each peer that answers.
+    /// Keeps the link connected until the task scope is cancelled or the link is no longer needed. Calls
+    /// `on_handshake` each time the control connection is established.
     pub(crate) async fn run(
         self: Arc<Self>,
         peers: Arc<PeerState>,
@@ -209,7 +210,8 @@ impl Link {
             }
             if reached {
                 backoff = BACKOFF_MIN;
-                // Reconnects at once: if that is refused, the process is dead and not just the connection.
+                // Reconnect immediately. If the connection is refused, the peer process is dead, not just the
+                // connection.
                 continue;
             }
             let jitter = peers.seams.random.range(0..1 + u64::try_from(backoff.as_millis()).unwrap_or(0) / 4);
@@ -241,7 +243,8 @@ impl Link {
             None => return LinkEnd::NoAddress,
         };
         self.control.open();
-        // From before the greeting: what changes after it is sent to the peer as soon as the link stands.
+        // Start watching before the handshake, so that any later identity change is sent to the peer as soon
+        // as the link is up.
         let mut identity = peers.identity();
         identity.mark_unchanged();
         let (theirs, incoming) = match self.dial(peers, &addr, TrafficClass::Control).await {
@@ -310,7 +313,7 @@ impl Link {
         }
     }
 
-    /// The bulk connection opens and closes independently; the link works without it.
+    /// Keeps the bulk connection open. It reconnects independently, and the link works without it.
     async fn keep_bulk(&self, peers: &Arc<PeerState>, addr: &str, peer: (BrokerId, u64)) -> LinkEnd {
         loop {
             self.bulk.open();
@@ -327,7 +330,7 @@ impl Link {
         }
     }
 
-    /// Passes answers to their callers until the stream ends.
+    /// Delivers replies to their callers until the connection closes.
     async fn read(
         &self,
         peers: &Arc<PeerState>,
@@ -373,7 +376,7 @@ impl Link {
         }
     }
 
-    /// Sends beats, and this broker's new greeting if its identity changed.
+    /// Sends heartbeats, and a new [`Hello`] whenever this broker's identity changes.
     async fn beat(
         &self,
         peers: &Arc<PeerState>,
@@ -397,7 +400,7 @@ impl Link {
                     if !self.is_needed() {
                         return LinkEnd::Closed;
                     }
-                    // A full queue alone does not end the link; silence does.
+                    // A full send queue does not close the link. Only silence from the peer does.
                     let _ = self.control.send(Frame::new(Kind::Beat, 0, vec![peers.time.word()]));
                 }
                 changed = identity.changed() => {
@@ -412,7 +415,7 @@ impl Link {
     }
 }
 
-/// The peer sent an updated greeting.
+/// Validates and records an updated [`Hello`] from the peer.
 fn adopt(peers: &Arc<PeerState>, frame: Frame) -> Result<(), LinkEnd> {
     let hello = Hello::decode(&frame.into_body()).map_err(|error| LinkEnd::Stranger(error.to_string()))?;
     peers.judge(&hello, None).map_err(LinkEnd::Stranger)?;
@@ -425,13 +428,14 @@ fn reply_of(frame: Frame) -> Reply {
     if failed { Err(PeerError::Refused(String::from_utf8_lossy(&body).into_owned())) } else { Ok(body) }
 }
 
-/// Number of window units that a frame takes; a frame larger than the window takes all of it.
+/// Returns the number of window units that a frame occupies. A frame larger than the window occupies all of
+/// it.
 pub(crate) fn permits(bytes: usize) -> u32 {
     let all = APPEND_WINDOW / WINDOW_UNIT;
     u32::try_from(bytes.div_ceil(WINDOW_UNIT).clamp(1, all)).unwrap_or(u32::MAX)
 }
 
-/// The reply that refuses a request.
+/// Builds the reply that rejects a request.
 pub(crate) fn refusal(kind: Kind, group: u64, call: u64, why: &str) -> Frame {
     Frame::reply(kind, group, call, vec![Bytes::copy_from_slice(why.as_bytes())]).with_flags(FAILED)
 }

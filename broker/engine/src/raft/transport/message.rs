@@ -1,5 +1,5 @@
-//! Bodies of the frames that carry openraft's messages. The encodings are our own: openraft's types never
-//! reach a disk or a wire by their own serialisation.
+//! Encodes and decodes the frame bodies that carry openraft's messages. The encodings are defined here,
+//! because openraft's own serialization is never used on disk or on the wire.
 //!
 //! Integers are little endian.
 //!
@@ -16,8 +16,8 @@
 //! error             code u8, UTF-8 text
 //! ```
 //!
-//! In a request, the id of the target replica (u64) comes before all of this, also before a snapshot range's
-//! own bytes: see [`super::frame::Kind::names_replica`].
+//! In a request, the target replica's ID (u64) precedes the body shown above, and also the body of a snapshot
+//! range request. See [`super::frame::FrameKind::has_target_replica`].
 //!
 //! Votes, log ids (`?`: optional), payloads and memberships are encoded as in the WAL: see
 //! [`raft_store::entry`].
@@ -32,7 +32,7 @@ pub(crate) use super::super::types::Payload;
 
 use super::super::types::{SnapshotMeta, Types};
 
-/// Why a body does not match the kind of its frame.
+/// A frame body is malformed for its frame kind.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("malformed message: {0}")]
 pub(crate) struct MessageError(pub(crate) &'static str);
@@ -42,7 +42,7 @@ type Result<T> = std::result::Result<T, MessageError>;
 /// Size of an entry without its payload, in bytes.
 const ENTRY_HEADER_LEN: usize = 21;
 
-/// A request for a vote.
+/// The body of a RequestVote request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct VoteAsk {
     pub(crate) vote: Vote,
@@ -50,7 +50,7 @@ pub(crate) struct VoteAsk {
     pub(crate) transfer: bool,
 }
 
-/// The reply to a request for a vote.
+/// The body of a RequestVote response.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct VoteTell {
     pub(crate) vote: Vote,
@@ -58,7 +58,7 @@ pub(crate) struct VoteTell {
     pub(crate) granted: bool,
 }
 
-/// AppendEntries.
+/// The body of an AppendEntries request.
 #[derive(Debug, Clone)]
 pub(crate) struct Append {
     pub(crate) vote: Vote,
@@ -67,7 +67,7 @@ pub(crate) struct Append {
     pub(crate) entries: Vec<Entry>,
 }
 
-/// The leader asks a replica to take over.
+/// A request from the leader for a replica to take over leadership.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Transfer {
     pub(crate) from: Vote,
@@ -87,7 +87,7 @@ fn need(body: &Bytes, len: usize) -> Result<()> {
     if body.len() < len { Err(MessageError("truncated body")) } else { Ok(()) }
 }
 
-/// Removes one item from the front of the body, as decoded by `read`.
+/// Decodes one item with `read` and consumes it from the front of the body.
 fn get<T>(
     body: &mut Bytes,
     read: impl FnOnce(&mut &[u8]) -> std::result::Result<T, EntryError>,
@@ -108,7 +108,7 @@ fn get_flag(body: &mut Bytes) -> Result<bool> {
     }
 }
 
-/// Removes the id of the target replica from the front of a request's body.
+/// Consumes the target replica's ID from the front of a request body.
 pub(crate) fn take_addressee(body: &mut Bytes) -> Result<u64> {
     need(body, 8)?;
     Ok(body.get_u64_le())
@@ -159,13 +159,13 @@ impl VoteTell {
 }
 
 impl Append {
-    /// The follower's last entry if it accepts the request.
+    /// Returns the log ID up to which the follower's log matches once it accepts this request.
     pub(crate) fn last(&self) -> Option<LogId> {
         self.entries.last().map(|entry| entry.log_id).or(self.prev)
     }
 
-    /// The encoded body: one buffer with the numbers before each payload, and the payloads themselves without
-    /// a copy.
+    /// Encodes the request as a list of buffers in which headers alternate with payloads, so that the
+    /// payloads are not copied.
     pub(crate) fn encode(&self) -> Vec<Bytes> {
         let mut pieces = Vec::with_capacity(1 + 2 * self.entries.len());
         let mut out = BytesMut::with_capacity(64 + self.entries.len() * ENTRY_HEADER_LEN);
@@ -194,7 +194,7 @@ impl Append {
         let commit = get(&mut body, entry::decode_optional_log_id)?;
         need(&body, 4)?;
         let count = usize::try_from(body.get_u32_le()).unwrap_or(usize::MAX);
-        // Checks that so many entries can be there before allocating for them.
+        // Check that the body can hold that many entries before allocating for them.
         if count > body.len() / ENTRY_HEADER_LEN {
             return Err(MessageError("entry count exceeds the body size"));
         }
@@ -226,7 +226,7 @@ fn get_entry(body: &mut Bytes, whole: usize) -> Result<Entry> {
     Ok(Entry { log_id, payload })
 }
 
-/// Encodes the answer of a follower.
+/// Encodes a follower's response to an append.
 pub(crate) fn encode_append_reply(reply: &std::result::Result<(), AppendRefusal>) -> Bytes {
     let mut out = BytesMut::with_capacity(20);
     match reply {
@@ -240,7 +240,7 @@ pub(crate) fn encode_append_reply(reply: &std::result::Result<(), AppendRefusal>
     out.freeze()
 }
 
-/// Why a follower did not append.
+/// Why a follower rejected an append.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum AppendRefusal {
     /// The previous entry does not match.
@@ -258,7 +258,7 @@ impl From<StreamAppendError<Types>> for AppendRefusal {
     }
 }
 
-/// Reads the answer of a follower.
+/// Decodes a follower's response to an append.
 pub(crate) fn decode_append_reply(mut body: Bytes) -> Result<AppendEntriesResponse<Types>> {
     need(&body, 1)?;
     let reply = match body.get_u8() {
@@ -271,7 +271,7 @@ pub(crate) fn decode_append_reply(mut body: Bytes) -> Result<AppendEntriesRespon
     finish(&body, reply)
 }
 
-/// True if a reply to an append accepts the sender as leader, even if it refuses the entries.
+/// Returns true if an append response acknowledges the sender as leader, even if it rejects the entries.
 pub(crate) fn is_followed(reply: &Bytes) -> bool {
     matches!(reply.first(), Some(0..=2))
 }

@@ -1,4 +1,5 @@
-//! The links between brokers: one link per direction for each pair of brokers, shared by all groups.
+//! The broker-to-broker transport: one link per direction for each pair of brokers, shared by all Raft
+//! groups.
 
 pub(crate) mod channel;
 mod chunk;

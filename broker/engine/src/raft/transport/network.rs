@@ -1,5 +1,5 @@
-//! openraft's network interface: one client per group and member. All clients for members on one broker share
-//! the link to it.
+//! Implements openraft's network traits, with one client per group and member. All clients for members on the
+//! same broker share the link to that broker.
 
 use std::collections::VecDeque;
 use std::future::Future;
@@ -37,13 +37,13 @@ use super::frame::{Frame, HEARTBEAT, Kind, PRE_VOTE};
 use super::link::{Link, permits};
 use super::message::{Append, Offer, Transfer, VoteAsk, VoteTell, decode_append_reply, decode_vote};
 
-/// Maximum number of unanswered appends from one group to one follower. More would not increase throughput
-/// but would cause many more, smaller requests.
+/// Maximum number of in-flight appends from one group to one follower. A higher limit would not increase
+/// throughput, but would cause many more, smaller requests.
 const WINDOW: usize = 16;
-/// Maximum size of unanswered appends from one group to one follower; a single request may exceed it.
+/// Maximum total size of in-flight appends from one group to one follower. A single request may exceed it.
 const WINDOW_BYTES: usize = 4 << 20;
-/// The follower answers an offer when all ranges have arrived, which may take hours. If the link ends, so
-/// does the wait.
+/// Timeout for a snapshot offer. The follower responds only after it has pulled all ranges, which may take
+/// hours. The wait also ends if the link closes.
 const SNAPSHOT_DEADLINE: Duration = Duration::from_secs(24 * 3600);
 
 /// Creates the clients of one group.
@@ -92,8 +92,8 @@ impl RaftNetworkFactory<Types> for GroupNetwork {
 }
 
 impl MemberClient {
-    /// A frame for this member. Requests name the target replica, because the member's broker may have lost
-    /// its disk and now run a new replica of the group.
+    /// Builds a frame for this member. Requests include the target replica's ID, because the member's broker
+    /// may have lost its disk and now host a new replica of the group.
     fn frame(&self, kind: Kind, body: Vec<Bytes>) -> Frame {
         Frame::to_replica(kind, self.group, self.target, body)
     }
@@ -103,7 +103,8 @@ impl MemberClient {
             PeerError::Timeout(_) => {
                 RPCError::Timeout(Timeout { action, id: self.me, target: self.target, timeout: waited })
             }
-            // The group does not run there yet, but it will: back off instead of retrying in a loop.
+            // The group may not be running on the peer yet. Make openraft back off instead of retrying in a
+            // tight loop.
             PeerError::Unreachable(_) | PeerError::Refused(_) => {
                 RPCError::Unreachable(Unreachable::new(&error))
             }
@@ -230,7 +231,7 @@ impl RaftNetworkV2<Types> for MemberClient {
         if body.as_ref() == [0] {
             return Ok(Ok(()));
         }
-        // The leader treats all reasons alike.
+        // The leader treats all rejection reasons the same way.
         Ok(Err(TransferLeaderError::LogNotFlushed { expected: transfer.last, actual: None }))
     }
 }
@@ -248,7 +249,7 @@ fn is_metadata(group: u64) -> bool {
     group == RaftGroupId::METADATA.0
 }
 
-/// A request that waits for its answer.
+/// An append that was sent and is waiting for its response.
 struct InFlight {
     answer: oneshot::Receiver<Reply>,
     prev: Option<LogId>,
@@ -257,14 +258,15 @@ struct InFlight {
     _room: Option<tokio::sync::OwnedSemaphorePermit>,
 }
 
-/// A request that waits for space in the windows.
+/// An append that is waiting for space in the group's and the link's windows.
 struct Staged {
     frame: Frame,
     prev: Option<LogId>,
     last: Option<LogId>,
 }
 
-/// Sends requests while the windows have space, and returns answers in order, without a task of its own.
+/// Pipelines appends to one follower: sends requests while the windows have space and yields the responses in
+/// order. It is driven by polling and has no task of its own.
 struct Pipeline<'s, S> {
     client: &'s MemberClient,
     input: Option<S>,
@@ -274,10 +276,10 @@ struct Pipeline<'s, S> {
     window: PollSemaphore,
     flying: VecDeque<InFlight>,
     bytes: usize,
-    /// Why no more can be sent; reported after the requests in flight have been answered.
+    /// The error that stopped sending. It is reported after the in-flight requests have completed.
     broken: Option<PeerError>,
-    /// The follower has accepted a request of this stream. Until then only one is sent: a follower without
-    /// space would refuse them all, each time that openraft retries.
+    /// Whether the follower has accepted a request on this stream. Until then only one request is in flight,
+    /// because a follower without disk space would reject all of them on each of openraft's retries.
     answered: bool,
     ended: bool,
     patience: Duration,
@@ -289,7 +291,7 @@ impl<S> Pipeline<'_, S>
 where
     S: Stream<Item = AppendEntriesRequest<Types>> + Unpin,
 {
-    /// Sends requests while there are any and the windows have space.
+    /// Sends requests until there are none left or a window is full.
     fn fill(&mut self, cx: &mut Context<'_>) -> Result<(), PeerError> {
         let window = if self.answered { WINDOW } else { 1 };
         while self.flying.len() < window && (self.flying.is_empty() || self.bytes < WINDOW_BYTES) {
@@ -309,7 +311,7 @@ where
         Ok(())
     }
 
-    /// Takes the next request from openraft; false if there is none yet.
+    /// Stages the next request from openraft. Returns false if none is available.
     fn stage(&mut self, cx: &mut Context<'_>) -> Result<bool, PeerError> {
         loop {
             let Some(input) = self.input.as_mut() else { return Ok(false) };
@@ -335,11 +337,11 @@ where
         }
     }
 
-    /// True if a request only reports the commit index: it has no entries and starts where the previous
-    /// request ended, so the answer to that one covers it. Followers may learn of it one beat later.
-    /// Followers in the metadata group may not, because brokers act on what is committed there. openraft
-    /// takes the previous answer as one to this request as well, which is why reads prove leadership
-    /// separately: see `leadership`.
+    /// Returns true if a request only carries the commit index and can be deferred. Such a request has no
+    /// entries and starts where the previous request ended, so the previous response covers it. Partition
+    /// followers may receive the commit index one heartbeat later, but metadata followers may not, because
+    /// brokers act on committed metadata. openraft counts the previous response for this request too, which
+    /// is why reads confirm leadership separately (see the `read_index` module).
     fn only_commits(&self, append: &Append) -> bool {
         let follows = self.sent == Some(append.prev);
         follows && append.entries.is_empty() && !self.client.heartbeat && !is_metadata(self.client.group)
@@ -406,7 +408,7 @@ where
             Poll::Ready(Err(_)) => Err(PeerError::Timeout("link closed".into())),
         };
         let item = self.landed(reply);
-        // After a refusal openraft starts a new stream; requests in flight are void.
+        // After a rejection, openraft starts a new stream and the in-flight requests are discarded.
         self.answered = matches!(item, Ok(Ok(_)));
         self.ended = !self.answered;
         Poll::Ready(Some(item))

@@ -1,11 +1,12 @@
-//! Queues as their owners see them.
+//! Protobuf conversions for queue descriptions and seek results.
 
 use api::{QueueDescription, QueuePartition, QueueStanding, SoughtPartition};
 use wire::pb;
 
 use super::settings::settings_out;
 
-/// The description, with signing secrets only in the answer to the change that made them.
+/// Converts a queue description. Signing secrets are included only in the response to the request that
+/// created them.
 pub(crate) fn described(description: QueueDescription) -> pb::QueueDescription {
     let QueueDescription { queue, new_secrets, partitions, endpoint, dead } = description;
     let settings = &queue.settings;
@@ -13,7 +14,8 @@ pub(crate) fn described(description: QueueDescription) -> pb::QueueDescription {
     let standings: Vec<QueueStanding> =
         partitions.iter().filter_map(|partition| partition.result.as_ref().ok()).copied().collect();
     let sum = |part: fn(&QueueStanding) -> u64| standings.iter().map(part).sum();
-    // One that runs out has made room for a newer one, and was shown when it was new.
+    // A secret with an expiry time has been replaced by a newer one, and was already returned when it was
+    // created.
     let secrets = settings.push.iter().flat_map(|push| &push.secrets);
     let new = secrets.filter(|secret| new_secrets && secret.until_ms.is_none());
     pb::QueueDescription {
@@ -50,7 +52,7 @@ fn partition(QueuePartition { topic, partition, result }: QueuePartition) -> pb:
     }
 }
 
-/// Partitions of a queue that was moved.
+/// Converts the per-partition results of a queue seek.
 pub(crate) fn sought(partitions: Vec<SoughtPartition>) -> pb::SeekQueueResponse {
     let one = |SoughtPartition { topic, partition, result }| {
         let blank = pb::SoughtPartition { topic, partition: partition.0, ..Default::default() };

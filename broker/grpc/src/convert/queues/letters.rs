@@ -1,4 +1,4 @@
-//! Dead letters, records that wait for their time, and the life of one record.
+//! Protobuf conversions for dead letters, delayed records and record traces.
 
 use std::sync::Arc;
 

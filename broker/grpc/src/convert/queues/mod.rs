@@ -1,4 +1,4 @@
-//! Queues: what their owners say of them and see of them, and the records that pass through.
+//! Protobuf conversions for queues: settings, descriptions, leased records and dead letters.
 
 mod describe;
 mod letters;

@@ -1,4 +1,4 @@
-//! What the owner of a queue wants of it, on its way in and out.
+//! Protobuf conversions for queue settings and seek requests.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use wire::pb::seek_queue_request::To;
 
 use super::super::invalid;
 
-/// A queue that is created or changed.
+/// Builds the request to create or update a queue.
 pub(crate) fn put(name: String, settings: Option<pb::QueueSettings>, dry_run: bool) -> PutQueueRequest {
     PutQueueRequest { name, wishes: settings.map(wishes).unwrap_or_default(), dry_run }
 }
@@ -38,7 +38,7 @@ fn wishes(settings: pb::QueueSettings) -> QueueWishes {
 fn push_wishes(push: pb::PushSettings) -> PushWishes {
     PushWishes {
         url: push.url,
-        // A map that is not there looks like an empty one.
+        // Protobuf cannot distinguish an unset map from an empty one.
         headers: (!push.headers.is_empty() || push.only_these_headers).then_some(push.headers),
         batch: push.batch,
         rate: push.rate,
@@ -53,7 +53,7 @@ fn short(ms: u32) -> Duration {
     Duration::from_millis(u64::from(ms))
 }
 
-/// The settings as everybody may see them.
+/// Converts queue settings to their protobuf form, without secrets.
 pub(crate) fn settings_out(settings: &QueueSettings) -> pb::QueueSettings {
     let topics = settings.topics.topics.iter().cloned();
     let start = match settings.start {
@@ -76,7 +76,7 @@ pub(crate) fn settings_out(settings: &QueueSettings) -> pb::QueueSettings {
 }
 
 fn push_out(push: &PushSettings) -> pb::PushSettings {
-    // Their values may be secrets.
+    // Omit header values, which may be secrets.
     let headers: BTreeMap<_, _> = push.headers.keys().map(|name| (name.clone(), String::new())).collect();
     pb::PushSettings {
         url: Some(push.url.clone()),
@@ -91,7 +91,7 @@ fn push_out(push: &PushSettings) -> pb::PushSettings {
     }
 }
 
-/// Where a queue goes on.
+/// Converts a request to reset a queue's offsets.
 pub(crate) fn seek(request: pb::SeekQueueRequest) -> Result<SeekQueueRequest, ApiError> {
     let to = match request.to {
         Some(To::Earliest(true)) => ResetTarget::Earliest,

@@ -1,4 +1,4 @@
-//! Records with their leases, and what became of them.
+//! Protobuf conversions for receiving leased records and settling them.
 
 use std::time::Duration;
 
@@ -9,12 +9,14 @@ use wire::pb;
 
 use super::super::fetch::{FRAME_BYTES, Room};
 
-/// Bound of an answer whose client named none: most gRPC clients refuse messages above 4 MiB unless they are told otherwise.
+/// Response size limit if the client sets none. Most gRPC clients reject messages larger than 4 MiB by
+/// default.
 const ANSWER_BYTES_DEFAULT: usize = 4 << 20;
-/// Largest bound that a client may name: with one record on top the answer stays below the message limit.
+/// Largest response size limit that a client may request. Even with one extra record, the response stays
+/// below the gRPC message limit.
 const ANSWER_BYTES_MAX: usize = 8 << 20;
 
-/// The bound of an answer.
+/// Returns the response size limit for a receive request.
 pub(crate) fn answer_bytes(request: &pb::ReceiveRequest) -> usize {
     match request.max_bytes {
         0 => ANSWER_BYTES_DEFAULT,
@@ -22,9 +24,9 @@ pub(crate) fn answer_bytes(request: &pb::ReceiveRequest) -> usize {
     }
 }
 
-/// What a worker asks for; how long it waits is up to the call.
+/// Converts a worker's receive request. The caller chooses the long-poll time `wait`.
 pub(crate) fn receive(request: pb::ReceiveRequest, wait: Duration) -> ReceiveRequest {
-    // The rest is for leases and names.
+    // Reserve a quarter of the response for lease IDs and topic names.
     let max_bytes = answer_bytes(&request) / 4 * 3;
     let lease = Duration::from_millis(u64::from(request.lease_ms));
     ReceiveRequest {
@@ -37,8 +39,9 @@ pub(crate) fn receive(request: pb::ReceiveRequest, wait: Duration) -> ReceiveReq
     }
 }
 
-/// Records that one answer holds, and settlements that give back those for which it has no room: a client that cannot read its
-/// answer would never get further. The first record always goes, or a large one could never be worked on.
+/// Builds a response of at most `max_bytes`, and settlements that release the records that do not fit. A
+/// client could never make progress with a response that is too large for it. The first record is always
+/// included; otherwise an oversized record could never be processed.
 pub(crate) fn leased(records: Vec<LeasedRecord>, bytes: usize) -> (pb::ReceiveResponse, Vec<Settlement>) {
     let mut room = Room::new(bytes);
     let (mut sent, mut left) = (Vec::with_capacity(records.len()), Vec::new());
@@ -57,7 +60,7 @@ pub(crate) fn settle(request: pb::SettleRequest) -> Result<SettleRequest, ApiErr
     Ok(SettleRequest { queue: request.queue, settlements: settlements.collect::<Result<_, _>>()? })
 }
 
-/// The settlements that were refused.
+/// Builds a settle response, which lists the rejected settlements by index.
 pub(crate) fn refused(results: Vec<Result<(), ApiError>>) -> pb::SettleResponse {
     let refused = (0..).zip(results).filter_map(|(at, result)| {
         let error = result.err()?;

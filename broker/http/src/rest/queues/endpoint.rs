@@ -1,4 +1,4 @@
-//! The endpoint of a queue, and how it does.
+//! Response types for a subscription's webhook endpoint and its delivery status.
 
 use api::{Attempt, EndpointReport, PushSettings};
 use wire::place::time_text;
@@ -6,45 +6,49 @@ use wire::place::time_text;
 use crate::document::document;
 
 document! {
-    /// Where the messages of a queue are sent.
+    /// The endpoint that receives a subscription's records, and its status.
     pub(in crate::rest) struct Endpoint from (settings, report): (&PushSettings, Option<&EndpointReport>) {
-        /// The address.
+        /// The endpoint URL.
         url: String = settings.url.clone(),
-        /// Names of the headers that each request carries. No answer has their values.
+        /// The names of the custom headers sent with each request. Their values are never returned.
         headers: Vec<String> = settings.headers.keys().cloned().collect(),
-        /// Messages in one request.
+        /// Maximum number of records per request.
         batch: u32 = settings.batch,
-        /// Requests a second; 0 = as many as the endpoint takes.
+        /// Rate limit in requests per second; 0 means unlimited.
         rate: u32 = settings.rate,
-        /// Time for an answer.
+        /// The response timeout, in milliseconds.
         timeout_ms: u32 = settings.timeout_ms,
-        /// Requests that wait for an answer at a time, from the whole cluster; 0 = as the brokers find right.
+        /// Maximum number of in-flight requests across the cluster; 0 lets the brokers choose.
         max_in_flight: u32 = settings.terms.max_in_flight,
-        /// Time to find it, to connect and to make the connection safe.
+        /// Timeout for the DNS lookup, connection and TLS handshake, in milliseconds.
         connect_timeout_ms: u32 = settings.terms.connect_timeout_ms,
-        /// It is connected to this often while it gets no messages; 0 = never.
+        /// Interval between connection probes while no records are sent, in milliseconds; 0 disables them.
         probe_every_ms: u32 = settings.terms.probe_every_ms,
-        /// Until when requests are signed with the secret before, too; null = there is none.
+        /// Until when requests are also signed with the previous secret, as Unix time in milliseconds. Null
+        /// if there is no previous secret.
         old_secret_until_ms: Option<i64> = settings.secrets.get(1).and_then(|old| old.until_ms),
-        /// `closed`: requests are sent. `open`: it fails, and gets only a probe now and then. Null = nothing was sent yet.
+        /// The circuit breaker state: `closed` (requests are sent) or `open` (the endpoint is failing and
+        /// gets only occasional probes). Null if nothing has been sent yet.
         circuit: Option<&'static str> = circuit,
-        /// Since when it is open, ms since 1970; null = it is closed.
+        /// When the circuit opened, as Unix time in milliseconds, or null if it is closed.
         open_since_ms: Option<i64> = report.open_since_ms,
-        /// It gets no messages, and accepts no connections since then, ms since 1970; null = it does, or nobody tried.
+        /// Since when connection probes to the idle endpoint have been failing, as Unix time in milliseconds.
+        /// Null if they succeed or none was made.
         silent_since_ms: Option<i64> = report.silent_since_ms,
-        /// `fault` of the last request that failed since the last good answer; null = none did.
+        /// The `fault` of the most recent failed request since the last success, or null if there is none.
         last_fault: Option<String> = Some(report.last_fault).filter(|fault| !fault.is_empty()),
-        /// Requests that wait for an answer.
+        /// Number of requests in flight.
         in_flight: u32 = report.in_flight,
-        /// How many may.
+        /// The current limit on requests in flight.
         window: u32 = report.window,
-        /// Requests that were answered well since the broker started.
+        /// Number of successful requests since the broker started.
         delivered: u64 = report.delivered,
-        /// Requests that were not.
+        /// Number of failed requests since the broker started.
         failed: u64 = report.failed,
-        /// It asked for a pause, and gets nothing for so long yet; null = it did not.
+        /// The remaining time of a delay that the endpoint requested, in milliseconds, or null if there is
+        /// none.
         pause_ms: Option<u64> = Some(report.pause_ms).filter(|pause| *pause > 0),
-        /// The last requests, newest first; none in lists.
+        /// The most recent requests, newest first. Empty in list responses.
         pub(super) attempts: Vec<AttemptDocument> = report.attempts.into_iter().map(AttemptDocument::from).collect(),
     } where {
         let circuit = report.map(|report| if report.is_open { "open" } else { "closed" });
@@ -53,24 +57,25 @@ document! {
 }
 
 document! {
-    /// A request to an endpoint.
+    /// One delivery attempt to an endpoint.
     #[schemars(rename = "Attempt")]
     pub(in crate::rest) struct AttemptDocument from attempt: Attempt {
-        /// Its `webhook-id`, the same for each attempt with these messages.
+        /// The request's `webhook-id`, which is the same for every attempt to deliver these records.
         webhook_id: String = attempt.id,
-        /// When it was sent.
+        /// When the request was sent.
         time: String = time_text(attempt.time_ms),
-        /// When it was sent, ms since 1970.
+        /// When the request was sent, as Unix time in milliseconds.
         time_ms: i64 = attempt.time_ms,
-        /// Status of the answer; null = there was none.
+        /// The HTTP status of the response, or null if there was no response.
         status: Option<u16> = Some(attempt.status).filter(|status| *status != 0),
-        /// Time until the answer.
+        /// The response time, in milliseconds.
         took_ms: u32 = attempt.took_ms,
-        /// What went wrong; null = nothing.
+        /// A description of the failure, or null on success.
         error: Option<String> = Some(attempt.error).filter(|error| !error.is_empty()),
-        /// What went wrong as one word, such as `refused`, `dns`, `timeout`, `tls_expired` or `status_503`; null = nothing.
+        /// The failure category, such as `refused`, `dns`, `timeout`, `tls_expired` or `status_503`, or null
+        /// on success.
         fault: Option<String> = Some(attempt.fault).filter(|fault| !fault.is_empty()),
-        /// The beginning of the answer, as text.
+        /// The start of the response body, as text.
         answer: String = attempt.answer,
     }
 }

@@ -1,4 +1,4 @@
-//! Queues: groups that share out messages, each to one worker at a time.
+//! REST operations for queues: groups that deliver each record to one worker at a time.
 
 mod endpoint;
 mod settings;
@@ -26,9 +26,9 @@ use settings::{NewQueue, QueueChange};
 pub(super) use settings::{NewSubscription, SubscriptionChange};
 pub(super) use standing::QueueDocument;
 
-/// Queues of one page, unless the client says how many.
+/// Default number of queues per page.
 const PAGE: usize = 100;
-/// Queues whose leaders are asked at the same time.
+/// Maximum number of queues whose leaders are queried concurrently.
 const AT_ONCE: usize = 16;
 
 pub(super) const LIST: &[Parameter] = &[
@@ -53,51 +53,52 @@ operations! {
         answers(StatusCode::MULTI_STATUS, Content::json::<Sought>());
 }
 
-/// Queues.
+/// A page of queues.
 #[derive(Serialize, JsonSchema)]
 struct Queues {
-    /// By name.
+    /// The queues, sorted by name.
     queues: Vec<QueueDocument>,
-    /// Where the next page begins; null = this is the last one.
+    /// The `after` value for the next page, or null on the last page.
     next: Option<String>,
 }
 
-/// Where a queue shall go on.
+/// A request to reset the offsets of a queue.
 #[derive(Deserialize, JsonSchema)]
 #[schemars(rename = "Seek")]
 #[serde(deny_unknown_fields)]
 struct Seek {
-    /// `earliest`, `latest`, an offset, `-100` for a hundred messages before the end, `@2026-11-20T10:00Z` or `@-15m`.
+    /// The new position: `earliest`, `latest`, an offset, `-100` (100 records before the end), or a time such
+    /// as `@2026-11-20T10:00Z` or `@-15m`.
     to: String,
-    /// Only in this topic; else in all that it reads.
+    /// Reset only this topic. By default, all of the queue's topics are reset.
     topic: Option<String>,
-    /// Say what would happen, and change nothing.
+    /// Return the result without changing anything.
     dry_run: Option<bool>,
 }
 
-/// A queue that was moved.
+/// The result of resetting the offsets of a queue.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "MovedQueue")]
 pub(super) struct Sought {
-    /// One for each partition.
+    /// One entry per partition.
     offsets: Vec<SoughtOffset>,
-    /// True if nothing was changed.
+    /// True if this was a dry run and nothing was changed.
     dry_run: bool,
 }
 
 document! {
-    /// Where a queue went in a partition, or would go.
+    /// The old and new position of a queue in one partition.
     #[schemars(rename = "MovedQueueOffset")]
     struct SoughtOffset from sought: SoughtPartition {
-        /// The topic.
+        /// The topic name.
         topic: String = sought.topic,
-        /// The partition.
+        /// The partition index.
         partition: u32 = sought.partition.0,
-        /// The first message that was not done; null = it was not moved.
+        /// The offset of the first unacknowledged record before the reset, or null if the reset failed.
         from: Option<u64> = moved.map(|moved| moved.before.unwrap_or(moved.log_start).0),
-        /// The one that is handed out first now.
+        /// The offset of the first record that is delivered after the reset.
         to: Option<u64> = moved.map(|moved| moved.after.0),
-        /// Why it was not moved.
+        /// Why the reset failed for this partition.
         #[serde(skip_serializing_if = "Option::is_none")]
         error: Option<ProblemDocument> = sought.result.err().map(ProblemDocument::from),
     } where {
@@ -105,12 +106,12 @@ document! {
     }
 }
 
-/// A queue that was deleted.
+/// The result of deleting a queue.
 #[derive(Serialize, JsonSchema)]
 pub(super) struct DeletedQueue {
-    /// Its name.
+    /// The queue name.
     name: String,
-    /// False after a dry run.
+    /// False if this was a dry run.
     deleted: bool,
 }
 
@@ -119,7 +120,8 @@ async fn list(asked: Asked) -> Result<Answered<Queues>, Problem> {
     Ok(Queues { queues, next }.into())
 }
 
-/// One page of the queues, or of those with an endpoint, and where the next page begins.
+/// Returns one page of queues (only webhook subscriptions if `push_only` is set), and the `after` value for
+/// the next page.
 pub(super) async fn page(
     asked: &Asked,
     push_only: bool,
@@ -134,7 +136,7 @@ pub(super) async fn page(
     Ok((futures::stream::iter(described).buffered(AT_ONCE).collect().await, next))
 }
 
-/// Creates a queue or a subscription, which is below the path of the request then.
+/// Creates a queue or a subscription. Its `Location` is the request path followed by its name.
 pub(super) async fn create(
     asked: Asked,
     name: String,
@@ -145,7 +147,7 @@ pub(super) async fn create(
     Ok(Answered::created(address, QueueDocument::changed(&asked, &created)?))
 }
 
-/// A name as a part of an address: groups may be called as their owners like.
+/// Percent-encodes a name as a path segment, because group names can contain any character.
 fn in_path(name: &str) -> String {
     let letter = |byte: u8| match byte {
         b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'-' | b'.' | b'_' | b'~' => char::from(byte).to_string(),
@@ -154,7 +156,8 @@ fn in_path(name: &str) -> String {
     name.bytes().map(letter).collect()
 }
 
-/// The queue or subscription that the path names. A queue that workers ask is no subscription, and not to be changed as one.
+/// Describes the queue or subscription in the path. A queue without an endpoint is not a subscription, and
+/// must not be modified as one.
 async fn found(asked: &Asked) -> Result<QueueDescription, Problem> {
     let (queue, subscription) = (asked.parameter("queue"), asked.parameter("subscription"));
     let found = asked.api.describe_queue(&asked.context, queue + &subscription).await?;
@@ -166,7 +169,8 @@ async fn found(asked: &Asked) -> Result<QueueDescription, Problem> {
     Ok(found)
 }
 
-/// Its name. Queues need not be looked at for that.
+/// Returns the name in the path. A subscription is looked up to verify that it is one; a queue needs no
+/// lookup.
 pub(super) async fn name(asked: &Asked) -> Result<String, Problem> {
     match asked.parameter("queue") {
         name if name.is_empty() => Ok(found(asked).await?.queue.name.0.clone()),
@@ -197,7 +201,8 @@ pub(super) async fn set_paused(asked: Asked, paused: bool) -> Result<Answered<Qu
     Ok(QueueDocument::from(&asked.api.pause_queue(&asked.context, request).await?).into())
 }
 
-/// Moves a queue, and tells where it went. It is an error only if it was moved nowhere.
+/// Resets the offsets of a queue and returns the new positions. Fails only if the reset failed for every
+/// partition.
 pub(super) async fn go_on(
     asked: Asked,
     to: String,

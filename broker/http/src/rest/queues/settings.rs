@@ -1,6 +1,7 @@
-//! What the owner of a queue or of a subscription sends: how it shall be.
+//! Request bodies for creating and updating queues and subscriptions.
 //!
-//! A field that is missing keeps its value, or has its default in a new queue; null is the default.
+//! An omitted field keeps its current value, or gets its default in a new queue. An explicit null restores
+//! the default.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,8 +12,8 @@ use serde::{Deserialize, Deserializer};
 
 use crate::rest::times::{Every, Pauses, Span};
 
-/// A document with fields of its own, and those that queues and subscriptions have in common. Flattened, their errors would not
-/// say where they are.
+/// Declares a request struct with its own fields plus those common to queues and subscriptions.
+/// `#[serde(flatten)]` is not used because it loses error locations.
 macro_rules! settings {
     ($(#[$about:meta])* $name:ident { $($(#[$meta:meta])* $field:ident: $kind:ty,)* }) => {
         $(#[$about])*
@@ -20,31 +21,32 @@ macro_rules! settings {
         #[serde(deny_unknown_fields)]
         pub(in crate::rest) struct $name {
             $($(#[$meta])* pub(in crate::rest) $field: $kind,)*
-            /// A message that failed this often is given up; 0 = never, as unless told.
+            /// A record is dead-lettered after this many failed attempts. The default, 0, means unlimited.
             #[serde(default, deserialize_with = "given")]
             #[schemars(with = "Option<u32>")]
             max_attempts: Option<Option<u32>>,
-            /// The pause after a failure, from the first to the longest: it doubles with each. `1s..10m` unless told.
+            /// The retry backoff range. The delay doubles after each failure, from the initial value to the
+            /// maximum (default: `1s..10m`).
             #[serde(default, deserialize_with = "given")]
             #[schemars(with = "Option<String>", extend("examples" = ["1s..10m"]))]
             backoff: Option<Option<BackoffRange>>,
-            /// An older message is given up, for example after `1d`; never unless told.
+            /// Records older than this are dead-lettered, for example `1d` (default: no limit).
             #[serde(default, deserialize_with = "given")]
             #[schemars(with = "Option<String>", extend("examples" = ["1d"]))]
             ttl: Option<Option<HumanDuration>>,
-            /// The topic for messages that are given up; it must be there.
+            /// The dead-letter topic, which must already exist.
             #[serde(default, deserialize_with = "given")]
             #[schemars(with = "Option<String>")]
             dead_letters: Option<Option<String>>,
-            /// Only messages that pass are handed out: `key = 7 and header.type ~ "order-*"`.
+            /// Deliver only records that match this filter, such as `key = 7 and header.type ~ "order-*"`.
             #[serde(default, deserialize_with = "given")]
             #[schemars(with = "Option<String>")]
             filter: Option<Option<String>>,
-            /// Check everything, change nothing.
+            /// Validate the request without changing anything.
             dry_run: Option<bool>,
         }
 
-        /// The name of the queue stands elsewhere.
+        /// Leaves `name` empty; the caller fills it in.
         impl From<$name> for PutQueueRequest {
             fn from(body: $name) -> Self {
                 let dry_run = body.dry_run.unwrap_or(false);
@@ -53,7 +55,7 @@ macro_rules! settings {
         }
 
         impl $name {
-            /// The fields that all of these have.
+            /// Converts the fields that queues and subscriptions have in common.
             fn common(&mut self) -> QueueWishes {
                 let defaults = QueueSettings::default();
                 let ms = Duration::from_millis;
@@ -76,29 +78,30 @@ macro_rules! settings {
 settings! {
     /// A queue to create.
     NewQueue {
-        /// The name of the group; no other may have it.
+        /// The queue name, which must be unique among all groups.
         name: String,
-        /// The topics that it reads, by name or pattern: `orders.>` is one part or more.
+        /// The topics to read, by name or pattern. `orders.>` matches one or more further name segments.
         topics: Vec<String>,
-        /// `queue`, as unless told: any worker gets any message. `keyed-queue`: messages of one key come one after the other.
+        /// `queue` (default): any worker can receive any record. `keyed-queue`: records with the same key are
+        /// delivered one at a time, in order (FIFO per key).
         mode: Option<String>,
-        /// Where it begins: `earliest`, as unless told, or `latest`.
+        /// The start position: `earliest` (default) or `latest`.
         from: Option<String>,
-        /// How long a worker has for a message if it does not say; `30s` unless told.
+        /// The lease duration (visibility timeout) for workers that do not request one (default: `30s`).
         lease: Option<Span>,
     }
 }
 
 settings! {
-    /// What to change of a queue.
+    /// Changes to a queue.
     QueueChange {
-        /// The topics that it reads, in the place of those before.
+        /// The topics to read. Replaces the current list.
         topics: Option<Vec<String>>,
-        /// `queue` or `keyed-queue`.
+        /// The delivery mode: `queue` or `keyed-queue`.
         #[serde(default, deserialize_with = "given")]
         #[schemars(with = "Option<String>")]
         mode: Option<Option<String>>,
-        /// How long a worker has for a message if it does not say.
+        /// The lease duration (visibility timeout) for workers that do not request one.
         #[serde(default, deserialize_with = "given")]
         #[schemars(with = "Option<String>", extend("examples" = ["30s"]))]
         lease: Option<Option<Span>>,
@@ -106,83 +109,87 @@ settings! {
 }
 
 settings! {
-    /// A subscription to create.
+    /// A webhook subscription to create.
     NewSubscription {
-        /// The name of the group; no other may have it.
+        /// The subscription name, which must be unique among all groups.
         name: String,
-        /// The topics whose messages are sent, by name or pattern: `orders.>` is one part or more.
+        /// The topics to send, by name or pattern. `orders.>` matches one or more further name segments.
         topics: Vec<String>,
-        /// Where messages are sent: http or https, or `topic:orders.eu` to write them to that topic.
+        /// The destination: an HTTP or HTTPS URL, or `topic:orders.eu` to route the records to that topic.
         url: String,
-        /// `key`: messages of one key are sent one after the other, as always to a topic. Else any may overtake another.
+        /// With `key`, records with the same key are sent one at a time, in order. This always applies to a
+        /// topic destination. Otherwise the order is not guaranteed.
         order_by: Option<OrderBy>,
-        /// Where it begins: `latest`, as unless told, or `earliest`.
+        /// The start position: `latest` (default) or `earliest`.
         from: Option<String>,
-        /// Headers of each request. No answer repeats their values.
+        /// Custom headers to send with each request. Their values are never returned.
         headers: Option<BTreeMap<String, String>>,
-        /// Messages in one request; 1 unless told: each by itself, as its plain value.
+        /// Maximum number of records per request. With the default, 1, the request body is the plain record
+        /// value.
         batch: Option<u32>,
-        /// Requests a second; as many as the endpoint takes unless told.
+        /// Rate limit in requests per second (default: unlimited).
         rate: Option<u32>,
-        /// Time for an answer; `15s` unless told.
+        /// The response timeout (default: `15s`).
         timeout: Option<Span>,
-        /// Requests that wait for an answer at a time, from the whole cluster; as the brokers find right unless told.
+        /// Maximum number of in-flight requests across the cluster (default: chosen by the brokers).
         max_in_flight: Option<u32>,
-        /// Time to find the endpoint, to connect and to make the connection safe; `3s` unless told.
+        /// Timeout for the DNS lookup, connection and TLS handshake (default: `3s`).
         connect_timeout: Option<Span>,
-        /// An endpoint that gets no messages is connected to this often, without a request; `15s` unless told, `none` = never.
+        /// Interval at which an idle endpoint is probed by connecting without sending a request (default:
+        /// `15s`). `none` disables the probes.
         #[schemars(extend("examples" = ["15s", "none"]))]
         probe_every: Option<Every>,
     }
 }
 
 settings! {
-    /// What to change of a subscription.
+    /// Changes to a webhook subscription.
     SubscriptionChange {
-        /// The topics whose messages are sent, in the place of those before.
+        /// The topics to send. Replaces the current list.
         topics: Option<Vec<String>>,
-        /// Where messages are sent.
+        /// The destination URL.
         url: Option<String>,
-        /// Headers of each request, in the place of those before.
+        /// Custom headers to send with each request. Replaces the current headers.
         #[serde(default, deserialize_with = "given")]
         #[schemars(with = "Option<BTreeMap<String, String>>")]
         headers: Option<Option<BTreeMap<String, String>>>,
-        /// Messages in one request; 1 = each by itself, as its plain value.
+        /// Maximum number of records per request. With 1, the request body is the plain record value.
         #[serde(default, deserialize_with = "given")]
         #[schemars(with = "Option<u32>")]
         batch: Option<Option<u32>>,
-        /// Requests a second; null = as many as the endpoint takes.
+        /// Rate limit in requests per second; null means unlimited.
         #[serde(default, deserialize_with = "given")]
         #[schemars(with = "Option<u32>")]
         rate: Option<Option<u32>>,
-        /// Time for an answer.
+        /// The response timeout.
         #[serde(default, deserialize_with = "given")]
         #[schemars(with = "Option<String>", extend("examples" = ["15s"]))]
         timeout: Option<Option<Span>>,
-        /// Requests that wait for an answer at a time, from the whole cluster; null = as the brokers find right.
+        /// Maximum number of in-flight requests across the cluster; null lets the brokers choose.
         #[serde(default, deserialize_with = "given")]
         #[schemars(with = "Option<u32>")]
         max_in_flight: Option<Option<u32>>,
-        /// Time to find the endpoint, to connect and to make the connection safe.
+        /// Timeout for the DNS lookup, connection and TLS handshake.
         #[serde(default, deserialize_with = "given")]
         #[schemars(with = "Option<String>", extend("examples" = ["3s"]))]
         connect_timeout: Option<Option<Span>>,
-        /// An endpoint that gets no messages is connected to this often, without a request; `none` = never.
+        /// Interval at which an idle endpoint is probed by connecting without sending a request. `none`
+        /// disables the probes.
         #[serde(default, deserialize_with = "given")]
         #[schemars(with = "Option<String>", extend("examples" = ["15s", "none"]))]
         probe_every: Option<Option<Every>>,
     }
 }
 
-/// What keeps its order on the way to an endpoint.
+/// The ordering guarantee for deliveries to an endpoint.
 #[derive(Clone, Copy, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub(in crate::rest) enum OrderBy {
-    /// Messages of one key.
+    /// Records with the same key are delivered in order.
     Key,
 }
 
-/// Tells null from a field that is missing.
+/// Deserializes a field so that an explicit null can be distinguished from a missing field.
 fn given<'de, D: Deserializer<'de>, T: Deserialize<'de>>(deserializer: D) -> Result<Option<T>, D::Error> {
     T::deserialize(deserializer).map(Some)
 }

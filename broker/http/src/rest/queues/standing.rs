@@ -1,4 +1,4 @@
-//! A queue as its owner sees it.
+//! The response types that describe a queue: its settings, backlog and per-partition status.
 
 use api::{QueueDescription, QueuePartition, QueueSettings};
 
@@ -8,45 +8,49 @@ use crate::problem::{Problem, ProblemDocument};
 use crate::rest::operation::Asked;
 
 document! {
-    /// A queue.
+    /// A queue or webhook subscription.
     #[schemars(rename = "Queue")]
     pub(in crate::rest) struct QueueDocument from found: &QueueDescription {
-        /// The name of the group.
+        /// The name of the queue, which is also its group ID.
         pub(in crate::rest) name: String = found.queue.name.0.clone(),
-        /// `queue`: any worker gets any message. `keyed-queue`: messages of one key come one after the other.
+        /// `queue`: any worker can receive any record. `keyed-queue`: records with the same key are delivered
+        /// one at a time, in order.
         mode: &'static str = settings.mode.name(),
-        /// The topics that it reads, by name or pattern.
+        /// The topics that the queue reads, by name or pattern.
         topics: Vec<String> = names.chain(settings.topics.patterns.iter().map(ToString::to_string)).collect(),
-        /// True if nothing is handed out.
+        /// True if delivery is paused.
         paused: bool = paused.is_some(),
-        /// Why; null = it is not paused.
+        /// Why the queue is paused, or null if it is not.
         paused_reason: Option<String> = paused.map(|paused| paused.reason.clone()),
-        /// Since when.
+        /// When the queue was paused, as Unix time in milliseconds.
         paused_ms: Option<i64> = paused.map(|paused| paused.since_ms),
-        /// When it was created.
+        /// When the queue was created, as Unix time in milliseconds.
         created_ms: i64 = found.queue.created_ms,
-        /// Messages that are not done; null = a leader did not answer, or none was asked, as in the answers to changes.
+        /// Number of unacknowledged records (the backlog). Null if a leader did not respond or the leaders
+        /// were not queried, as in responses to changes.
         lag_records: Option<u64> = sum(|one| one.lag_records),
-        /// Age of the oldest of them; 0 = there is none.
+        /// Age of the oldest unacknowledged record in milliseconds, or 0 if there is none.
         lag_ms: Option<u64> = oldest.flatten(),
-        /// Those of them that workers have.
+        /// Number of records that are leased to workers (in flight).
         leased_records: Option<u64> = sum(|one| one.leased_records),
-        /// Messages that were removed before they were done, since the partitions' leaders began to lead.
+        /// Number of records that were deleted before they were acknowledged, counted since each partition's
+        /// current leader was elected.
         lost_records: Option<u64> = sum(|one| one.lost_records),
-        /// Those that wait to come again.
+        /// Number of records that are waiting to be redelivered.
         waiting_records: Option<u64> = sum(|one| one.waiting_records),
-        /// Dead letters that were neither sent again nor dropped.
+        /// Number of dead letters that have not been redriven or dropped.
         dead_letters: u64 = found.dead,
-        /// What its owner said.
+        /// The queue's settings.
         settings: Settings = settings.into(),
-        /// Where its messages are sent; null = workers ask for them.
+        /// The endpoint that records are pushed to, or null if workers pull them.
         pub(in crate::rest) endpoint: Option<Endpoint> = push.map(|push| (push, found.endpoint.as_ref()).into()),
-        /// Its partitions; none in lists, and in the answers to changes.
+        /// The status of each partition. Empty in list responses and in responses to changes.
         partitions: Vec<Standing> = partitions,
-        /// What requests to the endpoint are signed with. It is in this answer only.
+        /// The secret that signs requests to the endpoint. It is returned only once, in the response that
+        /// creates it.
         #[serde(skip_serializing_if = "Vec::is_empty")]
         secrets: Vec<String> = newest.map(|signing| signing.secret.0.clone()).into_iter().collect(),
-        /// After a creation or a change: what the broker wants to be known.
+        /// Warnings from the broker after a create or update request.
         #[serde(skip_serializing_if = "Vec::is_empty")]
         warnings: Vec<String> = Vec::new(),
     } where {
@@ -54,7 +58,7 @@ document! {
         let names = settings.topics.topics.iter().cloned();
         let (paused, push) = (settings.paused.as_ref(), settings.push.as_ref());
         let partitions: Vec<Standing> = found.partitions.iter().map(Standing::from).collect();
-        // Null if there are none: then nobody asked the leaders.
+        // Null if there are no partitions, which means that the leaders were not queried.
         let sum = |of: fn(&Standing) -> Option<u64>| {
             partitions.iter().map(of).reduce(|one, other| Some(one? + other?)).flatten()
         };
@@ -64,49 +68,50 @@ document! {
 }
 
 document! {
-    /// What the owner of a queue said.
+    /// The settings of a queue.
     #[schemars(rename = "QueueSettings")]
     struct Settings from settings: &QueueSettings {
-        /// How long a worker has for a message if it does not say.
+        /// The lease duration (visibility timeout) for workers that do not request one, in milliseconds.
         lease_ms: u32 = settings.lease_ms,
-        /// A message that failed this often is given up; 0 = never.
+        /// A record is dead-lettered after this many failed attempts; 0 means unlimited.
         max_attempts: u32 = settings.max_attempts,
-        /// The pause after the first failure; it doubles with each.
+        /// The retry backoff after the first failure, in milliseconds. It doubles with each further failure.
         backoff_first_ms: u64 = settings.backoff.first_ms,
-        /// The longest pause.
+        /// The maximum retry backoff, in milliseconds.
         backoff_most_ms: u64 = settings.backoff.most_ms,
-        /// An older message is given up; null = none is for its age.
+        /// Records older than this many milliseconds are dead-lettered; null means no limit.
         ttl_ms: Option<u64> = settings.ttl_ms,
-        /// The topic for messages that are given up.
+        /// The dead-letter topic.
         dead_letter_topic: Option<String> = settings.dead_letters.clone(),
-        /// Only messages that pass are handed out.
+        /// Only records that match this filter are delivered.
         filter: Option<String> = settings.filter.clone(),
     }
 }
 
 document! {
-    /// Where a queue stands in a partition.
+    /// The status of a queue in one partition.
     #[schemars(rename = "QueuePartition")]
     struct Standing from partition: &QueuePartition {
-        /// The topic.
+        /// The topic name.
         topic: String = partition.topic.clone(),
-        /// The partition.
+        /// The partition index.
         partition: u32 = partition.partition.0,
-        /// All messages before this one are done; null = the leader did not answer.
+        /// All records before this offset are acknowledged. Null if the leader did not respond.
         committed_offset: Option<u64> = standing.map(|standing| standing.floor),
-        /// One past the last message.
+        /// The offset after the last record.
         high_watermark: Option<u64> = standing.map(|standing| standing.high_watermark),
-        /// Messages that are not done.
+        /// Number of unacknowledged records.
         lag_records: Option<u64> = standing.map(|standing| standing.open),
-        /// Age of the oldest of them; 0 = there is none.
+        /// Age of the oldest unacknowledged record in milliseconds, or 0 if there is none.
         lag_ms: Option<u64> = standing.map(|standing| standing.oldest_ms),
-        /// Those of them that workers have.
+        /// Number of records that are leased to workers (in flight).
         leased_records: Option<u64> = standing.map(|standing| standing.leased),
-        /// Those that wait to come again.
+        /// Number of records that are waiting to be redelivered.
         waiting_records: Option<u64> = standing.map(|standing| standing.waiting),
-        /// Messages that were removed before they were done, since the leader began to lead.
+        /// Number of records that were deleted before they were acknowledged, counted since the current
+        /// leader was elected.
         lost_records: Option<u64> = standing.map(|standing| standing.lost),
-        /// Why it is not known.
+        /// Why the partition's status is unavailable.
         #[serde(skip_serializing_if = "Option::is_none")]
         error: Option<ProblemDocument> = partition.result.clone().err().map(ProblemDocument::from),
     } where {
@@ -115,7 +120,8 @@ document! {
 }
 
 impl QueueDocument {
-    /// The answer to a creation or a change. A queue may be older than its topics, and a name may be misspelt.
+    /// Builds the response to a create or update request. Missing topics produce a warning: they may be
+    /// created later, but the name may also be misspelled.
     pub(in crate::rest) fn changed(asked: &Asked, found: &QueueDescription) -> Result<Self, Problem> {
         let named: Vec<String> = found.queue.settings.topics.topics.iter().cloned().collect();
         let mut document = Self::from(found);
@@ -134,7 +140,7 @@ impl QueueDocument {
         Ok(document)
     }
 
-    /// The same without what is long.
+    /// Builds a list entry, which omits the partitions and delivery attempts.
     pub(in crate::rest) fn in_list(found: &QueueDescription) -> Self {
         let mut document = Self::from(found);
         document.partitions.clear();
@@ -171,7 +177,7 @@ mod tests {
         serde_json::to_value(QueueDocument::from(found)).unwrap()
     }
 
-    /// Goal: a secret is in the answer to the change that made it, and in no other; header values are in none.
+    /// A secret appears only in the response to the change that created it. Header values never appear.
     #[test]
     fn secrets_are_shown_once() {
         let secret =

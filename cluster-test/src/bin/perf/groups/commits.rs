@@ -1,4 +1,4 @@
-//! Measures commits per second, and how much they slow down producers.
+//! Measures offset commit throughput, and how much commits slow down producers.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -13,13 +13,13 @@ use wire::pb;
 use crate::altair::bench_at;
 use crate::contest::{Contest, Figures, Row};
 
-/// Partitions that each commit names.
+/// Number of partitions in each commit request.
 const PARTITIONS: u32 = 250;
-/// Groups that commit at the same time.
+/// Number of groups that commit concurrently.
 const GROUPS: u64 = 8;
-/// The required rate.
+/// Target rate, in committed partition offsets per second.
 const WANTED: f64 = 50_000.0;
-/// How long each load runs.
+/// Duration of each phase of the benchmark.
 const RUN: Duration = Duration::from_secs(8);
 
 pub(super) fn contest() -> Contest {
@@ -42,7 +42,8 @@ pub(super) fn contest() -> Contest {
 async fn measure() -> Result<Figures> {
     let cluster = TestCluster::start(3).await?;
     let client = cluster.client().await?;
-    // The topic of the commits needs no copies; the one that is written meanwhile has three.
+    // The topic that offsets are committed for needs no replication. The topic that is produced to has three
+    // replicas.
     cluster.topic(&client, "wide", PARTITIONS, 1).await?;
     cluster.topic(&client, "orders", 6, 3).await?;
     let (most, ()) = commit_during(&cluster, None, async {
@@ -50,7 +51,7 @@ async fn measure() -> Result<Figures> {
         Ok(())
     })
     .await?;
-    // A steady load far below what the brokers can do.
+    // A steady load, far below the capacity of the brokers.
     let args = ["produce", "--topic", "orders", "--rate", "4000"];
     let bootstrap = cluster.brokers.bootstrap();
     let produce = || bench_at(&bootstrap, &args, Some(RUN.as_secs()));
@@ -67,7 +68,8 @@ async fn measure() -> Result<Figures> {
     ]))
 }
 
-/// Commits until `other` has ended; the committed partitions per second, and what `other` brought.
+/// Commits offsets until `workload` completes. Returns the committed partition offsets per second and the
+/// result of the workload.
 async fn commit_during<T>(
     cluster: &TestCluster,
     rate: Option<f64>,
@@ -83,7 +85,8 @@ async fn commit_during<T>(
     Ok((commits?, other?))
 }
 
-/// Commits for groups without members, each for all partitions; returns the committed partitions per second.
+/// Commits offsets for all partitions on behalf of groups without members, until `stop` is set. Returns the
+/// committed partition offsets per second.
 async fn commit_until(cluster: &TestCluster, rate: Option<f64>, stop: Arc<AtomicBool>) -> Result<f64> {
     let done = Arc::new(AtomicU64::new(0));
     let started = Instant::now();

@@ -1,4 +1,4 @@
-//! The cost of a thousand idle groups.
+//! Measures the CPU cost of 1,000 idle consumer groups.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use crate::altair::processor;
 use crate::contest::{Contest, Figures, Row};
 
 const GROUPS: usize = 1_000;
-/// Client processes to imitate: each has its own connection to every broker.
+/// Number of simulated client processes. Each has its own connection to every broker.
 const CLIENTS: usize = 50;
 const WATCHED: Duration = Duration::from_secs(30);
 const PATIENCE: Duration = Duration::from_secs(120);
@@ -44,7 +44,7 @@ async fn measure() -> Result<Figures> {
         (groups.iter().filter(|group| group.members == 1).count() == GROUPS).then_some(())
     })
     .await?;
-    // Let the joins end first.
+    // Wait for the activity caused by the joins to subside.
     tokio::time::sleep(Duration::from_secs(5)).await;
     let with = processor(&cluster, WATCHED).await?;
     stop.cancel();
@@ -54,7 +54,7 @@ async fn measure() -> Result<Figures> {
     Ok(Figures::from([("with", with), ("without", without)]))
 }
 
-/// A member that waits for topics that are never created.
+/// Spawns a group member that subscribes to a pattern that no topic ever matches.
 fn member(
     client: &Client,
     group: &str,

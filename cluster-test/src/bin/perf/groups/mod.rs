@@ -1,4 +1,5 @@
-//! The suite `groups`: commits per second, how fast members join, leave and are replaced, and what idle groups cost.
+//! The `groups` suite: offset commit throughput, rebalance time when members join, leave or crash, and the
+//! cost of idle groups.
 
 mod commits;
 mod idle;

@@ -1,4 +1,5 @@
-//! Measures how soon another member gets the partitions of one that died, and of one that closed.
+//! Measures how quickly the partitions of a group member are reassigned after it crashes, and after it closes
+//! cleanly.
 
 use std::time::Duration;
 
@@ -53,7 +54,7 @@ async fn join(cluster: &TestCluster) -> Result<Member> {
     Member::start(cluster.brokers.bootstrap(), config, "orders").await
 }
 
-/// Waits until the members share all partitions evenly.
+/// Waits until the partitions are distributed evenly among the members.
 async fn share(members: &[Member]) -> Result<()> {
     let each = PARTITIONS as usize / members.len();
     eventually("an even partition assignment", PATIENCE, || async {

@@ -1,5 +1,6 @@
-//! One of 50 members over 500 partitions joins, and leaves. Measures how soon the group is stable, and
-//! whether members that keep their partitions notice a pause.
+//! Rebalance benchmark: one of 50 members joins and then leaves a group that consumes 500 partitions.
+//! Measures how quickly the group becomes stable, and whether consumption pauses on partitions that do not
+//! move.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -15,12 +16,13 @@ use crate::contest::{Contest, Figures, Row};
 
 const PARTITIONS: u32 = 500;
 const MEMBERS: usize = 50;
-/// Records per second and partition, so that a member with ten partitions gets one every few milliseconds.
+/// Records per second per partition, so that a member with ten partitions receives a record every few
+/// milliseconds.
 const RATE: u64 = 5;
-/// Distance between the partitions of consecutive records. One member has neighbouring partitions: without
-/// the distance it would get all of its records at once and then wait for 100 ms.
+/// Distance between the partitions of consecutive records. Each member owns adjacent partitions, so without a
+/// stride it would receive all of its records in a burst and then wait for 100 ms.
 const STRIDE: u32 = 211;
-/// Time limit for each wait.
+/// Timeout of each wait in this benchmark.
 const PATIENCE: Duration = Duration::from_secs(120);
 
 pub(super) fn contest() -> Contest {
@@ -60,17 +62,17 @@ async fn measure() -> Result<Figures> {
     let join_time = joined.elapsed();
     let left = Instant::now();
     let last = members.pop().context("the group has no member left")?;
-    // Partitions that this member had count as moved, even if they come back to the same member.
+    // The partitions of the leaving member count as moved, even if they return to their previous owner.
     let moved = last.notes().assigned.clone();
     kept.iter_mut().for_each(|kept| kept.retain(|at| !moved.contains(at)));
     last.close().await?;
     settled(&client, MEMBERS - 1).await?;
     let leave_time = left.elapsed();
-    // Some effects of the change are delayed a little.
+    // Some effects of a rebalance appear with a short delay.
     tokio::time::sleep(Duration::from_secs(1)).await;
     let window = joined.elapsed();
     let pause = longest_wait(&members, &kept, &writer, joined);
-    // Measure the same without a change, as the baseline for this machine.
+    // Repeat the measurement without a rebalance, as the baseline for this machine.
     let quiet = Instant::now();
     tokio::time::sleep(window).await;
     let pause_without = longest_wait(&members, &keeping(&members), &writer, quiet);
@@ -98,13 +100,13 @@ async fn settled(client: &Client, members: usize) -> Result<()> {
     .await
 }
 
-/// The partitions of each member.
+/// Returns the partitions that are currently assigned to each member.
 fn keeping(members: &[Member]) -> Vec<Vec<TopicPartition>> {
     members.iter().map(|member| member.notes().assigned.iter().cloned().collect()).collect()
 }
 
-/// The longest time from send to arrival of a record in a partition that its member kept. If the member
-/// paused, the first record of the pause waited that long.
+/// Returns the maximum end-to-end latency of records in partitions that stayed with their member. If a member
+/// paused, this is the latency of the first record that was sent during the pause.
 fn longest_wait(members: &[Member], before: &[Vec<TopicPartition>], load: &Load, since: Instant) -> Duration {
     let (sent, now) = (load.sent(), Instant::now());
     let mut longest = Duration::ZERO;
@@ -124,9 +126,10 @@ fn longest_wait(members: &[Member], before: &[Vec<TopicPartition>], load: &Load,
     longest
 }
 
-/// A steady load over all partitions.
+/// A background producer that writes to all partitions at a steady rate.
 struct Load {
-    /// When each record of each partition was sent, by offset; this is the only writer.
+    /// The send time of every record, indexed by partition and offset. The index equals the offset because
+    /// this is the only producer.
     sent: Arc<Mutex<Vec<Vec<Instant>>>>,
     stop: tokio::sync::oneshot::Sender<()>,
     task: tokio::task::JoinHandle<Result<()>>,
@@ -158,7 +161,7 @@ impl Load {
                     if let Some(times) = lock(&times).get_mut(next as usize) {
                         times.push(Instant::now());
                     }
-                    // A record that is not acked never arrives, and shows up as a pause.
+                    // The ack can be ignored: a record that fails never arrives, so it shows up as a pause.
                     drop(producer.send(record).await?);
                 }
             }

@@ -1,4 +1,4 @@
-//! An HTTP endpoint that says yes to everything, as fast as it can.
+//! A minimal HTTP endpoint that responds to every request with 200 OK as fast as possible.
 
 #![expect(
     clippy::disallowed_methods,
@@ -48,7 +48,7 @@ impl Drop for Endpoint {
     }
 }
 
-/// Reads requests by their `content-length`, and answers each.
+/// Serves one connection: reads each request according to its `content-length` and responds with 200 OK.
 async fn answer(mut stream: TcpStream, answered: &AtomicU64) -> Result<()> {
     let mut buffer = Vec::with_capacity(16 << 10);
     loop {

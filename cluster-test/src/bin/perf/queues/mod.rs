@@ -1,5 +1,6 @@
-//! The suite `queues`: records that workers end one by one and in batches, requests to an HTTP endpoint, how late delayed
-//! records are, and what idle subscriptions cost. Each on a fresh cluster with the topic `orders`.
+//! The `queues` suite: throughput of individual and batched acknowledgements, webhook throughput, lateness of
+//! delayed records, and the cost of idle subscriptions. Each benchmark uses a new cluster with the topic
+//! `orders`.
 
 #![expect(clippy::disallowed_methods, reason = "benchmarks measure real time")]
 
@@ -23,15 +24,15 @@ use super::contest::{Contest, Figures, Row};
 
 const PARTITIONS: u32 = 12;
 const WORKERS: u32 = 50;
-/// Records that workers end one by one, and in batches.
+/// Number of records that workers acknowledge individually, and in batches.
 const SINGLE: u64 = 200_000;
 const BATCHED: u64 = 1_000_000;
 const BATCH: u32 = 1_000;
-/// Records of a few keys.
+/// Number of records in the keyed queue benchmark, and the number of distinct keys among them.
 const KEYED: u64 = 50_000;
 const KEYS: u64 = 4;
 const PUSHED: u64 = 50_000;
-/// Records that wait for tomorrow, and those that are due within seconds.
+/// Number of delayed records that are due in 24 hours, and number that are due within seconds.
 const PENDING: u64 = 1_000_000;
 const DUE: u64 = 2_000;
 const SUBSCRIPTIONS: usize = 1_000;
@@ -78,7 +79,8 @@ pub(super) fn contests() -> Vec<Contest> {
     ]
 }
 
-/// Records of few keys, of which each waits for the one before it.
+/// Benchmark of a keyed queue with few keys, in which each record waits for the previous record with the same
+/// key.
 pub(super) fn keyed() -> Contest {
     let what = "keyed queue, 4 keys, 20 workers";
     Contest::alone(
@@ -96,7 +98,7 @@ pub(super) async fn orders() -> Result<(TestCluster, Client)> {
     Ok((cluster, client))
 }
 
-/// Writes records, as many at a time as the producer takes.
+/// Produces `count` records as fast as the producer accepts them, and waits for all acks.
 pub(super) async fn write(client: &Client, count: u64, record: impl Fn(u64) -> ProducerRecord) -> Result<()> {
     let producer = client.producer(ProducerConfig::default())?;
     let mut deliveries = Vec::with_capacity(10_000);
@@ -165,7 +167,7 @@ async fn work_by_key() -> Result<Figures> {
     Ok(Figures::from([("records", rate(KEYED, began))]))
 }
 
-/// Ends so many records one by one.
+/// Receives `count` records from a queue and acknowledges each one individually.
 pub(super) async fn end_all(client: &Client, queue: &str, count: u64, workers: u32) -> Result<()> {
     let (done, end) = (AtomicU64::new(0), Arc::new(Notify::new()));
     let ended = Arc::clone(&end);
@@ -187,7 +189,7 @@ async fn push() -> Result<Figures> {
     Ok(Figures::from([("pushed", rate(PUSHED, began))]))
 }
 
-/// Sends so many records to an endpoint.
+/// Creates a webhook subscription and waits until the endpoint has received `count` requests.
 pub(super) async fn push_all(client: &Client, count: u64) -> Result<()> {
     let endpoint = Endpoint::start().await?;
     let queue = NewQueue::new("push").topic("orders").from_earliest().endpoint(endpoint.url());
@@ -204,7 +206,7 @@ async fn delay() -> Result<Figures> {
     write(&client, PENDING, |number| order(number).deliver_at(tomorrow)).await?;
     client.queues().create_queue(NewQueue::new("due").topic("orders")).await?;
     let first = SystemTime::now() + Duration::from_secs(10);
-    // One every 5 ms; each carries the moment at which it is due.
+    // One record is due every 5 ms. Its value is its due time.
     let due = |number: u64| first + Duration::from_millis(5 * number);
     let since =
         |time: SystemTime| time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_millis();
@@ -234,7 +236,7 @@ async fn idle() -> Result<Figures> {
         let queue = NewQueue::new(format!("idle-{number}")).topic("orders").endpoint(endpoint.url());
         client.queues().create_queue(queue).await?;
     }
-    // Let them begin first.
+    // Wait for the subscriptions to finish starting.
     tokio::time::sleep(Duration::from_secs(10)).await;
     let with = processor(&cluster, WATCHED).await?;
     Ok(Figures::from([("more", with - without), ("without", without)]))

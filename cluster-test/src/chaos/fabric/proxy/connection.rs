@@ -1,4 +1,5 @@
-//! One proxied connection: two pumps that follow the state of the link, also when it changes.
+//! Forwards one proxied connection in both directions, applying the current state of its link as that state
+//! changes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,41 +15,43 @@ use tokio::time::Instant;
 
 use super::super::{End, LinkState, Links};
 
-/// Maximum size of a read.
+/// Size of the buffer that is reserved for each read.
 const PIECE: usize = 16 << 10;
-/// Maximum number of bytes that one direction keeps while it holds or delays them: more than a link's append
-/// window. Beyond that nothing more is read from the sender.
+/// Maximum number of bytes that one direction buffers while it holds or delays them. This exceeds the append
+/// window of a peer link. At the limit, the proxy stops reading from the sender.
 const KEPT_MAX: usize = 48 << 20;
-/// Maximum number of pieces that one direction keeps, which limits the memory for tiny ones.
+/// Maximum number of chunks that one direction buffers, which bounds the memory overhead of tiny chunks.
 const PIECES_MAX: usize = 1 << 16;
 
-/// A link, and the states of all of them.
+/// The link of a connection, and a receiver for the states of all links.
 type Watched = ((End, End), watch::Receiver<Links>);
 
-/// Messages from the reading half to the writing half.
+/// An event that the reading half passes to the writing half: a chunk of data, the end of the stream, or a
+/// read error.
 enum Piece {
     Bytes { read_at: Instant, bytes: Bytes, _room: OwnedSemaphorePermit },
     Finished,
     Broken,
 }
 
-/// Bytes are missing before the next ones. TCP has no gaps, so the whole connection must be reset.
+/// Error for a stream from which bytes were dropped. TCP cannot have gaps, so the whole connection must be
+/// reset.
 struct Holed;
 
-/// The state of a link.
+/// Returns the state of a link. Links without an entry are healthy.
 pub(super) fn state(links: &Links, link: (End, End)) -> LinkState {
     links.get(&link).copied().unwrap_or_default()
 }
 
-/// Runs a connection until both directions have ended or it is reset.
+/// Forwards a connection until both directions have ended or the connection is reset.
 pub(super) async fn carry(mut dialler: TcpStream, mut target: TcpStream, watched: Watched, chance: u64) {
-    // Small frames must not wait for each other in the proxy.
+    // Disable Nagle's algorithm, so that the proxy does not delay small frames.
     let _ = (dialler.set_nodelay(true), target.set_nodelay(true));
     let must_reset = {
         let (link, mut links) = watched.clone();
         let (from_dialler, to_dialler) = dialler.split();
         let (from_target, to_target) = target.split();
-        // If one direction breaks, the other one continues: anything it holds is delivered later.
+        // If one direction fails, the other continues, and delivers its buffered data later.
         let pumps = async {
             tokio::try_join!(
                 pump(from_dialler, to_target, watched.clone(), chance),
@@ -57,22 +60,22 @@ pub(super) async fn carry(mut dialler: TcpStream, mut target: TcpStream, watched
         };
         tokio::select! {
             ended = pumps => ended.is_err(),
-            // An error means that the proxy is closed, and all connections with it.
+            // An error means that the proxy was shut down, which closes all connections.
             _ = links.wait_for(|links| state(links, link) == LinkState::Reset) => true,
         }
     };
     if must_reset {
-        // A closed socket needs no reset.
+        // This fails harmlessly if a socket is already closed.
         let _ = (dialler.set_zero_linger(), target.set_zero_linger());
     }
 }
 
-/// Carries one direction until it ends.
+/// Forwards one direction of a connection until it ends.
 async fn pump(from: ReadHalf<'_>, to: WriteHalf<'_>, watched: Watched, chance: u64) -> Result<(), Holed> {
     let (pieces, kept) = mpsc::channel(PIECES_MAX);
     tokio::select! {
         ended = write(kept, to, watched, chance) => ended,
-        // What it has read is still to be written.
+        // When the reader finishes, the writer must still deliver the buffered data.
         () = async { read(from, pieces).await; std::future::pending().await } => Ok(()),
     }
 }
@@ -84,7 +87,7 @@ async fn write(
     chance: u64,
 ) -> Result<(), Holed> {
     let mut chance = StdRng::seed_from_u64(chance);
-    // Pieces must stay in order, whatever the jitter.
+    // Chunks must stay in order regardless of jitter.
     let (mut is_holed, mut not_before) = (false, Instant::now());
     loop {
         let piece = kept.recv().await;
@@ -94,8 +97,8 @@ async fn write(
             not_before = not_before.max(*read_at + delay);
             tokio::time::sleep_until(not_before).await;
         }
-        // The end of a stream is not dropped: it waits until the link works. An error means that the proxy is
-        // closed, which ends the connection too.
+        // The end of a stream is never dropped: it waits until the link is restored. An error means that the
+        // proxy was shut down, which also ends the connection.
         let waits = |state| state == LinkState::Held || is_end && state == LinkState::BlackHole;
         let now = links.wait_for(|links| !waits(state(links, link))).await.map(|links| state(&links, link));
         if matches!(now, Ok(LinkState::BlackHole)) {
@@ -107,7 +110,8 @@ async fn write(
         }
         match piece {
             Some(Piece::Bytes { bytes, .. }) if to.write_all(&bytes).await.is_ok() => continue,
-            // If the receiver is gone, it needs no end of the stream.
+            // The write failed because the receiver is gone, so there is no need to signal the end of the
+            // stream.
             Some(Piece::Bytes { .. }) => {}
             Some(Piece::Finished) => _ = to.shutdown().await,
             Some(Piece::Broken) | None => _ = to.as_ref().set_zero_linger(),
@@ -123,7 +127,7 @@ fn delay(state: LinkState, chance: &mut StdRng) -> Duration {
     Duration::from_millis(chance.random_range(least..=most).into())
 }
 
-/// Reads until the sender ends, as far as there is room for its bytes.
+/// Reads from the sender until its stream ends, pausing while the buffer is full.
 async fn read(mut from: ReadHalf<'_>, pieces: mpsc::Sender<Piece>) {
     let room = Arc::new(Semaphore::new(KEPT_MAX));
     let mut buffer = BytesMut::new();

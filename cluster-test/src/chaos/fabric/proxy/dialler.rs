@@ -1,13 +1,12 @@
-//! Finds out which of several processes opened a connection, from the kernel's socket tables. This is exact,
-//! and needs neither privileges nor the cooperation of the program.
+//! Determines which process opened a TCP connection, using the kernel's socket tables. The result is exact,
+//! and requires neither privileges nor the cooperation of that process.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
-/// The process that holds the socket `from` of a TCP connection to `to` on this machine, if it is one of
-/// `candidates`.
+/// Returns the process among `candidates` that owns the socket `from` of a local TCP connection to `to`.
 ///
-/// Also `None` if the connection is already gone.
+/// Returns `None` if no candidate owns the socket or the connection is already closed.
 pub(super) fn owner<'a>(
     from: SocketAddr,
     to: SocketAddr,
@@ -18,19 +17,20 @@ pub(super) fn owner<'a>(
     candidates.find(|pid| sockets(**pid).contains(&socket)).copied()
 }
 
-/// Inode of a connection's socket in the text of `/proc/net/tcp`.
+/// Finds the inode of a connection's socket in the contents of `/proc/net/tcp`.
 fn inode(table: &str, from: SocketAddr, to: SocketAddr) -> Option<u64> {
     let (from, to) = (kernel_form(from)?, kernel_form(to)?);
     table.lines().skip(1).find_map(|line| {
         let mut fields = line.split_whitespace().skip(1);
         let found = fields.next()? == from && fields.next()? == to;
-        // The inode comes after state, queues, timer, retransmissions, user and timeout.
+        // The inode follows the state, queue, timer, retransmission, user and timeout fields.
         let inode = fields.nth(6)?.parse().ok()?;
         (found && inode != 0).then_some(inode)
     })
 }
 
-/// An IPv4 address as the kernel prints it: the address bytes in native order, then the port.
+/// Formats an IPv4 socket address as the kernel does: the address in native byte order, then the port, both
+/// in hexadecimal.
 fn kernel_form(address: SocketAddr) -> Option<String> {
     let IpAddr::V4(ip) = address.ip() else { return None };
     Some(format!("{:08X}:{:04X}", u32::from_ne_bytes(ip.octets()), address.port()))

@@ -1,5 +1,5 @@
-//! Brokers on loopback, each with doors in front of it: the brokers advertise the addresses of these proxies, so
-//! every connection between brokers and from clients goes through one. It needs no privileges.
+//! The `proxy` fabric, which needs no privileges. Brokers listen on loopback behind TCP proxies and advertise
+//! the proxies' addresses, so every connection from another broker or from a client passes through a proxy.
 
 mod connection;
 mod dialler;
@@ -19,25 +19,27 @@ use tokio::task::JoinSet;
 
 use super::{Ability, End, LinkState, Links, Network};
 
-/// Time limit for connecting to a target on this machine; more means that its accept queue is full.
+/// Timeout for connecting to a broker on this machine. Exceeding it means that the broker's accept queue is
+/// full.
 const DIAL: Duration = Duration::from_secs(2);
-/// Why nothing can be unplugged here.
+/// The reason why this fabric does not support the `unplug` fault.
 const NO_CABLES: &str = "brokers on loopback have no network interface to take down";
 
-/// The broker of each process, also of those that have ended.
+/// Maps process IDs to broker IDs, including those of processes that have exited.
 type Pids = Arc<Mutex<BTreeMap<u32, u32>>>;
 
-/// All doors. Dropping it closes them and every connection.
+/// The proxies of all brokers. Dropping it closes the listeners and all connections.
 #[derive(Debug)]
 struct Proxies {
     links: watch::Sender<Links>,
     pids: Pids,
-    /// Doors for clients, by broker.
+    /// Address of each broker's client proxy, by broker ID.
     grpc: BTreeMap<u32, SocketAddr>,
     _doors: JoinSet<()>,
 }
 
-/// Opens the doors, and says where brokers listen behind them. The seed decides the jitter of slow links.
+/// Starts the proxies. Returns the network, and for each broker the spec that makes it listen behind them.
+/// `seed` determines the jitter of slow links.
 pub(super) async fn open(brokers: u32, seed: u64) -> Result<(Box<dyn Network>, BTreeMap<u32, BrokerSpec>)> {
     let (links, pids, mut doors) = (watch::Sender::default(), Pids::default(), JoinSet::new());
     let (mut own, mut peers, mut grpc) = (BTreeMap::new(), Vec::new(), BTreeMap::new());
@@ -74,7 +76,7 @@ impl Network for Proxies {
     }
 
     fn grpc(&self, id: u32) -> SocketAddr {
-        // For a broker that does not exist, an address on which nobody listens.
+        // For an unknown broker, return an address that nothing listens on.
         self.grpc.get(&id).copied().unwrap_or_else(|| SocketAddr::from((Ipv4Addr::LOCALHOST, 0)))
     }
 
@@ -92,20 +94,20 @@ impl Network for Proxies {
     }
 }
 
-/// A listener in front of one of a broker's own.
+/// A TCP proxy in front of one of a broker's listeners.
 #[derive(Debug, Clone)]
 struct Door {
     broker: u32,
-    /// Where the broker listens.
+    /// Address of the broker's listener.
     target: SocketAddr,
-    /// The brokers' processes if it is for them; `None` if it is for clients.
+    /// For a peer proxy, the process IDs that identify the connecting broker. `None` for a client proxy.
     callers: Option<Pids>,
     links: watch::Receiver<Links>,
     seed: u64,
 }
 
 impl Door {
-    /// Opens it on a free loopback port, and returns its address.
+    /// Starts the proxy on a free loopback port and returns its address.
     async fn open(self, doors: &mut JoinSet<()>) -> Result<SocketAddr> {
         let listener =
             TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.context("failed to bind the proxy's port")?;
@@ -120,8 +122,8 @@ impl Door {
             tokio::select! {
                 accepted = listener.accept() => match accepted {
                     Ok((stream, from)) => _ = open.spawn(self.clone().admit(stream, from)),
-                    // No descriptors left, or the connection ended in the accept queue: continue with the
-                    // next one.
+                    // The process ran out of file descriptors, or the connection was closed while in the
+                    // accept queue. Continue with the next connection.
                     Err(error) => tracing::warn!(error = %error, "proxy failed to accept a connection"),
                 },
                 Some(_) = open.join_next() => {}
@@ -135,12 +137,14 @@ impl Door {
                 connection::carry(stream, target, (link, self.links), self.seed ^ u64::from(from.port()))
                     .await;
             }
-            // The caller sees a reset, as without a proxy, and no orderly end. A closed socket needs none.
+            // Reset the connection instead of closing it cleanly, as the caller would see without a proxy.
+            // This fails harmlessly if the socket is already closed.
             None => _ = stream.set_zero_linger(),
         }
     }
 
-    /// The link of a new connection, and one to the broker; `None` if it is to be reset.
+    /// Identifies the link of a new connection and connects to the broker. Returns `None` if the connection
+    /// must be reset.
     async fn lead_on(&self, stream: &TcpStream, from: SocketAddr) -> Option<((End, End), TcpStream)> {
         let caller = match &self.callers {
             None => End::Clients,

@@ -1,4 +1,4 @@
-//! Tests the proxy alone, with plain TCP echo servers behind it.
+//! Tests of the proxy in isolation, with a plain TCP echo server behind it.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -13,10 +13,11 @@ use super::super::{End, LinkState, Links, Shape};
 use super::{Door, Pids};
 
 const DEADLINE: Duration = Duration::from_secs(20);
-/// Long enough for bytes to cross loopback and two tasks; tests wait this long to see that nothing arrives.
+/// How long tests wait to confirm that nothing arrives. Long enough for bytes to pass through loopback and
+/// two tasks.
 const NOTHING_COMES: Duration = Duration::from_millis(150);
 
-/// A door for clients to an echo server, and a channel with what the server read.
+/// A client proxy in front of an echo server, and a channel with the data that the server received.
 struct World {
     links: watch::Sender<Links>,
     at: SocketAddr,
@@ -42,7 +43,8 @@ async fn world() -> World {
     World { links, at, heard, _tasks: tasks }
 }
 
-/// Echoes and reports everything it reads; the end of the stream is reported as `FIN`, an error as `RST`.
+/// Echoes and reports everything that it reads. The end of the stream is reported as `FIN` and an error as
+/// `RST`.
 async fn answer(mut stream: TcpStream, tell: mpsc::Sender<Vec<u8>>) {
     let mut buffer = [0; 64 << 10];
     loop {
@@ -52,7 +54,7 @@ async fn answer(mut stream: TcpStream, tell: mpsc::Sender<Vec<u8>>) {
             Err(_) => b"RST".to_vec(),
         };
         let last = heard == b"FIN" || heard == b"RST";
-        // The reply to the end of the stream shows that the other direction still works.
+        // The reply to the end of the stream shows that the opposite direction still works.
         let _ = stream.write_all(&heard).await;
         tell.send(heard).await.unwrap();
         if last {
@@ -62,7 +64,7 @@ async fn answer(mut stream: TcpStream, tell: mpsc::Sender<Vec<u8>>) {
 }
 
 impl World {
-    /// Changes the link from the clients.
+    /// Sets the state of the link from the clients to the broker.
     fn set(&self, state: LinkState) {
         self.links.send_replace([((End::Clients, End::Broker(2)), state)].into());
     }
@@ -120,7 +122,7 @@ async fn a_large_transfer_arrives_whole() {
     let sent: Vec<u8> = (0..3_000_000_u32).map(|number| number.to_le_bytes()[0]).collect();
     let (mut reader, mut writer) = stream.split();
     let mut got = vec![0; sent.len()];
-    // The channel is large enough for everything the echo server reports, so it need not be read here.
+    // The channel can hold everything that the echo server reports, so this test does not need to drain it.
     let both = async { tokio::join!(writer.write_all(&sent), reader.read_exact(&mut got)) };
     let (wrote, read) = timeout(DEADLINE, both).await.unwrap();
     wrote.unwrap();
@@ -207,7 +209,7 @@ async fn a_slow_link_delays_each_piece_and_keeps_their_order() {
     reads(&mut stream, &want[..1]).await;
     assert!(began.elapsed() >= least * 2, "{:?}", began.elapsed());
     reads(&mut stream, &want[1..]).await;
-    // Pieces are delayed in parallel: fifty of them do not take fifty delays.
+    // Chunks are delayed concurrently, so fifty chunks take less than fifty delays.
     assert!(began.elapsed() < least * 50, "{:?}", began.elapsed());
 }
 

@@ -1,5 +1,5 @@
-//! The sticky assignor as brokers of feature level 1 compute it, scanning everything for each move. It is the
-//! reference for the fast implementation.
+//! The reference for the optimized sticky assignor: the naive algorithm of brokers at feature level 1, which
+//! scans everything for each move.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -29,8 +29,8 @@ pub(super) fn assign(input: &Input<'_>) -> BTreeMap<TopicIdPartition, MemberId> 
     shares.targets()
 }
 
-/// Members by load. Members with the same topics form a class, so that finding the least loaded reader of a
-/// topic looks at a few classes instead of all members.
+/// Members indexed by load. Members with the same subscription form a class, so finding a topic's least
+/// loaded subscriber examines a few classes instead of all members.
 struct Shares<'a> {
     members: &'a [(MemberId, BTreeSet<TopicId>)],
     places: BTreeMap<MemberId, usize>,
@@ -79,7 +79,8 @@ impl<'a> Shares<'a> {
         self.members[place].1.contains(&topic)
     }
 
-    /// The least loaded reader of a topic; among equals the one that joined first.
+    /// Returns the load and index of a topic's least loaded subscriber. Ties go to the member that joined
+    /// first.
     fn least_reader(&self, topic: TopicId) -> Option<(usize, usize)> {
         let classes = self.classes_of.get(&topic)?;
         classes.iter().filter_map(|class| self.classes[*class].first().copied()).min()
@@ -105,14 +106,15 @@ impl<'a> Shares<'a> {
         }
     }
 
-    /// A move from the most loaded member that can give to a reader with at least two fewer.
+    /// Finds a move from the most loaded possible donor to a subscriber with at least two fewer partitions.
     fn worthwhile_move(&self, input: &Input<'_>) -> Option<(usize, usize, TopicIdPartition)> {
         let (least, _) = *self.all.first()?;
         for (load, from) in self.all.iter().rev() {
             if *load < least + 2 {
                 return None;
             }
-            // From the topic of which it has most, so that every topic is spread.
+            // Move from the topic of which the member has the most partitions, so that every topic is spread
+            // out.
             let mut best: Option<(usize, TopicId, usize)> = None;
             for (topic, partitions) in &self.held[*from] {
                 let taker = self.least_reader(*topic).filter(|(least, _)| least + 2 <= *load);
@@ -128,7 +130,7 @@ impl<'a> Shares<'a> {
         None
     }
 
-    /// Partitions that nobody reads yet move first.
+    /// Chooses the partition to move, preferring those that were newly assigned in this rebalance.
     fn choose(&self, from: usize, topic: TopicId, input: &Input<'_>) -> Option<TopicIdPartition> {
         let member = self.members[from].0;
         let partitions = self.held[from].get(&topic)?;

@@ -1,5 +1,6 @@
-//! Goal: whatever clients and coordinators do, each call has its answer, no work is done twice in a generation, and once it is calm
-//! everybody has work. Method: clients that behave like Kafka's, a coordinator that dies, and chance.
+//! Goal: whatever clients and coordinators do, every request gets a response, no partition is assigned twice
+//! in a generation, and all partitions are assigned once the faults stop. Method: a randomized simulation of
+//! Kafka-like clients and a coordinator that crashes.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -8,19 +9,19 @@ use rand::{RngExt, SeedableRng};
 
 use super::*;
 
-/// Partitions that the clients share out.
+/// Number of partitions that the clients assign among themselves.
 const WORK: u8 = 7;
 const CLIENTS: usize = 6;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Does {
-    /// It is not there, or died.
+    /// The client is not running.
     Nothing,
-    /// It will ask to join.
+    /// The client will send `JoinGroup` next.
     Joins,
-    /// It waits for the answer to this call.
+    /// The client is waiting for the response to this request.
     Waits(Ticket),
-    /// It will ask what to do.
+    /// The client will send `SyncGroup` next.
     Syncs {
         leads: bool,
     },
@@ -44,9 +45,9 @@ struct Storm {
     orders: VecDeque<Order>,
     clients: Vec<Client>,
     tickets: Ticket,
-    /// Calls without an answer whose clients wait.
+    /// Requests that are waiting for a response, each with the index of its client.
     open: BTreeMap<Ticket, usize>,
-    /// Who was given what, by generation and leader.
+    /// The member that each partition was assigned to, by generation and leader.
     given: BTreeMap<(i32, MemberId), BTreeMap<u8, MemberId>>,
 }
 
@@ -97,7 +98,7 @@ impl Storm {
         }
     }
 
-    /// A client dies, leaves, or restarts.
+    /// Makes a client crash, leave or restart.
     fn disturb(&mut self, n: usize) {
         let was = self.clients[n].does;
         if let Does::Waits(ticket) = was {
@@ -206,7 +207,8 @@ impl Storm {
                     let (generation, member) = (client.generation, client.member.unwrap());
                     client.does = Does::Works;
                     client.work.clone_from(&assignment);
-                    // A generation that was not stored may come again under another coordinator, with other leaders' work.
+                    // A generation that was never stored can be reused by the next coordinator, with a
+                    // different leader's assignment.
                     let leader = self.group.picture().leader.unwrap();
                     let given = self.given.entry((generation, leader)).or_default();
                     for work in assignment {

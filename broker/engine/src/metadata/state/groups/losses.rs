@@ -1,5 +1,6 @@
-//! Each group's total of lost records. It is stored in the group's fields, because a commit erases the gap between the committed
-//! offset and the log start that would otherwise show the loss.
+//! Tracks how many records were deleted before each group consumed them. The total is stored in the group's
+//! tagged fields, because the next commit erases the gap between the committed offset and the log start
+//! offset that would otherwise show the loss.
 
 use std::sync::Arc;
 
@@ -10,7 +11,7 @@ use crate::metadata::image::MetadataImage;
 use crate::metadata::level;
 use crate::metadata::state::MetadataState;
 
-/// Number of the field in [`MetadataImage::group_fields`].
+/// Tag of the field in [`MetadataImage::group_fields`].
 const GROUP_LOSSES: u32 = 2;
 /// Maximum number of partitions for which one group keeps a total. It bounds the field at about 200 KB.
 const LOSSES_MAX: usize = 4_096;

@@ -1,4 +1,5 @@
-//! Goal: consumer groups are stored as they are, next to everything that was stored before there were any.
+//! Goal: consumer groups round-trip through snapshots, without changing the format of the parts that predate
+//! them.
 
 use wire::error_code::ErrorCode;
 use wire::ids::{LeaderEpoch, MemberEpoch, MemberId, Offset, PartitionIndex, TopicIdPartition};
@@ -47,7 +48,7 @@ fn commit(by: Option<(MemberId, MemberEpoch)>, offsets: Vec<CommitOffset>) -> Gr
     GroupCommand::Commit(Commit { by, offsets, time_ms: 5 })
 }
 
-/// One of each variant, in the order of their numbers.
+/// Returns one command of each variant, in variant order.
 fn every_command() -> Vec<GroupCommand> {
     vec![
         GroupCommand::Join(join(1)),
@@ -66,7 +67,7 @@ fn every_command() -> Vec<GroupCommand> {
     ]
 }
 
-/// Number of the first command of Kafka's clients.
+/// Index of the first command variant that is specific to Kafka clients.
 const KAFKA: usize = 10;
 
 fn classic(generation: i32, members: &[u128]) -> ClassicGroup {
@@ -95,7 +96,7 @@ fn as_kafka(by: Committer, to: u64) -> GroupCommand {
     GroupCommand::CommitAsKafka(KafkaCommit { by, offsets: vec![offset(at(1, 0), to, "k")], time_ms: 6 })
 }
 
-/// A history with topics that come, grow, go and are purged around three groups.
+/// Returns commands that create, expand, delete and purge topics while three groups use them.
 fn history() -> Vec<Command> {
     let of = |id: &str, command| Command::Group { id: GroupId(id.into()), command };
     let topic = |id| TopicId(Uuid::from_u128(id));
@@ -121,7 +122,7 @@ fn history() -> Vec<Command> {
     ]
 }
 
-/// Applies it all; refusals of single commands are part of it.
+/// Returns the state after applying `history`. Some of its commands are expected to be rejected.
 fn lived() -> Applied {
     let mut cluster = Cluster::of(1);
     history().into_iter().for_each(|command| drop(cluster.apply(command)));
@@ -212,14 +213,15 @@ fn many_groups_become_several_parts_and_contradictions_are_refused() {
     assert!(Applied::decode_snapshot(&bytes[..bytes.len() - 1]).is_err(), "truncated snapshot");
 }
 
-/// Order of the variants is the format: each number stands for its name for ever.
+/// The order of the variants is part of the format, so a variant's index must never change.
 #[test]
 fn every_group_command_keeps_its_number_and_its_bytes() {
     let all = every_command();
     for (number, command) in all.iter().enumerate() {
         let whole = Command::Group { id: GroupId("g".into()), command: command.clone() };
         let bytes = encode_commands(std::slice::from_ref(&whole)).unwrap();
-        // Envelope of 12 bytes, count 1, the command's variant 17, the id's length and letter, then the variant.
+        // Layout: 12-byte envelope header, command count (1), `Command` variant 17, length of the group id,
+        // its one character, and the `GroupCommand` variant.
         assert_eq!((bytes[13], usize::from(bytes[16])), (17, number), "{command:?}");
         assert_eq!(decode_commands(&bytes).unwrap(), [whole]);
     }
@@ -240,7 +242,8 @@ fn a_snapshot_with_groups_has_these_bytes() {
     assert_eq!((groups.len(), crc32c::crc32c(groups)), GOLDEN_GROUPS);
 }
 
-/// Goal: groups of Kafka's clients live beside all others, in every form in which the state is stored.
+/// Goal: groups that use Kafka's classic protocol coexist with other groups, both in the image and in
+/// snapshots.
 #[test]
 fn members_of_the_classic_protocol_are_stored_and_share_the_offsets_with_all_others() {
     let of = |command| Command::Group { id: GroupId("kafka".into()), command };

@@ -1,4 +1,5 @@
-//! Goal: transactions are stored as they are, next to everything that was stored before there were any.
+//! Goal: transactions round-trip through snapshots, without changing the format of the parts that predate
+//! them.
 
 use wire::ids::{MemberId, Offset, PartitionIndex, ProducerId, TopicIdPartition};
 
@@ -28,7 +29,7 @@ fn hold(by: Identity) -> TransactionCommand {
     }
 }
 
-/// One of each variant, in the order of their numbers.
+/// Returns one command of each variant, in variant order.
 fn every_command(by: Identity) -> Vec<TransactionCommand> {
     vec![
         TransactionCommand::Begin { known: Some(by), timeout_ms: 60_000, time_ms: 3, request: Some(300) },
@@ -43,7 +44,8 @@ fn of(id: &str, command: TransactionCommand) -> Command {
     Command::Transaction { id: id.to_owned(), command }
 }
 
-/// Three transactional ids: one has an open transaction with offsets, one is ending, one rests.
+/// Returns a state with three transactional ids: one with an open transaction that has offsets, one whose
+/// transaction is ending, and one that is idle.
 fn lived() -> Applied {
     let mut cluster = Cluster::of(1);
     cluster.fine(Command::RaiseLevel { level: crate::metadata::level::NEWEST });
@@ -99,14 +101,15 @@ fn a_snapshot_with_transactions_reads_back_and_goes_on_like_the_state_itself() {
     assert_eq!(straight.encode_snapshot().unwrap(), restored.encode_snapshot().unwrap());
 }
 
-/// Order of the variants is the format: each number stands for its name for ever.
+/// The order of the variants is part of the format, so a variant's index must never change.
 #[test]
 fn every_command_of_transactions_keeps_its_number_and_its_bytes() {
     let by = Identity { id: ProducerId(258), epoch: 3 };
     let all: Vec<Command> = every_command(by).into_iter().map(|command| of("t", command)).collect();
     for (number, whole) in all.iter().enumerate() {
         let bytes = encode_commands(std::slice::from_ref(whole)).unwrap();
-        // Envelope of 12 bytes, count 1, the command's variant, the id's length and letter, then the variant.
+        // Layout: 12-byte envelope header, command count (1), `Command` variant, length of the transactional
+        // id, its one character, and the `TransactionCommand` variant.
         assert_eq!((bytes[13], usize::from(bytes[16])), (TRANSACTION, number), "{whole:?}");
         assert_eq!(decode_commands(&bytes).unwrap(), std::slice::from_ref(whole));
     }
